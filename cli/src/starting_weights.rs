@@ -21,7 +21,11 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     };
     let file = own_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
-    let best = Best::of(&spec.training, &file.metric_names())?;
+    let best = Best::of(
+        &spec.training,
+        &file.network.metric_names(),
+        file.network.task.as_ref(),
+    )?;
     let mut told = format!("network: {}", file.summary());
     let keeps = spec.model.freeze == Freeze::Backbone && model.init.is_none();
     if keeps && !file.network.is_trained {

@@ -1,6 +1,7 @@
 //! Which of a job's evaluations is the best.
 
 use crate::spec::{BestIs, TrainingSpec};
+use crate::task::Task;
 
 /// What evaluations are compared by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -8,7 +9,7 @@ pub enum Best {
     /// The most right answers.
     #[default]
     Accuracy,
-    /// The lowest cross-entropy.
+    /// The lowest loss.
     Loss,
     /// A metric that the network has of its own.
     Own {
@@ -41,13 +42,22 @@ pub fn is_taken(name: &str) -> bool {
 }
 
 impl Best {
-    /// As a job spec says it, where the network has these metrics of its own.
+    /// As a job spec says it, where the network has these metrics of its own. One with a task has no accuracy.
     ///
     /// # Errors
     /// If it has none of this name.
-    pub fn of(spec: &TrainingSpec, metrics: &[String]) -> Result<Self, UnknownMetric> {
-        let name = spec.best_by.as_deref().unwrap_or(ACCURACY);
-        if name == ACCURACY {
+    pub fn of(
+        spec: &TrainingSpec,
+        metrics: &[String],
+        task: Option<&Task>,
+    ) -> Result<Self, UnknownMetric> {
+        let usual: &[&str] = if task.is_some() {
+            &[LOSS]
+        } else {
+            &[ACCURACY, LOSS]
+        };
+        let name = spec.best_by.as_deref().unwrap_or(usual[0]);
+        if name == ACCURACY && task.is_none() {
             return Ok(Self::Accuracy);
         }
         if name == LOSS {
@@ -58,9 +68,9 @@ impl Best {
         let own = metric.map(|metric| Self::Own { metric, is });
         own.ok_or_else(|| UnknownMetric {
             name: name.to_owned(),
-            known: [ACCURACY, LOSS]
-                .map(str::to_owned)
-                .into_iter()
+            known: usual
+                .iter()
+                .map(|name| (*name).to_owned())
                 .chain(metrics.iter().cloned())
                 .collect(),
         })

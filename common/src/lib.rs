@@ -24,6 +24,7 @@ pub mod scenario;
 pub mod schedule;
 pub mod spec;
 pub mod summary;
+pub mod task;
 pub mod trained;
 
 pub use nearest::nearest;

@@ -112,8 +112,29 @@ fn nodes_get_a_network_of_the_users_own_from_coordinators_that_are_left() {
     let job = convoy_status::Job::from(view.clone());
     let evaluation = &job.evaluations[0];
     let error = evaluation.metrics["error"].unwrap();
-    assert!((error - (1.0 - evaluation.accuracy())).abs() < 1e-6);
+    assert!((error - (1.0 - evaluation.accuracy().unwrap())).abs() < 1e-6);
     assert!(view.evaluations[0].score.is_some() && job.checkpoints[0].is_best);
     signal(agent.pid(), "TERM");
     is_gone(agent);
+}
+
+#[test]
+fn adversarial_training_gives_other_weights_and_the_same_for_any_number_of_workers() {
+    let bench = Bench::new();
+    let attacked = "[training]\nadversarial_epsilon = 0.03";
+    let weights = [("[training]", 1), (attacked, 1), (attacked, 2)].map(|(table, workers)| {
+        let ended = bench
+            .run(
+                &bench.spec(1, |text| text.replace("[training]", table)),
+                workers,
+                &[],
+            )
+            .wait();
+        assert_eq!(ended.code, Some(0), "{}", ended.text);
+        bench.summary()["weights_sha256"].clone()
+    });
+    assert!(
+        weights[0] != weights[1] && weights[1] == weights[2],
+        "{weights:?}"
+    );
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Every crate of the workspace and the ones of the workspace it may name in its manifest.
-const ALLOWED: [(&str, &[&str]); 35] = [
+const ALLOWED: [(&str, &[&str]); 36] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -79,7 +79,11 @@ const ALLOWED: [(&str, &[&str]); 35] = [
         &["convoy-common", "convoy-files", "convoy-stores"],
     ),
     ("convoy-checkpoint", &["convoy-common", "convoy-files"]),
-    ("convoy-network", &["convoy-checkpoint", "convoy-common"]),
+    ("convoy-metrics", &["convoy-common"]),
+    (
+        "convoy-network",
+        &["convoy-checkpoint", "convoy-common", "convoy-metrics"],
+    ),
     ("convoy-tensorboard", &["convoy-files"]),
     ("convoy-torch", &["convoy-network"]),
     (
@@ -88,6 +92,7 @@ const ALLOWED: [(&str, &[&str]); 35] = [
             "convoy-checkpoint",
             "convoy-common",
             "convoy-data",
+            "convoy-metrics",
             "convoy-network",
             "convoy-torch",
         ],
@@ -124,7 +129,7 @@ const ALLOWED: [(&str, &[&str]); 35] = [
             "convoy-files",
             "convoy-hub",
             "convoy-membership",
-            // Its tests train networks from files.
+            "convoy-metrics",
             "convoy-network",
             "convoy-output",
             "convoy-process",
@@ -147,6 +152,7 @@ const ALLOWED: [(&str, &[&str]); 35] = [
             "convoy-data",
             "convoy-documents",
             "convoy-files",
+            "convoy-network",
             "convoy-output",
             "convoy-process",
             "convoy-proto",

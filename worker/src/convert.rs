@@ -122,24 +122,24 @@ pub(crate) fn evaluated(evaluated: Evaluated) -> WireReport {
     };
     WireReport::Evaluated(v1::Evaluated {
         generation: evaluated.generation.0,
-        evaluation: Some(evaluation(
-            &evaluated.end,
-            &evaluated.metric_names,
-            evaluated.score,
-        )),
+        evaluation: Some(evaluation(&evaluated)),
         classes: evaluated.classes.into_iter().map(class).collect(),
     })
 }
 
-fn evaluation(end: &EpochEnd, metric_names: &[String], score: Option<u64>) -> v1::Evaluation {
+fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
     let EpochEnd {
         step,
         counts,
         validation,
         sums,
-    } = end;
+    } = &evaluated.end;
     let validated = |metric: usize| validation.as_ref()?.metrics.get(metric).copied();
-    let metrics = metric_names.iter().zip(&counts.metrics).enumerate();
+    let metrics = evaluated
+        .metric_names
+        .iter()
+        .zip(&counts.metrics)
+        .enumerate();
     v1::Evaluation {
         step: step.0,
         samples: counts.samples,
@@ -158,6 +158,7 @@ fn evaluation(end: &EpochEnd, metric_names: &[String], score: Option<u64>) -> v1
                 validation: validated(metric),
             })
             .collect(),
-        score,
+        score: evaluated.score,
+        without_accuracy: evaluated.without_accuracy,
     }
 }

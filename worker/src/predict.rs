@@ -1,26 +1,32 @@
-//! What `convoy predict` and `convoy evaluate` ask: of which classes images are.
-//!
-//! For each line with the paths of some images there is one with as many answers.
+//! Answers what `convoy predict` and `convoy evaluate` ask: a line for each line.
+
+mod pictures;
+mod tasks;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use anyhow::Context;
 use clap::Args;
 use convoy_checkpoint::WeightsFile;
 use convoy_common::spec::{ModelSpec, WeightsSource};
 use convoy_common::trained::{Guess, Question, TrainedModel};
-use convoy_data::ImageReader;
+use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_training::model::{self, Model, Pass};
 use tch::{Kind, Tensor};
 
 use crate::line;
+use pictures::Pictures;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PredictArguments {
     /// A model that `convoy checkpoint export` wrote.
     #[arg(long)]
     model: PathBuf,
+    /// Where masks, boxes and Grad-CAM are drawn.
+    #[arg(long)]
+    draw: Option<PathBuf>,
     /// The process that must outlive this one.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
@@ -29,26 +35,37 @@ pub(crate) struct PredictArguments {
 /// A model, and what makes of files what it takes.
 struct Predictor {
     model: Model,
+    trained: TrainedModel,
     reader: ImageReader,
 }
 
 /// Answers until the input ends.
 pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
     let predictor = Predictor::load(&arguments.model)?;
+    let mut pictures = arguments.draw.as_deref().map(Pictures::new).transpose()?;
     while let Some(question) = line::next::<Question>()? {
-        line::tell(&tch::no_grad(|| predictor.answer(&question))?)?;
+        match question {
+            Question::Classes { images, classes } => {
+                line::tell(&predictor.answer(&images, classes, pictures.as_mut())?)?
+            }
+            Question::Predictions { data, min_score } => {
+                line::tell(&predictor.predict(&data, min_score, pictures.as_mut())?)?
+            }
+            Question::Metrics { data } => line::tell(&predictor.measure(&data)?)?,
+        }
     }
     Ok(())
 }
 
 impl Predictor {
     fn load(file: &Path) -> anyhow::Result<Self> {
+        let trained = WeightsFile::open(file)?.trained_model()?;
         let TrainedModel {
             network,
             stem,
             classes,
             images,
-        } = WeightsFile::open(file)?.trained_model()?;
+        } = trained.clone();
         let reader = ImageReader::new(&images)?;
         let classes = u32::try_from(classes.len())?;
         let spec = match network {
@@ -59,7 +76,15 @@ impl Predictor {
             },
             None => ModelSpec::own(file.to_path_buf(), classes),
         };
-        let model = model::build(&spec, reader.shape(), 0)?;
+        let shape = match convoy_network::task_of(&spec)?.map(|task| task.images) {
+            Some([channels, height, width]) => ImageShape {
+                channels,
+                height,
+                width,
+            },
+            None => reader.shape(),
+        };
+        let model = model::build(&spec, shape, 0)?;
         let start = model.start.as_ref();
         let is_whole = start.is_none_or(|start| start.fit.anew.is_none());
         anyhow::ensure!(
@@ -67,11 +92,20 @@ impl Predictor {
             "{} lacks weights of its last layer",
             file.display()
         );
-        Ok(Self { model, reader })
+        Ok(Self {
+            model,
+            trained,
+            reader,
+        })
     }
 
-    fn answer(&self, question: &Question) -> anyhow::Result<Vec<Result<Vec<Guess>, String>>> {
-        let read = read(&self.reader, &question.images);
+    fn answer(
+        &self,
+        files: &[String],
+        count: usize,
+        pictures: Option<&mut Pictures>,
+    ) -> anyhow::Result<Vec<Result<Vec<Guess>, String>>> {
+        let read = read(&self.reader, files);
         let shape = self.reader.shape();
         let sides = [shape.channels, shape.height, shape.width].map(|side| side as i64);
         let images: Vec<Tensor> = read
@@ -79,10 +113,19 @@ impl Predictor {
             .flatten()
             .map(|values| Tensor::from_slice(values).view(sides))
             .collect();
+        if let Some(pictures) = pictures {
+            let readable = files
+                .iter()
+                .zip(&read)
+                .filter_map(|(file, values)| Some((file, values.as_ref().ok()?)));
+            for ((file, values), image) in readable.zip(&images) {
+                pictures.save(&self.explained(values, image)?, Path::new(file), "gradcam")?;
+            }
+        }
         let mut classes = if images.is_empty() {
             Vec::new()
         } else {
-            self.classes(&Tensor::f_stack(&images, 0)?, question.classes)?
+            self.classes(&Tensor::f_stack(&images, 0)?, count)?
         }
         .into_iter();
         // As many as images.
@@ -93,9 +136,27 @@ impl Predictor {
             .collect())
     }
 
+    /// What the network saw, with Grad-CAM over it.
+    fn explained(&self, values: &[f32], image: &Tensor) -> anyhow::Result<Drawing> {
+        let heat = self.model.explain(&image.f_unsqueeze(0)?)?;
+        let heat = heat.context("--explain needs a network whose answer comes from feature maps by pooling or flatten(), as a CNN's does")?;
+        let (
+            ImageShape {
+                channels,
+                height,
+                width,
+            },
+            input,
+        ) = (self.reader.shape(), &self.trained.images);
+        let mut drawing =
+            Drawing::of_values(values, [channels, height, width], &input.mean, &input.std);
+        drawing.heat(&heat, width);
+        Ok(drawing)
+    }
+
     /// For each image the likeliest classes.
     fn classes(&self, images: &Tensor, count: usize) -> anyhow::Result<Vec<Vec<Guess>>> {
-        let scores = self.model.forward(images, Pass::Evaluation)?;
+        let scores = tch::no_grad(|| self.model.forward(images, Pass::Evaluation))?;
         let probabilities = scores.f_softmax(-1, Kind::Double)?;
         let count = (count as i64).min(probabilities.size()[1]);
         let (likeliest, indexes) = probabilities.f_topk(count, -1, true, true)?;

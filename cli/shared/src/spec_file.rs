@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_common::partition::EpochPlan;
-use convoy_common::spec::{JobSpec, ModelSpec};
-use convoy_data::{ImageShape, Transform};
+use convoy_common::spec::{DataSpec, JobSpec, ModelSpec};
+use convoy_data::{ImageShape, Splits, Transform};
 use convoy_files::sha256_of;
 
 use crate::words::grouped;
@@ -77,10 +77,16 @@ pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<N
     Ok(Some(NetworkToSend { path, sha256 }))
 }
 
+/// With the inputs and targets that the network declares.
+pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
+    let task = convoy_network::task_of(model).context("model.file can't be used")?;
+    Ok(convoy_data::open_for(data, model.classes, task.as_ref())?)
+}
+
 /// Opens both splits, checks everything but the pixels, also against the network, and cuts the epochs.
 pub fn check_data(spec: &JobSpec) -> anyhow::Result<Workload> {
     let (data, seed) = (&spec.data, spec.training.seed);
-    let splits = convoy_data::open(data, spec.model.classes)?;
+    let splits = open_data(data, &spec.model)?;
     let shape = splits.train.shape();
     spec.model.check_images(shape.height, shape.width)?;
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;

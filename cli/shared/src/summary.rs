@@ -50,7 +50,7 @@ pub fn summarise(
         },
         coordinator_waits: progress.coordinator_waits,
         test_accuracy: evaluation
-            .filter(|e| e.samples > 0)
+            .filter(|e| e.samples > 0 && !e.without_accuracy)
             .map(|e| e.correct as f64 / e.samples as f64),
         test_loss: evaluation.map(|evaluation| evaluation.loss),
         metrics: evaluation

@@ -69,9 +69,18 @@ pub(crate) struct ModelArgument {
 pub(crate) struct PredictArguments {
     #[command(flatten)]
     pub(crate) model: ModelArgument,
-    /// Image files, or folders of them.
+    /// Image files, or folders of them; a manifest for a network with named inputs.
     #[arg(required = true, value_name = "IMAGE")]
     pub(crate) images: Vec<PathBuf>,
+    /// Draw masks and boxes over the images, as PNG files in this folder.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) draw: Option<PathBuf>,
+    /// Draw where a classifier found its answer (Grad-CAM), into the folder of --draw, or `explained`.
+    #[arg(long)]
+    pub(crate) explain: bool,
+    /// Leave out boxes with a lower score.
+    #[arg(long, value_name = "SCORE", default_value_t = 0.3)]
+    pub(crate) min_score: f32,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = ResultForm::Table)]
     pub(crate) output: ResultForm,

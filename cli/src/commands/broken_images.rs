@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use convoy_common::spec::{DataFiles, DataSpec, OnBroken};
+use convoy_common::spec::{DataFiles, DataSpec, ModelSpec, OnBroken};
 use convoy_data::{Dataset, Splits};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 /// Decodes every image of `format = "images"`. Why each one that can't be was refused, in the order of the samples.
-pub(super) fn broken_images(spec: &DataSpec, classes: Option<u32>) -> anyhow::Result<Vec<String>> {
+pub(super) fn broken_images(spec: &DataSpec, model: &ModelSpec) -> anyhow::Result<Vec<String>> {
     let mut spec = spec.clone();
     let DataFiles::Images(images) = &mut spec.files else {
         return Ok(Vec::new());
@@ -20,7 +20,7 @@ pub(super) fn broken_images(spec: &DataSpec, classes: Option<u32>) -> anyhow::Re
         train,
         test,
         validation,
-    } = convoy_data::open(&spec, classes)?;
+    } = convoy_cli::spec_file::open_data(&spec, model)?;
     let splits: Vec<_> = [train, test].into_iter().chain(validation).collect();
     Ok(broken_in_all(&splits))
 }

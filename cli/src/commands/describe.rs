@@ -158,8 +158,10 @@ pub(crate) fn progress(progress: &Progress) -> String {
     if progress.step > 0 {
         // One that is not finite is told by the steps that are skipped.
         let loss = progress.loss.map_or(f64::NAN, |loss| loss);
-        let accuracy = percent_roughly(progress.accuracy);
-        let _ = write!(line, ", loss {loss:.3}, accuracy {accuracy}");
+        let _ = write!(line, ", loss {loss:.3}");
+        if let Some(share) = progress.accuracy {
+            let _ = write!(line, ", accuracy {}", percent_roughly(share));
+        }
         let _ = write!(line, ", {}", rate(progress.images_per_second));
     }
     if progress.skipped > 0 {
@@ -174,15 +176,18 @@ fn evaluation(evaluation: &Evaluation) -> String {
         each.map(|(name, value)| format!(", {}", metric(name, *value)))
             .collect()
     };
-    let validation = evaluation.validation_accuracy;
-    let validation = validation.map_or_else(String::new, |share| {
-        let own = own(&evaluation.validation_metrics);
-        format!("; validation accuracy {}{own}", percent(share))
-    });
+    let validation = match (evaluation.validation_accuracy, evaluation.validation_loss) {
+        (Some(share), _) => format!("; validation accuracy {}", percent(share)),
+        (None, Some(loss)) => format!("; validation loss {loss:.3}"),
+        (None, None) => String::new(),
+    } + &own(&evaluation.validation_metrics);
+    let accuracy = evaluation
+        .accuracy()
+        .map(|share| format!("accuracy {}, ", percent(share)));
     format!(
-        "after step {}: accuracy {}, loss {:.3}{}{validation}",
+        "after step {}: {}loss {:.3}{}{validation}",
         grouped(evaluation.step),
-        percent(evaluation.accuracy()),
+        accuracy.unwrap_or_default(),
         evaluation.loss,
         own(&evaluation.metrics)
     )

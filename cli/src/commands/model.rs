@@ -1,16 +1,19 @@
 //! `convoy model export`: a PyTorch network becomes a file that workers train without Python.
 
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
+use convoy_cli::words::printable;
 use convoy_common::spec::ModelName;
-use convoy_network::{EXPORT_SCRIPT, python_of};
+use convoy_network::{NetworkError, NetworkFile, python_of, write_exporter};
 use convoy_output::answer;
 
 use crate::arguments::NetworkArguments;
 
-/// Has that Python write the file; what there is to say, it says itself. Built-in networks are written as Python.
+/// Has that Python write the file, and keeps it if workers can read it. Built-in networks are written as Python.
 pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<ExitCode> {
     let out = &arguments.out;
     anyhow::ensure!(
@@ -26,11 +29,38 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     if let Some(name) = built_in.find(|name| name.as_str() == arguments.source) {
         return write_python(name, out);
     }
+    let folder = tempfile::tempdir().context("there is no room for the exporter")?;
+    write_exporter(folder.path()).context("there is no room for the exporter")?;
+    let written = folder.path().join("net.graph");
+    if !run_exporter(folder.path(), arguments, &written)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    let file = NetworkFile::open(&written).map_err(|error| match error {
+        NetworkError::Unusable { reason, .. } => anyhow::anyhow!("{} {reason}", arguments.source),
+        NetworkError::File(error) => error.into(),
+    })?;
+    convoy_files::replace(out, |writer| {
+        io::copy(&mut File::open(&written)?, writer).map(drop)
+    })?;
+    let out = out.display();
+    answer(format_args!(
+        "{out}: {}; a training step gives the bits of PyTorch",
+        printable(&file.summary())
+    ));
+    answer(format_args!("next: convoy new FOLDER --network {out}"));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Whether it wrote the file; if not, it has said why.
+fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> anyhow::Result<bool> {
     // Of the active environment, if there is one.
     let usual = || PathBuf::from("python3");
     let python = arguments.python.clone().unwrap_or_else(usual);
     let mut command = Command::new(&python);
-    command.args(["-c", EXPORT_SCRIPT, &arguments.source, "--out"]);
+    command
+        .arg("-B")
+        .arg(exporter)
+        .args([&arguments.source, "--out"]);
     command.arg(out);
     command.args(["--seed", &arguments.seed.to_string()]);
     let numbers = [
@@ -50,10 +80,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
             python.display()
         )
     })?;
-    Ok(match ended.success() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    })
+    Ok(ended.success())
 }
 
 fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {

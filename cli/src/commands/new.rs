@@ -109,22 +109,58 @@ struct Lines {
     model: String,
     /// In `[data]`.
     data: String,
-    /// Whether only the last layer is trained.
-    is_frozen: bool,
+    recipe: Recipe,
+}
+
+/// What is trained.
+#[derive(Clone, Copy)]
+enum Recipe {
+    LastLayer,
+    Classifier,
+    /// A network with named inputs or targets, of which nobody knows which changes they bear.
+    Task,
+}
+
+impl Recipe {
+    /// The line about augmentation, and a comment on the learning rate.
+    fn lines(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Task => (
+                "# augment = { flip = true, random_resized_crop = [0.5, 1.0] }   # masks and boxes follow",
+                "",
+            ),
+            Self::LastLayer => (
+                "# augment = { preset = \"fine_tuning\" }   # when all layers are trained",
+                "                  # 0.005 when all layers are trained",
+            ),
+            Self::Classifier => (
+                "augment = { preset = \"scratch\" }        # random changes to training images",
+                "",
+            ),
+        }
+    }
 }
 
 fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
     let network = NetworkFile::open(file)?.network;
+    let path = match is_beside {
+        true => file.to_path_buf(),
+        false => std::path::absolute(file)?,
+    };
+    let model = format!("file = {}", quoted(&path)?);
+    if network.task.is_some() {
+        return Ok(Lines {
+            model,
+            data: String::new(),
+            recipe: Recipe::Task,
+        });
+    }
     let [channels, height, width] = network.images;
     anyhow::ensure!(
         height == width,
         "{} takes images of {height}x{width}, and folders of images give squares: export it with another --size",
         file.display()
     );
-    let path = match is_beside {
-        true => file.to_path_buf(),
-        false => std::path::absolute(file)?,
-    };
     let Preparation {
         resize,
         interpolation,
@@ -149,12 +185,15 @@ fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
     }
     // One that learnt nothing has nothing to keep.
     let can_freeze = network.is_trained && Split::of(&network, &network.evaluation).is_some();
-    let model = format!("file = {}", quoted(&path)?);
     let model = model + if can_freeze { FREEZE } else { "" };
     Ok(Lines {
         model,
         data,
-        is_frozen: can_freeze,
+        recipe: if can_freeze {
+            Recipe::LastLayer
+        } else {
+            Recipe::Classifier
+        },
     })
 }
 
@@ -190,23 +229,14 @@ fn spec(name: &str, folder: &Path, network: Option<&Lines>) -> anyhow::Result<St
             "name = \"resnet18\"\ninit = \"hf://timm/resnet18.a1_in1k\"   # pretrained on ImageNet{FREEZE}"
         ),
         data: String::new(),
-        is_frozen: true,
+        recipe: Recipe::LastLayer,
     };
     let Lines {
         model,
         data,
-        is_frozen,
+        recipe,
     } = network.unwrap_or(&usual);
-    let (augment, rate) = match is_frozen {
-        true => (
-            "# augment = { preset = \"fine_tuning\" }   # when all layers are trained",
-            "                  # 0.005 when all layers are trained",
-        ),
-        false => (
-            "augment = { preset = \"scratch\" }        # random changes to training images",
-            "",
-        ),
-    };
+    let (augment, rate) = recipe.lines();
     Ok(format!(
         r#"name = "{name}"
 

@@ -1,10 +1,11 @@
-//! `convoy predict`: classifies images.
+//! `convoy predict`: what a trained model says of images.
 
-pub(super) mod classifier;
 mod model_file;
+pub(super) mod predictor;
 pub(super) mod sheet;
+pub(super) mod tasks;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use comfy_table::Cell;
@@ -12,11 +13,11 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{percent, printable};
 use convoy_common::trained::Guess;
 use convoy_data::image_files;
-use convoy_output::answer;
+use convoy_output::{answer, notice};
 use serde::Serialize;
 
 use crate::arguments::{PredictArguments, ResultForm};
-use classifier::{Classifier, Guesses};
+use predictor::{Guesses, Predictor};
 
 /// Classes that are told of each image.
 const CLASSES: usize = 5;
@@ -63,15 +64,41 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     for named in &arguments.images {
         images.extend(image_files(named)?);
     }
+    let usual = arguments.explain.then_some(Path::new("explained"));
+    let folder = arguments.draw.as_deref().or(usual);
+    let mut predictor = Predictor::start(&arguments.model, folder)?;
+    let code = if predictor.has_task {
+        anyhow::ensure!(
+            !arguments.explain,
+            "--explain is for classifiers of images; --draw FOLDER shows what this network finds"
+        );
+        tasks::predict(&mut predictor, arguments)?
+    } else {
+        anyhow::ensure!(
+            folder.is_none() || arguments.explain,
+            "a classifier has no masks or boxes to draw: add --explain for Grad-CAM"
+        );
+        classify(&mut predictor, &images, arguments.output)?
+    };
+    if let Some(folder) = folder {
+        notice(format_args!("the pictures are in {}", folder.display()));
+    }
+    Ok(code)
+}
+
+fn classify(
+    predictor: &mut Predictor,
+    images: &[PathBuf],
+    form: ResultForm,
+) -> anyhow::Result<ExitCode> {
     anyhow::ensure!(!images.is_empty(), "there are no images in these folders");
-    let mut classifier = Classifier::start(&arguments.model)?;
-    let guesses = classifier.classify(&images, CLASSES)?;
-    let names = classifier.classes();
+    let guesses = predictor.classify(images, CLASSES)?;
+    let names = predictor.classes();
     let predictions = images.iter().zip(guesses);
     let predictions: Vec<Prediction> = predictions
         .map(|(image, guesses)| Prediction::of(image, guesses, names))
         .collect();
-    match arguments.output {
+    match form {
         ResultForm::Table => answer(list(&COLUMNS, false, &predictions)),
         ResultForm::Json => {
             let predictions = &predictions;

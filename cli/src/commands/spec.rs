@@ -32,7 +32,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         arguments.spec.display()
     ));
     if let Some(names) = workload.map(|workload| workload.class_names)
-        && !names.is_empty()
+        && names.len() > 1
     {
         answer(class_list(&names));
     }
@@ -45,7 +45,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
 /// Names every image that can't be decoded; they are an error where training would end with them.
 fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
     const MOST: usize = 20;
-    let broken = broken_images(&spec.data, spec.model.classes)?;
+    let broken = broken_images(&spec.data, &spec.model)?;
     for reason in broken.iter().take(MOST) {
         notice(printable(reason));
     }

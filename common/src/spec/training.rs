@@ -23,7 +23,8 @@ pub struct TrainingSpec {
     #[garde(range(min = 1, max = 1_000_000))]
     pub patience: Option<u32>,
     /// What makes an epoch the best one, for `patience`, `checkpoints.keep_best` and `convoy fetch --best`: `"accuracy"`, `"loss"` (the lowest), or a metric
-    /// of the network in `model.file`, by its name. It is taken from the validation split, or the test split if there is no other. Default: `"accuracy"`.
+    /// of the network in `model.file`, by its name. It is taken from the validation split, or the test split if there is no other. Default: `"accuracy"`; `"loss"`
+    /// for a network that declares inputs or targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(length(min = 1, max = MAX_METRIC_NAME_BYTES))]
     pub best_by: Option<String>,
@@ -83,6 +84,11 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.01, max = 1.0))]
     pub gce_q: Option<f64>,
+    /// Adversarial training (FGSM): a first pass finds the gradient of the loss with respect to the images, and the step learns from images that are
+    /// moved by so much along its sign, where 1 is from black to white. 8/255 is 0.031. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 0.0001, max = 1.0))]
+    pub adversarial_epsilon: Option<f64>,
     /// Threads of each worker that read, decode and change images. Default: 1; with `format = "images"` on a GPU, 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 256))]

@@ -20,8 +20,8 @@ pub struct CurvePoint {
     pub unix_ms: u64,
     /// Of this step, over all workers; null where it is not finite.
     pub loss: Option<f32>,
-    /// Share of right answers in this step, from 0 to 1.
-    pub accuracy: f32,
+    /// Share of right answers in this step, from 0 to 1; null for a network that declares inputs or targets.
+    pub accuracy: Option<f32>,
     /// Over all workers, without evaluations and checkpoints.
     pub images_per_second: f32,
 }
@@ -32,7 +32,7 @@ impl From<v1::CurveReply> for Curve {
             step: point.step,
             unix_ms: point.unix_ms,
             loss: Some(point.loss).filter(|loss| loss.is_finite()),
-            accuracy: point.accuracy,
+            accuracy: Some(point.accuracy).filter(|share| *share >= 0.0),
             images_per_second: point.images_per_second,
         });
         Self {

@@ -72,8 +72,8 @@ pub struct Progress {
     pub epochs: u32,
     /// Of the newest step that is known, over all workers; null where it is not finite.
     pub loss: Option<f64>,
-    /// Share of right answers in that step, from 0 to 1.
-    pub accuracy: f64,
+    /// Share of right answers in that step, from 0 to 1; null for a network that declares inputs or targets.
+    pub accuracy: Option<f64>,
     /// Over all workers, without evaluations and checkpoints.
     pub images_per_second: f64,
     /// Samples of all completed steps.
@@ -118,9 +118,9 @@ pub struct Evaluation {
     pub step: u64,
     /// Samples looked at.
     pub samples: u64,
-    /// Right answers.
-    pub correct: u64,
-    /// Mean cross-entropy per sample.
+    /// Right answers; null for a network that declares inputs or targets.
+    pub correct: Option<u64>,
+    /// Mean per sample: cross-entropy, or the loss of such a network.
     pub loss: f64,
     /// Share of right answers over the validation split, from 0 to 1; null without one.
     pub validation_accuracy: Option<f64>,
@@ -135,8 +135,8 @@ pub struct Evaluation {
 impl Evaluation {
     /// Share of right answers, from 0 to 1.
     #[must_use]
-    pub fn accuracy(&self) -> f64 {
-        self.correct as f64 / self.samples.max(1) as f64
+    pub fn accuracy(&self) -> Option<f64> {
+        Some(self.correct? as f64 / self.samples.max(1) as f64)
     }
 }
 
@@ -211,7 +211,7 @@ impl From<v1::JobView> for Job {
             test_accuracy: evaluations
                 .iter()
                 .find(|evaluation| evaluation.step == manifest.step)
-                .map(Evaluation::accuracy),
+                .and_then(Evaluation::accuracy),
             ..Checkpoint::from(manifest)
         });
         let checkpoints = checkpoints.collect();
@@ -228,7 +228,7 @@ impl From<v1::JobView> for Job {
             workers,
             progress: view.progress.map(Progress::from),
             goodput: view.goodput.map(Goodput::from),
-            test_accuracy: evaluations.last().map(Evaluation::accuracy),
+            test_accuracy: evaluations.last().and_then(Evaluation::accuracy),
             evaluations,
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
             checkpoints,
@@ -266,7 +266,7 @@ impl From<v1::Progress> for Progress {
             epoch: progress.epoch,
             epochs: progress.epochs,
             loss: Some(progress.loss).filter(|loss| loss.is_finite()),
-            accuracy: progress.accuracy,
+            accuracy: Some(progress.accuracy).filter(|share| *share >= 0.0),
             images_per_second: progress.images_per_second,
             samples: progress.samples,
             step_seconds: progress.step_seconds,
@@ -305,10 +305,11 @@ impl From<v1::Evaluation> for Evaluation {
             validation_metrics: validated.collect(),
             step: evaluation.step,
             samples: evaluation.samples,
-            correct: evaluation.correct,
+            correct: (!evaluation.without_accuracy).then_some(evaluation.correct),
             loss: evaluation.loss,
             validation_accuracy: evaluation
                 .validation
+                .filter(|_| !evaluation.without_accuracy)
                 .map(|counts| counts.correct as f64 / counts.samples.max(1) as f64),
             validation_loss: evaluation.validation.map(|counts| counts.loss),
             metrics: metrics

@@ -37,10 +37,19 @@ export function shownState({ state, workers_training: training }) {
   return state === 'training' && training === 0 ? 'recovering' : state;
 }
 
+/**
+ * Steps with their test accuracy; none of a network that declares inputs or targets.
+ * @param {{step: number, correct: ?number, samples: number}[]} evaluations
+ * @returns {number[][]}
+ */
+export function testAccuracies(evaluations) {
+  return evaluations.flatMap(({ step, correct, samples }) => (correct === null ? [] : [[step, correct / samples]]));
+}
+
 /** The best test accuracy of the evaluations that are kept, and how many these are; null before the first. */
 export function bestAccuracy({ evaluations }) {
-  if (evaluations.length === 0) return null;
-  return { share: Math.max(...evaluations.map(({ correct, samples }) => correct / samples)), of: evaluations.length };
+  const shares = testAccuracies(evaluations).map(([, share]) => share);
+  return shares.length === 0 ? null : { share: Math.max(...shares), of: shares.length };
 }
 
 function has(job, words) {

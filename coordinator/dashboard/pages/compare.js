@@ -1,7 +1,7 @@
 // Two jobs beside each other: their curves, what their specs say differently, and what came of it.
 
 import { Refused, insist } from '../api/ask.js';
-import { bestAccuracy, shownState } from '../api/jobs.js';
+import { bestAccuracy, shownState, testAccuracies } from '../api/jobs.js';
 import { watch } from '../api/live.js';
 import { chart } from '../parts/chart.js';
 import { jobLink } from '../parts/links.js';
@@ -114,7 +114,7 @@ function curves(sides) {
   const share = (value, isTick) => (isTick ? percentTick(value) : percent(value, 2));
   return h('div', { class: 'charts is-two' },
     chart({ ...common, name: 'Training loss', series: all('loss', ofCurve('loss')), words: (value, isTick) => (isTick ? short(value) : loss(value)) }),
-    chart({ ...common, name: 'Test accuracy', series: all('test', ({ job }) => job.evaluations.map((one) => [one.step, one.correct / one.samples]), true), words: share }),
+    chart({ ...common, name: 'Test accuracy', series: all('test', ({ job }) => testAccuracies(job.evaluations), true), words: share }),
     chart({ ...common, name: 'Training accuracy', series: all('accuracy', ofCurve('accuracy')), words: share }),
     chart({ ...common, name: 'Images/s', fromZero: true, series: all('speed', ofCurve('images_per_second')), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
 }

@@ -127,7 +127,8 @@ function summary(job) {
   const validation = job.evaluations.at(-1)?.validation_accuracy ?? null;
   return [
     ['Loss', loss(known?.loss), 'newest step'],
-    ['Test accuracy', percent(accuracy, 2), best ? `best of ${count(best.of, 'evaluation')}: ${percent(best.share, 2)}` : 'not evaluated yet'],
+    ...(known?.accuracy === null ? Object.entries(job.evaluations.at(-1)?.metrics ?? {}) : []).slice(0, 2).map(([name, value]) => [name, loss(value), 'newest evaluation']),
+    known?.accuracy !== null && ['Test accuracy', percent(accuracy, 2), best ? `best of ${count(best.of, 'evaluation')}: ${percent(best.share, 2)}` : 'not evaluated yet'],
     validation !== null && ['Validation accuracy', percent(validation, 2), 'newest evaluation'],
     ['Images/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'all workers together'],
     ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],

@@ -115,8 +115,10 @@ pub fn outcome(job: &Job) -> String {
                 false => count(trained, "epoch"),
             };
             let tested = job.evaluations.last().map_or_else(String::new, |last| {
-                let (percent, correct, samples) =
-                    (last.accuracy_percent(), last.correct, last.samples);
+                let Some(percent) = last.accuracy_percent() else {
+                    return format!("; test loss {:.4}", last.loss);
+                };
+                let (correct, samples) = (last.correct, last.samples);
                 format!("; test accuracy {percent:.2} % ({correct} of {samples})")
             });
             let saved = job

@@ -160,7 +160,8 @@ pub enum Fact {
         workers: u32,
     },
     Evaluated {
-        correct: u64,
+        /// None for a network without an accuracy.
+        correct: Option<u64>,
         samples: u64,
     },
     CheckpointSaved,

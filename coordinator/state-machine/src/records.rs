@@ -140,7 +140,7 @@ pub struct Progress {
     pub steps: u64,
     /// Mean loss of the most recent reported step.
     pub loss: f64,
-    /// Training accuracy of the most recent reported step, 0 to 1.
+    /// Training accuracy of the most recent reported step, 0 to 1; negative for a network that has none.
     pub accuracy: f64,
     /// Images per second since training began, without evaluation and checkpoints.
     pub images_per_second: f64,
@@ -185,6 +185,9 @@ pub struct Evaluation {
     /// Where something else than right answers decides which state is the best: the higher, the better.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score: Option<u64>,
+    /// The network declares inputs or targets: `correct` says nothing, and `loss` is its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_accuracy: bool,
 }
 
 /// A metric that a network has of its own.
@@ -266,12 +269,8 @@ impl Evaluation {
 
     /// Percentage of samples that were classified correctly; 0 without samples.
     #[must_use]
-    pub fn accuracy_percent(&self) -> f64 {
-        if self.samples == 0 {
-            0.0
-        } else {
-            100.0 * self.correct as f64 / self.samples as f64
-        }
+    pub fn accuracy_percent(&self) -> Option<f64> {
+        (!self.without_accuracy).then(|| 100.0 * self.correct as f64 / self.samples.max(1) as f64)
     }
 }
 

@@ -11,7 +11,7 @@ use image::{DynamicImage, ImageFormat, Rgb, RgbImage};
 /// Ends the name of a manifest.
 const KINDS: [&str; 3] = ["csv", "tsv", "jsonl"];
 
-fn spec(folder: &Path) -> DataSpec {
+pub(crate) fn spec(folder: &Path) -> DataSpec {
     let images = ImagesSpec {
         image_size: Some(8),
         ..ImagesSpec::new(folder.to_path_buf(), Some(folder.to_path_buf()))

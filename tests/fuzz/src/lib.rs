@@ -7,6 +7,7 @@
 //! from the bytes alone.
 
 mod access;
+mod annotations;
 mod checkpoints;
 mod datasets;
 mod directives;
@@ -87,7 +88,7 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 32] = [
+pub const TARGETS: [Target; 33] = [
     target_of(
         "job-spec-toml",
         "a user's file; what is read is the same when it is written and read again, as TOML and as JSON",
@@ -243,6 +244,12 @@ pub const TARGETS: [Target; 32] = [
         "a table of images and their classes; every sample that it lists has one",
         images::manifest,
         images::manifests,
+    ),
+    target_of(
+        "annotation",
+        "a mask, or boxes of VOC, COCO or YOLO; samples have the declared sizes, or the file is named",
+        annotations::annotation,
+        annotations::annotations,
     ),
     target_of(
         "image-archive",

@@ -1,6 +1,7 @@
 //! Networks of the user's own.
 
 use convoy_network::{Computation, Description, NetworkFile, Split, example};
+use serde_json::json;
 
 const IMAGES: [usize; 3] = [1, 8, 8];
 const CLASSES: u32 = 4;
@@ -36,5 +37,11 @@ fn is_sound(network: &Description, computation: &Computation) {
 
 pub(crate) fn descriptions() -> Vec<Vec<u8>> {
     let whole = example::description(IMAGES, CLASSES);
-    vec![whole.to_string().into_bytes()]
+    let mut named = whole.clone();
+    named["task"] = json!({"targets": [{"name": "label", "kind": "class"}], "predictions": [{"name": "label", "values": CLASSES}]});
+    named["loss"] = json!({"inputs": [null, null], "calls": [], "output": 0});
+    named["prediction"] = json!({"inputs": [null], "calls": [], "output": 0});
+    [whole, named]
+        .map(|one| one.to_string().into_bytes())
+        .into()
 }

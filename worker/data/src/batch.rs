@@ -60,6 +60,8 @@ pub struct Batch {
     pub layout: Layout,
     /// Classes, one per image; [`NO_LABEL`] where there is nothing to learn.
     pub labels: Vec<i64>,
+    /// For each of [`Sample::fields`](crate::Sample::fields) the values of all samples, one after the other.
+    pub fields: Vec<Vec<f32>>,
     /// The samples, by their index in the split; none where images were made up.
     pub samples: Vec<u64>,
     /// Wrapping sum of [`sample_hash`] over the entries of the epoch, which are samples as a rule: what the accounting adds up.
@@ -98,6 +100,7 @@ pub(crate) struct Buffers {
     images: AlignedFloats,
     stored: Option<StoredImages>,
     labels: Vec<i64>,
+    fields: Vec<Vec<f32>>,
     samples: Vec<u64>,
 }
 
@@ -107,6 +110,7 @@ impl From<Batch> for Buffers {
             images: batch.images,
             stored: batch.stored,
             labels: batch.labels,
+            fields: batch.fields,
             samples: batch.samples,
         }
     }
@@ -163,16 +167,13 @@ impl BatchMaker {
             mut images,
             stored,
             mut labels,
+            mut fields,
             mut samples,
         } = buffers;
         let leaves_the_rest = self.transform.is_left_to_a_gpu();
-        let mut stored = leaves_the_rest.then(|| {
-            let mut stored = stored.unwrap_or_else(|| self.transform.stored());
-            stored.pixels.clear();
-            stored.placements.clear();
-            stored
-        });
+        let mut stored = leaves_the_rest.then(|| self.emptied(stored));
         labels.clear();
+        fields.iter_mut().for_each(Vec::clear);
         samples.clear();
         // Where it takes new memory, then for one more: micro-batches differ by a sample, and the largest need not come first.
         if labels.capacity() < count {
@@ -188,13 +189,7 @@ impl BatchMaker {
             if stopped.load(Ordering::Relaxed) {
                 return Err(DataError::Stopped);
             }
-            let entry = order
-                .as_ref()
-                .map_or(position, |order| order.sample_at(position));
-            let index = match &self.balanced {
-                Some(epochs) => epochs.sample(request.epoch, entry),
-                None => entry,
-            };
+            let (entry, index) = self.at(order.as_ref(), request.epoch, position);
             let draws = self.draws(request.step, position);
             let sample = self.dataset.get(index as usize, draws)?;
             let (pixels, step) = (&*sample.pixels, request.step);
@@ -204,6 +199,7 @@ impl BatchMaker {
                 (None, None) => unreachable!("there is room for every image"),
             }
             labels.push(sample.label.map_or(NO_LABEL, i64::from));
+            append(&mut fields, &sample.fields);
             samples.push(index);
             sample_hash_sum = sample_hash_sum.wrapping_add(sample_hash(entry));
         }
@@ -213,9 +209,26 @@ impl BatchMaker {
             stored,
             layout: self.transform.layout(),
             labels,
+            fields,
             samples,
             sample_hash_sum,
         })
+    }
+
+    fn emptied(&self, stored: Option<StoredImages>) -> StoredImages {
+        let mut stored = stored.unwrap_or_else(|| self.transform.stored());
+        stored.pixels.clear();
+        stored.placements.clear();
+        stored
+    }
+
+    /// The entry of the epoch at a position, and its sample.
+    fn at(&self, order: Option<&SampleOrder>, epoch: EpochIndex, position: u64) -> (u64, u64) {
+        let entry = order.map_or(position, |order| order.sample_at(position));
+        match &self.balanced {
+            Some(epochs) => (entry, epochs.sample(epoch, entry)),
+            None => (entry, entry),
+        }
     }
 
     fn checked_count(&self, positions: &Range<u64>) -> Result<usize, DataError> {
@@ -247,5 +260,12 @@ impl BatchMaker {
             }
             SampleOrdering::Sequential => None,
         }
+    }
+}
+
+fn append(fields: &mut Vec<Vec<f32>>, sample: &[Vec<f32>]) {
+    fields.resize_with(sample.len(), Vec::new);
+    for (all, values) in fields.iter_mut().zip(sample) {
+        all.extend_from_slice(values);
     }
 }

@@ -250,6 +250,7 @@ impl Dataset for CifarDataset {
         Ok(Sample {
             pixels: pixels.into(),
             label: Some(label.into()),
+            fields: Vec::new(),
         })
     }
 

@@ -32,12 +32,14 @@ impl fmt::Display for ImageShape {
 }
 
 /// One sample, its pixels as they are stored or nearly so.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Sample<'a> {
     /// Channel by channel, row by row; as many as [`ImageShape::values`] says, 0 is black.
     pub pixels: Cow<'a, [u8]>,
     /// Class, below [`Dataset::classes`]; none for a sample that can't be read, from which nothing is learned.
     pub label: Option<u32>,
+    /// The values of each of [`Task::fields`](convoy_common::task::Task::fields), where the network declares any.
+    pub fields: Vec<Vec<f32>>,
 }
 
 /// A split of a dataset: a fixed number of samples with random access from any thread.

@@ -124,6 +124,7 @@ impl Dataset for IdxDataset {
         Ok(Sample {
             pixels,
             label: Some(label),
+            fields: Vec::new(),
         })
     }
 

@@ -7,6 +7,7 @@ mod changes;
 mod classes;
 mod colours;
 mod decode;
+mod drawing;
 mod error;
 mod filters;
 mod folders;
@@ -23,12 +24,14 @@ mod rows;
 mod shards;
 mod sources;
 mod tables;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 mod tiff;
 mod view;
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,11 +40,13 @@ use convoy_common::spec::{DataSpec, HeldOut, ImagesSpec, OnBroken, is_remote};
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
+use crate::splits::Splits;
 
 use listing::{Found, Listing};
 use sources::Source;
 use view::View;
 
+pub use drawing::Drawing;
 pub use error::ImagesError;
 pub use folders::{FoundSplits, find_splits};
 pub use pack::{PackedSplit, Packing, pack, spec_lines};
@@ -58,11 +63,22 @@ pub(crate) struct ImagesDataset {
     on_broken: OnBroken,
 }
 
-/// The splits of a dataset.
-pub(crate) struct Opened {
-    pub(crate) train: ImagesDataset,
-    pub(crate) test: ImagesDataset,
-    pub(crate) validation: Option<ImagesDataset>,
+/// The samples of each split.
+struct Listed<S> {
+    train: S,
+    test: S,
+    validation: Option<S>,
+}
+
+impl<S> Listed<S> {
+    fn into_datasets<D: Dataset + 'static>(self, dataset: impl Fn(S) -> D) -> Splits {
+        let shared = |samples| Arc::new(dataset(samples)) as Arc<dyn Dataset>;
+        Splits {
+            train: shared(self.train),
+            test: shared(self.test),
+            validation: self.validation.map(shared),
+        }
+    }
 }
 
 /// Opens all splits.
@@ -70,34 +86,15 @@ pub(crate) fn open(
     spec: &ImagesSpec,
     data: &DataSpec,
     classes: Option<u32>,
-) -> Result<Opened, ImagesError> {
+) -> Result<Splits, ImagesError> {
     let Found {
         files,
         classes: names,
     } = find("data.train", &spec.train, None)?;
     let classes = checked_classes(&spec.train, &names, classes)?;
-    let mut train = files;
-    let mut taken = 0.0;
-    let mut held_out = |key, split, from| {
-        let files = match from {
-            HeldOut::Files(path) => find(key, path, Some(&names))?.files,
-            HeldOut::Share(share) => {
-                let (others, files) = train.split(taken..taken + share);
-                (train, taken) = (others, taken + share);
-                files
-            }
-        };
-        filled(&spec.train, split, files)
-    };
-    let test = held_out("data.test", "test", spec.test_split())?;
-    let validation = spec
-        .validation_split()
-        .map(|from| held_out("data.validation", "validation", from))
-        .transpose()?;
-    let train = filled(&spec.train, "training", train)?;
-    // Of a class without images nothing is known but its number.
-    let numbers = (names.len()..classes as usize).map(|class| class.to_string());
-    let names: Arc<[String]> = names.into_iter().chain(numbers).collect();
+    let of_path = |key, path: &Path| Ok(find(key, path, Some(&names))?.files);
+    let splits = split(spec, files, of_path, Listing::split, Listing::len)?;
+    let names = all_names(names, classes);
     let dataset = |files| ImagesDataset {
         files,
         names: Arc::clone(&names),
@@ -105,10 +102,48 @@ pub(crate) fn open(
         view: View::of(spec, data),
         on_broken: spec.on_broken,
     };
-    Ok(Opened {
-        train: dataset(train),
-        test: dataset(test),
-        validation: validation.map(dataset),
+    Ok(splits.into_datasets(dataset))
+}
+
+/// Of a class without images nothing is known but its number.
+fn all_names(names: Vec<String>, classes: u32) -> Arc<[String]> {
+    let numbers = (names.len()..classes as usize).map(|class| class.to_string());
+    names.into_iter().chain(numbers).collect()
+}
+
+/// Training, test and validation samples: from paths of their own, or as shares that are taken from the first.
+fn split<S>(
+    spec: &ImagesSpec,
+    mut train: S,
+    of_path: impl Fn(&'static str, &Path) -> Result<S, ImagesError>,
+    take: impl Fn(&S, Range<f64>) -> (S, S),
+    count: impl Fn(&S) -> usize,
+) -> Result<Listed<S>, ImagesError> {
+    let filled = |split, samples| match count(&samples) {
+        0 => Err(ImagesError::EmptySplit {
+            path: spec.train.clone(),
+            split,
+        }),
+        _ => Ok(samples),
+    };
+    let mut taken = 0.0;
+    let mut held_out = |key, split, from| match from {
+        HeldOut::Files(path) => filled(split, of_path(key, path)?),
+        HeldOut::Share(share) => {
+            let (others, samples) = take(&train, taken..taken + share);
+            (train, taken) = (others, taken + share);
+            filled(split, samples)
+        }
+    };
+    let test = held_out("data.test", "test", spec.test_split())?;
+    let validation = spec
+        .validation_split()
+        .map(|from| held_out("data.validation", "validation", from))
+        .transpose()?;
+    Ok(Listed {
+        train: filled("training", train)?,
+        test,
+        validation,
     })
 }
 
@@ -132,15 +167,6 @@ fn checked_classes(
         }),
         classes => Ok(classes.unwrap_or(found)),
     }
-}
-
-/// The files of a split, if there are any.
-fn filled(path: &Path, split: &'static str, files: Listing) -> Result<Listing, ImagesError> {
-    if files.len() == 0 {
-        let path = path.to_path_buf();
-        return Err(ImagesError::EmptySplit { path, split });
-    }
-    Ok(files)
 }
 
 /// The files of a split, with the classes that are known already or their own.
@@ -209,6 +235,7 @@ impl Dataset for ImagesDataset {
         Ok(Sample {
             pixels: Cow::Owned(pixels),
             label,
+            fields: Vec::new(),
         })
     }
 

@@ -37,14 +37,16 @@ pub use dataset::{Dataset, ImageShape, Sample};
 pub use draws::Draws;
 pub use error::DataError;
 pub use idx::MAX_IMAGE_SIDE_PX;
+pub use images::tasks::TaskDataset;
 pub use images::{
-    FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, decoding_digest, find_splits,
-    image_files, image_input, labelled_images, pack, spec_lines,
+    Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, decoding_digest,
+    find_splits, image_files, image_input, labelled_images, pack, spec_lines,
 };
+pub use normalisation::mean_and_std;
 pub use pipeline::Pipeline;
 pub use problem::FileProblem;
 pub use requests::{Evaluation, evaluation_requests, job_requests, training_requests};
-pub use splits::{Fingerprint, Splits, open};
+pub use splits::{Fingerprint, Splits, open, open_for};
 pub use storage::{MAX_DECOMPRESSED_BYTES, MAX_IN_MEMORY_BYTES};
 pub use stored::StoredImages;
 pub use transform::{Layout, Transform};

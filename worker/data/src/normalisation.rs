@@ -9,7 +9,8 @@ const IMAGENET: ([f32; 3], [f32; 3]) = ([0.485, 0.456, 0.406], [0.229, 0.224, 0.
 const UNKNOWN: (f32, f32) = (0.5, 0.25);
 
 /// What was said, or what is usual for such images.
-pub(crate) fn resolved(shape: ImageShape, mean: &[f32], std: &[f32]) -> (Vec<f32>, Vec<f32>) {
+#[must_use]
+pub fn mean_and_std(shape: ImageShape, mean: &[f32], std: &[f32]) -> (Vec<f32>, Vec<f32>) {
     let (usual_mean, usual_std) = match shape.channels {
         3 => (IMAGENET.0.to_vec(), IMAGENET.1.to_vec()),
         channels => (vec![UNKNOWN.0; channels], vec![UNKNOWN.1; channels]),
@@ -30,7 +31,7 @@ pub(crate) fn tables(
     mean: &[f32],
     std: &[f32],
 ) -> Result<Vec<[f32; 256]>, DataError> {
-    let (mean, std) = resolved(shape, mean, std);
+    let (mean, std) = mean_and_std(shape, mean, std);
     check(shape, &mean, &std)?;
     let channels = mean.iter().zip(&std);
     Ok(channels.map(|(mean, std)| table(*mean, *std)).collect())

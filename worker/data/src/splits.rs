@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use convoy_common::spec::{DataFiles, DataSpec, IdxPaths};
+use convoy_common::task::Task;
 
 use crate::cifar::{CifarDataset, CifarVersion};
 use crate::dataset::Dataset;
@@ -79,18 +80,25 @@ pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> 
         DataFiles::Idx(paths) => open_idx(paths, classes)?,
         DataFiles::Cifar10 { folder } => open_cifar(CifarVersion::Cifar10, folder, classes)?,
         DataFiles::Cifar100 { folder } => open_cifar(CifarVersion::Cifar100, folder, classes)?,
-        DataFiles::Images(images) => {
-            let opened = images::open(images, spec, classes)?;
-            let validation = opened.validation.map(|split| Arc::new(split) as _);
-            Splits {
-                train: Arc::new(opened.train),
-                test: Arc::new(opened.test),
-                validation,
-            }
-        }
+        DataFiles::Images(images) => images::open(images, spec, classes)?,
     };
     normalisation::tables(splits.train.shape(), &spec.mean, &spec.std)?;
     Ok(splits)
+}
+
+/// Opens the data of a job: with the inputs and targets that its network declares, or else as [`open`] does.
+///
+/// # Errors
+/// As [`open`], and if the data lack an input or target.
+pub fn open_for(
+    spec: &DataSpec,
+    classes: Option<u32>,
+    task: Option<&Task>,
+) -> Result<Splits, DataError> {
+    match task {
+        Some(task) => images::tasks::open(spec, task),
+        None => open(spec, classes),
+    }
 }
 
 fn open_idx(paths: &IdxPaths, classes: Option<u32>) -> Result<Splits, DataError> {

@@ -6,6 +6,7 @@ use convoy_checkpoint::{Dtype, TensorDescription};
 use convoy_common::best;
 use convoy_common::limits::{MAX_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::spec::MAX_IMAGE_SIZE_PX;
+use convoy_common::task::Task;
 
 use crate::description::{Computation, Description, Metric, Metrics, Role};
 
@@ -32,7 +33,7 @@ pub(crate) fn check<'t>(
     let most = MAX_IMAGE_SIZE_PX as usize;
     let is_usual = (1..=4).contains(&images[0])
         && images[1..].iter().all(|side| (1..=most).contains(side))
-        && (2..=MAX_CLASSES).contains(classes);
+        && (if description.task.is_some() { 1 } else { 2 }..=MAX_CLASSES).contains(classes);
     if !is_usual {
         return Err(format!(
             "it takes images of {images:?} and tells {classes} classes apart; at most 4 channels, {most} pixels a side and 2 to {MAX_CLASSES} classes are \
@@ -67,16 +68,54 @@ pub(crate) fn check<'t>(
     if let Some(head) = head.as_ref().filter(|head| !is_layer(head)) {
         return Err(format!("its last layer {head:?} has no weights"));
     }
-    check_calls(&description.training, 1, &roles)?;
-    check_calls(&description.evaluation, 1, &roles)?;
+    check_computations(description, &roles)
+}
+
+fn check_computations(
+    description: &Description,
+    roles: &BTreeMap<&str, Role>,
+) -> Result<(), String> {
+    let (inputs, targets) = match &description.task {
+        Some(task) => {
+            check_task(description, task)?;
+            (task.inputs.len(), task.targets.len())
+        }
+        None => (0, 1),
+    };
+    check_calls(&description.training, 1 + inputs, roles)?;
+    check_calls(&description.evaluation, 1 + inputs, roles)?;
     if let Some(loss) = &description.loss {
-        check_calls(loss, 2, &roles)?;
+        check_calls(loss, 1 + targets, roles)?;
+    }
+    if let Some(prediction) = &description.prediction {
+        check_calls(prediction, 1, roles)?;
     }
     if let Some(Metrics { each, sums }) = &description.metrics {
         check_metrics(each)?;
-        check_calls(sums, 2, &roles)?;
+        check_calls(sums, 1 + targets, roles)?;
     }
     Ok(())
+}
+
+fn check_task(description: &Description, task: &Task) -> Result<(), String> {
+    task.check()?;
+    if description.loss.is_none() || task.predictions.is_empty() != description.prediction.is_none()
+    {
+        return Err(
+            "it declares inputs or targets, and lacks the calls of its loss or predictions"
+                .to_owned(),
+        );
+    }
+    let names = description.metric_names();
+    let each: Vec<Metric> = names
+        .into_iter()
+        .map(|name| Metric { name, rows: 1 })
+        .collect();
+    if each.is_empty() {
+        Ok(())
+    } else {
+        check_metrics(&each)
+    }
 }
 
 fn check_metrics(each: &[Metric]) -> Result<(), String> {

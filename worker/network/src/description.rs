@@ -1,6 +1,8 @@
 //! What stands in the metadata of a network file.
 
 use convoy_common::spec::Interpolation;
+use convoy_common::task::Task;
+use convoy_metrics::Tally;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
@@ -36,9 +38,28 @@ pub struct Description {
     /// What evaluations tell of it besides accuracy and loss.
     #[serde(default)]
     pub metrics: Option<Metrics>,
+    /// Its named inputs and targets; none for a classifier of images.
+    #[serde(default)]
+    pub task: Option<Task>,
+    /// From its outputs to a row of [`Task::predictions`] for each sample.
+    #[serde(default)]
+    pub prediction: Option<Computation>,
 }
 
-/// Metrics of a network's own.
+impl Description {
+    /// Of its custom metrics, then of the standard ones of its predictions.
+    #[must_use]
+    pub fn metric_names(&self) -> Vec<String> {
+        let custom = self.metrics.iter().flat_map(|metrics| &metrics.each);
+        let standard = self.task.iter().flat_map(|task| Tally::new(task).names());
+        custom
+            .map(|metric| metric.name.clone())
+            .chain(standard)
+            .collect()
+    }
+}
+
+/// Custom metrics.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Metrics {
@@ -102,7 +123,7 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Computation {
-    /// Names of tensors; none for what changes from run to run: the images, or scores and labels.
+    /// Names of tensors; none for what changes from run to run: images and named inputs, or outputs and targets.
     pub inputs: Vec<Option<String>>,
     /// One after the other.
     pub calls: Vec<Call>,

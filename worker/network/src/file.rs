@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{CheckpointError, NETWORK_KEY, OwnedTensor, WeightsFile};
 use convoy_common::network::StateEntry;
+use convoy_common::spec::ModelSpec;
+use convoy_common::task::Task;
 use serde::Deserialize;
 
 use crate::check::check;
@@ -80,7 +82,10 @@ impl NetworkFile {
                 "has format version {version}, this Convoy reads version {VERSION}: write it again with `convoy model export` of this version"
             )));
         }
-        let network: Description = serde_json::from_str(&json).map_err(malformed)?;
+        let mut network: Description = serde_json::from_str(&json).map_err(malformed)?;
+        if let Some(task) = &mut network.task {
+            (task.images, task.classes) = (network.images, network.classes);
+        }
         check(&network, weights.tensors()).map_err(invalid)?;
         Ok(Self {
             network,
@@ -133,25 +138,42 @@ impl NetworkFile {
         }
     }
 
-    /// Of the metrics that it has of its own.
-    #[must_use]
-    pub fn metric_names(&self) -> Vec<String> {
-        let metrics = self.network.metrics.iter();
-        let each = metrics.flat_map(|metrics| &metrics.each);
-        each.map(|metric| metric.name.clone()).collect()
-    }
-
     /// What it is, in a few words.
     #[must_use]
     pub fn summary(&self) -> String {
-        let Description {
-            source,
-            training,
-            classes,
-            ..
-        } = &self.network;
-        let calls = training.calls.len();
-        format!("{source}, {calls} operations, {classes} classes")
+        let network = &self.network;
+        let weights: usize = self
+            .state()
+            .iter()
+            .flat_map(|entry| &entry.shape)
+            .map(|shape| shape.iter().product::<usize>())
+            .sum();
+        let mut text = format!(
+            "{}, {} operations",
+            network.source,
+            network.training.calls.len()
+        );
+        if network.classes > 1 {
+            text += &format!(", {} classes", network.classes);
+        }
+        text += &format!(", {:.2} million weights", weights as f64 / 1e6);
+        if network.task.as_ref().is_none_or(|task| !task.without_image) {
+            text += &format!(", images of {}", shown(network.images));
+        }
+        let fields = network
+            .task
+            .iter()
+            .flat_map(Task::fields)
+            .map(|field| field.name.clone());
+        for (what, names) in [
+            ("takes", fields.collect()),
+            ("metrics", network.metric_names()),
+        ] {
+            if !names.is_empty() {
+                text += &format!("; {what} {}", names.join(", "));
+            }
+        }
+        text
     }
 
     /// What a file of other weights for it should have; the rest is no matter of learning.
@@ -175,6 +197,15 @@ impl NetworkFile {
     pub fn read(&mut self, name: &str) -> Result<OwnedTensor, NetworkError> {
         Ok(self.weights.read(name).map_err(Box::new)?)
     }
+}
+
+/// The named inputs and targets of a job's network, if it declares any.
+///
+/// # Errors
+/// If its file can't be used.
+pub fn task_of(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
+    let file = model.file.as_deref().map(NetworkFile::open).transpose()?;
+    Ok(file.and_then(|file| file.network.task))
 }
 
 /// What is wrong where both a network and the job spec say what is minimised.

@@ -1,4 +1,4 @@
-//! Networks of the user's own, as `convoy model export` writes them (`export.py`).
+//! Networks of the user's own, as `convoy model export` writes them (`exporter/convoy_export`).
 //!
 //! A network file is a safetensors file: the weights under their names in the module's `state_dict()`, and in the metadata, as `convoy_network`, the
 //! computation as JSON ([`Description`]). It holds no code: a computation is a list of ATen calls, once for training and once for evaluation.
@@ -8,6 +8,9 @@
 //! ```
 //!
 //! A loss of its own, and its own metrics, are such lists too, from scores and labels.
+//!
+//! A network with a [`Task`](convoy_common::task::Task) takes its named inputs after the images, and its targets in the place of labels. Several
+//! outputs travel as one tensor, a row for each sample, which the calls of loss, metrics and predictions take apart again.
 //!
 //! Places are numbered: first the inputs, `null` for the images, then what each call makes. A call is the name of its operator, with the overload
 //! behind a dot, and a value for everything that it takes: `{"at": 3}` is what place 3 holds, `{"float": "1e-05"}` a number that is not whole,
@@ -19,6 +22,7 @@
 mod check;
 mod description;
 pub mod example;
+mod exporter;
 mod file;
 mod split;
 #[cfg(test)]
@@ -27,14 +31,13 @@ mod varying;
 
 use convoy_common::spec::ModelName;
 
+pub use convoy_common::task::MAX_FIELDS;
 pub use description::{
     Call, Computation, Description, Metric, Metrics, Preparation, Role, StateTensor, Value,
 };
-pub use file::{NetworkError, NetworkFile, two_losses};
-pub use split::Split;
-
-/// Writes such a file: a program for a Python that knows the network.
-pub const EXPORT_SCRIPT: &str = include_str!("export.py");
+pub use exporter::{EXPORTER, write_exporter};
+pub use file::{NetworkError, NetworkFile, task_of, two_losses};
+pub use split::{Split, poolings};
 
 /// The Python of a built-in network, for people who want to change it.
 #[must_use]

@@ -35,6 +35,38 @@ impl Split {
     }
 }
 
+/// Each call that may turn feature maps into features, and after which nothing else is needed of what came before; the last first.
+#[must_use]
+pub fn poolings(computation: &Computation) -> Vec<Split> {
+    const POOLINGS: [&str; 6] = [
+        "aten::adaptive_",
+        "aten::avg_pool2d",
+        "aten::mean",
+        "aten::amax",
+        "aten::flatten",
+        "aten::reshape",
+    ];
+    /// Earlier ones are inside the backbone.
+    const MOST: usize = 8;
+    let is_pooling = |index: &usize| {
+        POOLINGS
+            .iter()
+            .any(|name| computation.calls[*index].operator.starts_with(name))
+    };
+    let split = |first_call| {
+        Some(Split {
+            first_call,
+            place: needed(computation, first_call)?,
+        })
+    };
+    (0..computation.calls.len())
+        .rev()
+        .filter(is_pooling)
+        .take(MOST)
+        .filter_map(split)
+        .collect()
+}
+
 fn is_dropout(operator: &str) -> bool {
     operator == "aten::dropout"
 }

@@ -30,7 +30,11 @@ pub(super) fn evaluation(loaded: &Loaded) -> Evaluation {
             .validation
             .as_ref()
             .map_or(0, |split| split.len() as u64),
-        micro_batch: EVALUATION_BATCH,
+        micro_batch: match loaded.trainer.task() {
+            // Masks and feature maps of their size take more memory, and some losses depend on the batch.
+            Some(_) => loaded.plan.largest_shard(),
+            None => EVALUATION_BATCH,
+        },
     }
 }
 
@@ -40,8 +44,12 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
     let (data, seed) = (&spec.data, spec.training.seed);
     let layout = convoy_training::layout(spec.training.memory_format);
     let shape = splits.train.shape();
-    let mut changed = Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
     let mut plain = Transform::evaluation(shape, &data.mean, &data.std)?;
+    let mut changed = match loaded.trainer.task() {
+        // Its dataset moves images, since targets have to follow.
+        Some(_) => plain.clone(),
+        None => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
+    };
     if loaded.trainer.processor().is_gpu() {
         (changed, plain) = (changed.left_to_a_gpu(), plain.left_to_a_gpu());
     }

@@ -21,7 +21,7 @@ pub(crate) struct ClassResult {
     pub(crate) confused: Option<(String, u64)>,
 }
 
-/// Adds up what all members counted: a row for each class, a column for each answer.
+/// Adds up what all members counted in an evaluation.
 pub(super) fn of_all(
     own: Vec<i64>,
     group: &dyn Collective,

@@ -43,6 +43,7 @@ pub(super) struct Curves {
     /// That the network has of its own.
     metrics: Vec<String>,
     is_validated: bool,
+    has_accuracy: bool,
     /// Once this worker has come to rank 0.
     writer: Option<Writer>,
     /// What it writes to as long as it stays there.
@@ -64,6 +65,7 @@ impl Curves {
             total_steps: course.total_steps(),
             metrics: loaded.trainer.metric_names(),
             is_validated: loaded.splits.validation.is_some(),
+            has_accuracy: loaded.trainer.task().is_none(),
             writer: None,
             file: None,
             stepped: (0, Duration::ZERO),
@@ -82,6 +84,7 @@ impl Curves {
         if self.is_validated {
             curves.extend(self.of_split("validation"));
         }
+        curves.retain(|name| self.has(name));
         let Some(writer) = self.writer() else {
             return;
         };
@@ -153,6 +156,10 @@ impl Curves {
         names.map(move |name| Cow::Owned(format!("{split}/{name}")))
     }
 
+    fn has(&self, curve: &str) -> bool {
+        self.has_accuracy || !curve.ends_with("/accuracy")
+    }
+
     fn add(
         &self,
         step: StepIndex,
@@ -163,7 +170,11 @@ impl Curves {
             writer.add(Scalars {
                 at: SystemTime::now(),
                 step: step.0,
-                values: names.into_iter().zip(values.iter().copied()).collect(),
+                values: names
+                    .into_iter()
+                    .zip(values.iter().copied())
+                    .filter(|(name, _)| self.has(name))
+                    .collect(),
             });
         }
     }
@@ -224,6 +235,7 @@ mod tests {
             total_steps,
             metrics: Vec::new(),
             is_validated: false,
+            has_accuracy: true,
             writer: None,
             file: None,
             stepped: (0, Duration::ZERO),

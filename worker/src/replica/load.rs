@@ -27,6 +27,8 @@ pub(crate) enum LoadError {
     Classes(#[from] ClassWeightsDiffer),
     #[error(transparent)]
     Metric(#[from] UnknownMetric),
+    #[error("model.file: {0}")]
+    Network(#[from] convoy_network::NetworkError),
     #[error("model.init: {0}")]
     Hub(#[from] HubError),
     #[error(transparent)]
@@ -84,7 +86,8 @@ pub(crate) fn load(
     tch::set_num_threads(threads);
     // Until the canary has told what this processor computes.
     convoy_torch::use_deterministic_kernels(true).map_err(TrainingError::from)?;
-    let splits = convoy_data::open(&spec.data, spec.model.classes)?;
+    let task = convoy_network::task_of(&spec.model)?;
+    let splits = convoy_data::open_for(&spec.data, spec.model.classes, task.as_ref())?;
     let samples = splits.train.len() as u64;
     let plan = EpochPlan::new(
         samples,
@@ -104,7 +107,7 @@ pub(crate) fn load(
         "data and model are loaded"
     );
     Ok(Loaded {
-        best: Best::of(&spec.training, &trainer.metric_names())?,
+        best: Best::of(&spec.training, &trainer.metric_names(), trainer.task())?,
         balanced: balanced(&spec, &splits)?,
         spec,
         me,
@@ -147,6 +150,11 @@ fn trainer(
     })?;
     if let Some(epochs) = spec.model.freeze_epochs {
         trainer.thaw_at(StepIndex(u64::from(epochs) * course.steps_per_epoch));
+    }
+    if let Some(epsilon) = spec.training.adversarial_epsilon {
+        let (mean, std) =
+            convoy_data::mean_and_std(splits.train.shape(), &spec.data.mean, &spec.data.std);
+        trainer.train_adversarially(epsilon, &mean, &std)?;
     }
     if course.patience.is_some() {
         trainer.keep_best_evaluation();

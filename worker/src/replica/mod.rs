@@ -123,6 +123,8 @@ pub(crate) struct Evaluated {
     pub(crate) end: EpochEnd,
     /// Of the metrics that the network has of its own.
     pub(crate) metric_names: Vec<String>,
+    /// Whether the network has a task, so that no right answers were counted.
+    pub(crate) without_accuracy: bool,
     /// Where something else than right answers decides which epoch is the best: the higher, the better.
     pub(crate) score: Option<u64>,
     /// What it made of single classes; one member tells.

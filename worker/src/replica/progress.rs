@@ -85,7 +85,9 @@ impl Progress {
         self.reached(completed);
         self.epoch = epoch;
         self.loss = report.loss;
-        self.accuracy = report.correct as f64 / report.samples.max(1) as f64;
+        self.accuracy = report.correct.map_or(convoy_proto::NO_ACCURACY, |correct| {
+            correct as f64 / report.samples.max(1) as f64
+        });
         self.stepped_samples += report.samples;
         self.in_steps += took;
         self.time.step(members, report.samples, took);
@@ -175,7 +177,7 @@ mod tests {
     fn report(skipped: bool) -> StepReport {
         StepReport {
             samples: 100,
-            correct: 40,
+            correct: Some(40),
             loss: 1.5,
             skipped,
             runs: 1,

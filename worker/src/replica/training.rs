@@ -11,7 +11,7 @@ use convoy_common::goodput::Activity;
 use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, Rank};
 use convoy_common::ledger::EpochSums;
 use convoy_data::{DataError, Pipeline, Split};
-use convoy_membership::{Agenda, Due, Input, Member, Task, all_hold};
+use convoy_membership::{Agenda, Due, Input, Task, all_hold};
 use convoy_training::{Accounting, EvaluationCounts, ReduceTag, TrainingError};
 
 use super::batches::evaluation;
@@ -147,10 +147,10 @@ impl Training {
                 }
                 Task::Evaluate { epoch } => {
                     let validation = match self.loaded.splits.validation {
-                        Some(_) => Some(self.evaluate(Split::Validation, &joined.own, batches)?),
+                        Some(_) => Some(self.evaluate(Split::Validation, joined, batches)?),
                         None => None,
                     };
-                    let counts = self.evaluate(Split::Test, &joined.own, batches)?;
+                    let counts = self.evaluate(Split::Test, joined, batches)?;
                     let classes = self.class_results(joined)?;
                     self.spent_on(Activity::Evaluation);
                     self.tell_evaluation(epoch, (counts, validation), classes, teller);
@@ -227,12 +227,26 @@ impl Training {
     fn evaluate(
         &mut self,
         split: Split,
-        own: &Member,
+        joined: &Joined,
         batches: &mut Pipeline,
-    ) -> Result<EvaluationCounts, TrainingError> {
-        let count = evaluation(&self.loaded).batches(&self.loaded.plan, &own.shards, split);
+    ) -> Result<EvaluationCounts, Interruption> {
+        let cut = evaluation(&self.loaded);
+        let count = cut.batches(&self.loaded.plan, &joined.own.shards, split);
         let tag = self.tag(Phase::Evaluate);
-        self.loaded.trainer.evaluate(tag, count, batches)
+        let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
+        if let Some(mut tally) = self.loaded.trainer.take_tally() {
+            let sum = |own| classes::of_all(own, &*joined.ring, (tag.generation, tag.step));
+            tally
+                .join(counts.samples as usize, sum)
+                .map_err(JoinError::from)?;
+            counts.metrics.extend(
+                tally
+                    .results()
+                    .iter()
+                    .map(|metric| metric.value.unwrap_or(f64::NAN)),
+            );
+        }
+        Ok(counts)
     }
 
     /// What the newest evaluation made of single classes, if this member is to tell.
@@ -286,6 +300,7 @@ impl Training {
             generation: self.agenda.position().generation,
             score: self.score(&end),
             end,
+            without_accuracy: self.loaded.trainer.task().is_some(),
             metric_names: self.loaded.trainer.metric_names(),
             classes,
         }))

@@ -8,10 +8,13 @@ use std::ffi::{CString, c_char};
 use std::ops::Range;
 use std::ptr;
 
-use convoy_network::Value;
+use convoy_network::{MAX_FIELDS, Value};
 use tch::Tensor;
 
 use crate::{TorchError, sys};
+
+/// Images or outputs, and named inputs or targets.
+const MOST_GIVEN: usize = 1 + MAX_FIELDS;
 
 const OPERATION: &str = "run a network's calls";
 
@@ -111,14 +114,21 @@ impl Program {
     ///
     /// # Errors
     /// If an operator refuses what it gets.
-    pub fn run<const N: usize>(
+    ///
+    /// # Panics
+    /// If more is given than a checked network takes.
+    pub fn run<'t>(
         &self,
         calls: Range<usize>,
-        given: [(usize, &Tensor); N],
+        given: impl IntoIterator<Item = (usize, &'t Tensor)>,
         output: usize,
     ) -> Result<Tensor, TorchError> {
-        let places = given.map(|(place, _)| place);
-        let tensors = given.map(|(_, tensor)| sys::pointer(tensor));
+        let (mut places, mut tensors) = ([0; MOST_GIVEN], [ptr::null_mut(); MOST_GIVEN]);
+        let mut count = 0;
+        for (place, tensor) in given {
+            (places[count], tensors[count]) = (place, sys::pointer(tensor));
+            count += 1;
+        }
         let mut out = ptr::null_mut();
         // SAFETY: the program is used by one thread at a time, and checks places and calls; the tensors live through the call, which
         // writes a handle of ours to `out`.
@@ -129,7 +139,7 @@ impl Program {
                 calls.end,
                 places.as_ptr(),
                 tensors.as_ptr(),
-                N,
+                count,
                 output,
                 &raw mut out,
             )

@@ -1,13 +1,14 @@
 //! The evaluation.
 
 use convoy_data::{Batch, NO_LABEL};
+use convoy_metrics::Tally;
 use convoy_torch::{Processor, forget_casts};
 use tch::{TchError, Tensor};
 
 use crate::confusions::Confusions;
 use crate::counts::Counts;
 use crate::error::TrainingError;
-use crate::loss::evaluation_sum;
+use crate::forward::{Computed, Given};
 use crate::metrics::MetricSums;
 use crate::model::{Model, Pass};
 use crate::reduce::ReduceTag;
@@ -17,40 +18,52 @@ use crate::trainer::{BatchSource, EvaluationCounts, Trainer};
 pub(crate) struct EvaluationSums {
     confusions: Option<Confusions>,
     pub(crate) metrics: Option<MetricSums>,
+    /// Of predictions, on the host.
+    tally: Option<Tally>,
 }
 
 impl EvaluationSums {
     pub(crate) fn of(model: &Model, classes: u32, processor: Processor) -> Self {
         Self {
-            confusions: Confusions::new(classes, processor.device()),
+            confusions: Confusions::new(classes, processor.device())
+                .filter(|_| model.task().is_none()),
+            tally: None,
             metrics: MetricSums::of(model, processor),
         }
     }
 
-    fn clear(&mut self) -> Result<(), TchError> {
+    fn clear(&mut self, model: &Model) -> Result<(), TchError> {
+        self.tally = model.task().map(Tally::new);
         self.confusions.as_mut().map_or(Ok(()), Confusions::clear)?;
         self.metrics.as_mut().map_or(Ok(()), MetricSums::clear)
     }
 
-    /// Adds a micro-batch. The network's own metrics see images with a label only.
+    /// Adds a micro-batch. A classifier's custom metrics see images with a label only.
     fn add(
         &mut self,
         model: &Model,
         batch: &Batch,
-        (scores, labels): (&Tensor, &Tensor),
+        given: &Given,
+        scores: &Tensor,
     ) -> Result<(), TchError> {
+        let labels = &given.labels;
+        if let Some(tally) = &mut self.tally {
+            tally.add(&batch.samples, &model.predictions(scores)?, &batch.fields);
+        }
         if let Some(confusions) = &mut self.confusions {
             confusions.add(scores, labels)?;
         }
         let Some(metrics) = &mut self.metrics else {
             return Ok(());
         };
-        let own = if batch.labels.contains(&NO_LABEL) {
+        let own = if model.task().is_some() {
+            model.metrics(scores, &given.fields.targets)
+        } else if batch.labels.contains(&NO_LABEL) {
             let labelled = labels.f_ge(0)?.f_nonzero()?.f_squeeze_dim(1)?;
             let [scores, labels] = [scores, labels].map(|all| all.f_index_select(0, &labelled));
-            model.metrics(&scores?, &labels?)
+            model.metrics(&scores?, &[labels?])
         } else {
-            model.metrics(scores, labels)
+            model.metrics(scores, std::slice::from_ref(labels))
         };
         own.map_or(Ok(()), |own| metrics.add(&own?))
     }
@@ -70,7 +83,7 @@ impl Trainer {
         self.enter(tag.step);
         self.gate.begin(tag);
         self.begin_counts().map_err(failure)?;
-        self.evaluated.clear().map_err(failure)?;
+        self.evaluated.clear(&self.model).map_err(failure)?;
         self.exchange_average()?;
         let counted = self.count_all(batches, source);
         self.exchange_average()?;
@@ -106,6 +119,20 @@ impl Trainer {
         counts.map_err(failure)
     }
 
+    /// Of the network's custom metrics, then of those in its tally.
+    #[must_use]
+    pub fn metric_names(&self) -> Vec<String> {
+        self.model
+            .own
+            .as_ref()
+            .map_or(Vec::new(), |own| own.metric_names.clone())
+    }
+
+    /// What this member counted of the predictions in the newest evaluation.
+    pub fn take_tally(&mut self) -> Option<Tally> {
+        self.evaluated.tally.take()
+    }
+
     fn count_all(
         &mut self,
         batches: usize,
@@ -132,13 +159,12 @@ impl Trainer {
     }
 
     fn evaluate_batch(&mut self, batch: &Batch, counts: &mut Counts) -> Result<(), TrainingError> {
-        let (images, labels) = self.inputs.fill(batch).map_err(failure)?;
-        let scores = self.scores(batch, &images, Pass::Evaluation)?;
-        let loss = evaluation_sum(&scores, &labels).map_err(failure)?;
+        let given = self.given(batch, Pass::Evaluation)?;
+        let Computed { outputs, loss } = self.forward(batch, &given, Pass::Evaluation)?;
         self.evaluated
-            .add(&self.model, batch, (&scores, &labels))
+            .add(&self.model, batch, &given, &outputs)
             .map_err(failure)?;
-        self.count(batch, &scores, &labels, &loss, counts)
+        self.count(batch, &outputs, &given.labels, &loss, counts)
             .map_err(failure)
     }
 }

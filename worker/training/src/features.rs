@@ -4,14 +4,10 @@
 
 use std::collections::HashMap;
 
-use convoy_common::spec::{AugmentSpec, Freeze, Precision};
+use convoy_common::spec::{AugmentSpec, Freeze};
 use convoy_data::{Batch, Split};
-use convoy_torch::{Autocast, CastTo};
 use tch::{Kind, TchError, Tensor};
 
-use crate::error::TrainingError;
-use crate::model::Pass;
-use crate::trainer::Trainer;
 use crate::trainer_spec::TrainerSpec;
 
 /// 1 GiB: ResNet-18 makes 512 features of an image, which is half a million images.
@@ -83,36 +79,5 @@ impl Features {
         let features = Tensor::f_from_slice(&all)?.f_view(shape.as_slice())?;
         self.shape = shape;
         Ok(features)
-    }
-}
-
-impl Trainer {
-    /// Class scores in f32, of a forward pass in the job's precision.
-    pub(crate) fn scores(
-        &mut self,
-        batch: &Batch,
-        images: &Tensor,
-        pass: Pass,
-    ) -> Result<Tensor, TrainingError> {
-        let torch = |source| TrainingError::Torch {
-            operation: "run the network",
-            source,
-        };
-        let autocast = match self.precision {
-            Precision::F32 => None,
-            Precision::Bf16 => Some(Autocast::new(self.processor, CastTo::Bf16)?),
-            Precision::F16 => Some(Autocast::new(self.processor, CastTo::F16)?),
-        };
-        let model = &self.model;
-        let features = match &mut self.features {
-            Some(known) if model.is_frozen && known.keep(batch) => {
-                known.of_batch(batch, images, |image| model.features(image, pass))
-            }
-            Some(_) | None => model.features(images, pass),
-        };
-        let scores = features.and_then(|features| model.scores(features, pass));
-        let scores = scores.map_err(torch)?;
-        drop(autocast);
-        scores.f_to_kind(Kind::Float).map_err(torch)
     }
 }

@@ -7,6 +7,7 @@
 //! reduced values alone.
 
 mod accuracy;
+mod adversary;
 mod average;
 mod buckets;
 mod buffers;
@@ -15,6 +16,8 @@ mod counts;
 mod error;
 mod evaluation;
 mod features;
+mod fields;
+mod forward;
 mod gate;
 mod gradients;
 mod handover;

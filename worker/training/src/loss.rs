@@ -89,7 +89,7 @@ impl Loss {
         mixed: Option<Mixed>,
     ) -> Result<Tensor, TchError> {
         let sum = |labels: &Tensor| {
-            let own = model.and_then(|model| model.loss(scores, labels));
+            let own = model.and_then(|model| model.loss(scores, std::slice::from_ref(labels)));
             own.unwrap_or_else(|| self.sum(scores, labels))
         };
         let own = sum(labels)?;

@@ -31,6 +31,11 @@ impl Marks {
             .f_eq_tensor(labels)?
             .f_logical_and(&best.f_ge(lowest)?)?;
         let _ = self.at(place::CORRECT).f_add_(&right.f_sum(Kind::Int64)?)?;
+        self.add_loss(loss)
+    }
+
+    /// Adds the summed loss of a micro-batch.
+    pub(crate) fn add_loss(&mut self, loss: &Tensor) -> Result<(), TchError> {
         let loss = loss.detach().f_to_kind(Kind::Double)?;
         self.add_not_finite(&loss.f_isfinite()?)?;
         let fixed = loss
@@ -92,6 +97,7 @@ mod tests {
             layout: Layout::Nhwc,
             labels: labels.to_vec(),
             samples: Vec::new(),
+            fields: Vec::new(),
             sample_hash_sum: 0,
         }
     }

@@ -32,7 +32,7 @@ pub(crate) struct Mixing {
 }
 
 /// How the labels of a micro-batch count after its images were mixed.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Mixed {
     /// What is left of each image; the rest comes from the image at the same distance from the batch's other end.
     pub(crate) own: f64,

@@ -13,6 +13,7 @@ use tch::{TchError, Tensor};
 
 use crate::counts::{CONTROL_ELEMENTS, Counts};
 use crate::error::TrainingError;
+use crate::forward::Computed;
 use crate::gradients::Verdict;
 use crate::loss_scale::LossScale;
 use crate::marks::Marks;
@@ -234,16 +235,10 @@ impl Trainer {
         watch: &mut Stopwatch,
     ) -> Result<(), TrainingError> {
         self.mark(ShardMark::Begins)?;
-        let (images, labels) = self.inputs.fill(batch).map_err(step_failure)?;
-        let mixed = self.mixing.apply(&batch.request, &images);
-        let mixed = mixed.map_err(step_failure)?;
-        let shard = batch.request.shard;
-        let seed = dropout_seed(self.seed, tag.step, shard);
-        let scores = self.scores(batch, &images, Pass::Training { seed })?;
-        let loss = self
-            .loss
-            .training_sum(Some(&self.model), &scores, &labels, mixed);
-        let loss = loss.map_err(step_failure)?;
+        let seed = dropout_seed(self.seed, tag.step, batch.request.shard);
+        let pass = Pass::Training { seed };
+        let given = self.given(batch, pass)?;
+        let Computed { outputs, loss } = self.forward(batch, &given, pass)?;
         let scaled = loss
             .f_div_scalar(batch_samples as f64 / scale.factor())
             .map_err(step_failure)?;
@@ -265,7 +260,7 @@ impl Trainer {
         counts.hash_sum = counts.hash_sum.wrapping_add(batch.sample_hash_sum);
         let share = batch.len() as f64 / batch_samples as f64;
         let kept = self.keep_buffers(share, counts);
-        let counted = kept.and_then(|()| self.count(batch, &scores, &labels, &loss, counts));
+        let counted = kept.and_then(|()| self.count(batch, &outputs, &given.labels, &loss, counts));
         watch.lap(|times| &mut times.backward);
         counted.map_err(step_failure)?;
         self.mark(ShardMark::IsDone)
@@ -298,11 +293,20 @@ impl Trainer {
         loss: &Tensor,
         counts: &mut Counts,
     ) -> Result<(), TchError> {
+        let classifies = self.model.task().is_none();
         if let Some(marks) = &mut self.marks {
             counts.samples += batch.len() as u64;
-            return marks.add(scores, labels, loss);
+            return if classifies {
+                marks.add(scores, labels, loss)
+            } else {
+                marks.add_loss(loss)
+            };
         }
-        let correct = self.accuracy.correct(scores, &batch.labels)?;
+        let correct = if classifies {
+            self.accuracy.correct(scores, &batch.labels)?
+        } else {
+            0
+        };
         counts.add(batch, correct, loss)
     }
 
@@ -350,7 +354,7 @@ impl Trainer {
         self.accounting.add(counts.samples, counts.hash_sum);
         Ok(StepReport {
             samples: counts.samples,
-            correct: counts.correct,
+            correct: self.task().is_none().then_some(counts.correct),
             loss: counts.mean_loss(),
             skipped,
             runs,

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use convoy_common::course::BestEvaluation;
 use convoy_common::ids::{EpochIndex, Generation, StepIndex};
 use convoy_common::spec::{Freeze, Precision};
+use convoy_common::task::Task;
 use convoy_data::{Batch, Pipeline};
 use convoy_torch::{FlatBuffer, GradientHooks, Processor, forget_casts};
 use tch::{Kind, TchError};
 
 use crate::accuracy::Accuracy;
+use crate::adversary::Adversary;
 use crate::average::Average;
 use crate::buffers::FlatBuffers;
 use crate::counts::CONTROL_ELEMENTS;
@@ -36,8 +38,8 @@ use crate::trainer_spec::TrainerSpec;
 pub struct StepReport {
     /// Samples of the step.
     pub samples: u64,
-    /// Samples whose class was the one with the highest score.
-    pub correct: u64,
+    /// Samples whose class was the one with the highest score; none for a network with a task.
+    pub correct: Option<u64>,
     /// Mean loss per sample.
     pub loss: f64,
     /// The gradients were not finite: the samples are consumed, nothing else changed.
@@ -57,7 +59,7 @@ pub struct EvaluationCounts {
     pub samples: u64,
     /// Samples whose class was the one with the highest score.
     pub correct: u64,
-    /// Mean cross-entropy per sample, without label smoothing.
+    /// Mean per sample: cross-entropy without label smoothing, or the loss of a network with a task.
     pub loss: f64,
     /// Values of the network's own metrics ([`Trainer::metric_names`]).
     pub metrics: Vec<f64>,
@@ -115,6 +117,7 @@ pub struct Trainer {
     pub(crate) loss: Loss,
     pub(crate) loss_scale: LossScale,
     pub(crate) mixing: Mixing,
+    pub(crate) adversary: Option<Adversary>,
     /// Of a GPU, whose times the host does not see.
     pub(crate) clock: Option<ShardClock>,
     /// Present if evaluation and export use an average of the weights.
@@ -172,7 +175,6 @@ impl Trainer {
     /// If the images don't fit the model or libtorch fails.
     pub fn new(spec: TrainerSpec) -> Result<Self, TrainingError> {
         let mut model = spec.build_model()?;
-        let features = Features::of(&spec);
         let processor = spec.processor;
         let named = &mut model.registry.parameters;
         let parameters = FlatParameters::adopt(named, spec.memory_format, processor)?;
@@ -188,13 +190,14 @@ impl Trainer {
         let average = Average::start(&spec.optimizer, &parameters.values, &buffers.live);
         let loss = Loss::of(&spec).map_err(preparation)?;
         let optimizer = Optimizer::new(
-            spec.optimizer,
-            spec.schedule,
+            spec.optimizer.clone(),
+            spec.schedule.clone(),
             &parameters.values,
             &parameters.gradients,
             Segment::of_model(&model.registry.parameters, &parameters.layout),
         )?;
         let mut trainer = Self {
+            features: Features::of(&spec),
             frozen_until: StepIndex(0),
             processor,
             model,
@@ -215,10 +218,10 @@ impl Trainer {
             loss,
             loss_scale: LossScale::new(spec.precision == Precision::F16),
             mixing: Mixing::new(spec.augment, spec.seed, processor),
+            adversary: None,
             clock: ShardClock::of(processor)?,
             average: average.map_err(preparation)?,
             accuracy: Accuracy::new(spec.model.outputs()),
-            features,
             evaluated,
             marks: processor.is_gpu().then(|| Marks::new(processor.device())),
             is_writing: false,
@@ -273,11 +276,10 @@ impl Trainer {
         self.model.own.as_ref().map(|own| own.json.as_str())
     }
 
-    /// Names of the metrics that the network has of its own.
+    /// The network's named inputs and targets. With them, no right answers are counted.
     #[must_use]
-    pub fn metric_names(&self) -> Vec<String> {
-        let own = self.model.own.iter().flat_map(|own| &own.metrics);
-        own.map(|metric| metric.name.clone()).collect()
+    pub fn task(&self) -> Option<&Task> {
+        self.model.task()
     }
 
     /// Where the time of the newest complete step went.

@@ -7,12 +7,11 @@ module itself goes to FOLDER/step.safetensors: images, the weight of each score 
 a library is missing.
 """
 import argparse
-import importlib.util
 import sys
 from pathlib import Path
 
 CLASSES = 10
-SCRIPT = Path(__file__).parents[3] / "worker/network/src/export.py"
+EXPORTER = Path(__file__).parents[3] / "worker/network/exporter"
 
 try:
     import safetensors.torch
@@ -25,16 +24,15 @@ except ImportError as error:
 
 
 def main(folder, source, size):
-    spec = importlib.util.spec_from_file_location("export", SCRIPT)
-    tool = importlib.util.module_from_spec(spec)
-    sys.modules["export"] = tool
-    spec.loader.exec_module(tool)
+    sys.path.insert(0, str(EXPORTER))
+    from convoy_export import main as tool
+
     torch.set_num_threads(1)
     torch.use_deterministic_algorithms(True, warn_only=True)
     made = argparse.Namespace(source=source, out=f"{folder}/net.graph", classes=CLASSES, size=(size, size), channels=None, seed=3, untrained=True)
     tool.export(made)
     torch.manual_seed(3)
-    network = tool.Network(tool.load(source, CLASSES, False).module.float()).train()
+    network = tool.prepared(tool.load(source, CLASSES, False), made, None).train()
     images = torch.randn(4, 3, size, size)
     torch.manual_seed(7)
     scores = network(images)

@@ -167,6 +167,19 @@ fn evaluation_line(evaluation: &v1::Evaluation) -> String {
             .map(|(one, value)| format!(", {}", metric(&one.name, Some(value))))
             .collect()
     };
+    if evaluation.without_accuracy {
+        let validation = validation.map_or_else(String::new, |counts| {
+            format!(
+                "; validation loss {:.4}{}",
+                counts.loss,
+                own(|metric| metric.validation)
+            )
+        });
+        return format!(
+            "evaluation after step {step}: loss {loss:.4}{}{validation}",
+            own(|metric| Some(metric.value))
+        );
+    }
     let validation = validation.map_or_else(String::new, |counts| {
         let share = counts.correct as f64 / counts.samples.max(1) as f64;
         let own = own(|metric| metric.validation);

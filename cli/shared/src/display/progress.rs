@@ -51,10 +51,12 @@ fn line(progress: &v1::Progress) -> String {
     ];
     if steps > 0 {
         parts.push(format!("loss {:.3}", progress.loss));
-        parts.push(format!(
-            "accuracy {}",
-            words::percent_roughly(progress.accuracy)
-        ));
+        if progress.accuracy >= 0.0 {
+            parts.push(format!(
+                "accuracy {}",
+                words::percent_roughly(progress.accuracy)
+            ));
+        }
         parts.push(words::rate(progress.images_per_second));
     }
     if let Some(left) = time_left(progress) {

@@ -16,7 +16,21 @@ impl Sheet {
         &mut self,
         cells: [String; N],
     ) -> anyhow::Result<()> {
-        Ok(self.0.write_record(cells.map(text))?)
+        self.with_numbers(cells, &[])
+    }
+
+    /// Numbers stay numbers, also negative ones.
+    pub(in crate::commands) fn with_numbers<const N: usize>(
+        &mut self,
+        cells: [String; N],
+        numbers: &[Option<f64>],
+    ) -> anyhow::Result<()> {
+        let numbers = numbers
+            .iter()
+            .map(|number| number.map_or_else(String::new, |number| number.to_string()));
+        Ok(self
+            .0
+            .write_record(cells.map(text).into_iter().chain(numbers))?)
     }
 
     pub(in crate::commands) fn print(self) -> anyhow::Result<()> {

@@ -104,10 +104,13 @@ class Resnet(nn.Module):
 
 def exported(config):
     """The module that a network file was made from, with random weights."""
-    tool = types.ModuleType("export")
-    sys.modules[tool.__name__] = tool
-    exec(config["exporter"], tool.__dict__)
-    return tool.Network(tool.load(config["source"], config["model"]["classes"], False).module.float()).train()
+    for file, text in config["exporter"][1:]:
+        tool = types.ModuleType(file.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
+        tool.__package__, sys.modules[tool.__name__] = "convoy_export", tool
+        exec(text, tool.__dict__)
+    classes = config["model"]["classes"]
+    loaded = tool.load(config["source"], classes, False)
+    return tool.Network(loaded.module.float(), tool.Task(loaded.module, loaded.images, classes)).train()
 
 
 def model(config):

@@ -1,6 +1,6 @@
 //! Which keys of `[training]` go together.
 
-use super::super::{Balance, BestIs, JobSpec, LossName, TrainingSpec};
+use super::super::{Balance, BestIs, Freeze, JobSpec, LossName, TrainingSpec};
 use super::path;
 use crate::best;
 use crate::document::Finding;
@@ -10,6 +10,7 @@ pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
     let findings = [
         best_by(job),
         best_is(spec),
+        frozen_adversary(job),
         balanced_twice(spec),
         foreign(
             spec,
@@ -51,6 +52,16 @@ fn best_is(spec: &TrainingSpec) -> Option<Finding> {
         Finding::value(path("training.best_is"), reason)
             .note("leave the key out, or name a metric of the network in training.best_by")
     })
+}
+
+fn frozen_adversary(job: &JobSpec) -> Option<Finding> {
+    (job.training.adversarial_epsilon.is_some() && job.model.freeze == Freeze::Backbone).then(
+        || {
+            let reason = "no gradient reaches the images through a frozen backbone";
+            Finding::value(path("training.adversarial_epsilon"), reason)
+                .note("leave this key out, or model.freeze")
+        },
+    )
 }
 
 fn balanced_twice(spec: &TrainingSpec) -> Option<Finding> {

@@ -41,9 +41,9 @@ fn metric_is_found_by_its_name_or_the_known_ones_are_named() {
         metric: 1,
         is: BestIs::Lowest,
     };
-    assert_eq!(Best::of(&spec("error"), &names), Ok(own));
-    assert_eq!(Best::of(&spec("loss"), &names), Ok(Best::Loss));
-    let refused = Best::of(&spec("f1"), &names).unwrap_err().to_string();
+    assert_eq!(Best::of(&spec("error"), &names, None), Ok(own));
+    assert_eq!(Best::of(&spec("loss"), &names, None), Ok(Best::Loss));
+    let refused = Best::of(&spec("f1"), &names, None).unwrap_err().to_string();
     let expected = "no metric \"f1\"; set one of [\"accuracy\", \"loss\", \"top5\", \"error\"]";
     assert!(refused.contains(expected), "{refused}");
 }

@@ -1,6 +1,7 @@
 // How a job's loss, accuracy and speed go, with what is told between two answers of the coordinators.
 
 import { now } from '../../api/clock.js';
+import { testAccuracies } from '../../api/jobs.js';
 import { chart } from '../../parts/chart.js';
 import { empty, loading } from '../../parts/panel.js';
 import { h } from '../../view/draw.js';
@@ -32,7 +33,7 @@ export function makeCurves() {
       ],
       accuracy: [
         { name: 'training', color: 'series-1', points: of('accuracy') },
-        { name: 'test', color: 'series-2', dots: true, points: tests((one) => one.correct / one.samples) },
+        { name: 'test', color: 'series-2', dots: true, points: testAccuracies(evaluations) },
       ],
       speed: [{ name: 'images/s', color: 'series-3', points: of('images_per_second') }],
       own: Object.keys(evaluations.at(-1)?.metrics ?? {}).map((name) => ({ name, series: metric(name) })),
@@ -76,7 +77,7 @@ export function makeCurves() {
       const common = { group: 'job', marks, wordsOfX: (step) => `step ${number(step)}` };
       return [h('div', { class: 'charts' },
         chart({ ...common, name: 'Loss', series: losses, words: (value, isTick) => (isTick ? short(value) : loss(value)) }),
-        chart({ ...common, name: 'Accuracy', series: accuracy, words: (value, isTick) => (isTick ? percentTick(value) : percent(value)) }),
+        accuracy[0].points.at(-1)[1] !== null && chart({ ...common, name: 'Accuracy', series: accuracy, words: (value, isTick) => (isTick ? percentTick(value) : percent(value)) }),
         chart({ ...common, name: 'Throughput', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
       own.length > 0 && h('div', { class: 'charts', 'aria-label': 'Metrics of the network' },
         own.map(({ name, series: points }) => chart({ ...common, name, series: points, words: (value, isTick) => (isTick ? tick(value) : loss(value)) }))),

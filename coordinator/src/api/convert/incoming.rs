@@ -330,6 +330,7 @@ fn evaluation(wire: v1::Evaluation) -> Evaluation {
         }),
         metrics: wire.metrics.into_iter().map(metric).collect(),
         score: wire.score,
+        without_accuracy: wire.without_accuracy,
     }
 }
 

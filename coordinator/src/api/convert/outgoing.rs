@@ -346,6 +346,7 @@ fn evaluation(evaluation: &Evaluation) -> v1::Evaluation {
         }),
         metrics: evaluation.metrics.iter().map(metric).collect(),
         score: evaluation.score,
+        without_accuracy: evaluation.without_accuracy,
     }
 }
 

@@ -58,6 +58,7 @@ impl Results {
             evaluation.validation = None;
             evaluation.metrics.clear();
             evaluation.score = None;
+            evaluation.without_accuracy = false;
         }
         if cx.job.evaluations.contains(&evaluation) {
             return;

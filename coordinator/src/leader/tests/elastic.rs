@@ -386,6 +386,7 @@ fn evaluation_counts_also_when_whoever_reported_it_first_is_gone() {
         validation: None,
         metrics: Vec::new(),
         score: None,
+        without_accuracy: false,
     };
     scene.report(
         0,

@@ -21,6 +21,7 @@ fn evaluated(scene: &mut Scene<InMemoryLog>, generation: u64, step: u64) -> usiz
         validation: None,
         metrics: Vec::new(),
         score: None,
+        without_accuracy: false,
     };
     let report = WorkerReport::Evaluated {
         generation: Generation(generation),

@@ -526,6 +526,7 @@ impl<L: Log> Scene<L> {
                 validation: None,
                 metrics: Vec::new(),
                 score: None,
+                without_accuracy: false,
             };
             self.report(
                 rank,

@@ -32,6 +32,7 @@ impl Command {
             | Self::CheckpointDeleted { .. } => ClusterVersion::ELASTIC,
             Self::RecordEvaluation { evaluation, .. }
                 if evaluation.validation.is_some()
+                    || evaluation.without_accuracy
                     || evaluation.score.is_some()
                     || !evaluation.metrics.is_empty() =>
             {

@@ -111,7 +111,7 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
         }
         Command::RecordEvaluation { by, evaluation } => {
             let fact = Fact::Evaluated {
-                correct: evaluation.correct,
+                correct: (!evaluation.without_accuracy).then_some(evaluation.correct),
                 samples: evaluation.samples,
             };
             (fact, About::job(&by.worker.job).at(evaluation.step))
@@ -222,6 +222,7 @@ fn over(cluster: &Cluster, id: &JobId) -> Option<Found> {
             tested: job
                 .evaluations
                 .last()
+                .filter(|last| !last.without_accuracy)
                 .map(|last| (last.correct, last.samples)),
         },
         JobPhase::Failed { reason } => Fact::JobFailed {

@@ -71,7 +71,11 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::GenerationStarted { .. } => {
             format!("generation {generation} trains from step {step}")
         }
-        Fact::Evaluated { correct, samples } => {
+        Fact::Evaluated { correct: None, .. } => format!("evaluated after step {step}"),
+        Fact::Evaluated {
+            correct: Some(correct),
+            samples,
+        } => {
             let accuracy = percent(*correct, *samples);
             format!("test accuracy {accuracy} after step {step}")
         }

@@ -278,6 +278,7 @@ pub(super) fn evaluation(step: u64, correct: u64) -> Evaluation {
         validation: None,
         metrics: Vec::new(),
         score: None,
+        without_accuracy: false,
     }
 }
 

@@ -116,7 +116,10 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
             .filter(|_| live > 0 || job.phase.is_over())
             .map(|progress| progress.images_per_second),
         loss: progress.map(|progress| progress.loss),
-        test_percent: job.evaluations.last().map(Evaluation::accuracy_percent),
+        test_percent: job
+            .evaluations
+            .last()
+            .and_then(Evaluation::accuracy_percent),
         times: job.times,
     }
 }

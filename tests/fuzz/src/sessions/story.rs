@@ -282,6 +282,7 @@ fn last_reports(rank: u32) -> [FromWorker; 3] {
             validation: Some(0.7),
         }],
         score: Some(1 << 63),
+        without_accuracy: false,
     };
     let slice = v1::Slice {
         rank,

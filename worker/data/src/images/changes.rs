@@ -2,16 +2,17 @@
 
 use convoy_common::spec::AugmentSpec;
 
-use super::{colours, filters, geometry, levels, policies};
+use super::geometry::Frame;
+use super::{colours, filters, levels, policies};
 use crate::draws::Draws;
 
 /// Deviations of torchvision's `GaussianBlur`, in pixels.
 const SIGMAS: [f64; 2] = [0.1, 2.0];
 
 /// Changes an image pixel by pixel. Numbers are drawn for what is asked for only.
-pub(super) fn apply(pixels: &mut [u8], side: usize, wanted: &AugmentSpec, draws: &mut Draws) {
+pub(super) fn apply(pixels: &mut [u8], frame: &mut Frame, wanted: &AugmentSpec, draws: &mut Draws) {
     if wanted.vertical_flip && draws.below(2) == 1 {
-        geometry::flip(pixels, side);
+        frame.flip(pixels);
     }
     if let Some(strengths) = wanted.color_jitter {
         colours::jitter(pixels, strengths, draws);
@@ -21,11 +22,11 @@ pub(super) fn apply(pixels: &mut [u8], side: usize, wanted: &AugmentSpec, draws:
     }
     if wanted.rotation > 0.0 {
         let degrees = draws.between(-wanted.rotation, wanted.rotation);
-        geometry::rotate(pixels, side, degrees);
+        frame.rotate(pixels, degrees);
     }
     if is_one_of(wanted.gaussian_blur, draws) {
         let [least, most] = SIGMAS;
-        filters::blur(pixels, side, draws.between(least, most));
+        filters::blur(pixels, frame.width, draws.between(least, most));
     }
     if is_one_of(wanted.autocontrast, draws) {
         levels::autocontrast(pixels);
@@ -34,14 +35,26 @@ pub(super) fn apply(pixels: &mut [u8], side: usize, wanted: &AugmentSpec, draws:
         levels::equalize(pixels);
     }
     if let Some(changes) = wanted.rand_augment {
-        policies::rand_augment(pixels, side, changes, draws);
+        policies::rand_augment(pixels, frame, changes, draws);
     }
     if wanted.trivial_augment_wide {
-        policies::trivial_augment_wide(pixels, side, draws);
+        policies::trivial_augment_wide(pixels, frame, draws);
     }
 }
 
 /// Whether this image is one of the share of images that something is done to.
 fn is_one_of(share: f64, draws: &mut Draws) -> bool {
     share > 0.0 && share > draws.between(0.0, 1.0)
+}
+
+/// `crop_padding` and `flip`, where targets have to follow. For other samples [`Transform`](crate::Transform) does both while it normalises.
+pub(super) fn place(pixels: &mut [u8], frame: &mut Frame, wanted: &AugmentSpec, draws: &mut Draws) {
+    let padding = u64::from(wanted.crop_padding);
+    if padding > 0 {
+        let shift = [(); 2].map(|()| draws.below(2 * padding + 1) as f64 - padding as f64);
+        frame.translate(pixels, shift);
+    }
+    if wanted.flip && draws.below(2) == 1 {
+        frame.mirror(pixels);
+    }
 }

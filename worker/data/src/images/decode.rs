@@ -61,12 +61,10 @@ fn decode_trusted(bytes: &[u8]) -> Result<RgbImage, String> {
     if format == ImageFormat::Tiff && !tiff::is_sound(bytes) {
         return Err("the file is damaged".to_owned());
     }
-    let most = MOST_BYTES_OF_ONE * bytes.len() as u64;
-    let most = most.clamp(LEAST_ALLOWED_BYTES, MOST_PIXEL_BYTES);
     let mut limits = Limits::default();
     limits.max_image_width = Some(MOST_SIDE_PX);
     limits.max_image_height = Some(MOST_SIDE_PX);
-    limits.max_alloc = Some(most);
+    limits.max_alloc = Some(most_decoded(bytes));
     reader.limits(limits.clone());
     let decoded = reader.into_decoder().and_then(|mut decoder| {
         limits.reserve(decoder.total_bytes())?;
@@ -77,6 +75,11 @@ fn decode_trusted(bytes: &[u8]) -> Result<RgbImage, String> {
         Ok(image.into_rgb8())
     });
     decoded.map_err(|error| error.to_string())
+}
+
+/// The most bytes that the pixels of this file may take.
+pub(super) fn most_decoded(bytes: &[u8]) -> u64 {
+    (MOST_BYTES_OF_ONE * bytes.len() as u64).clamp(LEAST_ALLOWED_BYTES, MOST_PIXEL_BYTES)
 }
 
 fn what_else(bytes: &[u8]) -> String {

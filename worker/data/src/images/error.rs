@@ -124,14 +124,27 @@ pub enum ImagesError {
         /// The first that is missing.
         path: PathBuf,
     },
-    /// A tar or Parquet file that can't be used.
+    /// An archive, or a file or folder with targets, that can't be used.
     #[error("{path:?} can't be used: {reason}")]
-    Archive {
+    Unusable {
         /// The file.
         path: PathBuf,
         /// Why not, and what to do.
         reason: String,
     },
+    /// A key of the job spec that does not go with named inputs and targets.
+    #[error(
+        "{key} does not go with a network that declares inputs or targets: {reason}; leave the key out"
+    )]
+    NotForTasks {
+        /// The key.
+        key: &'static str,
+        /// Why not.
+        reason: &'static str,
+    },
+    /// Such a network, and data that have nothing but classes.
+    #[error("a network that declares inputs or targets needs data.format = \"images\"")]
+    TaskNeedsImages,
     /// A file can't be written.
     #[error(transparent)]
     File(#[from] FileError),
@@ -159,4 +172,11 @@ pub(super) fn listed(names: &[String]) -> String {
         text += &format!(" and {} more", names.len() - MOST);
     }
     text
+}
+
+pub(super) fn unusable(path: &std::path::Path, reason: impl ToString) -> ImagesError {
+    ImagesError::Unusable {
+        path: path.to_path_buf(),
+        reason: reason.to_string(),
+    }
 }

@@ -100,6 +100,14 @@ impl Listing {
         self.places.push(place);
     }
 
+    /// With each image's index in the place of its label.
+    pub(super) fn numbered(self) -> Self {
+        Self {
+            labels: (0..).take(self.len()).collect(),
+            ..self
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.labels.len()
     }

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use convoy_common::document::text_of;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::classes::Classes;
 use super::error::{ImagesError, listed};
@@ -60,20 +60,57 @@ pub(super) fn read(path: &Path, known: Option<&[String]>) -> Result<Found, Image
 
 /// Its lines, whose files need not be there.
 pub(super) fn rows(path: &Path) -> Result<Vec<Row>, ImagesError> {
-    let ending = path.extension().unwrap_or_default().to_string_lossy();
-    if ending.eq_ignore_ascii_case("parquet") {
+    if has_ending(path, &["parquet"]) {
         return tables::rows(path);
     }
-    let bytes = bytes(path)?;
-    let text = text_of(&bytes, &path.display().to_string())?;
-    let rows = match &*ending.to_lowercase() {
-        "jsonl" | "ndjson" => json_rows(&text),
-        _ => table_rows(&text),
-    };
-    rows.map_err(|(line, reason)| wrong(path, line, reason))
+    let mut rows = Vec::new();
+    each_line(path, &[&FILES, &LABELS], &mut |line, cells| {
+        let value = |names: &[&str], what: &str| {
+            value(&cells, names).ok_or_else(|| format!("there is no {what}"))
+        };
+        rows.push(Row {
+            line,
+            file: value(&FILES, "file name")?,
+            label: value(&LABELS, "label")?,
+        });
+        Ok(())
+    })?;
+    Ok(rows)
 }
 
-fn wrong(path: &Path, line: u64, reason: String) -> ImagesError {
+/// Takes the number of a line, and its values as an object: by [`column_name`], with null for an empty cell.
+type Take<'a> = &'a mut dyn FnMut(u64, Value) -> Result<(), String>;
+
+/// Goes through a table that has one of each of the `needed` columns.
+pub(super) fn each_line(
+    path: &Path,
+    needed: &[&[&str]],
+    take: Take<'_>,
+) -> Result<(), ImagesError> {
+    let text = text(path)?;
+    let read = match has_ending(path, &["jsonl", "ndjson"]) {
+        true => json_lines(&text, needed, take),
+        false => table_lines(&text, needed, take),
+    };
+    read.map_err(|(line, reason)| wrong(path, line, reason))
+}
+
+pub(super) fn has_ending(path: &Path, endings: &[&str]) -> bool {
+    let ending = path.extension().unwrap_or_default();
+    endings.iter().any(|one| ending.eq_ignore_ascii_case(one))
+}
+
+/// However people spell it.
+pub(super) fn column_name(written: &str) -> String {
+    written.replace([' ', '-'], "_").to_lowercase()
+}
+
+/// Of a file of labels, in whatever encoding it was saved.
+pub(super) fn text(path: &Path) -> Result<String, ImagesError> {
+    Ok(text_of(&bytes(path)?, &path.display().to_string())?.to_string())
+}
+
+pub(super) fn wrong(path: &Path, line: u64, reason: String) -> ImagesError {
     ImagesError::Manifest {
         path: path.to_path_buf(),
         line,
@@ -93,10 +130,7 @@ pub(super) fn listed_files(
     let mut files = Listing::of(folder);
     for Row { line, file, label } in rows {
         let class = classes.number(path, &label)?;
-        let name = find(folder, &file).ok_or_else(|| {
-            let reason = format!("there is no file {} in {folder:?}; correct its name, or the folder of the manifest", cut(&file));
-            wrong(path, line, reason)
-        })?;
+        let name = find(folder, &file).map_err(|reason| wrong(path, line, reason))?;
         files.push(&name, class);
     }
     Ok(Found {
@@ -125,15 +159,22 @@ fn bytes(path: &Path) -> Result<Vec<u8>, ImagesError> {
 }
 
 /// The file as it is there: a manifest from Windows has other slashes.
-fn find(folder: &Path, file: &str) -> Option<PathBuf> {
+pub(super) fn find(folder: &Path, file: &str) -> Result<PathBuf, String> {
     let names = [file.to_owned(), file.replace('\\', "/")];
     let mut names = names.into_iter().map(PathBuf::from);
-    names.find(|name| fs::metadata(folder.join(name)).is_ok_and(|found| found.is_file()))
+    let found =
+        names.find(|name| fs::metadata(folder.join(name)).is_ok_and(|found| found.is_file()));
+    found.ok_or_else(|| {
+        format!(
+            "there is no file {} in {folder:?}; correct its name, or the folder of the manifest",
+            cut(file)
+        )
+    })
 }
 
 type Wrong = (u64, String);
 
-fn table_rows(text: &str) -> Result<Vec<Row>, Wrong> {
+fn table_lines(text: &str, needed: &[&[&str]], take: Take<'_>) -> Result<(), Wrong> {
     // Excel's own line says which separator follows, as the next does too.
     let (before, text) = match text.split_once('\n') {
         Some((line, rest)) if line.starts_with("sep=") => (1, rest),
@@ -153,43 +194,42 @@ fn table_rows(text: &str) -> Result<Vec<Row>, Wrong> {
         let line = before + error.position().map_or(1, csv::Position::line);
         (line, error.to_string())
     };
-    let header = reader.headers().map_err(unreadable)?.clone();
-    let column = |wanted: &[&str]| {
-        let mut columns = wanted.iter().filter_map(|wanted| {
-            let mut names = header.iter();
-            names.position(|name| name.replace([' ', '-'], "_").eq_ignore_ascii_case(wanted))
-        });
-        columns.next().ok_or_else(|| {
-            let found: Vec<String> = header.iter().map(str::to_owned).collect();
-            let reason = format!(
+    let header: Vec<String> = reader
+        .headers()
+        .map_err(unreadable)?
+        .iter()
+        .map(str::to_owned)
+        .collect();
+    let columns: Vec<String> = header.iter().map(|name| column_name(name)).collect();
+    let is_there = |names: &[&str]| columns.iter().any(|column| names.contains(&&**column));
+    if let Some(wanted) = needed.iter().find(|names| !is_there(names)) {
+        return Err((
+            1,
+            format!(
                 "there is no column {:?}; the columns are {}",
                 wanted[0],
-                listed(&found)
-            );
-            (1, reason)
-        })
-    };
-    let (files, labels) = (column(&FILES)?, column(&LABELS)?);
-    // Spreadsheets write a line of separators for a row that was emptied.
-    let is_row = |record: &csv::Result<csv::StringRecord>| {
-        record
-            .as_ref()
-            .map_or(true, |record| record.iter().any(|value| !value.is_empty()))
-    };
-    let rows = reader.records().filter(is_row).map(|record| {
+                listed(&header)
+            ),
+        ));
+    }
+    for record in reader.records() {
         let record = record.map_err(unreadable)?;
+        // Spreadsheets write a line of separators for a row that was emptied.
+        if record.iter().all(str::is_empty) {
+            continue;
+        }
         let line = before + record.position().map_or(0, csv::Position::line);
-        let value = |column: usize, what: &str| match record.get(column) {
-            None | Some("") => Err((line, format!("there is no {what}"))),
-            Some(value) => Ok(value.to_owned()),
+        let cell = |(index, name): (usize, &String)| {
+            (
+                name.clone(),
+                record.get(index).filter(|cell| !cell.is_empty()),
+            )
         };
-        Ok(Row {
-            line,
-            file: value(files, "file name")?,
-            label: value(labels, "label")?,
-        })
-    });
-    rows.collect()
+        // Of two columns with one name the first counts.
+        take(line, columns.iter().enumerate().rev().map(cell).collect())
+            .map_err(|reason| (line, reason))?;
+    }
+    Ok(())
 }
 
 /// The first of these that an object has.
@@ -201,27 +241,25 @@ pub(super) fn value(object: &Value, names: &[&str]) -> Option<String> {
     })
 }
 
-fn json_rows(text: &str) -> Result<Vec<Row>, Wrong> {
-    let lines = (1..)
-        .zip(text.lines())
-        .filter(|(_, line)| !line.trim().is_empty());
-    let rows = lines.map(|(line, text)| {
-        let row: Value = serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
-        let value = |names: &[&str]| {
-            let found = value(&row, names);
-            found.ok_or_else(|| (line, format!("there is no {:?}", names[0])))
-        };
-        Ok(Row {
-            line,
-            file: value(&FILES)?,
-            label: value(&LABELS)?,
-        })
-    });
-    rows.collect()
+fn json_lines(text: &str, needed: &[&[&str]], take: Take<'_>) -> Result<(), Wrong> {
+    let lines = (1..).zip(text.lines());
+    for (line, text) in lines.filter(|(_, text)| !text.trim().is_empty()) {
+        let row: Map<String, Value> =
+            serde_json::from_str(text).map_err(|error| (line, error.to_string()))?;
+        let row: Value = row
+            .into_iter()
+            .map(|(name, cell)| (column_name(&name), cell))
+            .collect();
+        if let Some(wanted) = needed.iter().find(|names| value(&row, names).is_none()) {
+            return Err((line, format!("there is no {:?}", wanted[0])));
+        }
+        take(line, row).map_err(|reason| (line, reason))?;
+    }
+    Ok(())
 }
 
 /// What may be no name at all, short enough for a message.
-fn cut(name: &str) -> String {
+pub(super) fn cut(name: &str) -> String {
     const SHOWN: usize = 80;
     match name.char_indices().nth(SHOWN) {
         Some((end, _)) => format!("{:?}...", &name[..end]),

@@ -74,7 +74,7 @@ pub fn pack(
     let Found { files, classes } = find("FOLDER", &train, None)?;
     convoy_files::ensure_folder(into)?;
     if !folders::entries(into)?.packed.is_empty() {
-        return Err(ImagesError::Archive {
+        return Err(ImagesError::Unusable {
             path: into.to_path_buf(),
             reason: "there are shards in it already: name another folder, or delete them"
                 .to_owned(),

@@ -1,6 +1,7 @@
 //! torchvision's `RandAugment` and `TrivialAugmentWide`: changes that nobody has to choose.
 
-use super::{colours, filters, geometry, levels};
+use super::geometry::Frame;
+use super::{colours, filters, levels};
 use crate::draws::Draws;
 
 /// Strengths are numbered from 0 to this one.
@@ -54,25 +55,25 @@ struct Strongest {
 /// So many changes in a row, each of this strength.
 pub(super) fn rand_augment(
     pixels: &mut [u8],
-    side: usize,
+    frame: &mut Frame,
     [count, magnitude]: [u32; 2],
     draws: &mut Draws,
 ) {
     let strongest = Strongest {
         shear: 0.3,
-        translate_px: 150.0 / 331.0 * side as f64,
+        translate_px: 150.0 / 331.0 * frame.width.min(frame.height) as f64,
         rotate_degrees: 30.0,
         colour: 0.9,
         lost_bits: 4.0,
     };
     for _ in 0..count {
         let (change, sign) = draw(draws);
-        change.apply(pixels, side, &strongest, magnitude, sign);
+        change.apply(pixels, frame, &strongest, magnitude, sign);
     }
 }
 
 /// One change of any strength.
-pub(super) fn trivial_augment_wide(pixels: &mut [u8], side: usize, draws: &mut Draws) {
+pub(super) fn trivial_augment_wide(pixels: &mut [u8], frame: &mut Frame, draws: &mut Draws) {
     let strongest = Strongest {
         shear: 0.99,
         translate_px: 32.0,
@@ -83,7 +84,7 @@ pub(super) fn trivial_augment_wide(pixels: &mut [u8], side: usize, draws: &mut D
     let (change, sign) = draw(draws);
     // At most 30.
     let magnitude = draws.below(u64::from(MOST) + 1) as u32;
-    change.apply(pixels, side, &strongest, magnitude, sign);
+    change.apply(pixels, frame, &strongest, magnitude, sign);
 }
 
 /// A change, and whether to one side or to the other.
@@ -97,7 +98,7 @@ impl Change {
     fn apply(
         self,
         pixels: &mut [u8],
-        side: usize,
+        frame: &mut Frame,
         strongest: &Strongest,
         magnitude: u32,
         sign: f64,
@@ -107,19 +108,19 @@ impl Change {
         let factor = (1.0 + of(strongest.colour)) as f32;
         match self {
             Self::Nothing => {}
-            Self::ShearX => geometry::shear_x(pixels, side, of(strongest.shear)),
-            Self::ShearY => geometry::shear_y(pixels, side, of(strongest.shear)),
+            Self::ShearX => frame.shear_x(pixels, of(strongest.shear)),
+            Self::ShearY => frame.shear_y(pixels, of(strongest.shear)),
             Self::TranslateX => {
-                geometry::translate(pixels, side, [of(strongest.translate_px), 0.0]);
+                frame.translate(pixels, [of(strongest.translate_px), 0.0]);
             }
             Self::TranslateY => {
-                geometry::translate(pixels, side, [0.0, of(strongest.translate_px)]);
+                frame.translate(pixels, [0.0, of(strongest.translate_px)]);
             }
-            Self::Rotate => geometry::rotate(pixels, side, of(strongest.rotate_degrees)),
+            Self::Rotate => frame.rotate(pixels, of(strongest.rotate_degrees)),
             Self::Brightness => colours::brighten(pixels, factor),
             Self::Color => colours::saturate(pixels, factor),
             Self::Contrast => colours::add_contrast(pixels, factor),
-            Self::Sharpness => filters::sharpen(pixels, side, factor),
+            Self::Sharpness => filters::sharpen(pixels, frame.width, factor),
             Self::Posterize => {
                 let lost = (share * strongest.lost_bits).round_ties_even();
                 // At most 6.

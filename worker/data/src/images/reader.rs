@@ -29,7 +29,7 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
             (side, side, Interpolation::default())
         }
     };
-    let (mean, std) = normalisation::resolved(shape, &spec.mean, &spec.std);
+    let (mean, std) = normalisation::mean_and_std(shape, &spec.mean, &spec.std);
     Some(ImageInput {
         size,
         resize,

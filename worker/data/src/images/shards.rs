@@ -55,7 +55,7 @@ pub(super) fn read(
     for Member { name, place, label } in images {
         let archive = &archives[place.archive as usize];
         let Some(label) = label else {
-            return Err(ImagesError::Archive {
+            return Err(ImagesError::Unusable {
                 path: archive.clone(),
                 reason: format!(
                     "there is no label for {name:?}: others have a .cls file beside them"
@@ -82,7 +82,7 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
 
 /// Adds the images of one archive. Only headers and labels are read.
 pub(super) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result<(), ImagesError> {
-    let wrong = |reason: String| ImagesError::Archive {
+    let wrong = |reason: String| ImagesError::Unusable {
         path: path.to_path_buf(),
         reason,
     };
@@ -159,7 +159,7 @@ fn open(path: &Path) -> Result<(Archive<File>, u64), ImagesError> {
         source,
     })?;
     if is_compressed {
-        return Err(ImagesError::Archive {
+        return Err(ImagesError::Unusable {
             path: path.to_path_buf(),
             reason: "it is compressed, but images are read from where they lie: gunzip it first"
                 .to_owned(),
@@ -220,7 +220,7 @@ fn label_by_folder(
     splits.sort_unstable();
     splits.dedup();
     if splits.len() > 1 && splits.iter().all(|name| is_split(Path::new(name))) {
-        return Err(ImagesError::Archive {
+        return Err(ImagesError::Unusable {
             path: path.to_path_buf(),
             reason: "it holds several splits: unpack it, and name the folder of one".to_owned(),
         });

@@ -278,7 +278,7 @@ impl Table {
 }
 
 fn wrong(path: &Path, reason: String) -> ImagesError {
-    ImagesError::Archive {
+    ImagesError::Unusable {
         path: path.to_path_buf(),
         reason,
     }

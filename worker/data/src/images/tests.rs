@@ -123,11 +123,17 @@ fn share_of_the_files_is_the_test_split_and_stays_so_when_others_come() {
     let mut spec = spec(folder.path().to_path_buf(), None);
     images(&mut spec).test_share = Some(0.5);
     let files = || {
-        let Opened { train, test, .. } =
-            super::open(images(&mut spec.clone()), &spec, None).unwrap();
-        let paths = |set: &ImagesDataset| -> Vec<_> {
-            (0..set.len()).map(|index| set.files.path(index)).collect()
-        };
+        let all = find("data.train", folder.path(), None).unwrap().files;
+        let Listed { train, test, .. } = split(
+            images(&mut spec.clone()),
+            all,
+            |_, _| unreachable!(),
+            Listing::split,
+            Listing::len,
+        )
+        .unwrap();
+        let paths =
+            |set: &Listing| -> Vec<_> { (0..set.len()).map(|index| set.path(index)).collect() };
         (paths(&train), paths(&test))
     };
     let (train, test) = files();

@@ -2,6 +2,8 @@
 //!
 //! Parts and draws are torchvision's. All of it is computed with operations that give the same bits on every machine.
 
+mod placement;
+
 use std::f64::consts::LN_2;
 use std::ops::Range;
 
@@ -13,12 +15,15 @@ use fast_image_resize::{FilterType, ResizeAlg, ResizeOptions, Resizer};
 use image::RgbImage;
 
 use super::decode::decode;
+use super::geometry::Frame;
 use super::rows::Rows;
 use super::{changes, colours};
 use crate::dataset::ImageShape;
 use crate::draws::Draws;
 
-/// Width by height of the parts that `RandomResizedCrop` takes, by default.
+pub(super) use placement::Placement;
+
+/// Width by height of the parts that `RandomResizedCrop` takes, by default; here relative to that of the result.
 const RATIOS: [f64; 2] = [3.0 / 4.0, 4.0 / 3.0];
 /// Pixels of the larger scale on either side that the widest filter takes into account.
 const FILTER_REACH: f64 = 2.0;
@@ -28,8 +33,10 @@ const TRIES: u32 = 10;
 /// How images are seen.
 pub(super) struct View {
     channels: usize,
-    size: u32,
-    resize: u32,
+    /// Width and height.
+    size: (u32, u32),
+    /// Without it the whole image is seen, stretched.
+    resize: Option<u32>,
     filter: FilterType,
     changes: AugmentSpec,
 }
@@ -47,8 +54,8 @@ impl View {
     pub(super) fn of(spec: &ImagesSpec, data: &DataSpec) -> Self {
         Self {
             channels: channels(&data.mean),
-            size: spec.image_size(),
-            resize: spec.resize(),
+            size: (spec.image_size(), spec.image_size()),
+            resize: Some(spec.resize()),
             filter: filter(spec.interpolation),
             changes: data.augment.clone(),
         }
@@ -58,19 +65,38 @@ impl View {
     pub(super) fn plain(input: &ImageInput) -> Self {
         Self {
             channels: channels(&input.mean),
-            size: input.size,
-            resize: input.resize,
+            size: (input.size, input.size),
+            resize: Some(input.resize),
             filter: filter(input.interpolation),
             changes: AugmentSpec::default(),
         }
     }
 
+    /// For samples with targets, of which an evaluation must cut nothing off.
+    pub(super) fn whole(
+        [channels, height, width]: [usize; 3],
+        interpolation: Interpolation,
+        changes: AugmentSpec,
+    ) -> Self {
+        Self {
+            channels,
+            // Both at most some thousand.
+            size: (width as u32, height as u32),
+            resize: None,
+            filter: filter(interpolation),
+            changes,
+        }
+    }
+
+    fn frame(&self) -> Frame {
+        Frame::new(self.size.0 as usize, self.size.1 as usize)
+    }
+
     pub(super) fn shape(&self) -> ImageShape {
-        let side = self.size as usize;
         ImageShape {
             channels: self.channels,
-            height: side,
-            width: side,
+            height: self.size.1 as usize,
+            width: self.size.0 as usize,
         }
     }
 
@@ -84,7 +110,7 @@ impl View {
             return self.of_image(&decode(bytes)?, draws);
         };
         let mut part = self.part(rows.size(), draws.as_mut());
-        let (cut, above) = rows.cut(part.rows(self.size));
+        let (cut, above) = rows.cut(part.rows(self.size.1));
         part.top -= f64::from(above);
         self.of_part(&decode(&cut)?, part, draws)
     }
@@ -102,11 +128,16 @@ impl View {
     /// Which part is seen of an image of this size.
     fn part(&self, (width, height): (u32, u32), draws: Option<&mut Draws>) -> Part {
         let (width, height) = (f64::from(width), f64::from(height));
-        match (draws, self.changes.random_resized_crop) {
-            (Some(draws), Some(shares)) => Part::random(width, height, shares, draws),
-            (Some(_), None) | (None, _) => {
-                Part::middle(width, height, f64::from(self.size), f64::from(self.resize))
-            }
+        let (across, down) = (f64::from(self.size.0), f64::from(self.size.1));
+        match (draws.zip(self.changes.random_resized_crop), self.resize) {
+            (Some((draws, shares)), _) => Part::random(width, height, across / down, shares, draws),
+            (None, Some(resize)) => Part::middle(width, height, across, f64::from(resize)),
+            (None, None) => Part {
+                left: 0.0,
+                top: 0.0,
+                width,
+                height,
+            },
         }
     }
 
@@ -118,7 +149,7 @@ impl View {
     ) -> Result<Vec<u8>, String> {
         let mut pixels = self.scaled(image, part)?;
         if let Some(mut draws) = draws {
-            changes::apply(&mut pixels, self.size as usize, &self.changes, &mut draws);
+            changes::apply(&mut pixels, &mut self.frame(), &self.changes, &mut draws);
         }
         Ok(self.planes(&pixels))
     }
@@ -128,7 +159,7 @@ impl View {
         let options = ResizeOptions::new()
             .resize_alg(ResizeAlg::Convolution(self.filter))
             .crop(part.left, part.top, part.width, part.height);
-        scaled(image, (self.size, self.size), &options)
+        scaled(image, self.size, &options)
     }
 
     fn planes(&self, pixels: &[u8]) -> Vec<u8> {
@@ -174,8 +205,14 @@ impl Part {
     }
 
     /// As `RandomResizedCrop` draws it.
-    fn random(width: f64, height: f64, [least, most]: [f64; 2], draws: &mut Draws) -> Self {
-        let [narrow, wide] = RATIOS;
+    fn random(
+        width: f64,
+        height: f64,
+        aspect: f64,
+        [least, most]: [f64; 2],
+        draws: &mut Draws,
+    ) -> Self {
+        let [narrow, wide] = RATIOS.map(|ratio| ratio * aspect);
         for _ in 0..TRIES {
             let area = width * height * draws.between(least, most);
             // Evenly among logarithms, so that upright parts are as frequent as flat ones.

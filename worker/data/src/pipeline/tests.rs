@@ -63,6 +63,7 @@ impl Dataset for Counting {
         Ok(Sample {
             pixels: self.pixels[index].as_slice().into(),
             label: Some(index as u32),
+            fields: Vec::new(),
         })
     }
 

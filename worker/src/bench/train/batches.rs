@@ -105,6 +105,7 @@ impl Batches {
                 layout: convoy_training::layout(FORMAT),
                 labels: samples.map(|sample| (sample % classes) as i64).collect(),
                 samples: Vec::new(),
+                fields: Vec::new(),
                 sample_hash_sum: 0,
             }
         };

@@ -9,11 +9,12 @@ use convoy_checkpoint::{Dtype, OwnedTensor};
 use convoy_common::order::mix;
 use convoy_common::spec::ModelSpec;
 use convoy_data::ImageShape;
-use convoy_network::{Computation, Description, Metrics, NetworkFile, Role, Split};
+use convoy_network::{Computation, Description, Metrics, NetworkFile, Role, Split, poolings};
 use convoy_torch::{Program, TorchError};
 use tch::{Device, Kind, TchError, Tensor};
 
 use self::fuse::fused;
+use super::inference::watched;
 use super::registry::Registry;
 use super::{GENERATOR, ModelError, Network, OwnNetwork, Pass, signed, torch_failure};
 
@@ -30,6 +31,7 @@ pub(super) fn load(
     let (network, file) = read_network(registry, path, (spec, shape), Kernels::Fused)?;
     let has_head = network.training.split.is_some() && network.evaluation.split.is_some();
     let state = file.state();
+    let metric_names = file.network.metric_names();
     let metrics = file
         .network
         .metrics
@@ -38,6 +40,8 @@ pub(super) fn load(
     let own = OwnNetwork {
         state,
         metrics,
+        metric_names,
+        task: file.network.task,
         json: file.json,
         has_loss: network.loss.is_some(),
     };
@@ -91,7 +95,11 @@ pub(super) fn read_network(
         training: part(&training)?,
         evaluation: part(&network.evaluation)?,
         loss: network.loss.as_ref().map(part).transpose()?,
+        prediction: network.prediction.as_ref().map(part).transpose()?,
+        poolings: poolings(&network.evaluation),
         metrics: match &network.metrics {
+            // Only a forward pass tells the shape of its outputs.
+            Some(metrics) if network.task.is_some() => Some(part(&metrics.sums)?),
             Some(metrics) => Some(checked(part(&metrics.sums)?, network, metrics, path)?),
             None => None,
         },
@@ -108,7 +116,7 @@ fn checked(
 ) -> Result<Part, ModelError> {
     let rows = signed(metrics.each.iter().map(|metric| metric.rows).sum());
     let scores = Tensor::f_zeros([2, i64::from(network.classes)], (Kind::Float, Device::Cpu))?;
-    let found = sums.run([&scores, &Tensor::f_from_slice(&[0_i64, 1])?]);
+    let found = sums.run(&scores, &[Tensor::f_from_slice(&[0_i64, 1])?]);
     let found = found.map_err(|source| ModelError::Operator {
         path: path.to_path_buf(),
         source,
@@ -146,6 +154,9 @@ pub(super) struct Exported {
     evaluation: Part,
     loss: Option<Part>,
     metrics: Option<Part>,
+    prediction: Option<Part>,
+    /// Where feature maps may end, the last first.
+    poolings: Vec<Split>,
 }
 
 /// One of its computations.
@@ -187,19 +198,23 @@ impl Part {
             given: computation.given(),
             calls: computation.calls.len(),
             output: computation.output,
-            split: Split::of(network, computation),
+            split: Split::of(network, computation).filter(|_| computation.given().len() == 1),
         })
     }
 
     /// All calls at once, with draws from the generator as it is: as in Python.
     #[cfg(test)]
     pub(super) fn whole(&self, images: &Tensor) -> Result<Tensor, TorchError> {
-        self.run([images])
+        self.run(images, &[])
     }
 
     /// With what changes from run to run, of which a checked description has as many places.
-    fn run<const N: usize>(&self, given: [&Tensor; N]) -> Result<Tensor, TorchError> {
-        let given: [_; N] = std::array::from_fn(|index| (self.given[index], given[index]));
+    fn run(&self, first: &Tensor, others: &[Tensor]) -> Result<Tensor, TorchError> {
+        let given = self
+            .given
+            .iter()
+            .copied()
+            .zip([first].into_iter().chain(others));
         self.program.run(0..self.calls, given, self.output)
     }
 
@@ -259,13 +274,56 @@ impl Network for Exported {
         self.part(pass).scores(&features, pass)
     }
 
-    fn loss(&self, scores: &Tensor, labels: &Tensor) -> Option<Result<Tensor, TchError>> {
-        let loss = self.loss.as_ref()?;
-        Some(loss.run([scores, labels]).map_err(torch_failure))
+    fn maps(&self, images: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
+        let Part {
+            program,
+            given,
+            calls,
+            output,
+            ..
+        } = &self.evaluation;
+        for &Split { first_call, place } in &self.poolings {
+            let maps = watched(|| {
+                program
+                    .run(0..first_call, [(given[0], images)], place)
+                    .map_err(torch_failure)
+            })?;
+            if matches!(maps.size()[..], [_, _, rows, columns] if rows * columns > 1) {
+                // Calls may change in place what they are given.
+                let copy = maps.f_mul_scalar(1.0)?;
+                let scores = program.run(first_call..*calls, [(place, &copy)], *output);
+                return Ok(Some((maps, scores.map_err(torch_failure)?)));
+            }
+        }
+        Ok(None)
     }
 
-    fn metrics(&self, scores: &Tensor, labels: &Tensor) -> Option<Result<Tensor, TchError>> {
+    fn of_inputs(
+        &self,
+        images: &Tensor,
+        inputs: &[Tensor],
+        pass: Pass,
+    ) -> Option<Result<Tensor, TchError>> {
+        let part = self.part(pass);
+        (!inputs.is_empty()).then(|| part.drawing(pass, 1, || part.run(images, inputs)))
+    }
+
+    fn predictions(&self, outputs: &Tensor) -> Option<Result<Tensor, TchError>> {
+        Some(
+            self.prediction
+                .as_ref()?
+                .run(outputs, &[])
+                .map_err(torch_failure),
+        )
+    }
+
+    fn loss(&self, scores: &Tensor, targets: &[Tensor]) -> Option<Result<Tensor, TchError>> {
+        let loss = self.loss.as_ref()?;
+        Some(loss.run(scores, targets).map_err(torch_failure))
+    }
+
+    fn metrics(&self, scores: &Tensor, targets: &[Tensor]) -> Option<Result<Tensor, TchError>> {
         let metrics = self.metrics.as_ref()?;
-        Some(metrics.run([scores, labels]).map_err(torch_failure))
+        Some(metrics.run(scores, targets).map_err(torch_failure))
     }
 }

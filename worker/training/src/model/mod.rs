@@ -10,6 +10,7 @@
 
 mod dropout;
 mod exported;
+mod inference;
 mod layers;
 mod registry;
 mod resnet;
@@ -23,6 +24,7 @@ use std::sync::{Mutex, PoisonError};
 
 use convoy_common::network;
 use convoy_common::spec::{Freeze, ImagesTooSmall, ModelName, ModelSpec, NetworkSource};
+use convoy_common::task::Task;
 use convoy_data::ImageShape;
 use convoy_network::{Metric, NetworkError};
 use convoy_torch::TorchError;
@@ -75,13 +77,34 @@ pub trait Network: Send {
     /// If libtorch refuses the shapes.
     fn scores(&self, features: Tensor, pass: Pass) -> Result<Tensor, TchError>;
 
+    /// Its last feature maps, `[n, channels, rows, columns]`, and the scores as a function of them for autograd; none without such maps.
+    ///
+    /// # Errors
+    /// If libtorch refuses the shapes.
+    fn maps(&self, images: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError>;
+
+    /// Its outputs, if it takes named inputs.
+    fn of_inputs(
+        &self,
+        _images: &Tensor,
+        _inputs: &[Tensor],
+        _pass: Pass,
+    ) -> Option<Result<Tensor, TchError>> {
+        None
+    }
+
+    /// A row of [`Task::predictions`] for each sample, if it has any.
+    fn predictions(&self, _outputs: &Tensor) -> Option<Result<Tensor, TchError>> {
+        None
+    }
+
     /// The sum of a loss of its own over samples, if it has one.
-    fn loss(&self, _scores: &Tensor, _labels: &Tensor) -> Option<Result<Tensor, TchError>> {
+    fn loss(&self, _scores: &Tensor, _targets: &[Tensor]) -> Option<Result<Tensor, TchError>> {
         None
     }
 
     /// The sums of the metrics of its own, if it has any: rows of a sum and the number that it is divided by, in f64.
-    fn metrics(&self, _scores: &Tensor, _labels: &Tensor) -> Option<Result<Tensor, TchError>> {
+    fn metrics(&self, _scores: &Tensor, _targets: &[Tensor]) -> Option<Result<Tensor, TchError>> {
         None
     }
 }
@@ -108,6 +131,9 @@ pub struct OwnNetwork {
     pub has_loss: bool,
     /// The metrics that it has of its own.
     pub metrics: Vec<Metric>,
+    /// See [`convoy_network::Description::metric_names`].
+    pub metric_names: Vec<String>,
+    task: Option<Task>,
     /// What a file of other weights for it should have.
     state: Vec<network::StateEntry>,
 }
@@ -119,6 +145,24 @@ impl Model {
     /// If libtorch refuses the shapes.
     pub fn forward(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
         self.scores(self.features(images, pass)?, pass)
+    }
+
+    /// The same with named inputs.
+    pub(crate) fn outputs(
+        &self,
+        images: &Tensor,
+        inputs: &[Tensor],
+        pass: Pass,
+    ) -> Result<Tensor, TchError> {
+        self.network
+            .of_inputs(images, inputs, pass)
+            .unwrap_or_else(|| self.forward(images, pass))
+    }
+
+    /// Its named inputs and targets; none for a classifier of images.
+    #[must_use]
+    pub fn task(&self) -> Option<&Task> {
+        self.own.as_ref()?.task.as_ref()
     }
 
     /// What the backbone makes of images; the same in training if it is frozen.
@@ -133,18 +177,18 @@ impl Model {
     pub(crate) fn loss(
         &self,
         scores: &Tensor,
-        labels: &Tensor,
+        targets: &[Tensor],
     ) -> Option<Result<Tensor, TchError>> {
-        self.network.loss(scores, labels)
+        self.network.loss(scores, targets)
     }
 
     /// See [`Network::metrics`].
     pub(crate) fn metrics(
         &self,
         scores: &Tensor,
-        labels: &Tensor,
+        targets: &[Tensor],
     ) -> Option<Result<Tensor, TchError>> {
-        self.network.metrics(scores, labels)
+        self.network.metrics(scores, targets)
     }
 
     /// What the rest makes of them.
@@ -185,7 +229,7 @@ pub enum ModelError {
     },
     /// Its last layer is to be treated otherwise, and is not known.
     #[error(
-        "model.file: {} has no single last layer: leave model.freeze and optimizer.head_learning_rate out, or end the network with one torch.nn.Linear",
+        "model.file: {} has no single last layer, or takes named inputs: leave model.freeze and optimizer.head_learning_rate out, or end the network with one torch.nn.Linear",
         path.display()
     )]
     NoLastLayer {

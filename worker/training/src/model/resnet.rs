@@ -6,6 +6,7 @@ use convoy_common::network::{self, Convolution};
 use tch::{TchError, Tensor};
 
 use super::dropout::Dropout;
+use super::inference::watched;
 use super::layers::{BatchNorm2d, Conv2d, ConvInit, Linear};
 use super::registry::Registry;
 use super::{Network, Pass};
@@ -36,10 +37,8 @@ impl ResNet {
             dropout: Dropout::new(dropout),
         })
     }
-}
 
-impl Network for ResNet {
-    fn features(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
+    fn convolved(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
         let is_training = pass.is_training();
         let (conv, norm) = &self.stem;
         let mut x = norm.forward_relu(&conv.forward(images)?, is_training)?;
@@ -49,7 +48,23 @@ impl Network for ResNet {
         for block in &self.blocks {
             x = block.forward(&x, is_training)?;
         }
+        Ok(x)
+    }
+
+    fn pooled(x: &Tensor) -> Result<Tensor, TchError> {
         x.f_adaptive_avg_pool2d([1, 1])?.f_flatten(1, -1)
+    }
+}
+
+impl Network for ResNet {
+    fn maps(&self, images: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
+        let maps = watched(|| self.convolved(images, Pass::Evaluation))?;
+        let scores = self.scores(Self::pooled(&maps)?, Pass::Evaluation)?;
+        Ok(Some((maps, scores)))
+    }
+
+    fn features(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
+        Self::pooled(&self.convolved(images, pass)?)
     }
 
     fn scores(&self, features: Tensor, pass: Pass) -> Result<Tensor, TchError> {

@@ -4,6 +4,7 @@ use convoy_common::network;
 use tch::{TchError, Tensor};
 
 use super::dropout::Dropout;
+use super::inference::watched;
 use super::layers::{BatchNorm2d, Conv2d, ConvInit, Linear};
 use super::registry::Registry;
 use super::{Network, Pass};
@@ -36,16 +37,29 @@ impl SmallCnn {
             dropout: Dropout::new(dropout),
         })
     }
-}
 
-impl Network for SmallCnn {
-    fn features(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
+    fn convolved(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
         let is_training = pass.is_training();
         let x = self.conv1.forward(images)?;
         let x = self.bn1.forward_halve_relu(&x, is_training)?;
         let x = self.conv2.forward(&x)?;
-        let x = self.bn2.forward_halve_relu(&x, is_training)?;
+        self.bn2.forward_halve_relu(&x, is_training)
+    }
+
+    fn hidden(&self, x: &Tensor) -> Result<Tensor, TchError> {
         self.fc1.forward(&x.f_flatten(1, -1)?)?.f_relu_()
+    }
+}
+
+impl Network for SmallCnn {
+    fn maps(&self, images: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
+        let maps = watched(|| self.convolved(images, Pass::Evaluation))?;
+        let scores = self.scores(self.hidden(&maps)?, Pass::Evaluation)?;
+        Ok(Some((maps, scores)))
+    }
+
+    fn features(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
+        self.hidden(&self.convolved(images, pass)?)
     }
 
     fn scores(&self, features: Tensor, pass: Pass) -> Result<Tensor, TchError> {

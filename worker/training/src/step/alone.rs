@@ -11,6 +11,7 @@ use twox_hash::XxHash3_128;
 use super::{Part, step_failure};
 use crate::counts::Counts;
 use crate::error::TrainingError;
+use crate::fields;
 use crate::inputs::layout;
 use crate::reduce::ReduceTag;
 use crate::times::Stopwatch;
@@ -135,6 +136,9 @@ impl Trainer {
             labels: (0..samples)
                 .map(|sample| (sample % classes) as i64)
                 .collect(),
+            fields: self
+                .task()
+                .map_or(Vec::new(), |task| fields::fixed(task, samples)),
             samples: Vec::new(),
             sample_hash_sum: 0,
         }

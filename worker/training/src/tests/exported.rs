@@ -116,3 +116,29 @@ fn its_own_metrics_are_the_same_for_any_micro_batches_and_after_a_step() {
         assert!((one - other).abs() < 1e-5, "{first:?}, {second:?}");
     }
 }
+
+#[test]
+fn grad_cam_marks_the_only_thing_in_an_image() {
+    let (_folder, model) = own_network();
+    let model = crate::model::build(
+        &model,
+        ImageShape {
+            channels: 1,
+            height: 12,
+            width: 12,
+        },
+        SEED,
+    )
+    .unwrap();
+    let mut pixels = [0.0_f32; 144];
+    pixels[3 * 12 + 8] = 5.0;
+    let heat = model
+        .explain(&tch::Tensor::from_slice(&pixels).view([1, 1, 12, 12]))
+        .unwrap()
+        .unwrap();
+    assert!(heat.contains(&1.0));
+    for (place, heat) in heat.into_iter().enumerate() {
+        let is_near = (2..=4).contains(&(place / 12)) && (7..=9).contains(&(place % 12));
+        assert!(is_near || heat == 0.0, "{place}: {heat}");
+    }
+}

@@ -3,7 +3,7 @@
 use std::path::{Path, absolute};
 
 use convoy_common::spec::{Precision, Reproducibility};
-use convoy_network::{EXPORT_SCRIPT, NetworkFile};
+use convoy_network::{EXPORTER, NetworkFile};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -76,6 +76,11 @@ impl Workload {
     /// If it can't be read.
     pub(super) fn of_file(file: &Path, batch: Option<u32>, gpu: bool) -> anyhow::Result<Self> {
         let network = NetworkFile::open(file)?.network;
+        anyhow::ensure!(
+            network.task.is_none(),
+            "{} declares inputs or targets: this benchmark trains classifiers of images",
+            network.source
+        );
         let (batch, steps_per_turn) = match gpu {
             true => (batch.unwrap_or(256), 20),
             false => (batch.unwrap_or(32), 1),
@@ -96,7 +101,7 @@ impl Workload {
     pub(super) fn torch_config(&self) -> Value {
         let mut config = self.config.clone();
         if config.get("source").is_some() {
-            config["exporter"] = json!(EXPORT_SCRIPT);
+            config["exporter"] = json!(EXPORTER);
         }
         config
     }

@@ -435,6 +435,7 @@ pub(super) fn resumable_commands() -> Vec<Command> {
                     validation: Some(0.5),
                 }],
                 score: Some(1 << 63),
+                without_accuracy: false,
                 ..evaluation(30, 91)
             },
         },

@@ -39,11 +39,17 @@ fn check(expected: u64, change: impl Fn(&mut [u8])) {
 #[test]
 fn images_are_moved_as_torchvision_moves_them() {
     check(63_215_314, |_| {});
-    check(56_749_379, |pixels| geometry::rotate(pixels, SIDE, 20.0));
-    check(57_366_833, |pixels| geometry::shear_x(pixels, SIDE, 0.3));
-    check(55_965_848, |pixels| geometry::shear_y(pixels, SIDE, -0.2));
+    check(56_749_379, |pixels| {
+        geometry::Frame::new(SIDE, SIDE).rotate(pixels, 20.0)
+    });
+    check(57_366_833, |pixels| {
+        geometry::Frame::new(SIDE, SIDE).shear_x(pixels, 0.3)
+    });
+    check(55_965_848, |pixels| {
+        geometry::Frame::new(SIDE, SIDE).shear_y(pixels, -0.2)
+    });
     check(49_743_613, |pixels| {
-        geometry::translate(pixels, SIDE, [5.0, -3.0]);
+        geometry::Frame::new(SIDE, SIDE).translate(pixels, [5.0, -3.0]);
     });
 }
 

@@ -44,8 +44,9 @@ const USUAL: [&str; 3] = ["--classes=5", "--size=28", "--channels=1"];
 fn export(folder: &Path, text: &str, arguments: &[&str]) -> Result<NetworkFile, String> {
     let (source, out) = (folder.join("net.py"), folder.join("net.graph"));
     fs::write(&source, text).unwrap();
+    convoy_network::write_exporter(folder).unwrap();
     let ran = Command::new(python())
-        .args(["-c", convoy_network::EXPORT_SCRIPT])
+        .arg(folder)
         .arg(&source)
         .arg("--out")
         .arg(&out)
@@ -146,7 +147,7 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums() {
     }
     let folder = tempfile::tempdir().unwrap();
     let file = export(folder.path(), NETWORK, &USUAL).unwrap();
-    assert_eq!(file.metric_names(), ["top2", "share", "f1"]);
+    assert_eq!(file.network.metric_names(), ["top2", "share", "f1"]);
     let refused = [
         (
             "hits.sum()",
@@ -171,6 +172,31 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums() {
         ("top2", "loss", "returns loss, which every evaluation has"),
     ];
     check_refused(folder.path(), &refused);
+}
+
+#[test]
+fn wrong_declarations_of_targets_are_refused_with_the_cure() {
+    if !has_torch() {
+        return;
+    }
+    let line = "class Net(nn.Module):";
+    let cases = [
+        (
+            "targets = {'y': 'polygon'}",
+            "the kinds are class, classes, mask",
+        ),
+        ("targets = {'y': 'text'}", "as its length"),
+        (
+            "predict = lambda self, scores: {'label': scores.argmax(1)}; inputs = {'x': 'image'}; __call__ = lambda self, given: self.forward(given['x'])",
+            "return [8, 5]",
+        ),
+    ];
+    for (declared, reason) in cases {
+        check_refused(
+            tempfile::tempdir().unwrap().path(),
+            &[(line, &format!("{line}\n    {declared}"), reason)],
+        );
+    }
 }
 
 #[test]

@@ -46,6 +46,7 @@ fn batch() -> Batch {
         layout: Layout::Nhwc,
         labels: (0..IMAGES as i64).map(|i| i % i64::from(CLASSES)).collect(),
         samples: Vec::new(),
+        fields: Vec::new(),
         sample_hash_sum: 0,
     }
 }

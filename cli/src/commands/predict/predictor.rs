@@ -1,15 +1,17 @@
 //! A worker that computes what a model makes of images.
 
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write, pipe};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use convoy_checkpoint::WeightsFile;
 use convoy_common::trained::{Guess, Question};
+use convoy_network::NetworkFile;
 use convoy_process::{Child, Signal, Spawner, sibling_binary};
 use indicatif::{ProgressBar, ProgressDrawTarget};
+use serde::de::DeserializeOwned;
 
 use super::model_file::ModelFile;
 use crate::arguments::ModelArgument;
@@ -23,7 +25,9 @@ const END_LIMIT: Duration = Duration::from_secs(10);
 pub(in crate::commands) type Guesses = Result<Vec<Guess>, String>;
 
 /// The worker; it ends with this.
-pub(in crate::commands) struct Classifier {
+pub(in crate::commands) struct Predictor {
+    /// Whether the network declares inputs or targets.
+    pub(in crate::commands) has_task: bool,
     classes: Vec<String>,
     input: PipeWriter,
     output: BufReader<PipeReader>,
@@ -32,8 +36,11 @@ pub(in crate::commands) struct Classifier {
     _model: ModelFile,
 }
 
-impl Classifier {
-    pub(in crate::commands) fn start(model: &ModelArgument) -> anyhow::Result<Self> {
+impl Predictor {
+    pub(in crate::commands) fn start(
+        model: &ModelArgument,
+        draw: Option<&Path>,
+    ) -> anyhow::Result<Self> {
         let model = ModelFile::find(model)?;
         let trained = WeightsFile::open(model.path())?.trained_model()?;
         let (for_input, input) = pipe().context("cannot make a pipe")?;
@@ -44,9 +51,15 @@ impl Classifier {
             .arg(model.path())
             .stdin(Stdio::from(for_input))
             .stdout(Stdio::from(for_output));
+        if let Some(folder) = draw {
+            command.arg("--draw").arg(folder);
+        }
+        let has_task =
+            trained.network.is_none() && NetworkFile::open(model.path())?.network.task.is_some();
         let spawner = Spawner::start()?;
         let child = spawner.spawn_with_input(command, |_| {})?;
         Ok(Self {
+            has_task,
             classes: trained.classes,
             input,
             output: BufReader::new(output),
@@ -73,7 +86,7 @@ impl Classifier {
         let mut guesses = Vec::with_capacity(images.len());
         for images in images.chunks(AT_ONCE) {
             let names: Vec<Option<&str>> = images.iter().map(|image| image.to_str()).collect();
-            let question = Question {
+            let question = Question::Classes {
                 images: names
                     .iter()
                     .flatten()
@@ -81,7 +94,7 @@ impl Classifier {
                     .collect(),
                 classes: count,
             };
-            let mut answers = self.ask(&question)?.into_iter();
+            let mut answers = self.ask::<Vec<Guesses>>(&question)?.into_iter();
             let unnamed = || Err("its name is no UTF-8: rename it".to_owned());
             let answer = |name: Option<&str>| name.and_then(|_| answers.next());
             guesses.extend(
@@ -96,7 +109,10 @@ impl Classifier {
         Ok(guesses)
     }
 
-    fn ask(&mut self, question: &Question) -> anyhow::Result<Vec<Guesses>> {
+    pub(in crate::commands) fn ask<T: DeserializeOwned>(
+        &mut self,
+        question: &Question,
+    ) -> anyhow::Result<T> {
         let mut line = serde_json::to_vec(question)?;
         line.push(b'\n');
         let mut told = String::new();
@@ -111,7 +127,7 @@ impl Classifier {
     }
 }
 
-impl Drop for Classifier {
+impl Drop for Predictor {
     fn drop(&mut self) {
         // Else it would complain that this program is gone. Refused only for processes that are not ours.
         if self.child.signal(Signal::KILL).unwrap_or(false) {

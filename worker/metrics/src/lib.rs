@@ -1,0 +1,178 @@
+//! The standard metrics of what a network predicts, by the kind of each target; no libtorch.
+//!
+//! **Invariant:** all that is kept of samples is whole numbers, and those of several workers are joined by addition. So a metric has the same bits
+//! for any number of workers. What can't be summed, as the ranked boxes of mAP, is a row for each sample, which is zeros at all workers but one.
+
+mod classes;
+mod detection;
+mod differences;
+mod retrieval;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use convoy_common::task::{EMBEDDING, Kind, Task};
+use convoy_common::trained::Measured;
+
+pub use classes::THRESHOLD;
+pub use detection::{Detection, detections};
+
+/// Sums of fractions are in fixed point.
+const ONE: f64 = 1_048_576.0;
+
+/// The metrics of one kind of prediction.
+trait Measure: Send {
+    fn names(&self) -> &'static [&'static str];
+
+    /// How many sums it keeps, and how many numbers of each sample.
+    fn room(&self) -> (usize, usize);
+
+    /// Counts a sample; `row` is its own.
+    fn add(&self, predicted: &[f32], target: &[f32], sums: &mut [i64], row: &mut [i64]);
+
+    /// For each name its value, or the value of each class, of which it is the mean. NaN where nothing was counted.
+    fn values(&self, sums: &[i64], rows: &[i64]) -> Vec<Vec<f64>>;
+}
+
+struct Part {
+    measure: Box<dyn Measure>,
+    /// That of the prediction.
+    name: String,
+    /// Its place in a sample's predictions.
+    predicted: Range<usize>,
+    /// The place of its target among all fields.
+    field: usize,
+    /// Sums, then rows.
+    numbers: Vec<i64>,
+}
+
+/// What was counted of the samples of an evaluation.
+pub struct Tally(Vec<Part>);
+
+impl Tally {
+    /// Of no samples yet; `task` was checked.
+    #[must_use]
+    pub fn new(task: &Task) -> Self {
+        let parts = task.predicted().filter_map(|(prediction, predicted)| {
+            let (target, classes) = (task.target_of(prediction)?, task.classes as usize);
+            let measure: Box<dyn Measure> = match &task.targets[target].kind {
+                _ if prediction.name == EMBEDDING => Box::new(retrieval::Recall {
+                    values: prediction.values,
+                }),
+                Kind::Class => Box::new(classes::OneLabel { classes }),
+                Kind::Classes => Box::new(classes::SeveralLabels { classes }),
+                Kind::Mask { .. } => Box::new(classes::Pixels { classes }),
+                Kind::Instances { .. } => Box::new(differences::Instances),
+                Kind::Boxes { nms_iou, .. } => Box::new(detection::Precision {
+                    classes,
+                    nms_iou: *nms_iou,
+                }),
+                Kind::Text { alphabet, .. } => Box::new(differences::Characters {
+                    alphabet: alphabet.clone(),
+                }),
+                Kind::Numbers { .. } | Kind::Image | Kind::View => Box::new(differences::Numbers),
+            };
+            let numbers = vec![0; measure.room().0];
+            Some(Part {
+                measure,
+                name: prediction.name.clone(),
+                predicted,
+                field: task.inputs.len() + target,
+                numbers,
+            })
+        });
+        Self(parts.collect())
+    }
+
+    /// Of all metrics. Where two targets have the same, the target's name comes first: `age.mae`.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        let all = self
+            .0
+            .iter()
+            .flat_map(|part| part.measure.names().iter().map(move |name| (part, *name)));
+        let name = |(part, name): (&Part, &str)| match all
+            .clone()
+            .filter(|(_, other)| *other == name)
+            .count()
+        {
+            1 => name.to_owned(),
+            _ => format!("{}.{name}", part.name),
+        };
+        all.clone().map(name).collect()
+    }
+
+    /// Counts a batch: the index of each sample in its split, a row of predictions for each, and the values of each field.
+    pub fn add(&mut self, samples: &[u64], predicted: &[f32], fields: &[Vec<f32>]) {
+        for part in &mut self.0 {
+            let (sums, width) = part.measure.room();
+            for (place, sample) in samples.iter().enumerate() {
+                let own = |all: &[f32]| {
+                    place * all.len() / samples.len()..(place + 1) * all.len() / samples.len()
+                };
+                let (start, targets) = (*sample as usize * width, &fields[part.field]);
+                part.numbers
+                    .resize(part.numbers.len().max(sums + start + width), 0);
+                let (sums, rows) = part.numbers.split_at_mut(sums);
+                let predicted = &predicted[own(predicted)][part.predicted.clone()];
+                part.measure.add(
+                    predicted,
+                    &targets[own(targets)],
+                    sums,
+                    &mut rows[start..start + width],
+                );
+            }
+        }
+    }
+
+    /// Becomes the tally of all workers, over a split of so many samples: `sum` adds up a list of numbers over them.
+    ///
+    /// # Errors
+    /// Those of `sum`.
+    pub fn join<E>(
+        &mut self,
+        samples: usize,
+        mut sum: impl FnMut(Vec<i64>) -> Result<Vec<i64>, E>,
+    ) -> Result<(), E> {
+        for part in &mut self.0 {
+            let (sums, width) = part.measure.room();
+            part.numbers.resize(sums + samples * width, 0);
+            part.numbers = sum(std::mem::take(&mut part.numbers))?;
+        }
+        Ok(())
+    }
+
+    /// In the order of [`Tally::names`].
+    #[must_use]
+    pub fn results(&self) -> Vec<Measured> {
+        let values = self.0.iter().flat_map(|part| {
+            let (sums, rows) = part.numbers.split_at(part.measure.room().0);
+            part.measure.values(sums, rows)
+        });
+        let measured = |(name, values): (String, Vec<f64>)| {
+            let values: Vec<Option<f64>> = values
+                .into_iter()
+                .map(|value| value.is_finite().then_some(value))
+                .collect();
+            let count = values.iter().flatten().count();
+            Measured {
+                name,
+                value: (count > 0).then(|| values.iter().flatten().sum::<f64>() / count as f64),
+                classes: if values.len() > 1 { values } else { Vec::new() },
+            }
+        };
+        self.names().into_iter().zip(values).map(measured).collect()
+    }
+}
+
+fn ratio(part: i64, whole: i64) -> f64 {
+    part as f64 / whole as f64
+}
+
+/// The class that a value stands for; none for a missing one.
+fn class_of(value: f32, classes: usize) -> Option<usize> {
+    (0.0..classes as f32)
+        .contains(&value)
+        .then_some(value as usize)
+}

@@ -1,0 +1,16 @@
+"""Starts the exporter, if this Python has the PyTorch that workers compute with."""
+import sys
+
+TORCH = "2.11.0"
+CURE = f"install torch=={TORCH} there, or name another Python with --python"
+
+try:
+    import torch
+except ImportError as error:
+    sys.exit(f"error: {sys.executable} has no PyTorch ({error}): {CURE}")
+if torch.__version__.partition("+")[0] != TORCH:
+    sys.exit(f"error: {sys.executable} has PyTorch {torch.__version__}, workers compute with {TORCH}: {CURE}")
+else:
+    from convoy_export.main import main
+
+    main()

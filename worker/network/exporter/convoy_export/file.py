@@ -1,0 +1,57 @@
+"""The tensors of a network, and the file that holds them."""
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import torch
+from torch import Tensor
+
+from .problems import refuse
+from .tasks import Batch, Json, Network
+
+STORED = {torch.bool: "BOOL", torch.uint8: "U8", torch.int32: "I32", torch.int64: "I64", torch.float16: "F16", torch.bfloat16: "BF16",
+          torch.float32: "F32", torch.float64: "F64"}
+
+
+def roles(network: Network, given: Batch) -> dict[str, str]:
+    """What training does with each tensor."""
+    found = {name: "parameter" if one.requires_grad else "constant" for name, one in network.named_parameters()}
+    buffers = dict(network.named_buffers())
+    before = {name: one.clone() for name, one in buffers.items()}
+    with torch.no_grad():
+        network(*given)
+    for name, one in buffers.items():
+        old = before[name]
+        if torch.equal(one, old):
+            found[name] = "constant"
+        elif one.dtype == torch.float32:
+            found[name] = "buffer"
+        elif one.dtype == torch.int64 and one.ndim == 0 and one == old + 1:
+            found[name] = "counter"
+        else:
+            refuse(f"training changes the buffer {name.removeprefix('module.')} of {one.dtype}: only float32 can be shared between workers")
+        one.copy_(old)
+    return found
+
+
+def write(path: Path, tensors: dict[str, Tensor], description: Json) -> None:
+    """A safetensors file; `convoy` checks it and puts it in its place."""
+    unknown = [f"{name} of {tensor.dtype}" for name, tensor in tensors.items() if tensor.dtype not in STORED]
+    if unknown:
+        refuse(f"network files don't support the tensor {unknown[0]}")
+    header: dict[str, Json] = {"__metadata__": {"format": "pt", "convoy_network": json.dumps(description, separators=(",", ":"))}}
+    offset = 0
+    for name, tensor in tensors.items():
+        end = offset + tensor.numel() * tensor.element_size()
+        header[name] = {"dtype": STORED[tensor.dtype], "shape": list(tensor.shape), "data_offsets": [offset, end]}
+        offset = end
+    text = json.dumps(header, separators=(",", ":")).encode()
+    text += b" " * (-len(text) % 8)
+    with path.open("wb") as file:
+        file.write(len(text).to_bytes(8, "little") + text)
+        for tensor in tensors.values():
+            content = bytearray(tensor.numel() * tensor.element_size())
+            if content:
+                torch.frombuffer(content, dtype=torch.uint8).copy_(tensor.detach().contiguous().reshape(-1).view(torch.uint8))
+            file.write(content)

@@ -1,0 +1,198 @@
+"""What a module takes, returns and learns: its contract with the trainer."""
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from .problems import explaining, refuse
+from .sources import (
+    Images,
+)
+
+Json = Any
+# Tensors with the samples along their first dimension.
+Batch = tuple[Tensor, ...]
+# Two sizes of batch are tried, since data shards differ by a sample.
+BATCH = 4
+# Of a class that is not known.
+MISSING = -100
+# Each kind of input or target with its options and their defaults; `...` has to be given.
+KINDS: dict[str, dict[str, Any]] = {
+    "class": {}, "classes": {}, "mask": {"ignore": 255}, "instances": {"ignore": 255}, "boxes": {"length": 100, "nms_iou": 0.5},
+    "text": {"length": ..., "alphabet": None}, "numbers": {"length": 1}, "image": {}, "view": {},
+}
+# What each option may be, as a test and in words.
+OPTIONS: dict[str, tuple[Callable[[Any], bool], str]] = {
+    "ignore": (lambda value: value is None or type(value) is int and 0 <= value < 65_536, "a pixel value, or None"),
+    "length": (lambda value: type(value) is int and 1 <= value <= 65_536, "a whole number from 1 to 65,536"),
+    "nms_iou": (lambda value: type(value) in (int, float) and 0 <= value <= 1, "a number from 0 to 1"),
+    "alphabet": (lambda value: value is None or isinstance(value, str) and 0 < len(value) == len(set(value)), "a string with each character once"),
+}
+
+
+class Task:
+    """What a module takes and learns. One that declares neither `inputs` nor `targets` classifies images."""
+
+    def __init__(self, module: nn.Module, images: Images, classes: int | None) -> None:
+        inputs, targets = declared(module, "inputs"), declared(module, "targets")
+        self.names_inputs, self.names_targets = inputs is not None, targets is not None
+        self.is_declared = self.names_inputs or self.names_targets
+        # The first image is the sample's own; the others are read from columns.
+        self.image = next((one["name"] for one in inputs or [] if one["kind"] == "image"), None)
+        self.inputs = [one for one in inputs or [] if one["name"] != self.image]
+        self.targets = [{"name": "label", "kind": "class"}] if targets is None else targets
+        self.without_image = self.names_inputs and self.image is None
+        self.images = (1, 1, 1) if self.without_image else (images.channels, images.height, images.width)
+        self.class_names = [str(name) for name in getattr(module, "class_names", [])] if self.is_declared else []
+        self.classes = classes or len(self.class_names) or 1
+        # Of one sample, by name, where forward() returns a dict.
+        self.outputs: dict[str, tuple[torch.Size, torch.dtype]] = {}
+        has_classes = any(one["kind"] in ("class", "classes", "mask", "boxes") for one in self.inputs + self.targets)
+        if self.is_declared and has_classes and not classes and not self.class_names:
+            refuse("the network's targets have classes: name their number with --classes, or list them in its `class_names`")
+
+    def example_inputs(self, samples: int) -> Batch:
+        return torch.randn(samples, *self.images), *(self.example(one, samples) for one in self.inputs)
+
+    def example(self, one: Json, samples: int) -> Tensor:
+        """Made-up values of an input or target, with padding where real ones have it."""
+        kind, length, (_, height, width) = one["kind"], one.get("length", 1), self.images
+        is_used = torch.arange(length) < max(1, length // 2)
+        if kind == "class":
+            return torch.arange(samples) % self.classes
+        if kind == "classes":
+            return torch.randint(2, (samples, self.classes)).float()
+        if kind in ("mask", "instances"):
+            return torch.randint(self.classes if kind == "mask" else 2, (samples, height, width))
+        if kind == "text":
+            return (1 + torch.randint(len(one["alphabet"] or range(127)), (samples, length))) * is_used
+        if kind == "boxes":
+            start, size = (0.05 + 0.4 * torch.rand(2, samples, length, 2)) * torch.tensor([width, height])
+            rows = torch.cat([start, start + size, torch.randint(self.classes, (samples, length, 1)), torch.zeros(samples, length, 1)], 2)
+            return torch.where(is_used[:, None], rows, torch.tensor([0, 0, 0, 0, MISSING, 0]))
+        return torch.rand(samples, length) if kind == "numbers" else torch.randn(samples, *self.images)
+
+    def taken(self, given: Batch) -> Any:
+        """What forward() is called with."""
+        names = [self.image, *(one["name"] for one in self.inputs)]
+        return {name: tensor for name, tensor in zip(names, given) if name is not None} if self.names_inputs else given[0]
+
+    def packed(self, answer: Any) -> Tensor:
+        """What forward() returned, as one tensor."""
+        if not self.is_declared:
+            return scores(answer)
+        return rows_of([answer[name] for name in self.outputs]) if self.outputs else answer
+
+    def unpacked(self, outputs: Tensor) -> Any:
+        if not self.outputs:
+            return outputs
+        parts = outputs.split([shape.numel() for shape, _ in self.outputs.values()], 1)
+        return {name: one.reshape(-1, *shape).to(dtype) for one, (name, (shape, dtype)) in zip(parts, self.outputs.items())}
+
+    def arguments(self, given: Batch) -> tuple[Any, Any]:
+        """What loss() and metrics() are called with."""
+        targets = {one["name"]: tensor for one, tensor in zip(self.targets, given[1:])}
+        return self.unpacked(given[0]), targets if self.names_targets else given[1]
+
+    def only_class(self) -> Json:
+        """The target, if cross-entropy is the loss that goes with it."""
+        return self.targets[0] if not self.outputs and [one["kind"] for one in self.targets] in (["class"], ["mask"]) else None
+
+    def json(self, predictions: list[Json]) -> Json:
+        return {"class_names": self.class_names, "without_image": self.without_image, "inputs": self.inputs, "targets": self.targets,
+                "predictions": predictions}
+
+
+class Method(nn.Module):
+    """A method of the user's module as a function from tensors to one tensor, which is what workers run."""
+
+    def __init__(self, module: nn.Module, task: Task) -> None:
+        super().__init__()
+        self.module: Any = module
+        self.task = task
+
+
+class Network(Method):
+    """Its forward(), from images and named inputs."""
+
+    def forward(self, *given: Tensor) -> Tensor:
+        return self.task.packed(self.module(self.task.taken(given)))
+
+
+def declared(module: nn.Module, attribute: str) -> list[Json] | None:
+    """The module's `inputs` or `targets`, each with its name, kind and all options."""
+    found = getattr(module, attribute, None)
+    if found is None or isinstance(found, (nn.Module, Tensor, int)):
+        return None
+    if not isinstance(found, dict):
+        refuse(f'`{attribute}` of the network is a {type(found).__name__}: write a dict from names to kinds, such as {{"label": "class"}}')
+    fields = []
+    for name, given in found.items():
+        options = dict(given) if isinstance(given, dict) else {"kind": given}
+        kind, where = str(options.pop("kind", None)), f"{attribute}[{name!r}]"
+        if kind not in KINDS:
+            refuse(f"{where} has the kind {kind!r}: the kinds are {', '.join(KINDS)}")
+        options = KINDS[kind] | options
+        for option, value in options.items():
+            if option not in KINDS[kind]:
+                refuse(f"{where} has no option {option!r}: {kind} has {', '.join(KINDS[kind]) or 'none'}")
+            is_valid, words = OPTIONS[option]
+            if not is_valid(value):
+                refuse(f'{where} needs {words} as its {option}: write {{"kind": "{kind}", "{option}": ...}}')
+        fields.append({"name": str(name), "kind": kind, **options})
+    return fields
+
+
+def part(batch: Batch, samples: slice) -> Batch:
+    return tuple(one[samples] for one in batch)
+
+
+def rows_of(tensors: list[Tensor]) -> Tensor:
+    """Side by side, with a row for each sample."""
+    return torch.cat([one.float().reshape(one.shape[0], -1) for one in tensors], 1)
+
+
+def scores(answer: Any) -> Tensor:
+    if isinstance(answer, Tensor):
+        return answer
+    # Hugging Face's and torchvision's classes of answers.
+    for name in ("logits", "out"):
+        found = answer.get(name) if isinstance(answer, dict) else getattr(answer, name, None)
+        if isinstance(found, Tensor):
+            return found
+    refuse(f"forward() returns {type(answer).__name__}: return one tensor, the scores of the classes, or declare `targets`")
+
+
+def has(module: nn.Module, method: str) -> bool:
+    return callable(getattr(module, method, None))
+
+
+def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
+    """Tells the task the names and shapes of what forward() returns."""
+    given = task.taken(task.example_inputs(BATCH))
+    advice = "" if task.without_image else f"; images were {'x'.join(map(str, task.images))}: name another size with --size and --channels"
+    with explaining("forward() failed", path, advice), torch.no_grad():
+        answer = module(given)
+    tensors = list(answer.values()) if isinstance(answer, dict) else [answer]
+    if not tensors or not all(isinstance(one, Tensor) and one.shape[:1] == (BATCH,) for one in tensors):
+        refuse("forward() must return a tensor, or a dict of tensors, each with the samples along its first dimension")
+    if isinstance(answer, dict):
+        task.outputs = {name: (one.shape[1:], one.dtype) for name, one in answer.items()}
+
+
+def sized(network: Network, images: Images, path: Path | None) -> int:
+    """How many classes it tells apart."""
+    shape = f"{images.channels}x{images.height}x{images.width}"
+    with explaining(f"the network takes no images of {shape}", path, "; name their size with --size and --channels, and take the batch from images.shape[0]"), torch.no_grad():
+        answer = network(torch.zeros(2, images.channels, images.height, images.width))
+    if answer.ndim != 2 or answer.shape[0] != 2:
+        refuse(f"forward() returns a tensor of shape {list(answer.shape)} for 2 images: return the scores of the classes, [2, classes], or declare `targets`")
+    if answer.shape[1] < 2:
+        refuse("forward() returns one score for each image: return one for each class, two for yes or no")
+    if not answer.lt(0).any() and torch.allclose(answer.sum(1), torch.ones(2)):
+        refuse("forward() returns probabilities: leave the softmax out, as the loss begins with it")
+    return int(answer.shape[1])

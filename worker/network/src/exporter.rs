@@ -1,0 +1,33 @@
+//! The Python program that writes network files.
+
+use std::path::Path;
+use std::{fs, io};
+
+macro_rules! files {
+    ($($name:literal),*) => { [$(($name, include_str!(concat!("../exporter/", $name)))),*] };
+}
+
+/// Its files by name, each module after those that it imports.
+pub const EXPORTER: [(&str, &str); 10] = files!(
+    "__main__.py",
+    "convoy_export/__init__.py",
+    "convoy_export/problems.py",
+    "convoy_export/sources.py",
+    "convoy_export/tasks.py",
+    "convoy_export/calls.py",
+    "convoy_export/bits.py",
+    "convoy_export/sums.py",
+    "convoy_export/file.py",
+    "convoy_export/main.py"
+);
+
+/// Writes it into an empty folder, which Python then runs as a program.
+///
+/// # Errors
+/// If the disk does not take it.
+pub fn write_exporter(folder: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder.join("convoy_export"))?;
+    EXPORTER
+        .iter()
+        .try_for_each(|(name, text)| fs::write(folder.join(name), text))
+}

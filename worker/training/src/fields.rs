@@ -1,0 +1,66 @@
+//! Named inputs and targets as tensors.
+
+use convoy_common::task::{BOX_VALUES, Field, Kind, Task};
+use tch::{Device, TchError, Tensor};
+
+/// Those of a micro-batch; none for a classifier of images.
+#[derive(Default)]
+pub(crate) struct Fields {
+    pub(crate) inputs: Vec<Tensor>,
+    pub(crate) targets: Vec<Tensor>,
+}
+
+impl Fields {
+    /// Of [`Batch::fields`](convoy_data::Batch::fields); targets may be left out.
+    pub(crate) fn of(
+        task: Option<&Task>,
+        values: &[Vec<f32>],
+        device: Device,
+    ) -> Result<Self, TchError> {
+        let Some(task) = task else {
+            return Ok(Self::default());
+        };
+        let tensor = |(Field { kind, .. }, values): (&Field, &Vec<f32>)| {
+            let sides = task.shape(kind).into_iter().map(|side| side as i64);
+            let shape: Vec<i64> = [-1].into_iter().chain(sides).collect();
+            let floats = Tensor::f_from_slice(values)?
+                .f_view(shape.as_slice())?
+                .f_to_device(device)?;
+            if kind.is_integer() {
+                floats.f_to_kind(tch::Kind::Int64)
+            } else {
+                Ok(floats)
+            }
+        };
+        let mut inputs: Vec<Tensor> = task
+            .fields()
+            .zip(values)
+            .map(tensor)
+            .collect::<Result<_, _>>()?;
+        let targets = inputs.split_off(task.inputs.len());
+        Ok(Self { inputs, targets })
+    }
+}
+
+/// Values that any network of this task takes, the same everywhere.
+pub(crate) fn fixed(task: &Task, samples: usize) -> Vec<Vec<f32>> {
+    let [_, height, width] = task.images;
+    let value = |kind: &Kind, index: usize| match kind {
+        Kind::Class | Kind::Mask { .. } => index % task.classes as usize,
+        Kind::Boxes { .. } => {
+            [0, 0, width.div_ceil(2), height.div_ceil(2), 0, 0][index % BOX_VALUES]
+        }
+        Kind::Text { length, .. } => usize::from(index.is_multiple_of(*length)),
+        Kind::Classes
+        | Kind::Instances { .. }
+        | Kind::Numbers { .. }
+        | Kind::Image
+        | Kind::View => index % 2,
+    };
+    let values = |Field { kind, .. }: &Field| {
+        (0..samples * task.values(kind))
+            .map(|index| value(kind, index) as f32)
+            .collect()
+    };
+    task.fields().map(values).collect()
+}

@@ -1,0 +1,131 @@
+//! From a micro-batch to the network's outputs and their loss.
+
+use convoy_common::spec::Precision;
+use convoy_data::Batch;
+use convoy_torch::{Autocast, CastTo};
+use tch::{Kind, TchError, Tensor};
+
+use crate::adversary::Adversary;
+use crate::error::TrainingError;
+use crate::fields::Fields;
+use crate::loss::evaluation_sum;
+use crate::mixing::Mixed;
+use crate::model::Pass;
+use crate::trainer::Trainer;
+
+/// A micro-batch as tensors.
+pub(crate) struct Given {
+    images: Tensor,
+    pub(crate) labels: Tensor,
+    pub(crate) fields: Fields,
+    mixed: Option<Mixed>,
+}
+
+/// What became of it.
+pub(crate) struct Computed {
+    /// In f32; of a classifier, the scores of the classes.
+    pub(crate) outputs: Tensor,
+    /// The sum over the samples.
+    pub(crate) loss: Tensor,
+}
+
+impl Trainer {
+    /// From now on each step trains on adversarial images; `mean` and `std` are those of their normalisation.
+    ///
+    /// # Errors
+    /// If libtorch fails.
+    pub fn train_adversarially(
+        &mut self,
+        epsilon: f64,
+        mean: &[f32],
+        std: &[f32],
+    ) -> Result<(), TrainingError> {
+        self.adversary =
+            Some(Adversary::new(epsilon, mean, std, self.processor.device()).map_err(failure)?);
+        Ok(())
+    }
+
+    /// What a pass is computed from.
+    pub(crate) fn given(&mut self, batch: &Batch, pass: Pass) -> Result<Given, TrainingError> {
+        let (images, labels) = self.inputs.fill(batch).map_err(failure)?;
+        let fields = Fields::of(self.model.task(), &batch.fields, self.processor.device());
+        let mut given = Given {
+            images,
+            labels,
+            fields: fields.map_err(failure)?,
+            mixed: None,
+        };
+        if pass.is_training() {
+            given.mixed = self
+                .mixing
+                .apply(&batch.request, &given.images)
+                .map_err(failure)?;
+            self.attack(batch, &mut given, pass)?;
+        }
+        Ok(given)
+    }
+
+    /// A forward pass in the job's precision, and its loss in f32.
+    pub(crate) fn forward(
+        &mut self,
+        batch: &Batch,
+        given: &Given,
+        pass: Pass,
+    ) -> Result<Computed, TrainingError> {
+        let autocast = match self.precision {
+            Precision::F32 => None,
+            Precision::Bf16 => Some(Autocast::new(self.processor, CastTo::Bf16)?),
+            Precision::F16 => Some(Autocast::new(self.processor, CastTo::F16)?),
+        };
+        let model = &self.model;
+        let outputs = match &mut self.features {
+            Some(known) if model.is_frozen && known.keep(batch) => known
+                .of_batch(batch, &given.images, |image| model.features(image, pass))
+                .and_then(|features| model.scores(features, pass)),
+            Some(_) | None => model.outputs(&given.images, &given.fields.inputs, pass),
+        };
+        drop(autocast);
+        let outputs = outputs
+            .and_then(|outputs| outputs.f_to_kind(Kind::Float))
+            .map_err(failure)?;
+        let of_task = model
+            .task()
+            .and_then(|_| model.loss(&outputs, &given.fields.targets));
+        let loss = of_task.unwrap_or_else(|| match pass {
+            Pass::Training { .. } => {
+                self.loss
+                    .training_sum(Some(model), &outputs, &given.labels, given.mixed)
+            }
+            Pass::Evaluation => evaluation_sum(&outputs, &given.labels),
+        });
+        Ok(Computed {
+            loss: loss.map_err(failure)?,
+            outputs,
+        })
+    }
+
+    /// A first pass that leaves nothing but other images, where training is adversarial.
+    fn attack(
+        &mut self,
+        batch: &Batch,
+        given: &mut Given,
+        pass: Pass,
+    ) -> Result<(), TrainingError> {
+        if self.adversary.is_none() {
+            return Ok(());
+        }
+        given.images = given.images.detach().set_requires_grad(true);
+        let Computed { loss, .. } = self.forward(batch, given, pass)?;
+        if let Some(adversary) = &self.adversary {
+            given.images = adversary.attack(&given.images, &loss).map_err(failure)?;
+        }
+        self.buffers.restore().map_err(failure)
+    }
+}
+
+fn failure(source: TchError) -> TrainingError {
+    TrainingError::Torch {
+        operation: "run the network",
+        source,
+    }
+}
