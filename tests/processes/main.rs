@@ -11,6 +11,7 @@ mod disturbed_job;
 mod elastic;
 mod examples;
 mod faults;
+mod gallery;
 mod hosts;
 mod images;
 mod leaders;

@@ -21,10 +21,10 @@ pub(crate) struct Packages {
     proof: &'static str,
 }
 
-/// Several GB, so that only the long run fetches it. torchvision 0.26 goes with the libtorch that we link.
+/// Exports the networks of the gallery. torchvision 0.26 goes with the libtorch that we link.
 pub(crate) const TORCHVISION: Packages = Packages {
     name: "torchvision",
-    what: "what Python needs to compare with torchvision and timm, into .tools; several GB",
+    what: "what Python needs to export networks and to compare with them, into .tools; several GB",
     requirements: &[
         "torch==2.11.0",
         "torchvision==0.26.0",
@@ -32,7 +32,8 @@ pub(crate) const TORCHVISION: Packages = Packages {
         "safetensors",
         "numpy",
     ],
-    proof: "import safetensors, timm, torchvision",
+    proof: "import importlib.util as u; assert all(map(u.find_spec, ['safetensors', 'timm', 'torchvision', 'PIL']))\n\
+            import importlib.metadata as m; assert m.version('torch').startswith('2.11.0')",
 };
 
 /// As much of TensorBoard as reads event files, in both of its ways.

@@ -111,17 +111,15 @@ pub(crate) fn run(
     python::SCHEMATHESIS.ensure(workspace, steps)?;
     let node = browser::ensure(workspace, steps)?;
     lint::format(workspace, steps)?;
-    let mut beside = Beside {
+    let beside = Beside {
         node,
-        torchvision: None,
+        torchvision: python::TORCHVISION.ensure(workspace, steps)?,
+        long,
     };
     run_suite(workspace, &TIDY, &beside, steps)?;
     lint::clippy(workspace, steps)?;
     lint::dependencies(workspace, steps)?;
     build(workspace, steps)?;
-    if long {
-        beside.torchvision = Some(python::TORCHVISION.ensure(workspace, steps)?);
-    }
     for suite in &USUAL {
         run_suite(workspace, suite, &beside, steps)?;
     }
@@ -166,11 +164,12 @@ fn build(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
 /// What tests run or compare with beside our own programs.
 struct Beside {
     node: PathBuf,
-    /// The folder of torchvision, in the long run.
-    torchvision: Option<PathBuf>,
+    /// The folder of PyTorch, torchvision and timm.
+    torchvision: PathBuf,
+    long: bool,
 }
 
-/// Runs a suite; where a folder with torchvision is named, its tests compare with that.
+/// Runs a suite; unit tests get PyTorch in the long run only, as comparing with it takes minutes.
 fn run_suite(
     workspace: &Workspace,
     suite: &Suite,
@@ -179,8 +178,8 @@ fn run_suite(
 ) -> Result<()> {
     let mut test = command(workspace, suite);
     test.env("CONVOY_NODE", &beside.node);
-    if let Some(folder) = &beside.torchvision {
-        python::offer_torchvision(&mut test, folder);
+    if beside.long || suite.programs != UNIT_TESTS {
+        python::offer_torchvision(&mut test, &beside.torchvision);
     }
     steps.run_tests(suite.name, suite.what, |tests| {
         timed_tests::run(&mut test, suite.name, tests).map(|()| Ending::Done)

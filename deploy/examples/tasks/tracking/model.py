@@ -1,0 +1,5 @@
+"""Tracking by detection."""
+
+from detection.model import model
+
+__all__ = ["model"]
