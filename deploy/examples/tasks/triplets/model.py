@@ -14,9 +14,10 @@ class Net(nn.Sequential):
     def loss(self, embeddings: Tensor, targets: Named) -> Tensor:
         label, unit = targets["label"], F.normalize(embeddings)
         similarity, is_same = unit @ unit.T, label[:, None] == label
-        positive = similarity.masked_fill(~is_same, 1).amin(1)
-        negative = similarity.masked_fill(is_same | (label < 0), -1).amax(1)
-        return (F.relu(negative - positive + MARGIN) * (label >= 0)).sum()
+        # By anchor, positive and negative.
+        is_triplet = (is_same & (label >= 0))[:, :, None] & (~is_same & (label >= 0))[:, None]
+        losses = F.relu(similarity[:, None] - similarity[:, :, None] + MARGIN) * is_triplet
+        return (losses.sum((1, 2)) / is_triplet.sum((1, 2)).clamp(min=1)).sum()
 
     def predict(self, embeddings: Tensor) -> Named:
         return {"embedding": embeddings}
