@@ -3,7 +3,6 @@
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_consensus::Rejected;
-use convoy_state_machine::membership::Named;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::{Outcome, Refusal};
 
@@ -25,8 +24,6 @@ pub(crate) enum Refused {
         theirs: u32,
         ours: u32,
     },
-    #[error(transparent)]
-    Build(Box<OtherBuild>),
     #[error("{peer} opened a newer session, which replaces this one")]
     Replaced { peer: String },
     #[error(
@@ -118,21 +115,6 @@ impl Refused {
             | Rejected::RemovesLeader { .. } => Self::Change(why.to_string()),
         }
     }
-}
-
-/// A worker is of another build than others of its job.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{given} of job {job} is of build {given_build}, {known} of build {known_build}: the numbers of two builds may differ; \
-     install the same version of Convoy on both nodes"
-)]
-pub(crate) struct OtherBuild {
-    pub(super) job: JobId,
-    pub(super) given: Named,
-    pub(super) given_build: String,
-    /// Who is of the other build, in words.
-    pub(super) known: String,
-    pub(super) known_build: String,
 }
 
 fn not_leader(leader: Option<&CoordinatorAddress>) -> String {

@@ -254,7 +254,7 @@ impl Training {
         let Position {
             generation, step, ..
         } = self.agenda.position();
-        let own = self.loaded.trainer.confusions()?;
+        let own = self.loaded.trainer.confusions(joined.members.len())?;
         let all =
             classes::of_all(own, &*joined.ring, (generation, step)).map_err(JoinError::from)?;
         Ok(match joined.own.rank {

@@ -50,7 +50,6 @@ pub(in crate::api) fn status(refused: &Refused) -> Status {
         Refused::Replaced { .. } | Refused::SameNode { .. } => Status::aborted(text),
         Refused::State(_)
         | Refused::Protocol { .. }
-        | Refused::Build(_)
         | Refused::Change(_)
         | Refused::NodeAway { .. }
         | Refused::Undisturbed { .. }

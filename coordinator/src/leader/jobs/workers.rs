@@ -9,20 +9,18 @@ use convoy_state_machine::time::Seconds;
 use convoy_state_machine::{Cluster, Refusal};
 
 use super::{Context, LiveJob};
-use crate::leader::refused::OtherBuild;
 use crate::leader::sessions::Peer;
 use crate::leader::{Detached, Refused, WorkerDirective, WorkerHello};
 
 impl LiveJob {
-    /// Whether a worker of this job may have a session.
+    /// Whether a worker of this job may have a session. It may be of any build: its canary will tell whether it computes the same bits.
     pub(in crate::leader) fn admits(
         &mut self,
         cx: &mut Context<'_>,
         hello: &WorkerHello,
     ) -> Result<(), Refused> {
         Text::Build.check(&hello.build).map_err(Refused::State)?;
-        check_members_build(cx, hello)?;
-        let fits = check_protocol(hello).and_then(|()| check_fellows_build(cx, hello));
+        let fits = check_protocol(hello);
         if let Err(refused) = &fits {
             // The worker will end without having said why; this is the reason.
             let cause = Cause::Unfit {
@@ -179,50 +177,4 @@ fn check_protocol(hello: &WorkerHello) -> Result<(), Refused> {
         theirs,
         ours,
     })
-}
-
-/// Members are of the build of which they formed their generation, whoever led then and whoever comes first now. Who claims
-/// to be a member and is of another build is no reason to end what the members do.
-fn check_members_build(cx: &Context<'_>, hello: &WorkerHello) -> Result<(), Refused> {
-    match &cx.job.build {
-        Some(build) if *build != hello.build => {
-            let generation = cx.job.current_generation();
-            let members = format!("the members of its generation {generation}");
-            other_build(cx, hello, members, build)
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-/// All workers of a job are of one build. Another build may compute other numbers, and nothing that is compared later would
-/// say why.
-fn check_fellows_build(cx: &Context<'_>, hello: &WorkerHello) -> Result<(), Refused> {
-    let WorkerHello { worker, build, .. } = hello;
-    let mut fellows = cx.sessions.workers_of(&cx.job.id);
-    let other = fellows.find(|(fellow, session)| {
-        fellow.worker != worker.worker && cx.job.is_live(fellow) && session.build != *build
-    });
-    let known = other.and_then(|(known, session)| Some((cx.named(known)?, session)));
-    match known {
-        Some((known, session)) => other_build(cx, hello, known.to_string(), &session.build),
-        None => Ok(()),
-    }
-}
-
-fn other_build(
-    cx: &Context<'_>,
-    hello: &WorkerHello,
-    known: String,
-    known_build: &str,
-) -> Result<(), Refused> {
-    let Some(given) = cx.named(&hello.worker) else {
-        return Ok(());
-    };
-    Err(Refused::Build(Box::new(OtherBuild {
-        job: hello.worker.job.clone(),
-        given,
-        given_build: hello.build.clone(),
-        known,
-        known_build: known_build.to_owned(),
-    })))
 }

@@ -51,37 +51,15 @@ fn worker_of_another_protocol_fails_its_job_with_both_versions() {
 }
 
 #[test]
-fn worker_of_another_build_than_its_fellows_fails_their_job_with_both_builds() {
-    let mut scene = Scene::placed();
-    scene.attach(0);
-    let mut hello = worker_hello(&scene.worker(1));
-    hello.build = "9.9.9".to_owned();
-    let refused = scene.attach_with(hello).unwrap_err().to_string();
-    assert_eq!(
-        refused,
-        "worker 1 on node n1 of job talk-1 is of build 9.9.9, worker 0 on node n1 of build test: the numbers of two builds \
-         may differ; install the same version of Convoy on both nodes"
-    );
-    scene.pass_ms(100, &[0]);
-    scene.failed_with(&[&refused]);
-}
-
-#[test]
-fn worker_of_another_build_that_is_the_first_to_find_a_new_leader_turns_no_member_away() {
+fn worker_of_another_build_is_admitted_to_a_job_that_trains() {
     let mut scene = Scene::training();
     lose(&mut scene, None);
     win(&mut scene, 3);
     scene.attach_agent("n1", 2);
+    scene.attach(0);
     let mut hello = worker_hello(&scene.worker(1));
     hello.build = "9.9.9".to_owned();
-    let refused = scene.attach_with(hello).unwrap_err().to_string();
-    assert_eq!(
-        refused,
-        "worker 1 on node n1 of job talk-1 is of build 9.9.9, the members of its generation 1 of build test: the numbers of \
-         two builds may differ; install the same version of Convoy on both nodes"
-    );
-    scene.attach(0);
-    scene.attach(1);
+    scene.attach_with(hello).unwrap();
     scene.pass_ms(10_000, &[0, 1]);
     assert_eq!(scene.phase(), JobPhase::Training);
 }

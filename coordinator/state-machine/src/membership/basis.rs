@@ -143,7 +143,7 @@ impl Basis {
         }
     }
 
-    /// Of all candidates; none if they differ, which whoever let them in saw to.
+    /// Of all candidates; none if they differ, as during an upgrade.
     pub(super) fn build(&self) -> Option<String> {
         let mut builds = self.candidates.values().map(|candidate| &candidate.build);
         let first = builds.next()?;
