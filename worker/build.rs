@@ -1,7 +1,10 @@
 //! Lets this package's binary and tests find libtorch.
 
 fn main() {
-    if let Some(lib) = std::env::var_os("DEP_CONVOY_TORCH_LIB") {
+    println!("cargo::rerun-if-env-changed=CONVOY_DIST");
+    // On another machine anybody might put libraries where this build had its own.
+    let is_packaged = std::env::var_os("CONVOY_DIST").is_some();
+    if let Some(lib) = std::env::var_os("DEP_CONVOY_TORCH_LIB").filter(|_| !is_packaged) {
         println!("cargo::rustc-link-arg=-Wl,-rpath,{}", lib.display());
     }
 }

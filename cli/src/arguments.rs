@@ -5,6 +5,7 @@ mod checkpoint;
 mod cluster;
 mod data;
 mod jobs;
+mod machine;
 mod models;
 
 use std::net::SocketAddr;
@@ -27,6 +28,7 @@ pub(crate) use jobs::{
     ForgetArguments, LogsArguments, NodesArguments, PauseArguments, PsArguments, ResubmitArguments,
     ResumeArguments, SubmitArguments, TopArguments,
 };
+pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
 pub(crate) use models::{
     EvaluateArguments, ModelArgument, ModelCommand, NetworkArguments, NewArguments,
     PredictArguments, ResultForm,
@@ -34,6 +36,7 @@ pub(crate) use models::{
 
 const AFTER_HELP: &str = "\
 First steps:
+  convoy demo                          train a first network on this machine
   convoy new photos                    write photos.toml for a folder of images
   convoy run job.toml --workers 2      train on this machine
   convoy submit job.toml --workers 2   hand a job to a cluster
@@ -47,7 +50,7 @@ Exit codes:
 
 /// Convoy trains convolutional networks on several workers that may come and go.
 #[derive(Debug, Parser)]
-#[command(version, propagate_version = true, after_help = AFTER_HELP)]
+#[command(version, long_version = crate::version::LONG.as_str(), propagate_version = true, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -55,6 +58,12 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Train a small CNN on Fashion-MNIST on this machine, and open its dashboard.
+    Demo(DemoArguments),
+    /// Download libtorch for processors (544 MB).
+    Setup(SetupArguments),
+    /// Report what this machine and a cluster have and lack, each problem with its cure.
+    Doctor(DoctorArguments),
     /// Write a job spec for a folder of images.
     New(NewArguments),
     /// Train a job on this machine.
@@ -85,9 +94,9 @@ pub(crate) enum Command {
     Resubmit(ResubmitArguments),
     /// Download the model of a job from whichever node has its newest checkpoint.
     Fetch(FetchArguments),
-    /// Classify images with a trained model.
+    /// Classify images with a trained model, or find their masks, boxes or text.
     Predict(PredictArguments),
-    /// Measure the accuracy of a trained model, class by class.
+    /// Measure a trained model, class by class.
     Evaluate(EvaluateArguments),
     /// Export PyTorch networks for training.
     #[command(subcommand)]
@@ -126,7 +135,7 @@ pub(crate) enum Command {
     Bench(BenchCommand),
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Parser)]
 pub(crate) struct RunArguments {
     /// The job spec, a TOML file; its relative paths start from its folder.
     pub(crate) spec: PathBuf,
@@ -157,6 +166,9 @@ pub(crate) struct RunArguments {
     /// Write the result as JSON to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) summary: Option<PathBuf>,
+    /// Open the dashboard in your browser.
+    #[arg(long)]
+    pub(crate) open: bool,
     /// Print plain lines instead of a live display.
     #[arg(long)]
     pub(crate) plain: bool,

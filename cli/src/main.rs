@@ -8,6 +8,7 @@ mod commands;
 mod run;
 mod starting_weights;
 mod top;
+mod version;
 
 use std::process::ExitCode;
 
@@ -27,6 +28,9 @@ fn main() -> ExitCode {
     };
     let outcome = match &arguments.command {
         Command::Run(arguments) => run::run(arguments),
+        Command::Demo(arguments) => commands::demo(arguments),
+        Command::Setup(arguments) => commands::setup(arguments),
+        Command::Doctor(arguments) => commands::doctor(arguments),
         Command::Submit(arguments) => commands::submit(arguments),
         Command::Ps(arguments) => commands::ps(arguments),
         Command::Nodes(arguments) => commands::nodes(arguments),

@@ -23,6 +23,9 @@ struct Arguments {
     /// Its configuration, a TOML file; relative paths in it start from its folder.
     #[arg(long)]
     config: PathBuf,
+    /// Check the configuration and its key, and end.
+    #[arg(long)]
+    check: bool,
     /// The first start of a new cluster: say it once, for each of its coordinators, and never again. A coordinator that lost
     /// its data must not take part in a second beginning of its cluster.
     #[arg(long)]
@@ -51,6 +54,11 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let mut config: CoordinatorConfig = convoy_documents::read(&arguments.config)?;
     config.allow_chaos |= arguments.allow_chaos;
     let access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+    if arguments.check {
+        access.check_listen(config.listen.ip())?;
+        convoy_output::answer("the configuration is valid");
+        return Ok(());
+    }
     let settings = CoordinatorSettings::from_file(&config, access, arguments.create_cluster);
     // For signals; the coordinator has a thread of its own.
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -188,7 +188,7 @@ fn a_missing_libtorch_is_told_with_what_to_run() {
     let words = [
         "libtorch 2.11.0 was not found",
         "libtorch_xyz.so",
-        "cargo xtask quickstart",
+        "convoy setup",
     ];
     refused(&bench, &ended, &words);
 }
@@ -198,7 +198,7 @@ fn a_libtorch_of_another_version_is_told_with_what_to_run() {
     let bench = Bench::new();
     // What the worker prints when another libtorch was loaded; that it notices has tests in `worker/torch`.
     let worker = "#!/bin/sh\necho 'error: the loaded libtorch is version 2.10.0, this convoy-worker was built for \
-                  2.11.0: run `cargo xtask quickstart`, or name the folder of a libtorch 2.11.0 in LD_LIBRARY_PATH' >&2\nexit 1\n";
+                  2.11.0: run `convoy setup`, or name the folder of a libtorch 2.11.0 in CONVOY_LIBTORCH' >&2\nexit 1\n";
     let command = convoy_with_worker(&bench, worker.as_bytes());
     let ended = bench
         .run_by(command, &bench.spec(1, unchanged), 2, &[])
@@ -206,7 +206,7 @@ fn a_libtorch_of_another_version_is_told_with_what_to_run() {
     let words = [
         "could not be started: the loaded libtorch is version 2.10.0",
         "2.11.0",
-        "cargo xtask quickstart",
+        "convoy setup",
     ];
     refused(&bench, &ended, &words);
 }
@@ -220,6 +220,6 @@ fn libraries_that_lack_a_symbol_are_told_with_what_to_run() {
     let ended = bench
         .run_by(command, &bench.spec(1, unchanged), 2, &[])
         .wait();
-    let words = ["lack _ZN2at4sumE", "2.11.0", "cargo xtask quickstart"];
+    let words = ["lack _ZN2at4sumE", "2.11.0", "convoy setup"];
     refused(&bench, &ended, &words);
 }

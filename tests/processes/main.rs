@@ -14,6 +14,7 @@ mod faults;
 mod gallery;
 mod hosts;
 mod images;
+mod installed;
 mod leaders;
 mod linearizability;
 mod machine;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Every crate of the workspace and the ones of the workspace it may name in its manifest.
-const ALLOWED: [(&str, &[&str]); 36] = [
+const ALLOWED: [(&str, &[&str]); 37] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -110,6 +110,7 @@ const ALLOWED: [(&str, &[&str]); 36] = [
             "convoy-output",
             "convoy-process",
             "convoy-proto",
+            "convoy-setup",
             "convoy-session",
             "convoy-telemetry",
             "convoy-wire",
@@ -156,6 +157,7 @@ const ALLOWED: [(&str, &[&str]); 36] = [
             "convoy-output",
             "convoy-process",
             "convoy-proto",
+            "convoy-setup",
             "convoy-status",
         ],
     ),
@@ -194,12 +196,14 @@ const ALLOWED: [(&str, &[&str]); 36] = [
             "convoy-output",
             "convoy-process",
             "convoy-proto",
+            "convoy-setup",
             "convoy-status",
             "convoy-telemetry",
             "convoy-testbed",
         ],
     ),
-    ("xtask", &["convoy-output"]),
+    ("convoy-setup", &["convoy-output"]),
+    ("xtask", &["convoy-output", "convoy-setup"]),
     (
         "cluster-tests",
         &[

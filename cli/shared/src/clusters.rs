@@ -80,10 +80,19 @@ fn target(
             key: key.or(known.cluster_key),
         },
         None => Target {
-            coordinators: vec!["http://127.0.0.1:7700".parse()?],
+            coordinators: vec![DEFAULT.parse()?],
             key,
         },
     })
+}
+
+/// Where nothing names a cluster.
+const DEFAULT: &str = "http://127.0.0.1:7700";
+
+/// Whether this is the cluster that commands look for where none is named.
+#[must_use]
+pub fn is_default(endpoints: &Endpoints) -> bool {
+    matches!(endpoints.addresses(), [only] if only.to_string() == DEFAULT)
 }
 
 fn variables() -> anyhow::Result<Choice> {

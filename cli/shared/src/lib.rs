@@ -4,7 +4,7 @@
 
 pub mod arguments;
 pub mod audit;
-mod clusters;
+pub mod clusters;
 pub mod display;
 pub mod failure;
 pub mod goodput;
@@ -14,5 +14,6 @@ pub mod result_file;
 pub mod spec_file;
 pub mod summary;
 pub mod words;
+pub mod worker_program;
 
 pub use interrupt::{Interrupt, Interrupts};

@@ -55,7 +55,7 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     }
     let link = format!("{address}/");
     answer(&link);
-    if !arguments.print && stdout().is_terminal() && open(&link) {
+    if !arguments.print && stdout().is_terminal() && open_in_browser(&link) {
         notice("opened in your browser");
     }
     Ok(ExitCode::SUCCESS)
@@ -68,7 +68,7 @@ fn issued(key: &ClusterKey, read_only: bool, hours: u32) -> String {
 }
 
 /// Whether something was there to open the link with.
-fn open(link: &str) -> bool {
+pub(crate) fn open_in_browser(link: &str) -> bool {
     // Without a screen, browsers of text would take the terminal.
     let has_screen = ["DISPLAY", "WAYLAND_DISPLAY"]
         .iter()

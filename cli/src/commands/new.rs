@@ -197,7 +197,7 @@ fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
     })
 }
 
-fn quoted(path: &Path) -> anyhow::Result<String> {
+pub(super) fn quoted(path: &Path) -> anyhow::Result<String> {
     let text = path.to_str();
     let text = text.with_context(|| format!("{} is no UTF-8: rename it", path.display()))?;
     // JSON's strings are TOML's too.

@@ -142,10 +142,7 @@ async fn with_coordinator(
     let watch = jobs.watch(&job).await?;
     let logs = checked.work_dir.join(job.as_str()).join("logs");
     convoy_files::ensure_folder(&logs)?;
-    // Without a token, which would stay in whatever keeps these lines: the page says how to sign in.
-    screen.say(&format!(
-        "dashboard: {coordinator}/; `convoy top --coordinator {coordinator}` shows the same here"
-    ));
+    show_dashboard(&coordinator.to_string(), checked, screen);
     let mut agent = LocalAgent::start(AgentCommand {
         binary: &checked.agent_binary,
         coordinator,
@@ -217,4 +214,14 @@ async fn stop(agent: &mut LocalAgent, interrupts: &mut Interrupts) {
     }
     // Refused only by a kernel that would also refuse the one that follows the grace.
     let _ = agent.kill().await;
+}
+
+/// Without a token, which would stay in whatever keeps these lines: the page says how to sign in.
+fn show_dashboard(coordinator: &str, checked: &Checked, screen: &mut Screen) {
+    screen.say(&format!(
+        "dashboard: {coordinator}/; `convoy top --coordinator {coordinator}` shows the same here"
+    ));
+    if checked.opens_dashboard {
+        crate::commands::open_in_browser(&format!("{coordinator}/"));
+    }
 }

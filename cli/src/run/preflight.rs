@@ -32,6 +32,7 @@ pub(crate) struct Checked {
     pub(crate) workers: u32,
     /// Whether each has a GPU.
     pub(crate) gpus: bool,
+    pub(crate) opens_dashboard: bool,
     pub(crate) listen: SocketAddr,
     /// Whom the coordinator lets in.
     pub(crate) access: Access,
@@ -88,7 +89,7 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
     let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     let agent_binary = convoy_process::sibling_binary("convoy-agent")?;
-    convoy_process::sibling_binary("convoy-worker")?;
+    convoy_cli::worker_program::WorkerProgram::ready()?;
     let named = arguments.resume.as_ref().and_then(Option::as_ref);
     let unfinished = job_number::unfinished(&spec.name, &work_dir, named)?;
     let resumes = arguments.resume.is_some() || (arguments.resume_or_start && unfinished.is_some());
@@ -119,6 +120,7 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
         resumes,
         may_start: arguments.resume_or_start,
         gpus: arguments.gpus,
+        opens_dashboard: arguments.open,
         unfinished,
     })
 }

@@ -8,6 +8,7 @@
 //! **Invariant:** a call that changes something runs once, however often it is tried: it carries the number of its client
 //! and its own, and a client has one of them under way at a time.
 
+pub mod agents;
 mod answers;
 mod backoff;
 mod caller;

@@ -16,7 +16,7 @@ pub enum MissingSibling {
     },
     /// Nothing that can be run lies there.
     #[error(
-        "{path} does not exist or can't be executed; it belongs beside {own}: build both with `cargo xtask quickstart`"
+        "{path} does not exist or can't be executed; it belongs beside {own}: install Convoy again, or build both with `cargo xtask quickstart`"
     )]
     NotThere {
         /// Where it was looked for.

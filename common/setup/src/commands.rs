@@ -13,11 +13,11 @@ const SHOWN_LINES: usize = 12;
 
 /// Another program's failure that this one passes on with the same exit code.
 #[derive(Debug)]
-pub(crate) struct PassedOn {
+pub struct PassedOn {
     /// What failed and how.
-    pub(crate) reason: String,
+    pub reason: String,
     /// 1 to 255.
-    pub(crate) code: u8,
+    pub code: u8,
 }
 
 impl fmt::Display for PassedOn {
@@ -29,14 +29,14 @@ impl fmt::Display for PassedOn {
 impl std::error::Error for PassedOn {}
 
 /// The exit code for an error: that of the program it came from, else 1.
-pub(crate) fn exit_code_of(error: &anyhow::Error) -> ExitCode {
+pub fn exit_code_of(error: &anyhow::Error) -> ExitCode {
     error
         .downcast_ref::<PassedOn>()
         .map_or(ExitCode::FAILURE, |passed| ExitCode::from(passed.code))
 }
 
 /// Runs a program that prints for itself; an error names the command that repeats it.
-pub(crate) fn run(command: &mut Command, subject: &str) -> Result<()> {
+pub fn run(command: &mut Command, subject: &str) -> Result<()> {
     let status = command
         .status()
         .with_context(|| not_started(command, subject))?;
@@ -44,7 +44,7 @@ pub(crate) fn run(command: &mut Command, subject: &str) -> Result<()> {
 }
 
 /// An error where a program did not end well, with the command that repeats it.
-pub(crate) fn conclude(status: ExitStatus, command: &Command, subject: &str) -> Result<()> {
+pub fn conclude(status: ExitStatus, command: &Command, subject: &str) -> Result<()> {
     if status.success() {
         return Ok(());
     }
@@ -56,7 +56,7 @@ pub(crate) fn conclude(status: ExitStatus, command: &Command, subject: &str) -> 
 }
 
 /// Runs a program and returns what it printed to stdout; an error ends with the last lines of both streams.
-pub(crate) fn capture(command: &mut Command, subject: &str) -> Result<String> {
+pub fn capture(command: &mut Command, subject: &str) -> Result<String> {
     let output = command
         .stdin(Stdio::null())
         .output()
@@ -77,7 +77,7 @@ pub(crate) fn capture(command: &mut Command, subject: &str) -> Result<String> {
 }
 
 /// Whether a program can be started and ends well; its output is of no interest.
-pub(crate) fn works(program: &str, arguments: &[&str]) -> bool {
+pub fn works(program: &str, arguments: &[&str]) -> bool {
     let mut command = Command::new(program);
     command
         .args(arguments)
@@ -88,7 +88,7 @@ pub(crate) fn works(program: &str, arguments: &[&str]) -> bool {
 }
 
 /// "exit code 3" or "killed by signal 9".
-pub(crate) fn how(status: ExitStatus) -> String {
+pub fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(signal)) => format!("killed by signal {signal}"),
@@ -97,7 +97,7 @@ pub(crate) fn how(status: ExitStatus) -> String {
 }
 
 /// The exit code a shell would show for `status`.
-pub(crate) fn shell_code(status: ExitStatus) -> u8 {
+pub fn shell_code(status: ExitStatus) -> u8 {
     let code = status
         .code()
         .or_else(|| status.signal().map(|signal| 128 + signal))
@@ -106,7 +106,7 @@ pub(crate) fn shell_code(status: ExitStatus) -> u8 {
 }
 
 /// The command as one would type it, set variables in front.
-pub(crate) fn line(command: &Command) -> String {
+pub fn line(command: &Command) -> String {
     let mut words: Vec<String> = Vec::new();
     for (name, value) in command.get_envs() {
         if let Some(value) = value {
@@ -141,7 +141,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// What to say where a program can't even be started.
-pub(crate) fn not_started(command: &Command, subject: &str) -> String {
+pub fn not_started(command: &Command, subject: &str) -> String {
     format!(
         "{subject}: cannot start {}",
         command.get_program().to_string_lossy()
@@ -149,7 +149,7 @@ pub(crate) fn not_started(command: &Command, subject: &str) -> String {
 }
 
 /// Whether the error says that the program itself is missing.
-pub(crate) fn is_missing_program(error: &anyhow::Error) -> bool {
+pub fn is_missing_program(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<io::Error>()
         .is_some_and(|source| source.kind() == io::ErrorKind::NotFound)

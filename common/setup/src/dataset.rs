@@ -12,8 +12,6 @@ use flate2::read::MultiGzDecoder;
 use sha2::{Digest, Sha256};
 
 use crate::staging::{self, Staging};
-use crate::steps::Ending;
-use crate::workspace::Workspace;
 use crate::{commands, fetch, installed, progress};
 
 const PACKAGE: &str = "dataset-fashion-mnist";
@@ -57,25 +55,23 @@ const PARTS: [Part; 4] = [
 ];
 
 /// Whether Python is needed to get it.
-pub(crate) fn is_missing(workspace: &Workspace) -> bool {
-    installed::difference(&workspace.dataset(), IDENTITY).is_some()
+pub fn is_missing(place: &Path) -> bool {
+    installed::difference(place, IDENTITY).is_some()
 }
 
-/// Makes sure that the four files are there.
-pub(crate) fn establish(workspace: &Workspace) -> Result<Ending> {
-    let place = workspace.dataset();
-    let _lock = staging::lock(&workspace.root.join(".data"))?;
-    if installed::difference(&place, IDENTITY).is_none() {
-        return Ok(Ending::AlreadyRight(workspace.shown(&place)));
+/// Makes sure that the folder `place` holds the four files, and nothing else if they have to be fetched.
+pub fn establish(place: &Path) -> Result<()> {
+    let _lock = staging::lock(place.parent().unwrap_or(place))?;
+    if !is_missing(place) {
+        return Ok(());
     }
     fetch_from_any(
-        &place,
+        place,
         &[
             ("Debian's package", &from_debian),
             ("its authors", &from_upstream),
         ],
-    )?;
-    Ok(Ending::Done)
+    )
 }
 
 /// A way to get the files: puts the four `.gz` into a subfolder of the staging and returns that.
@@ -97,7 +93,7 @@ fn fetch_from_any(place: &Path, sources: &[Source<'_>]) -> Result<()> {
         }
     }
     bail!(
-        "Fashion-MNIST could not be fetched; nothing was left behind, and `cargo xtask setup` tries again{reasons}"
+        "Fashion-MNIST could not be fetched; nothing was left behind, and the same command tries again{reasons}"
     )
 }
 

@@ -25,16 +25,25 @@ with zipfile.ZipFile(archive) as wheel:
     wheel.extractall(target, members)
 ";
 
+/// That of the environment which Convoy is installed in, if it has pip; else the one in the path.
+pub(crate) fn python() -> Command {
+    let beside = std::env::current_exe().map(|own| own.with_file_name("python3"));
+    let own = beside
+        .ok()
+        .filter(|python| python.is_file() && python.with_file_name("pip3").is_file());
+    Command::new(own.unwrap_or_else(|| "python3".into()))
+}
+
 /// Fetches one file over HTTPS; what arrives is for the caller to check.
 pub(crate) fn https(url: &str, target: &Path) -> Result<()> {
-    let mut python = Command::new("python3");
+    let mut python = python();
     python.args(["-c", HTTPS, url]).arg(target);
     commands::capture(&mut python, &format!("fetching {url}")).map(drop)
 }
 
 /// Unpacks the members of a zip archive whose names begin with one of `prefixes`.
 pub(crate) fn unzip(archive: &Path, target: &Path, prefixes: &[&str]) -> Result<()> {
-    let mut python = Command::new("python3");
+    let mut python = python();
     python
         .args(["-c", UNZIP])
         .arg(target)

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 const NAME: &str = "installed.json";
 
 /// Writes the record of every file below `folder`; `identity` names versions and hashes it was made from.
-pub(crate) fn record(folder: &Path, identity: &str) -> Result<()> {
+pub fn record(folder: &Path, identity: &str) -> Result<()> {
     let mut files = Map::new();
     collect(folder, Path::new(""), &mut files)?;
     let record = json!({"identity": identity, "files": files});
@@ -20,7 +20,7 @@ pub(crate) fn record(folder: &Path, identity: &str) -> Result<()> {
 
 /// Says what is not as recorded, or nothing where the folder is what `identity` describes. Compares sizes, not
 /// bytes: the bytes were checked before the record was written, and this runs on every command.
-pub(crate) fn difference(folder: &Path, identity: &str) -> Option<String> {
+pub fn difference(folder: &Path, identity: &str) -> Option<String> {
     let Ok(text) = fs::read_to_string(folder.join(NAME)) else {
         return Some("not there yet".to_owned());
     };

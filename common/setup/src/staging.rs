@@ -11,18 +11,18 @@ use convoy_output::notice;
 const PREFIX: &str = ".partial-";
 
 /// Held while a run changes what is fetched, so that two runs cannot disturb each other; freed with the process.
-pub(crate) struct Lock {
+pub struct Lock {
     _file: File,
 }
 
 /// Waits for another run to end, then clears what interrupted ones left in `folder`.
-pub(crate) fn lock(folder: &Path) -> Result<Lock> {
+pub fn lock(folder: &Path) -> Result<Lock> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let path = folder.join(".lock");
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     if file.try_lock().is_err() {
         notice(format_args!(
-            "    waiting for another cargo xtask to finish with {}",
+            "    waiting for another download to finish with {}",
             folder.display()
         ));
         file.lock()
@@ -48,7 +48,7 @@ fn clear_unfinished(folder: &Path) -> Result<()> {
 }
 
 /// Removes a file, link or folder; what is not there is fine.
-pub(crate) fn remove(path: &Path) -> Result<()> {
+pub fn remove(path: &Path) -> Result<()> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());
     };
@@ -61,14 +61,14 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
 }
 
 /// A folder under construction beside its final place; dropping it unfinished removes it.
-pub(crate) struct Staging {
+pub struct Staging {
     folder: PathBuf,
     place: PathBuf,
 }
 
 impl Staging {
     /// Begins what will become `place`.
-    pub(crate) fn begin(place: &Path) -> Result<Self> {
+    pub fn begin(place: &Path) -> Result<Self> {
         let parent = place
             .parent()
             .with_context(|| format!("{} has no parent", place.display()))?;
@@ -83,19 +83,19 @@ impl Staging {
     }
 
     /// Where to build.
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         &self.folder
     }
 
     /// Creates and returns a folder inside.
-    pub(crate) fn subfolder(&self, name: &str) -> Result<PathBuf> {
+    pub fn subfolder(&self, name: &str) -> Result<PathBuf> {
         let path = self.folder.join(name);
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(path)
     }
 
     /// Moves the subfolder `finished` to the final place, replacing what was there, and drops the rest.
-    pub(crate) fn commit(self, finished: &Path) -> Result<()> {
+    pub fn commit(self, finished: &Path) -> Result<()> {
         remove(&self.place)?;
         fs::rename(finished, &self.place).with_context(|| {
             format!(
@@ -115,7 +115,7 @@ impl Drop for Staging {
 }
 
 /// Makes `link` point to `target` in one step, replacing an older link.
-pub(crate) fn replace_link(link: &Path, target: &Path) -> Result<()> {
+pub fn replace_link(link: &Path, target: &Path) -> Result<()> {
     let name = link.file_name().unwrap_or_default().to_string_lossy();
     let new = link.with_file_name(format!("{PREFIX}{name}-{}", process::id()));
     remove(&new)?;
@@ -125,7 +125,7 @@ pub(crate) fn replace_link(link: &Path, target: &Path) -> Result<()> {
 }
 
 /// Refuses where the file system of `folder` has fewer than `needed_bytes` free.
-pub(crate) fn require_room(folder: &Path, needed_bytes: u64, purpose: &str) -> Result<()> {
+pub fn require_room(folder: &Path, needed_bytes: u64, purpose: &str) -> Result<()> {
     let statistics = rustix::fs::statvfs(folder)
         .with_context(|| format!("cannot read the free space at {}", folder.display()))?;
     let free_bytes = statistics.f_bavail.saturating_mul(statistics.f_frsize);

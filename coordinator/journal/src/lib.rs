@@ -23,3 +23,8 @@ pub use journal::Journal;
 pub use limits::{JournalLimits, Room};
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 pub use types::{Entry, EntryKind, HardState, Identity, Position, Recovered, SnapshotMeta};
+
+/// Of the format of the log's segments.
+pub const JOURNAL_VERSION: u32 = 1;
+/// Of the format of snapshots.
+pub const SNAPSHOT_VERSION: u32 = 1;

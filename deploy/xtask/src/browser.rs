@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
+use convoy_setup::commands;
 
-use crate::commands;
 use crate::python;
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;

@@ -8,8 +8,8 @@ use std::thread;
 
 use anyhow::{Context, Result, bail};
 use convoy_output::notice;
+use convoy_setup::commands;
 
-use crate::commands;
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;
 

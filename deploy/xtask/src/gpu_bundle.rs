@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use convoy_setup::commands;
+use convoy_setup::staging::Staging;
 
-use crate::commands;
 use crate::setup;
-use crate::staging::Staging;
 use crate::steps::{Ending, Steps};
 use crate::workspace::{PROGRAMS, Workspace};
 
@@ -72,10 +72,7 @@ fn pack(workspace: &Workspace, built: &Path, tests: &Path, archive: &Path) -> Re
     let bin = staging.subfolder(&format!("{NAME}/bin"))?;
     let programs = PROGRAMS.map(|program| (built.join(program), program));
     for (from, name) in programs.into_iter().chain([(tests.to_owned(), TESTS)]) {
-        // Symbols are half of each.
-        let mut strip = Command::new("strip");
-        strip.arg("-o").arg(bin.join(name)).arg(from);
-        commands::capture(&mut strip, "taking the symbols away")?;
+        crate::dist::strip(&from, &bin.join(name))?;
     }
     fs::copy(workspace.root.join(SCRIPT), folder.join("run"))
         .with_context(|| format!("cannot copy {SCRIPT}"))?;

@@ -4,22 +4,17 @@
 //! another string in LIBTORCH would rebuild torch-sys for minutes. Libraries find each other by `$ORIGIN`, which
 //! the kernel resolves behind the link.
 
-mod foreign;
-mod wheels;
-
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use convoy_setup::installed;
+use convoy_setup::libtorch::{VERSION, foreign, wheels};
+use convoy_setup::staging;
 
-use crate::installed;
-use crate::staging;
 use crate::steps::Ending;
 use crate::workspace::Workspace;
-
-/// The only version that tch 0.24 works with (deploy/decisions/0001-libtorch.md).
-const VERSION: &str = "2.11.0";
 
 /// The libtorch that the user asks for, by flag or by LIBTORCH.
 ///
@@ -163,7 +158,7 @@ mod tests {
     fn named_libtorch_is_linked_and_the_choice_lasts() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
-        let torch = foreign::tests::torch_of(other.path(), "2.11.0+cu130");
+        let torch = foreign::torch_of(other.path(), "2.11.0+cu130");
         let workspace = workspace_in(tree.path());
         let first = plan(&workspace, Some(other.path())).unwrap();
         establish(&workspace, &first).unwrap();
@@ -183,7 +178,7 @@ mod tests {
     fn refused_libtorch_changes_nothing() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
-        foreign::tests::torch_of(other.path(), "2.12.1");
+        foreign::torch_of(other.path(), "2.12.1");
         let workspace = workspace_in(tree.path());
         assert!(plan(&workspace, Some(other.path())).is_err());
         assert_eq!(fs::read_dir(tree.path()).unwrap().count(), 0);
@@ -212,8 +207,8 @@ mod tests {
     fn folder_in_place_of_the_link_is_never_replaced() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
-        foreign::tests::torch_of(other.path(), VERSION);
-        foreign::tests::torch_of(&tree.path().join(".libtorch"), VERSION);
+        foreign::torch_of(other.path(), VERSION);
+        foreign::torch_of(&tree.path().join(".libtorch"), VERSION);
         let workspace = workspace_in(tree.path());
         let text = plan(&workspace, Some(other.path()))
             .err()

@@ -5,11 +5,12 @@ use std::process::Command;
 
 use anyhow::Result;
 use convoy_output::notice;
+use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
 use crate::system_packages::Needs;
 use crate::workspace::Workspace;
-use crate::{commands, python, system_packages};
+use crate::{python, system_packages};
 
 /// All three checks; the first that fails ends it.
 pub(crate) fn run(workspace: &Workspace, steps: &mut Steps) -> Result<()> {

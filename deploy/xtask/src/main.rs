@@ -3,19 +3,14 @@
 //! Nothing here needs libtorch; whatever is fetched lands whole under `.libtorch`, `.data` or `.tools` or not at all.
 
 mod browser;
-mod commands;
-mod dataset;
-mod fetch;
+mod dist;
 mod fuzz;
 mod gpu_bundle;
-mod installed;
 mod libtorch;
 mod lint;
-mod progress;
 mod python;
 mod quickstart;
 mod setup;
-mod staging;
 mod steps;
 mod system_packages;
 mod test_run;
@@ -27,6 +22,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use convoy_output::notice;
+use convoy_setup::commands;
 
 use crate::steps::Steps;
 use crate::workspace::Workspace;
@@ -55,6 +51,13 @@ enum Command {
     },
     /// Formatting, clippy, and the rules for dependencies.
     Lint(Common),
+    /// Build the packages: a wheel for pip, and a .deb for the hosts of a cluster.
+    Dist {
+        #[command(flatten)]
+        wanted: dist::Wanted,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Pack what tests and measures Convoy on a machine with a GPU, where there is neither a tree nor a network.
     GpuBundle {
         /// Cargo's profile of the programs; `ci` is built already where tests ran, and slower.
@@ -89,6 +92,7 @@ impl Command {
         match self {
             Self::Setup(common) | Self::Quickstart(common) | Self::Lint(common) => common,
             Self::Test { common, .. }
+            | Self::Dist { common, .. }
             | Self::Fuzz { common, .. }
             | Self::GpuBundle { common, .. } => common,
         }
@@ -107,6 +111,7 @@ impl Command {
             Self::GpuBundle { profile, .. } => {
                 gpu_bundle::run(workspace, named.as_deref(), profile, steps)
             }
+            Self::Dist { wanted, .. } => dist::run(workspace, named.as_deref(), wanted, steps),
             Self::Fuzz { wanted, .. } => fuzz::run(workspace, wanted, steps),
         }
     }

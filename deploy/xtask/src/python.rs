@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use convoy_setup::commands;
 
-use crate::commands;
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;
 
@@ -61,6 +61,14 @@ pub(crate) const SCHEMATHESIS: Packages = Packages {
     what: "schemathesis, which asks the status API for everything it describes, into .tools; 70 MB",
     requirements: &["schemathesis==4.32.5"],
     proof: "import schemathesis.cli",
+};
+
+/// Writes wheels, with the hashes of their files.
+pub(crate) const WHEEL: Packages = Packages {
+    name: "wheel",
+    what: "Python's tool that packs wheels, into .tools",
+    requirements: &["wheel==0.45.1"],
+    proof: "import wheel; assert wheel.__version__ == '0.45.1'",
 };
 
 /// Where the distribution has none, or an old one.

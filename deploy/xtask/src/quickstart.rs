@@ -6,17 +6,15 @@ use std::process::{Command, ExitStatus};
 use std::thread;
 
 use anyhow::{Context, Result};
+use convoy_setup::commands::{self, PassedOn};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::commands::{self, PassedOn};
 use crate::setup;
 use crate::steps::{Ending, Steps};
 use crate::workspace::{PROGRAMS, Workspace};
 
-const EXAMPLE: &str = "deploy/examples/fashion-mnist.toml";
-const WORKERS: &str = "2";
 /// How `convoy run` ends after SIGHUP, SIGINT and SIGTERM.
 const INTERRUPTED: [u8; 3] = [129, 130, 143];
 
@@ -31,14 +29,14 @@ pub(crate) fn run(workspace: &Workspace, named: Option<&Path>, steps: &mut Steps
     )?;
     let mut convoy = Command::new(workspace.target.join("release/convoy"));
     convoy
-        .args(["run", EXAMPLE, "--workers", WORKERS])
+        .args(["demo", "--data", &workspace.shown(&workspace.dataset())])
         .current_dir(&workspace.root);
     let what = shown(workspace, &convoy);
     steps.run("training", &what, || train(&mut convoy, &what))
 }
 
 /// The programs alone: with the rest of the workspace they would get what only tests need.
-fn build(workspace: &Workspace) -> Command {
+pub(crate) fn build(workspace: &Workspace) -> Command {
     of_programs(workspace, &["build", "--locked", "--release", "--bins"])
 }
 

@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use anyhow::Result;
+use convoy_setup::dataset;
 
 use crate::libtorch::Plan;
-use crate::steps::Steps;
+use crate::steps::{Ending, Steps};
 use crate::system_packages::Needs;
 use crate::workspace::Workspace;
-use crate::{dataset, libtorch, system_packages};
+use crate::{libtorch, system_packages};
 
 /// What building, testing and the example job need.
 pub(crate) fn everything(
@@ -16,9 +17,16 @@ pub(crate) fn everything(
     named: Option<&Path>,
     steps: &mut Steps,
 ) -> Result<()> {
-    prepare(workspace, named, dataset::is_missing(workspace), steps)?;
+    let place = workspace.dataset();
+    let is_missing = dataset::is_missing(&place);
+    prepare(workspace, named, is_missing, steps)?;
     steps.run("dataset", "Fashion-MNIST, 31 MB", || {
-        dataset::establish(workspace)
+        dataset::establish(&place)?;
+        Ok(if is_missing {
+            Ending::Done
+        } else {
+            Ending::AlreadyRight(workspace.shown(&place))
+        })
     })
 }
 

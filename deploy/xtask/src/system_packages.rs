@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use convoy_output::notice;
+use convoy_setup::commands;
 
-use crate::commands;
 use crate::steps::Ending;
 
 /// What set-up is about to need.

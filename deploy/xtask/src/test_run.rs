@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
+use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;
-use crate::{browser, commands, fuzz, lint, python, setup, system_packages, timed_tests};
+use crate::{browser, fuzz, lint, python, setup, system_packages, timed_tests};
 
 /// The package of tests that start real processes.
 const PROCESS_TESTS: &str = "cluster-tests";

@@ -7,8 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-
-use crate::commands;
+use convoy_setup::commands;
 
 /// How long the output of a program that has ended may still be on its way.
 const REST: Duration = Duration::from_secs(1);

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
-
-use crate::commands;
+use convoy_setup::commands;
 
 /// What people run, each built by the package of its name. They look for each other in their own folder.
 pub(crate) const PROGRAMS: [&str; 4] = [

@@ -19,9 +19,12 @@ const HOUR_S: u64 = 3_600;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "convoy-agent", version)]
 pub(crate) struct Arguments {
-    /// Configuration of this node, a TOML file; instead of all other flags but --allow-chaos.
+    /// Configuration of this node, a TOML file; instead of all other flags but --allow-chaos and --check.
     #[arg(long, value_name = "FILE", conflicts_with_all = FLAGS)]
     config: Option<PathBuf>,
+    /// Check the configuration with its key, interface, GPUs and folders, and end.
+    #[arg(long)]
+    pub(crate) check: bool,
     /// Addresses of the coordinators, http://HOST:PORT,http://HOST:PORT; any of them leads to the others.
     #[arg(long, required_unless_present = "config")]
     coordinator: Option<Endpoints>,

@@ -7,7 +7,6 @@ mod serving;
 mod taking;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::Context;
 use convoy_checkpoint::{Manifest, checkpoint_folder, delete, delete_slices, read_manifest};
@@ -21,11 +20,6 @@ use tokio::sync::Mutex;
 use crate::life::Workplace;
 
 pub(crate) use serving::Shelf;
-
-/// A connection whose other end vanished is noticed after both together.
-const PING_PERIOD: Duration = Duration::from_secs(5);
-/// See [`PING_PERIOD`].
-const PING_LIMIT: Duration = Duration::from_secs(5);
 
 /// What is done about copies, one thing after the other: two copies of one checkpoint would be in each other's way.
 static TURN: Mutex<()> = Mutex::const_new(());

@@ -5,7 +5,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use convoy_client::Endpoints;
@@ -211,7 +210,9 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
             last_lines, log, ..
         }) => (last_lines, Some(log)),
         LaunchError::Check(CheckFailure::Silent { log, .. }) => (Vec::new(), Some(log)),
-        LaunchError::Check(CheckFailure::Log { .. } | CheckFailure::Spawn(_))
+        LaunchError::Check(
+            CheckFailure::Log { .. } | CheckFailure::Spawn(_) | CheckFailure::Libtorch(_),
+        )
         | LaunchError::Spec(_)
         | LaunchError::Files(_)
         | LaunchError::Log { .. }
@@ -269,7 +270,7 @@ async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Runnin
         source,
     };
     let log = LogFile::open(&logs, &assignment.worker).map_err(no_log)?;
-    let mut command = Command::new(program);
+    let mut command = crate::preflight::worker_command(&program)?;
     command
         .args(arguments(workplace, &assignment.worker, &spec_file))
         .args(on_gpu.then_some(GPU_FLAG))

@@ -18,6 +18,7 @@ mod fitness;
 mod gpus;
 mod interface;
 mod life;
+mod links;
 mod load;
 mod log_file;
 mod log_part;
@@ -60,6 +61,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         die_with_parent(parent, Signal::TERM)?;
     }
     let (tries_workers, specs_from) = (!arguments.untried, arguments.specs_from.clone());
+    let only_checks = arguments.check;
     let config = arguments.into_config()?;
     let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
     label.set(format!("agent {}", config.node_id));
@@ -68,6 +70,10 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         tries_workers,
         ..Settings::of(config, Spawner::start()?)?
     };
+    if only_checks {
+        convoy_output::answer("the configuration is valid");
+        return Ok(());
+    }
     if let Some(folder) = specs_from {
         settings.workplace.specs_from = folder;
     }

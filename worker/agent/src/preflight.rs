@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use convoy_process::{Child, ExitDescription, SpawnError, Spawner};
+use convoy_setup::libtorch::{self, CURE, VERSION as LIBTORCH_VERSION};
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
 
@@ -22,9 +23,6 @@ pub(crate) const GPU_FLAG: &str = "--gpu";
 /// Loading libtorch from a cold disk takes tens of seconds. The coordinator waits 120 s for a worker's session, and must hear
 /// of a check that hangs before it gives up for a reason that explains less.
 const CHECK_LIMIT: Duration = Duration::from_secs(60);
-
-/// The version that the worker is built for.
-const LIBTORCH_VERSION: &str = "2.11.0";
 
 /// How the dynamic linker begins its complaint; the name of the library follows.
 const LINKER_COMPLAINT: &str = "error while loading shared libraries: ";
@@ -50,6 +48,8 @@ pub(crate) enum CheckFailure {
     Spawn(#[from] SpawnError),
     #[error("{program} {CHECK_FLAG} gave no answer within {} s; its output is in {log}", CHECK_LIMIT.as_secs())]
     Silent { program: PathBuf, log: PathBuf },
+    #[error("{0:#}")]
+    Libtorch(anyhow::Error),
     #[error("{reason}")]
     Failed {
         reason: String,
@@ -109,6 +109,13 @@ impl Preflight {
     }
 }
 
+/// Starts the worker with the libtorch that is there now: one that is installed later needs no new agent.
+pub(crate) fn worker_command(program: &Path) -> Result<Command, CheckFailure> {
+    let mut command = Command::new(program);
+    command.envs(libtorch::environment().map_err(CheckFailure::Libtorch)?);
+    Ok(command)
+}
+
 async fn run(
     spawner: &Spawner,
     Check {
@@ -120,7 +127,7 @@ async fn run(
     }: Check<'_>,
 ) -> Result<(), CheckFailure> {
     let log_path = folder.join("worker-check.log");
-    let mut command = Command::new(program);
+    let mut command = worker_command(program)?;
     command
         .arg(CHECK_FLAG)
         .args(on_gpu.then_some(GPU_FLAG))
@@ -204,10 +211,7 @@ fn missing_library(library: &str, program: &Path) -> String {
         .iter()
         .any(|start| library.starts_with(start));
     if of_libtorch {
-        format!(
-            "libtorch {LIBTORCH_VERSION} was not found ({library} is missing): run `cargo xtask quickstart`, \
-             or name its folder in LD_LIBRARY_PATH"
-        )
+        format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing): {CURE}")
     } else {
         format!(
             "{} needs the library {library}, which is missing: install it, or name its folder in LD_LIBRARY_PATH",
@@ -220,7 +224,7 @@ fn missing_library(library: &str, program: &Path) -> String {
 fn other_library(complaint: &str, program: &Path) -> String {
     format!(
         "{} was built for libtorch {LIBTORCH_VERSION} and found libraries that lack {complaint}: run \
-         `cargo xtask quickstart`, or name the folder of a libtorch {LIBTORCH_VERSION} in LD_LIBRARY_PATH and no other",
+         `convoy setup`, or name the folder of a libtorch {LIBTORCH_VERSION} in CONVOY_LIBTORCH",
         program.display()
     )
 }
@@ -246,8 +250,7 @@ mod tests {
         check(
             "/bin/convoy-worker: error while loading shared libraries: libtorch_cpu.so: cannot open shared object file: \
              No such file or directory",
-            "libtorch 2.11.0 was not found (libtorch_cpu.so is missing): run `cargo xtask quickstart`, \
-             or name its folder in LD_LIBRARY_PATH",
+            &format!("libtorch 2.11.0 was not found (libtorch_cpu.so is missing): {CURE}"),
         );
     }
 
@@ -265,7 +268,7 @@ mod tests {
         let expected = |lacking: &str| {
             format!(
                 "/bin/convoy-worker was built for libtorch 2.11.0 and found libraries that lack {lacking}: \
-                 run `cargo xtask quickstart`, or name the folder of a libtorch 2.11.0 in LD_LIBRARY_PATH and no other"
+                 run `convoy setup`, or name the folder of a libtorch 2.11.0 in CONVOY_LIBTORCH"
             )
         };
         check(

@@ -12,7 +12,7 @@ use crate::check::check;
 use crate::description::{Description, Role, StateTensor};
 
 /// The version of the format that is read.
-const VERSION: u32 = 1;
+pub const VERSION: u32 = 1;
 
 /// Why a network can't be used.
 #[derive(Debug, thiserror::Error)]

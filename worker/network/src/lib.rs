@@ -36,7 +36,7 @@ pub use description::{
     Call, Computation, Description, Metric, Metrics, Preparation, Role, StateTensor, Value,
 };
 pub use exporter::{EXPORTER, write_exporter};
-pub use file::{NetworkError, NetworkFile, task_of, two_losses};
+pub use file::{NetworkError, NetworkFile, VERSION, task_of, two_losses};
 pub use split::{Split, poolings};
 
 /// The Python of a built-in network, for people who want to change it.

@@ -4,10 +4,10 @@
 use std::time::Instant;
 
 use convoy_collective::describe_gpu;
-use convoy_common::digest::StateDigest;
+use convoy_common::digest::{NUMERICS_VERSION, StateDigest};
 use convoy_common::spec::DataFiles;
 use convoy_torch::Processor;
-use convoy_training::{NUMERICS_VERSION, TrainingError};
+use convoy_training::TrainingError;
 
 use super::load::Loaded;
 

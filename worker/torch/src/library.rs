@@ -8,8 +8,8 @@ pub const EXPECTED_VERSION: &str = "2.11.0";
 /// The loaded libtorch is another one.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the loaded libtorch is version {found}, this convoy-worker was built for {EXPECTED_VERSION}: run `cargo xtask quickstart`, \
-     or name the folder of a libtorch {EXPECTED_VERSION} in LD_LIBRARY_PATH"
+    "the loaded libtorch is version {found}, this convoy-worker was built for {EXPECTED_VERSION}: run `convoy setup`, \
+     or name the folder of a libtorch {EXPECTED_VERSION} in CONVOY_LIBTORCH"
 )]
 pub struct LibraryError {
     found: String,

@@ -48,7 +48,6 @@ pub use loss::LossFunction;
 pub use reduce::{Operation, ReduceError, ReduceTag, Reducer, Reduction, alone};
 pub use snapshot::{HostTensor, RestoreError, SliceContent, SliceCopy, Snapshot};
 pub use state::Accounting;
-pub use step::NUMERICS_VERSION;
 pub use times::StepTimes;
 pub use trainer::{BatchSource, EvaluationCounts, StepReport, Trainer};
 pub use trainer_spec::TrainerSpec;

@@ -24,8 +24,6 @@ use crate::state::FlatParameters;
 use crate::times::{ShardMark, Stopwatch};
 use crate::trainer::{BatchSource, StepReport, Trainer};
 
-pub use alone::NUMERICS_VERSION;
-
 /// A step whose gradients outgrew their scales is computed once more, with scales that were measured from the same gradients. The
 /// first step of a job begins so; more would mean that the same batches give other gradients each time.
 const MAX_RUNS: u32 = 3;

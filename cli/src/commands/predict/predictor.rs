@@ -2,14 +2,15 @@
 
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write, pipe};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use convoy_checkpoint::WeightsFile;
+use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::trained::{Guess, Question};
 use convoy_network::NetworkFile;
-use convoy_process::{Child, Signal, Spawner, sibling_binary};
+use convoy_process::{Child, Signal, Spawner};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use serde::de::DeserializeOwned;
 
@@ -45,7 +46,7 @@ impl Predictor {
         let trained = WeightsFile::open(model.path())?.trained_model()?;
         let (for_input, input) = pipe().context("cannot make a pipe")?;
         let (output, for_output) = pipe().context("cannot make a pipe")?;
-        let mut command = Command::new(sibling_binary("convoy-worker")?);
+        let mut command = WorkerProgram::ready()?.command();
         command
             .args(["predict", "--model"])
             .arg(model.path())

@@ -1,11 +1,11 @@
 //! `convoy bench allreduce`: Convoy's ring and PyTorch's Gloo, turn by turn.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
+use convoy_cli::worker_program::WorkerProgram;
 use convoy_output::{answer, notice};
-use convoy_process::{Spawner, sibling_binary};
+use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::json;
 
@@ -97,9 +97,9 @@ async fn start(
     processes: u32,
     python: Option<&Python>,
 ) -> anyhow::Result<Contenders> {
-    let worker = sibling_binary("convoy-worker")?;
+    let worker = WorkerProgram::ready()?;
     let own = || {
-        let mut command = Command::new(&worker);
+        let mut command = worker.command();
         command.arg("bench-allreduce");
         command
     };

@@ -5,14 +5,14 @@ mod table;
 mod workload;
 
 use std::path::absolute;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
+use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::spec::Reproducibility;
 use convoy_output::{answer, notice};
-use convoy_process::{Spawner, sibling_binary};
+use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -63,7 +63,7 @@ pub(super) async fn run(arguments: &TrainArguments, spawner: &Spawner) -> anyhow
     let workloads = workloads(arguments)?;
     if arguments.gpu {
         // Before a PyTorch is installed for it.
-        let mut check = Command::new(sibling_binary("convoy-worker")?);
+        let mut check = WorkerProgram::ready()?.command();
         check.args(["--check", "--gpu"]);
         python::run(spawner, check, &[], Errors::Kept).await?;
     }
@@ -200,13 +200,13 @@ impl Groups {
         arguments: &TrainArguments,
         workers: u32,
     ) -> anyhow::Result<Self> {
-        let worker = sibling_binary("convoy-worker")?;
+        let worker = WorkerProgram::ready()?;
         let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
         let mut own = Vec::new();
         for mode in arguments.modes() {
             let config = workload.own_config(mode, data_shards).to_string();
             let command = || {
-                let mut command = Command::new(&worker);
+                let mut command = worker.command();
                 command
                     .args(["bench-train", "--config", &config])
                     // Only with it cuBLAS computes the same bits each time.

@@ -8,15 +8,15 @@ use anyhow::{Context, Result, bail};
 use super::VERSION;
 
 /// A libtorch of the right version.
-pub(super) struct Found {
+pub struct Found {
     /// The folder with `lib` and `include`, without links in its path.
-    pub(super) folder: PathBuf,
+    pub folder: PathBuf,
     /// As it names itself, build tag included: `2.11.0+cu130`.
-    pub(super) version: String,
+    pub version: String,
 }
 
-/// Finds a libtorch at `path` or directly below it and checks version and completeness.
-pub(super) fn inspect(path: &Path) -> Result<Found> {
+/// Finds a libtorch at `path` or directly below it and checks its version.
+pub(super) fn locate(path: &Path) -> Result<Found> {
     let candidates = [path.to_owned(), path.join("torch"), path.join("libtorch")];
     let Some(folder) = candidates
         .iter()
@@ -32,10 +32,18 @@ pub(super) fn inspect(path: &Path) -> Result<Found> {
     if !is_right(&version) {
         bail!(
             "libtorch at {} is version {version}, but Convoy needs exactly {VERSION} (tch 0.24 works with no other): \
-             name a folder of torch {VERSION}, or leave --libtorch and LIBTORCH away to have it fetched",
+             name a folder of torch {VERSION}, or none to have it fetched",
             folder.display()
         );
     }
+    let folder =
+        fs::canonicalize(folder).with_context(|| format!("cannot resolve {}", folder.display()))?;
+    Ok(Found { folder, version })
+}
+
+/// Finds a libtorch of the right version with all that a build needs.
+pub fn inspect(path: &Path) -> Result<Found> {
+    let Found { folder, version } = locate(path)?;
     for needed in [
         "lib/libtorch.so",
         "lib/libc10.so",
@@ -48,8 +56,6 @@ pub(super) fn inspect(path: &Path) -> Result<Found> {
             );
         }
     }
-    let folder =
-        fs::canonicalize(folder).with_context(|| format!("cannot resolve {}", folder.display()))?;
     Ok(Found { folder, version })
 }
 
@@ -82,29 +88,30 @@ fn is_right(version: &str) -> bool {
     version.split('+').next() == Some(VERSION)
 }
 
-#[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-
-    /// Lays a `torch` folder of that version below `parent`.
-    pub(in super::super) fn torch_of(parent: &Path, version: &str) -> PathBuf {
-        let folder = parent.join("torch");
-        let header = "include/torch/csrc/api/include/torch/torch.h";
-        fs::create_dir_all(folder.join(header).parent().unwrap()).unwrap();
-        fs::create_dir_all(folder.join("lib")).unwrap();
-        for file in [
-            "lib/libtorch_cpu.so",
-            "lib/libtorch.so",
-            "lib/libc10.so",
-            header,
-        ] {
-            fs::write(folder.join(file), "").unwrap();
-        }
-        let text =
-            format!("from typing import Optional\n\n__version__ = '{version}'\ndebug = False\n");
-        fs::write(folder.join("version.py"), text).unwrap();
-        folder
+/// Lays a `torch` folder of that version below `parent`.
+#[doc(hidden)]
+#[expect(clippy::unwrap_used, reason = "for tests, also those of xtask")]
+pub fn torch_of(parent: &Path, version: &str) -> PathBuf {
+    let folder = parent.join("torch");
+    let header = "include/torch/csrc/api/include/torch/torch.h";
+    fs::create_dir_all(folder.join(header).parent().unwrap()).unwrap();
+    fs::create_dir_all(folder.join("lib")).unwrap();
+    for file in [
+        "lib/libtorch_cpu.so",
+        "lib/libtorch.so",
+        "lib/libc10.so",
+        header,
+    ] {
+        fs::write(folder.join(file), "").unwrap();
     }
+    let text = format!("from typing import Optional\n\n__version__ = '{version}'\ndebug = False\n");
+    fs::write(folder.join("version.py"), text).unwrap();
+    folder
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
 
     fn error_of(path: &Path) -> String {
         inspect(path)

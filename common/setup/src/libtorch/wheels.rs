@@ -6,7 +6,6 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
@@ -31,16 +30,8 @@ const WHEELS: [Wheel; 3] = [
     Wheel {
         package: "torch",
         version: super::VERSION,
-        // CPython 3.10, 3.11, 3.12, 3.13, 3.13 free-threaded, 3.14, 3.14 free-threaded.
-        sha256: &[
-            "1b32ceda909818a03b112006709b02be1877240c31750a8d9c6b7bf5f2d8a6e5",
-            "7aa2f9bbc6d4595ba72138026b2074be1233186150e9292865e04b7a63b8c67a",
-            "0f68f4ac6d95d12e896c3b7a912b5871619542ec54d3649cf48cc1edd4dd2756",
-            "cc89b9b173d9adfab59fd227f0ab5e5516d9a52b658ae41d64e59d2e55a418db",
-            "98bb213c3084cfe176302949bdc360074b18a9da7ab59ef2edc9d9f742504778",
-            "4dc8b3809469b6c30b411bb8c4cad3828efd26236153d9beb6a3ec500f211a60",
-            "563ed3d25542d7e7bbc5b235ccfacfeb97fb470c7fee257eae599adb8005c8a2",
-        ],
+        // The wheel for CPython 3.11; nothing that is kept of it needs Python.
+        sha256: &["7aa2f9bbc6d4595ba72138026b2074be1233186150e9292865e04b7a63b8c67a"],
         members: &[
             "torch/include/",
             "torch/version.py",
@@ -66,7 +57,7 @@ const WHEELS: [Wheel; 3] = [
 ];
 
 /// Names what the slim set is made from; another pin makes another identity.
-pub(super) fn identity() -> String {
+pub fn identity() -> String {
     let versions = WHEELS.map(|wheel| format!("{} {}", wheel.package, wheel.version));
     let members: Vec<&str> = WHEELS
         .iter()
@@ -77,7 +68,7 @@ pub(super) fn identity() -> String {
 }
 
 /// Downloads, checks, unpacks and records the slim set at `place`.
-pub(super) fn fetch(place: &Path) -> Result<()> {
+pub fn fetch(place: &Path) -> Result<()> {
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         bail!(
             "libtorch is pinned for x86-64 Linux only; elsewhere name a torch {} by --libtorch",
@@ -102,7 +93,7 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
         .with_context(|| format!("cannot write {}", requirements.display()))?;
     // pip writes to TMPDIR first: there it neither fills another disk nor hides its progress.
     let arriving = staging.subfolder("arriving")?;
-    let mut pip = Command::new("python3");
+    let mut pip = fetch::python();
     pip.args([
         "-m",
         "pip",
@@ -111,6 +102,15 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
         "--disable-pip-version-check",
         "--no-cache-dir",
     ])
+    // The same files whichever Python asks. pip wants every tag spelt out.
+    .args([
+        "--python-version=3.11",
+        "--implementation=cp",
+        "--abi=cp311",
+    ])
+    .args(
+        ["2014", "_2_17", "_2_25", "_2_28"].map(|tag| format!("--platform=manylinux{tag}_x86_64")),
+    )
     .args([
         "--no-deps",
         "--only-binary=:all:",
@@ -126,9 +126,9 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     })
     .map(drop)
     .context(
-        "libtorch could not be fetched; nothing was left behind, and `cargo xtask setup` tries again. \
-         It needs the package index that pip is set up for, and CPython 3.10 to 3.14; \
-         where a torch 2.11.0 is installed, name it by --libtorch",
+        "libtorch could not be fetched; nothing was left behind, and the same command tries again. \
+         It needs Python 3 with pip, and the package index that pip is set up for; \
+         where a torch 2.11.0 is installed, name it in CONVOY_LIBTORCH, or for a build by --libtorch",
     )
 }
 

@@ -18,6 +18,7 @@
 //! A header says everything that older segments are still needed for, but for their entries; so those can be removed.
 
 use super::record;
+use crate::JOURNAL_VERSION;
 use crate::bytes::{set_u32, set_u64, u32_at, u64_at};
 use crate::error::JournalError;
 use crate::types::{HardState, Identity, Position};
@@ -25,7 +26,6 @@ use crate::types::{HardState, Identity, Position};
 /// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = 128;
 const MAGIC: [u8; 8] = *b"CONVOYWL";
-const VERSION: u32 = 1;
 /// What a segment is called until its header is durable.
 pub(super) const UNFINISHED: &str = "log.tmp";
 /// The segment kept for when the disk is full.
@@ -75,7 +75,7 @@ impl Header {
     pub(super) fn encode(&self) -> ([u8; HEADER_BYTES], u32) {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        set_u32(&mut bytes, 8, VERSION);
+        set_u32(&mut bytes, 8, JOURNAL_VERSION);
         let numbers = [
             self.sequence,
             self.length_bytes,
@@ -119,11 +119,11 @@ impl Header {
             });
         }
         let version = u32_at(bytes, 8);
-        if version != VERSION {
+        if version != JOURNAL_VERSION {
             return Err(JournalError::WrongVersion {
                 file: name.to_owned(),
                 found: version,
-                supported: VERSION,
+                supported: JOURNAL_VERSION,
             });
         }
         let checksum = checksum(bytes);

@@ -15,12 +15,12 @@
 //! and its payload; the payload. Then the trailer, with which the file ends: 4 bytes 0, CRC-32C (4 bytes) of the header's
 //! checksum and what follows: bytes of payload (8), number of chunks (8).
 
+use crate::SNAPSHOT_VERSION;
 use crate::bytes::{set_u32, set_u64, to_u32, to_usize, u32_at, u64_at};
 use crate::error::JournalError;
 use crate::types::{Position, SnapshotMeta};
 
 const MAGIC: [u8; 8] = *b"CONVOYSN";
-const VERSION: u32 = 1;
 /// The header up to the ids.
 pub(super) const HEAD_BYTES: usize = 56;
 /// Ids in a header. Raft groups have 3 to 7 members, twice that while they change; more is damage.
@@ -47,7 +47,7 @@ pub(super) fn header(meta: &SnapshotMeta) -> Option<(Vec<u8>, u32)> {
     }
     let mut bytes = vec![0; HEAD_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
-    set_u32(&mut bytes, 8, VERSION);
+    set_u32(&mut bytes, 8, SNAPSHOT_VERSION);
     set_u32(&mut bytes, 16, to_u32(HEAD_BYTES + members * 8));
     set_u32(&mut bytes, 20, u32::from(meta.auto_leave));
     set_u64(&mut bytes, 24, meta.index);
@@ -76,11 +76,11 @@ pub(super) fn header_bytes(name: &str, head: &[u8]) -> Result<usize, JournalErro
         });
     }
     let version = u32_at(head, 8);
-    if version != VERSION {
+    if version != SNAPSHOT_VERSION {
         return Err(JournalError::WrongVersion {
             file: name.to_owned(),
             found: version,
-            supported: VERSION,
+            supported: SNAPSHOT_VERSION,
         });
     }
     let length = to_usize(u64::from(u32_at(head, 16)));

@@ -106,6 +106,7 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         advertised_host: node.advertised_host,
         labels: node.labels,
         build: node.build,
+        copies_address: node.copies_address,
         protocol_version: node.protocol_version,
         worker_memory_bytes: node.worker_memory_bytes,
         drains: node.drains,

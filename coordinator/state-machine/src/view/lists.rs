@@ -68,6 +68,8 @@ pub struct NodeView {
     pub used: Vec<SlotUse>,
     /// Address that other nodes reach its workers at.
     pub advertised_host: String,
+    /// Where its agent answers other agents; empty if nowhere.
+    pub copies_address: String,
     /// What its owner says about it.
     pub labels: BTreeMap<String, String>,
     /// How its agent's build names itself.
@@ -144,6 +146,7 @@ pub fn node_view(cluster: &Cluster, id: &NodeId, node: &Node) -> NodeView {
         used: used.collect(),
         advertised_host: offer.advertised_host.clone(),
         labels: offer.labels.clone(),
+        copies_address: offer.copies_address.clone(),
         build: offer.build.clone(),
         protocol_version: offer.protocol_version,
         worker_memory_bytes: offer.worker_memory_bytes,

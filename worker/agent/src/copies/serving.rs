@@ -8,8 +8,10 @@ use anyhow::Context;
 use convoy_access::Access;
 use convoy_access::grpc::AccessLayer;
 use convoy_checkpoint::{checkpoint_folder, read_manifest};
+use convoy_client::agents::PING_PERIOD;
 use convoy_proto::v1;
 use convoy_proto::v1::copies_server::{Copies, CopiesServer};
+use convoy_proto::v1::probes_server::ProbesServer;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::Stream;
@@ -18,7 +20,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-use super::{PING_LIMIT, PING_PERIOD};
+use crate::links::LinkMeter;
 use crate::slice_part::WantedFile;
 
 /// Sent at a time: large enough for a disk, small enough for a message.
@@ -65,9 +67,12 @@ impl Shelf {
         let served = Server::builder()
             // A reader that vanished must not keep its place.
             .http2_keepalive_interval(Some(PING_PERIOD))
-            .http2_keepalive_timeout(Some(PING_LIMIT))
+            .http2_keepalive_timeout(Some(PING_PERIOD))
             .layer(AccessLayer::new(self.access.key().cloned()))
             .add_service(CopiesServer::new(reads))
+            .add_service(ProbesServer::new(LinkMeter::new(
+                self.access.key().cloned(),
+            )))
             .serve_with_incoming(TcpIncoming::from(self.listener))
             .await;
         if let Err(error) = served {

@@ -6,29 +6,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use convoy_access::grpc::Authenticated;
 use convoy_checkpoint::{Manifest, SliceRecord, verify, write_manifest};
+use convoy_client::agents;
 use convoy_files::Created;
 use convoy_proto::v1;
 use convoy_proto::v1::copies_client::CopiesClient;
-use convoy_wire::sources::with_sources;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Streaming;
-use tonic::transport::{Channel, Endpoint};
 
-use super::{PING_LIMIT, PING_PERIOD, Wanted};
+use super::Wanted;
 use crate::life::Workplace;
 
-/// A node that does not answer within this is taken for one that can't be reached.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// For the next part of a file; a disk that takes longer is in trouble.
 const PART_LIMIT: Duration = Duration::from_secs(60);
 /// Parts that are received before the disk takes them.
 const PARTS_AHEAD: usize = 4;
-
-type Client = CopiesClient<Authenticated<Channel>>;
 
 /// Reads the checkpoint from the first of these nodes that has it.
 pub(super) async fn take(
@@ -61,7 +55,11 @@ async fn take_from(
     wanted: &Wanted,
     source: &v1::CopySource,
 ) -> anyhow::Result<()> {
-    let mut client = connect(workplace, &source.address).await?;
+    let mut client = CopiesClient::new(
+        agents::connect(&source.address, workplace.endpoints.key())
+            .await
+            .map_err(|reason| anyhow!(reason))?,
+    );
     let asked = |file: &str| v1::SliceWanted {
         job_id: wanted.job.to_string(),
         step: wanted.step.0,
@@ -93,17 +91,6 @@ async fn take_from(
         }
     }
     spawn_blocking(move || finish(&folder, &manifest, taken, &own)).await?
-}
-
-async fn connect(workplace: &Workplace, address: &str) -> anyhow::Result<Client> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?
-        .connect_timeout(CONNECT_LIMIT)
-        .http2_keep_alive_interval(PING_PERIOD)
-        .keep_alive_timeout(PING_LIMIT);
-    let channel = endpoint.connect().await;
-    let channel = channel.map_err(|error| anyhow!(with_sources(&error)))?;
-    let key = workplace.endpoints.key().cloned();
-    Ok(CopiesClient::new(Authenticated::new(channel, key)))
 }
 
 /// Writes a slice as it comes, no more of it than the manifest says.

@@ -240,7 +240,7 @@ async fn worker_without_libtorch_is_not_started_and_the_remedy_is_named() {
     assert_eq!(
         exited.how,
         "could not be started: libtorch 2.11.0 was not found (libtorch_cpu.so is missing): \
-         run `cargo xtask quickstart`, or name its folder in LD_LIBRARY_PATH"
+         run `convoy setup` (544 MB, for processors), or `pip install 'convoy-train[torch]'` (also for GPUs), or name its folder in CONVOY_LIBTORCH"
     );
     assert_eq!(exited.last_lines, [complaint]);
     assert!(

@@ -17,9 +17,6 @@ use crate::reduce::ReduceTag;
 use crate::times::Stopwatch;
 use crate::trainer::Trainer;
 
-/// Raised with every change of our own code that changes some bit of some result.
-pub const NUMERICS_VERSION: u32 = 1;
-
 /// Seeds of the fixed weights and images; they mean nothing.
 const WEIGHTS: u64 = 0x243f_6a88_85a3_08d3;
 const IMAGES: u64 = 0x1319_8a2e_0370_7344;

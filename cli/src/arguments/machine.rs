@@ -1,0 +1,35 @@
+//! What can be typed to set a machine up and try it.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use convoy_cli::arguments::Coordinators;
+
+#[derive(Debug, Args)]
+pub(crate) struct DemoArguments {
+    /// A folder that has the four .gz files of Fashion-MNIST; by default they are downloaded (31 MB).
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) data: Option<PathBuf>,
+    /// Continue a demo that was interrupted.
+    #[arg(long)]
+    pub(crate) resume: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupArguments {
+    /// For all users and services of this machine, as root.
+    #[arg(long)]
+    pub(crate) system: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DoctorArguments {
+    /// Folder with this host's agent.toml and coordinator.toml, which name its ports and its disk.
+    #[arg(long, value_name = "FOLDER", default_value = "/etc/convoy")]
+    pub(crate) config_dir: PathBuf,
+    /// Measure the disk of this folder; by default the coordinator's data_dir, or the current folder.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) coordinators: Coordinators,
+}

@@ -1,0 +1,105 @@
+//! The nodes of a cluster, and the links between them as their agents measure them.
+
+use convoy_cli::moment::now_unix_ms;
+use convoy_cli::words::count;
+use convoy_client::{Caller, Endpoints, JobsClient, agents};
+use convoy_proto::v1;
+use futures::future::join_all;
+
+use super::Report;
+
+/// Below 100 Mbit/s, the gradients of a ResNet-18 take four seconds a step.
+const SLOW_BYTES_PER_S: f64 = 12.5e6;
+/// Events of clocks that differ by more are hard to read together.
+const MOST_SKEW_MS: u64 = 5_000;
+const FIREWALL: &str = "let copy_port and data_port_range through the firewall, and check interface and advertised_address in the agent's configuration";
+
+pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
+    let jobs = JobsClient::of(Caller::new(endpoints.clone().that_should_run()));
+    let nodes = match jobs.list_nodes().await {
+        Ok(nodes) => nodes,
+        Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check one, name it with --coordinator"),
+        Err(error) => return report.problem("cluster", &error.to_string(), "start most of its coordinators, and check their addresses, the key and this machine's clock"),
+    };
+    report.fine(
+        "cluster",
+        &format!("has a leader and {}", count(nodes.len() as u64, "node")),
+    );
+    let clocks = join_all(nodes.iter().map(|node| skew_ms(node, &endpoints))).await;
+    let nodes = nodes
+        .iter()
+        .zip(clocks)
+        .filter_map(|(node, clock)| is_ready(report, node, clock).then_some(node));
+    let nodes: Vec<&v1::NodeView> = nodes.collect();
+    // In each round every node sends to one other and receives from one, as in a ring.
+    for distance in 1..nodes.len() {
+        let pairs = nodes.iter().zip(nodes.iter().cycle().skip(distance));
+        let rates = join_all(pairs.clone().map(|(from, to)| {
+            agents::rate(&from.copies_address, &to.copies_address, endpoints.key())
+        }))
+        .await;
+        for ((from, to), rate) in pairs.zip(rates) {
+            let link = format!("{} to {}", from.node_id, to.node_id);
+            match rate.map(|rate| (rate, format!("{link}: {:.0} MB/s", rate / 1e6))) {
+                Ok((rate, found)) if rate >= SLOW_BYTES_PER_S => report.fine("link", &found),
+                Ok((_, found)) => report.note(
+                    "link",
+                    &found,
+                    "steps will wait for it: set interface to the fastest network of both nodes",
+                ),
+                Err(reason) => report.problem("link", &format!("{link}: {reason}"), FIREWALL),
+            }
+        }
+    }
+}
+
+/// By how much the node's clock differs from this one at least.
+async fn skew_ms(node: &v1::NodeView, endpoints: &Endpoints) -> Result<u64, String> {
+    let before = now_unix_ms();
+    let theirs = agents::clock(&node.copies_address, endpoints.key()).await?;
+    Ok(before
+        .saturating_sub(theirs)
+        .max(theirs.saturating_sub(now_unix_ms())))
+}
+
+/// Reports on a node; whether its links can be measured.
+fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, String>) -> bool {
+    let name = &node.node_id;
+    if let Some(reason) = &node.lost {
+        report.problem(
+            "node",
+            &format!("{name} is lost: {reason}"),
+            &format!("start its agent, or remove it with `convoy forget {name}`"),
+        );
+        return false;
+    }
+    match &node.withheld {
+        Some(withheld) => report.problem(
+            "node",
+            &format!("{name}: {}", withheld.reason),
+            "run `convoy doctor` there; a service needs `convoy setup --system`",
+        ),
+        None => report.fine(
+            "node",
+            &format!(
+                "{name}: {}, version {}",
+                count(node.slots.into(), "slot"),
+                node.build
+            ),
+        ),
+    }
+    match &skew_ms {
+        Ok(..=MOST_SKEW_MS) => {}
+        Ok(skew) => report.note(
+            "clock",
+            &format!("that of {name} differs from this one by {} s", skew / 1_000),
+            "run chrony or systemd-timesyncd on both",
+        ),
+        Err(reason) => report.problem(
+            "link",
+            &format!("this machine to {name}: {reason}"),
+            &format!("run this command on a node, or {FIREWALL}"),
+        ),
+    }
+    skew_ms.is_ok()
+}

@@ -1,0 +1,40 @@
+//! `convoy setup`: fetches libtorch.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use convoy_cli::worker_program::{WorkerProgram, fetch_libtorch};
+use convoy_output::answer;
+use convoy_setup::libtorch::{self, VERSION};
+use convoy_setup::{SYSTEM_FOLDER, commands, data_folder};
+use rustix::fs::Mode;
+use rustix::process::{geteuid, umask};
+
+use crate::arguments::SetupArguments;
+
+/// Fetches nothing where workers have one that works, and mends a fetched one that is damaged.
+pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
+    let try_worker = || {
+        commands::capture(
+            WorkerProgram::find()?.command().arg("--check"),
+            "a test worker",
+        )
+    };
+    let place = if arguments.system {
+        ensure!(
+            geteuid().is_root(),
+            "only root may write to {SYSTEM_FOLDER}: use sudo, or leave --system out"
+        );
+        // Services read it.
+        umask(Mode::from_raw_mode(0o022));
+        fetch_libtorch(SYSTEM_FOLDER.as_ref())?
+    } else if let Some(found) = libtorch::find()?.filter(|_| try_worker().is_ok()) {
+        found.folder
+    } else {
+        fetch_libtorch(&data_folder()?)?
+    };
+    try_worker()
+        .context("libtorch is there, but workers can't start; `convoy doctor` says more")?;
+    answer(format_args!("libtorch {VERSION} is in {}", place.display()));
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,207 @@
+//! `cargo xtask dist`: the packages. Both hold the same `bin` and `share`, and neither holds libtorch.
+
+mod deb;
+mod wheel;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use convoy_output::notice;
+use convoy_setup::staging::Staging;
+use convoy_setup::{commands, libtorch};
+
+use crate::steps::{Ending, Steps};
+use crate::workspace::{PROGRAMS, Workspace};
+use crate::{python, quickstart, setup};
+
+const NAME: &str = "convoy-train";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
+/// So that an installation takes seconds.
+const MAX_BYTES: u64 = 50_000_000;
+
+/// Where each shell looks, below `share`.
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "bash-completion/completions/convoy"),
+    ("zsh", "zsh/vendor-completions/_convoy"),
+    ("fish", "fish/vendor_completions.d/convoy.fish"),
+];
+
+/// Which packages, and where.
+#[derive(clap::Args)]
+pub(crate) struct Wanted {
+    /// Folder for them; target/dist by default.
+    #[arg(long, value_name = "FOLDER")]
+    out: Option<PathBuf>,
+    /// Leave the .deb out, which needs dpkg-deb.
+    #[arg(long)]
+    wheel_only: bool,
+    /// Build with the libtorch that programs beside this Python would find, if the tree has none yet.
+    #[arg(long, value_name = "FILE")]
+    for_python: Option<PathBuf>,
+}
+
+/// Builds the programs and packs them.
+pub(crate) fn run(
+    workspace: &Workspace,
+    named: Option<&Path>,
+    wanted: &Wanted,
+    steps: &mut Steps,
+) -> Result<()> {
+    let python = wanted
+        .for_python
+        .as_deref()
+        .filter(|_| !workspace.libtorch_link().exists());
+    let found = python
+        .and_then(libtorch::usual_for)
+        .map(|found| found.folder);
+    setup::build_only(workspace, named.or(found.as_deref()), steps)?;
+    let tool = python::WHEEL.ensure(workspace, steps)?;
+    steps.run("build", "the programs, optimised", || {
+        commands::run(
+            quickstart::build(workspace).env("CONVOY_DIST", "1"),
+            "the build",
+        )
+        .map(|()| Ending::Done)
+    })?;
+    let out = wanted
+        .out
+        .clone()
+        .unwrap_or_else(|| workspace.target.join("dist"));
+    steps.run("packages", &workspace.shown(&out), || {
+        // Files of packages are for all users.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        let staging = Staging::begin(&out.join(NAME))?;
+        let packed = staging.subfolder("packed")?;
+        wheel::pack(workspace, &staging.subfolder("wheel")?, &tool, &packed)?;
+        if !wanted.wheel_only {
+            deb::pack(workspace, &staging.subfolder("deb")?, &packed)?;
+        }
+        for file in fs::read_dir(&packed)? {
+            let file = file?;
+            let (bytes, place) = (file.metadata()?.len(), out.join(file.file_name()));
+            ensure!(
+                bytes <= MAX_BYTES,
+                "{} has {bytes} bytes, more than the {MAX_BYTES} that it may have",
+                place.display()
+            );
+            fs::rename(file.path(), &place)?;
+            notice(format_args!(
+                "    {}: {:.1} MB",
+                workspace.shown(&place),
+                bytes as f64 / 1e6
+            ));
+        }
+        Ok(Ending::Done)
+    })
+}
+
+/// Puts programs, completions, examples and licences in place. Returns the minor version of the oldest glibc 2 that runs them.
+fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
+    fs::create_dir_all(bin)?;
+    for program in PROGRAMS {
+        strip(
+            &workspace.target.join("release").join(program),
+            &bin.join(program),
+        )?;
+    }
+    for (shell, file) in COMPLETIONS {
+        write(
+            &share.join(file),
+            &commands::capture(
+                Command::new(bin.join("convoy")).args(["completions", shell]),
+                "the completions",
+            )?,
+        )?;
+    }
+    copy_sources(
+        &workspace.root.join("deploy/examples"),
+        &share.join("convoy/examples"),
+    )?;
+    write(
+        &share.join("doc").join(NAME).join("copyright"),
+        &(read(workspace, "LICENSE-MIT")? + &read(workspace, "LICENSE-APACHE")?),
+    )?;
+    let headers = commands::capture(
+        Command::new("objdump")
+            .arg("-p")
+            .args(PROGRAMS.map(|program| bin.join(program))),
+        "objdump",
+    )?;
+    oldest_glibc(&headers).context("the programs name no version of glibc")
+}
+
+/// Copies a program without its symbols, which are half of it.
+pub(crate) fn strip(from: &Path, to: &Path) -> Result<()> {
+    commands::capture(
+        Command::new("strip").arg("-o").arg(to).arg(from),
+        "taking the symbols away",
+    )
+    .map(drop)
+}
+
+/// By the versions of symbols. Those of libstdc++ count as the glibc that distributions ship them with.
+fn oldest_glibc(headers: &str) -> Option<u32> {
+    let needed = |word: &str| match word.strip_prefix("GLIBCXX_3.4.") {
+        Some(minor) => match minor.parse().ok()? {
+            ..29_u32 => Some(31),
+            29 => Some(34),
+            30 => Some(35),
+            _ => Some(39),
+        },
+        None => word.strip_prefix("GLIBC_2.")?.parse().ok(),
+    };
+    headers.split_whitespace().filter_map(needed).max()
+}
+
+/// Without keys, data and checkpoints that somebody made among the examples.
+fn copy_sources(from: &Path, to: &Path) -> Result<()> {
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        let (from, to, name) = (from.join(&name), to.join(&name), name.to_string_lossy());
+        if from.is_dir() && !name.starts_with('.') {
+            copy_sources(&from, &to)?;
+        } else if [".toml", ".py", ".md"]
+            .iter()
+            .any(|ending| name.ends_with(ending))
+        {
+            write(&to, &fs::read_to_string(from)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn read(workspace: &Workspace, file: &str) -> Result<String> {
+    fs::read_to_string(workspace.root.join(file)).with_context(|| format!("cannot read {file}"))
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    let written = fs::create_dir_all(path.with_file_name("")).and_then(|()| fs::write(path, text));
+    written.with_context(|| format!("cannot write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_symbol_decides_which_systems_a_package_is_for() {
+        assert_eq!(
+            oldest_glibc("02 GLIBC_2.2.5\n03 GLIBC_2.34\n04 GLIBC_2.9 GLIBCXX_3.4.21"),
+            Some(34)
+        );
+        assert_eq!(oldest_glibc("GLIBC_2.34 GLIBCXX_3.4.30"), Some(35));
+    }
+
+    #[test]
+    fn key_among_the_examples_is_not_packed() {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        for name in ["a/job.toml", "a/cluster.key"] {
+            write(&from.path().join(name), "").unwrap();
+        }
+        copy_sources(from.path(), to.path()).unwrap();
+        assert!(to.path().join("a/job.toml").exists() && !to.path().join("a/cluster.key").exists());
+    }
+}

@@ -1,0 +1,80 @@
+//! The package for Debian and Ubuntu: programs, units of systemd, and their configuration.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use convoy_setup::commands;
+
+use super::{NAME, SUMMARY, VERSION, fill, read, write};
+use crate::workspace::Workspace;
+
+const SERVICES: [&str; 2] = ["agent", "coordinator"];
+
+/// Lays it out in `tree`, and packs it into `out`.
+pub(super) fn pack(workspace: &Workspace, tree: &Path, out: &Path) -> Result<()> {
+    let glibc = fill(workspace, &tree.join("usr/bin"), &tree.join("usr/share"))?;
+    let source = |name: &str| read(workspace, &format!("deploy/debian/{name}"));
+    let mut conffiles = String::new();
+    for service in SERVICES {
+        let (unit, file) = (
+            format!("convoy-{service}.service"),
+            format!("etc/convoy/{service}.toml"),
+        );
+        write(
+            &tree.join("usr/lib/systemd/system").join(&unit),
+            &source(&unit)?,
+        )?;
+        write(&tree.join(&file), &configuration(workspace, service)?)?;
+        conffiles += &format!("/{file}\n");
+    }
+    let control = tree.join("DEBIAN");
+    write(&control.join("conffiles"), &conffiles)?;
+    for script in ["postinst", "prerm"] {
+        write(&control.join(script), &source(script)?)?;
+        fs::set_permissions(control.join(script), Permissions::from_mode(0o755))?;
+    }
+    let fields = format!(
+        "Package: {NAME}\nVersion: {VERSION}\nArchitecture: amd64\nSection: science\nPriority: optional\nMaintainer: Convoy\n\
+         Depends: libc6 (>= 2.{glibc}), libstdc++6, adduser, ca-certificates, python3-pip\nDescription: {SUMMARY}\n"
+    );
+    write(&control.join("control"), &fields)?;
+    let mut build = Command::new("dpkg-deb");
+    build
+        .args(["--root-owner-group", "-Zgzip", "--build"])
+        .args([tree, out]);
+    commands::capture(&mut build, "packing the .deb")
+        .map(drop)
+        .context("--wheel-only leaves the .deb out")
+}
+
+/// The example, with the folders of the unit.
+fn configuration(workspace: &Workspace, service: &str) -> Result<String> {
+    let state = format!("/var/lib/convoy-{service}");
+    Ok(read(workspace, &format!("deploy/examples/{service}.toml"))?
+        .replace(&format!("convoy-{service} --config deploy/examples/{service}.toml"), &format!("systemctl enable --now convoy-{service}"))
+        .replace("../../.convoy/coordinator-1", &format!("{state}/data"))
+        .replace("../../.convoy/agent", &state)
+        .replace("../../.convoy/logs", "/var/log/convoy-agent")
+        .replace("cluster_key = \"cluster.key\"", &format!("# The unit copies /etc/convoy/cluster.key here at each start, for its own user.\ncluster_key = \"/run/convoy-{service}/cluster.key\"")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn installed_configuration_names_nothing_in_the_source_tree() {
+        for service in SERVICES {
+            let text = configuration(&Workspace::locate().unwrap(), service).unwrap();
+            assert!(
+                !text.contains("../")
+                    && !text.contains("deploy/")
+                    && text.contains("\"/run/convoy-"),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Measures the links to other nodes, for `convoy doctor`.
+
+use std::pin::Pin;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use convoy_access::ClusterKey;
+use convoy_client::agents;
+use convoy_proto::v1;
+use convoy_proto::v1::probes_client::ProbesClient;
+use convoy_proto::v1::probes_server::Probes;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tokio_stream::Stream;
+use tonic::{Request, Response, Status};
+
+/// A measurement ends after 64 MiB or half a second, so that jobs hardly notice it.
+const PART_BYTES: usize = 256 << 10;
+const PARTS: usize = 256;
+const LONGEST: Duration = Duration::from_millis(500);
+
+pub(crate) struct LinkMeter {
+    key: Option<ClusterKey>,
+    /// One at a time: two would halve each other's rate.
+    turn: Mutex<()>,
+}
+
+impl LinkMeter {
+    pub(crate) fn new(key: Option<ClusterKey>) -> Self {
+        Self {
+            key,
+            turn: Mutex::new(()),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Probes for LinkMeter {
+    type FillStream = Pin<Box<dyn Stream<Item = Result<v1::Filler, Status>> + Send>>;
+
+    async fn clock(
+        &self,
+        _: Request<v1::ClockRequest>,
+    ) -> Result<Response<v1::ClockReply>, Status> {
+        Ok(Response::new(v1::ClockReply {
+            unix_ms: UNIX_EPOCH
+                .elapsed()
+                .map_or(0, |since| since.as_millis() as u64),
+        }))
+    }
+
+    async fn fill(
+        &self,
+        _: Request<v1::FillRequest>,
+    ) -> Result<Response<Self::FillStream>, Status> {
+        let parts = std::iter::repeat_n(
+            v1::Filler {
+                bytes: vec![0; PART_BYTES],
+            },
+            PARTS,
+        );
+        Ok(Response::new(Box::pin(tokio_stream::iter(parts.map(Ok)))))
+    }
+
+    async fn measure(
+        &self,
+        request: Request<v1::MeasureRequest>,
+    ) -> Result<Response<v1::MeasureReply>, Status> {
+        let _turn = self.turn.lock().await;
+        let other = agents::connect(&request.into_inner().from, self.key.as_ref())
+            .await
+            .map_err(Status::failed_precondition)?;
+        let mut parts = ProbesClient::new(other)
+            .fill(v1::FillRequest {})
+            .await?
+            .into_inner();
+        let (began, mut bytes) = (Instant::now(), 0);
+        let receive = async {
+            while let Some(part) = parts.message().await? {
+                bytes += part.bytes.len();
+            }
+            Ok::<(), Status>(())
+        };
+        timeout(LONGEST, receive).await.unwrap_or(Ok(()))?;
+        Ok(Response::new(v1::MeasureReply {
+            bytes_per_second: bytes as f64 / began.elapsed().as_secs_f64(),
+        }))
+    }
+}
