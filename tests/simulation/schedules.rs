@@ -20,7 +20,7 @@ const LONG_OF_FIVE: u64 = 50_000;
 const LONG_OF_JOBS: u64 = 350_000;
 
 /// Jobs that the long run found errors with.
-const ONCE_FAILED: [u64; 4] = [
+const ONCE_FAILED: [u64; 5] = [
     // The newest checkpoint was damaged where it lay, and all workers were elsewhere: they waited for a copy for ever.
     5_997_335_572_339_466_320,
     5_069_596_101_159_688_655,
@@ -28,6 +28,8 @@ const ONCE_FAILED: [u64; 4] = [
     3_329_703_239_737_801_839,
     // Whoever had written the final checkpoint was killed before its manifest: nobody else wrote that.
     15_411_518_498_946_201_659,
+    // Members had been stopped for an attempt that broke; the next leader took that for a planned one, and waited for ever.
+    12_041_645_893_731_297_883,
 ];
 
 const COORDINATORS_HAVE_TO_SEE: [&str; 27] = [

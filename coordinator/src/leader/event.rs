@@ -246,6 +246,7 @@ pub(crate) enum WorkerReport {
     Switch(SwitchReport),
     Broken {
         attempt: Attempt,
+        generation: Generation,
         reason: String,
         /// Neighbours that it could not reach.
         unreachable: Vec<Rank>,

@@ -197,6 +197,7 @@ fn answer_given_twice_counts_once() {
 pub(super) fn broken(attempt: Attempt) -> WorkerReport {
     WorkerReport::Broken {
         attempt,
+        generation: Generation(1),
         reason: "lost rank 1".to_owned(),
         unreachable: Vec::new(),
     }

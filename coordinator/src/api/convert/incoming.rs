@@ -203,11 +203,7 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
                 attempt: words::parse_attempt(ready.attempt.as_ref()).map_err(malformed)?,
                 state_digest: state_digest(ready.state_digest)?,
             },
-            FromWorker::Broken(broken) => WorkerReport::Broken {
-                attempt: words::parse_attempt(broken.attempt.as_ref()).map_err(malformed)?,
-                reason: broken.reason,
-                unreachable: broken.unreachable_ranks.into_iter().map(Rank).collect(),
-            },
+            FromWorker::Broken(wire) => broken(wire)?,
             FromWorker::Loaded(loaded) => numerics::loaded(loaded)?,
             FromWorker::StateHeld(held) => numerics::state_held(held)?,
             FromWorker::ShardComputed(computed) => numerics::shard_computed(computed)?,
@@ -274,6 +270,15 @@ pub(super) fn dataset(wire: Option<v1::DatasetFingerprint>) -> Result<DatasetFin
         train_samples: wire.train_samples,
         test_samples: wire.test_samples,
         index_hash: digest(wire.index_hash)?,
+    })
+}
+
+fn broken(broken: v1::CollectiveBroken) -> Result<WorkerReport, Status> {
+    Ok(WorkerReport::Broken {
+        generation: Generation(broken.generation),
+        attempt: words::parse_attempt(broken.attempt.as_ref()).map_err(malformed)?,
+        reason: broken.reason,
+        unreachable: broken.unreachable_ranks.into_iter().map(Rank).collect(),
     })
 }
 

@@ -1,6 +1,6 @@
 //! What workers say about collectives that break and checkpoints that can't be read, and what follows from it.
 
-use convoy_common::ids::{Attempt, Rank, StepIndex, WorkerRef};
+use convoy_common::ids::{Attempt, Generation, Rank, StepIndex, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::membership::Back;
@@ -8,12 +8,12 @@ use convoy_state_machine::membership::Back;
 use super::{Context, LiveJob};
 
 impl LiveJob {
-    /// A member's collective is broken, or could not be built.
+    /// A member's collective is broken, or could not be built. `generation` is the one that it was in then: 0 once it was stopped.
     pub(super) fn broken(
         &mut self,
         cx: &mut Context<'_>,
         worker: &WorkerRef,
-        attempt: Attempt,
+        (attempt, generation): (Attempt, Generation),
         reason: String,
         unreachable: &[Rank],
     ) {
@@ -39,7 +39,9 @@ impl LiveJob {
             tracing::warn!(%worker, %attempt, reason, "the collective broke");
             self.recovery.breaks(reason);
             cx.changed();
-        } else if self.switch.has_entered(worker, job.current_generation()) {
+        } else if generation != Generation::default()
+            && self.switch.has_entered(worker, job.current_generation())
+        {
             tracing::info!(%worker, %attempt, reason, "a collective that was to follow broke");
         } else {
             self.speaks_of_the_past(cx, worker, attempt);

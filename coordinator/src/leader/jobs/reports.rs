@@ -37,9 +37,10 @@ impl LiveJob {
             WorkerReport::ShardComputed(computed) => self.shard_computed(cx, worker, computed),
             WorkerReport::Broken {
                 attempt,
+                generation,
                 reason,
                 unreachable,
-            } => self.broken(cx, worker, attempt, reason, &unreachable),
+            } => self.broken(cx, worker, (attempt, generation), reason, &unreachable),
             WorkerReport::RestoreFailed {
                 attempt,
                 step,

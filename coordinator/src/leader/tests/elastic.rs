@@ -284,6 +284,7 @@ fn neighbour_that_cannot_be_reached_again_and_again_is_left_out() {
             0,
             WorkerReport::Broken {
                 attempt,
+                generation: Generation(0),
                 reason,
                 unreachable,
             },

@@ -1,6 +1,6 @@
 //! Workers that don't get going before their job has a generation.
 
-use convoy_common::ids::{NodeId, Rank, ReplicaId, WorkerId};
+use convoy_common::ids::{Generation, NodeId, Rank, ReplicaId, WorkerId};
 use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::Withheld;
@@ -76,6 +76,7 @@ fn worker_that_its_neighbours_can_not_reach_is_tried_on_another_node() {
     scene.stopped(1, attempt);
     let broken = WorkerReport::Broken {
         attempt,
+        generation: Generation(0),
         reason: "no route to rank 1".to_owned(),
         unreachable: vec![Rank(1)],
     };

@@ -341,6 +341,7 @@ fn newcomer_that_plans_fail_for_again_and_again_is_evicted_and_members_never_are
             0,
             WorkerReport::Broken {
                 attempt,
+                generation: Generation(1),
                 reason: "nobody answers at 127.0.0.1:5001".to_owned(),
                 unreachable: vec![Rank(1)],
             },
