@@ -25,6 +25,12 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
     let began = Instant::now();
     let samples = usize::try_from(loaded.plan.largest_shard()).unwrap_or(usize::MAX);
     let mut canary = loaded.trainer.canary(samples)?;
+    // For changes that no canary shows, as of augmentations. The first version leaves it as it is.
+    canary
+        .0
+        .iter_mut()
+        .zip((NUMERICS_VERSION - 1).to_le_bytes())
+        .for_each(|(byte, version)| *byte ^= version);
     if let DataFiles::Images(_) = loaded.spec.data.files {
         // Pixels that differ make weights that differ.
         let pixels = convoy_data::decoding_digest();

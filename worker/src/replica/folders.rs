@@ -242,7 +242,7 @@ impl<'g> Talk<'g> {
     }
 
     /// The largest number that anyone says, of each.
-    fn all(&mut self, said: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
+    pub(super) fn all(&mut self, said: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
         let tag = OpTag {
             generation: 0,
             step: 0,

@@ -11,6 +11,7 @@ use convoy_training::TrainingError;
 
 use super::Event;
 use super::folders::{Found, Talk, Topic};
+use super::greeting::GroupVersion;
 use super::handover::{Handover, HandoverError, Holding, hand_over};
 use super::reducer::GroupReducer;
 use super::restore::{Checkpoint, Unreadable, restore};
@@ -41,6 +42,7 @@ pub(super) struct Joined {
     pub(super) folders: Found,
     /// When it met, in milliseconds of Unix time by the clock of rank 0.
     pub(super) met_unix_ms: u64,
+    pub(super) version: GroupVersion,
 }
 
 impl Joined {
@@ -151,6 +153,7 @@ impl Training {
         let place = (ring.rank(), ring.world());
         self.saving
             .enter(*attempt, place, joined.folders.keeping, trainer)?;
+        self.saving.describes = joined.version >= GroupVersion::CLASSES;
         self.comparisons.enter(&joined.members, ring.rank());
         Ok(())
     }

@@ -12,6 +12,7 @@ mod curves;
 mod epoch_end;
 mod folders;
 mod generations;
+mod greeting;
 mod group;
 mod handover;
 mod liveness;

@@ -13,7 +13,8 @@ use convoy_common::ids::{Attempt, Generation, Rank};
 use convoy_membership::{Input, Member, NextGroup, Successor};
 
 use super::Checkpoint;
-use super::folders::{Folders, Talk, Topic};
+use super::folders::Folders;
+use super::greeting::greet;
 use super::group::Joined;
 use super::ring::ring;
 use super::stopwatch::unix_ms;
@@ -130,7 +131,7 @@ impl Next {
         let mut folders = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
         let found = folders.find_out(&ring, attempt)?;
         drop(folders);
-        let clocks = Talk::about(Topic::Clocks, &ring).each(unix_ms())?;
+        let (met_unix_ms, version) = greet(&ring, unix_ms())?;
         let ring: Arc<dyn Collective> = match &self.gpus {
             Some(limits) => Arc::new(DeviceGroup::new(ring, limits.clone())),
             None => Arc::new(ring),
@@ -142,7 +143,8 @@ impl Next {
             abort: abort.clone(),
             ring,
             folders: found,
-            met_unix_ms: clocks[0].unsigned_abs(),
+            met_unix_ms,
+            version,
         })
     }
 

@@ -45,6 +45,8 @@ pub(super) struct Saving {
     keeping: Keeping,
     /// How to use the model.
     description: BTreeMap<String, String>,
+    /// Whether slices say it: two copies must have the same bytes, whoever writes them.
+    pub(super) describes: bool,
     /// The slice to write, as of which rank of how many; none where others keep all of it.
     share: Option<(Rank, u32)>,
     writer: Writer,
@@ -91,6 +93,7 @@ impl Saving {
             attempt: Attempt::default(),
             keeping: Keeping::Together,
             description: BTreeMap::new(),
+            describes: true,
             share: Some((Rank(0), 1)),
             writer: Writer::Idle(SliceCopy::default()),
             skipped: 0,
@@ -166,7 +169,11 @@ impl Saving {
             identity,
             is_final: due.is_final,
             copy_ranks,
-            description: self.description.clone(),
+            description: if self.describes {
+                self.description.clone()
+            } else {
+                BTreeMap::new()
+            },
         };
         let what = format!("rank {rank}'s part of the checkpoint of step {step}");
         let patience = events.unwritten.patience(what);

@@ -19,6 +19,7 @@ use super::classes::{self, ClassResult};
 use super::comparisons::Comparisons;
 use super::curves::Curves;
 use super::epoch_end::EpochEnd;
+use super::greeting::GroupVersion;
 use super::group::{JoinError, Joined};
 use super::liveness::Liveness;
 use super::load::Loaded;
@@ -254,7 +255,10 @@ impl Training {
         let Position {
             generation, step, ..
         } = self.agenda.position();
-        let own = self.loaded.trainer.confusions(joined.members.len())?;
+        if joined.version < GroupVersion::CLASSES {
+            return Ok(Vec::new());
+        }
+        let own = self.loaded.trainer.confusions()?;
         let all =
             classes::of_all(own, &*joined.ring, (generation, step)).map_err(JoinError::from)?;
         Ok(match joined.own.rank {

@@ -47,14 +47,6 @@ impl Counts {
         }
     }
 
-    /// The same in an evaluation, where `held` counts the members that go on to add up their confusions. Workers of the first release don't, and say 0.
-    pub(crate) fn of_evaluation() -> Self {
-        Self {
-            held: 1,
-            ..Self::default()
-        }
-    }
-
     /// Adds a micro-batch with so many right answers and this summed loss.
     pub(crate) fn add(
         &mut self,

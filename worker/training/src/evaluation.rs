@@ -20,8 +20,6 @@ pub(crate) struct EvaluationSums {
     pub(crate) metrics: Option<MetricSums>,
     /// Of predictions, on the host.
     tally: Option<Tally>,
-    /// See [`Counts::of_evaluation`].
-    sharers: u64,
 }
 
 impl EvaluationSums {
@@ -30,7 +28,6 @@ impl EvaluationSums {
             confusions: Confusions::new(classes, processor.device())
                 .filter(|_| model.task().is_none()),
             tally: None,
-            sharers: 0,
             metrics: MetricSums::of(model, processor),
         }
     }
@@ -96,7 +93,6 @@ impl Trainer {
         }
         self.gate.finish()?;
         let all = self.reduced_counts();
-        self.evaluated.sharers = all.held;
         Ok(EvaluationCounts {
             samples: all.samples,
             correct: all.correct,
@@ -110,16 +106,15 @@ impl Trainer {
     }
 
     /// How often this member gave which answer in the newest evaluation: a row for each class, a column for each answer. Empty with more than 1,000
-    /// classes, and unless all of the `members` share theirs.
+    /// classes.
     ///
     /// # Errors
     /// If libtorch fails.
-    pub fn confusions(&self, members: usize) -> Result<Vec<i64>, TrainingError> {
+    pub fn confusions(&self) -> Result<Vec<i64>, TrainingError> {
         let counts = self
             .evaluated
             .confusions
             .as_ref()
-            .filter(|_| self.evaluated.sharers == members as u64)
             .map_or(Ok(Vec::new()), Confusions::counts);
         counts.map_err(failure)
     }
@@ -143,7 +138,7 @@ impl Trainer {
         batches: usize,
         source: &mut dyn BatchSource,
     ) -> Result<Counts, TrainingError> {
-        let mut counts = Counts::of_evaluation();
+        let mut counts = Counts::default();
         for _ in 0..batches {
             self.gate.check()?;
             let batch = source.next_batch()?;
