@@ -24,9 +24,9 @@ pub(crate) struct SetupArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArguments {
-    /// Folder with this host's agent.toml and coordinator.toml, which name its ports and its disk.
-    #[arg(long, value_name = "FOLDER", default_value = "/etc/convoy")]
-    pub(crate) config_dir: PathBuf,
+    /// Folder with this host's agent.toml and coordinator.toml, which name its ports and its disk; /etc/convoy by default.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) config_dir: Option<PathBuf>,
     /// Measure the disk of this folder; by default the coordinator's data_dir, or the current folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data_dir: Option<PathBuf>,

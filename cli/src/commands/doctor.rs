@@ -42,6 +42,9 @@ fn print(verdict: &str, subject: &str, text: &str) {
 /// Ends with 1 if there is a problem.
 pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     let (endpoints, _) = arguments.coordinators.endpoints()?;
+    for folder in arguments.config_dir.iter().chain(&arguments.data_dir) {
+        anyhow::ensure!(folder.is_dir(), "there is no folder {}", folder.display());
+    }
     let mut report = Report::default();
     libraries::check(&mut report);
     host::check(&mut report, arguments);

@@ -37,7 +37,7 @@ pub(crate) fn python() -> Command {
 /// Fetches one file over HTTPS; what arrives is for the caller to check.
 pub(crate) fn https(url: &str, target: &Path) -> Result<()> {
     let mut python = python();
-    python.args(["-c", HTTPS, url]).arg(target);
+    python.args(["-I", "-c", HTTPS, url]).arg(target);
     commands::capture(&mut python, &format!("fetching {url}")).map(drop)
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn https(url: &str, target: &Path) -> Result<()> {
 pub(crate) fn unzip(archive: &Path, target: &Path, prefixes: &[&str]) -> Result<()> {
     let mut python = python();
     python
-        .args(["-c", UNZIP])
+        .args(["-I", "-c", UNZIP])
         .arg(target)
         .arg(archive)
         .args(prefixes);

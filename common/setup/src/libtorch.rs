@@ -81,6 +81,8 @@ fn first_for(program: &Path, data: impl Iterator<Item = PathBuf>) -> Option<Foun
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("python3"))
         .map(|entry| entry.path())
         .collect();
+    // Beside any other folder there is no environment, but perhaps what others put there.
+    pythons.retain(|_| program.with_file_name("").ends_with("bin"));
     pythons.sort_unstable();
     let packages = pythons
         .iter()

@@ -69,12 +69,12 @@ impl Probes for LinkMeter {
         let other = agents::connect(&request.into_inner().from, self.key.as_ref())
             .await
             .map_err(Status::failed_precondition)?;
-        let mut parts = ProbesClient::new(other)
-            .fill(v1::FillRequest {})
-            .await?
-            .into_inner();
         let (began, mut bytes) = (Instant::now(), 0);
         let receive = async {
+            let mut parts = ProbesClient::new(other)
+                .fill(v1::FillRequest {})
+                .await?
+                .into_inner();
             while let Some(part) = parts.message().await? {
                 bytes += part.bytes.len();
             }

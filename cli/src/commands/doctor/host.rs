@@ -22,7 +22,11 @@ const MOST_SYNCS: u64 = 100;
 const SYNC_LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
-    let file = |name| Some(arguments.config_dir.join(name)).filter(|file| file.exists());
+    let folder = arguments
+        .config_dir
+        .as_deref()
+        .unwrap_or(Path::new("/etc/convoy"));
+    let file = |name| Some(folder.join(name)).filter(|file| file.exists());
     let coordinator = file("coordinator.toml").and_then(|file| {
         valid(
             report,

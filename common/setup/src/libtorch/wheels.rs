@@ -120,6 +120,8 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     .arg(&requirements)
     .arg("--dest")
     .arg(wheels)
+    // Python imports from its folder, which must not be one that others write to.
+    .current_dir(&arriving)
     .env("TMPDIR", &arriving);
     progress::while_downloading(staging.folder(), DOWNLOAD_BYTES, || {
         commands::capture(&mut pip, "downloading libtorch by pip")
