@@ -19,6 +19,9 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
         }
         NetworkSource::File(path) => path,
     };
+    if let Some(task) = convoy_network::task_of(model)? {
+        task.check_spec(spec)?;
+    }
     let file = own_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
     let best = Best::of(

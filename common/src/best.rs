@@ -64,7 +64,12 @@ impl Best {
             return Ok(Self::Loss);
         }
         let metric = metrics.iter().position(|metric| metric == name);
-        let is = spec.best_is;
+        let is_error = task.is_some() && matches!(name.rsplit('.').next(), Some("cer" | "mae"));
+        let is = if is_error {
+            BestIs::Lowest
+        } else {
+            spec.best_is
+        };
         let own = metric.map(|metric| Self::Own { metric, is });
         own.ok_or_else(|| UnknownMetric {
             name: name.to_owned(),

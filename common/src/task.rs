@@ -3,10 +3,14 @@
 //! **Invariant:** the user's module is the only place that declares them. The network file carries the declaration, and datasets, the training step,
 //! metrics and predictions follow it.
 
+mod spec;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use serde::Deserialize;
+
+pub use spec::MisplacedKey;
 
 /// Named inputs and targets of one network, together.
 pub const MAX_FIELDS: usize = 16;
@@ -194,9 +198,11 @@ impl Task {
                 "it has {count} inputs and targets; {MAX_FIELDS} are possible"
             ));
         }
-        let (named, classes) = (self.class_names.len(), self.classes);
-        if named != 0 && named != classes as usize {
-            return Err(format!("it has {named} names for {classes} classes"));
+        let (named, classes) = (BTreeSet::from_iter(&self.class_names).len(), self.classes);
+        if named != 0 && [named, self.class_names.len()] != [classes as usize; 2] {
+            return Err(format!(
+                "it has {named} different names for {classes} classes"
+            ));
         }
         if ![1, 3].contains(&self.images[0]) {
             return Err(format!(

@@ -46,15 +46,20 @@ pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
     while let Some(question) = line::next::<Question>()? {
         match question {
             Question::Classes { images, classes } => {
-                line::tell(&predictor.answer(&images, classes, pictures.as_mut())?)?
+                reply(predictor.answer(&images, classes, pictures.as_mut()))?
             }
             Question::Predictions { data, min_score } => {
-                line::tell(&predictor.predict(&data, min_score, pictures.as_mut())?)?
+                reply(predictor.predict(&data, min_score, pictures.as_mut()))?
             }
-            Question::Metrics { data } => line::tell(&predictor.measure(&data)?)?,
+            Question::Metrics { data } => reply(predictor.measure(&data))?,
         }
     }
     Ok(())
+}
+
+/// Whoever asked says what went wrong.
+fn reply(answer: anyhow::Result<impl serde::Serialize>) -> anyhow::Result<()> {
+    line::tell(&answer.map_err(|error| format!("{error:#}")))
 }
 
 impl Predictor {

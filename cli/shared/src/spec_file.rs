@@ -25,6 +25,8 @@ pub struct Workload {
     pub model: ModelSpec,
     /// Names of the classes, if the data name any.
     pub class_names: Vec<String>,
+    /// What may be a mistake in the data, a line each.
+    pub notes: Vec<String>,
 }
 
 impl Workload {
@@ -96,7 +98,18 @@ pub fn check_data(spec: &JobSpec) -> anyhow::Result<Workload> {
         u64::from(spec.training.global_batch),
         spec.data_shards(),
     )?;
+    let named = [("training", &splits.train), ("test", &splits.test)]
+        .into_iter()
+        .chain(splits.validation.iter().map(|split| ("validation", split)));
     Ok(Workload {
+        notes: named
+            .flat_map(|(name, split)| {
+                split
+                    .notes()
+                    .into_iter()
+                    .map(move |note| format!("note: {name} split: {note}"))
+            })
+            .collect(),
         plan,
         test_samples: splits.test.len() as u64,
         validation_samples: splits.validation.map_or(0, |split| split.len() as u64),

@@ -7,7 +7,7 @@ use convoy_cli::arguments::Coordinators;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
-    /// A folder of images for each class, with or without `train` and `test` around them, or with a manifest.
+    /// A folder of images for each class, with or without `train` and `test` around them, or with a manifest; with --network also masks or boxes.
     pub(crate) folder: PathBuf,
     /// File to write; by default one of the folder's name, in the current folder.
     #[arg(long, value_name = "FILE")]
@@ -90,10 +90,10 @@ pub(crate) struct PredictArguments {
 pub(crate) struct EvaluateArguments {
     #[command(flatten)]
     pub(crate) model: ModelArgument,
-    /// A folder of images for each class, or a manifest, as `data.test` takes it.
+    /// Whatever `data.test` takes: class folders, a manifest, or data of COCO, Pascal VOC or YOLO.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
-    /// Output format; csv has a line for each image.
+    /// Output format; csv has a line for each image of a classifier, and else for each metric.
     #[arg(short, long, value_enum, default_value_t = ResultForm::Table)]
     pub(crate) output: ResultForm,
 }

@@ -122,6 +122,13 @@ enum Recipe {
 }
 
 impl Recipe {
+    fn splits(self, folder: &Path) -> FoundSplits {
+        match self {
+            Self::Task => convoy_data::find_task_splits(folder),
+            Self::LastLayer | Self::Classifier => find_splits(folder),
+        }
+    }
+
     /// The line about augmentation, and a comment on the learning rate.
     fn lines(self) -> (&'static str, &'static str) {
         match self {
@@ -212,7 +219,9 @@ fn spec(name: &str, folder: &Path, network: Option<&Lines>) -> anyhow::Result<St
         train,
         test,
         validation,
-    } = find_splits(folder);
+    } = network
+        .map_or(Recipe::LastLayer, |lines| lines.recipe)
+        .splits(folder);
     let train = quoted(&train)?;
     let test = match test {
         Some(test) => format!("test = {}", quoted(&test)?),

@@ -64,13 +64,17 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     for named in &arguments.images {
         images.extend(image_files(named)?);
     }
+    anyhow::ensure!(
+        (0.0..=1.0).contains(&arguments.min_score),
+        "--min-score is from 0 to 1: 0.5 for 50 %"
+    );
     let usual = arguments.explain.then_some(Path::new("explained"));
     let folder = arguments.draw.as_deref().or(usual);
     let mut predictor = Predictor::start(&arguments.model, folder)?;
     let code = if predictor.has_task {
         anyhow::ensure!(
             !arguments.explain,
-            "--explain is for classifiers of images; --draw FOLDER shows what this network finds"
+            "--explain is for classifiers of images; this network declares inputs or targets"
         );
         tasks::predict(&mut predictor, arguments)?
     } else {

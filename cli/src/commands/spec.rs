@@ -23,6 +23,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     } else {
         check_images(&spec)?;
         let workload = spec_file::check_data(&spec)?;
+        workload.notes.iter().for_each(notice);
         let weights = starting_weights::check(&spec, &workload)?;
         (Some(workload), weights)
     };

@@ -168,6 +168,7 @@ pub(crate) fn summary(checked: &Checked) -> Vec<String> {
         ),
         format!("data: {} images", workload.splits()),
     ];
+    lines.extend(workload.notes.clone());
     lines.extend(weights.clone());
     if let Some(job) = &checked.unfinished {
         lines.push(format!(

@@ -11,7 +11,8 @@ use serde_json::json;
 use crate::images::spec;
 
 /// Each file with something right to begin with.
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 6] = [
+    ("data.yaml", "nc: 2\nnames:\n  0: a\n  1: b\n"),
     ("masks/a.png", ""),
     ("labels/a.txt", "0 0.5 0.5 0.2 0.2\n"),
     (

@@ -49,6 +49,10 @@ impl BalancedEpochs {
     /// If a sample can't be read.
     pub fn of(split: &dyn Dataset, seed: u64) -> Result<Self, DataError> {
         let mut classes = by_class(split)?;
+        let unlabelled = split.len() - classes.iter().map(Vec::len).sum::<usize>();
+        if unlabelled > 0 {
+            return Err(DataError::Unlabelled { unlabelled });
+        }
         classes.retain(|samples| !samples.is_empty());
         Ok(Self {
             classes,

@@ -63,6 +63,11 @@ pub trait Dataset: Send + Sync {
         &[]
     }
 
+    /// What its user should know about it, a sentence each.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Sample `index`, `0 <= index < len()`. To be trained on, it may be changed at random by `draws`; else it is always the same.
     ///
     /// # Errors

@@ -10,6 +10,14 @@ use crate::problem::FileProblem;
 /// Why a dataset can't be opened or a batch can't be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
+    /// Balanced sampling would never take them.
+    #[error(
+        "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} have none: label them, or leave the key out"
+    )]
+    Unlabelled {
+        /// How many.
+        unlabelled: usize,
+    },
     /// One file is wrong by itself.
     #[error("{key} = {path:?}: {problem}")]
     File {

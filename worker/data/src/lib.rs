@@ -37,7 +37,7 @@ pub use dataset::{Dataset, ImageShape, Sample};
 pub use draws::Draws;
 pub use error::DataError;
 pub use idx::MAX_IMAGE_SIDE_PX;
-pub use images::tasks::TaskDataset;
+pub use images::tasks::{TaskDataset, find_task_splits};
 pub use images::{
     Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, decoding_digest,
     find_splits, image_files, image_input, labelled_images, pack, spec_lines,

@@ -18,6 +18,9 @@ use convoy_common::trained::Measured;
 pub use classes::THRESHOLD;
 pub use detection::{Detection, detections};
 
+/// In the rows of all samples: 128 MiB, which every worker receives and ranks after each epoch.
+const MOST_NUMBERS: usize = 1 << 24;
+
 /// Sums of fractions are in fixed point.
 const ONE: f64 = 1_048_576.0;
 
@@ -101,6 +104,14 @@ impl Tally {
             _ => format!("{}.{name}", part.name),
         };
         all.clone().map(name).collect()
+    }
+
+    /// That workers may count together.
+    #[must_use]
+    pub fn most_samples(&self) -> usize {
+        MOST_NUMBERS
+            .checked_div(self.0.iter().map(|part| part.measure.room().1).sum())
+            .unwrap_or(usize::MAX)
     }
 
     /// Counts a batch: the index of each sample in its split, a row of predictions for each, and the values of each field.

@@ -156,7 +156,7 @@ impl NetworkFile {
         if network.classes > 1 {
             text += &format!(", {} classes", network.classes);
         }
-        text += &format!(", {:.2} million weights", weights as f64 / 1e6);
+        text += &format!(", {weights} weights");
         if network.task.as_ref().is_none_or(|task| !task.without_image) {
             text += &format!(", images of {}", shown(network.images));
         }
@@ -166,7 +166,7 @@ impl NetworkFile {
             .flat_map(Task::fields)
             .map(|field| field.name.clone());
         for (what, names) in [
-            ("takes", fields.collect()),
+            ("reads", fields.collect()),
             ("metrics", network.metric_names()),
         ] {
             if !names.is_empty() {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::task::Kind;
+
 use crate::description::{Call, Description, Value};
 
 /// Without `aten::` and overload, as the documentation of `torch.use_deterministic_algorithms` has them in PyTorch 2.11.
@@ -46,17 +48,23 @@ impl Description {
     pub fn varying_on_gpus(&self) -> BTreeSet<&str> {
         let calls = self.training.calls.iter();
         let calls = calls.chain(self.loss.iter().flat_map(|loss| &loss.calls));
-        calls.filter_map(varying).collect()
+        let mut targets = self.task.iter().flat_map(|task| &task.targets);
+        let has_mask = targets.any(|target| matches!(target.kind, Kind::Mask { .. }));
+        calls.filter_map(|call| varying(call, has_mask)).collect()
     }
 }
 
-fn varying(call: &Call) -> Option<&str> {
+fn varying(call: &Call, has_mask: bool) -> Option<&str> {
     let name = call.operator.strip_prefix("aten::")?;
     let name = name.split_once('.').map_or(name, |(name, _)| name);
     let varies = match (name, call.values.as_slice()) {
         // One value for a whole image is a mean.
         ("adaptive_avg_pool2d", [_, Value::List(size)]) => {
             size.iter().any(|side| *side != Value::Integer(1))
+        }
+        // Over pixels they call nll_loss2d, which varies where it reduces.
+        ("cross_entropy_loss" | "nll_loss_nd", [_, _, _, reduction, ..]) => {
+            has_mask && *reduction != Value::Integer(0)
         }
         ("pad", [_, _, Value::Text(mode), ..]) => mode == "reflect",
         (name, _) => VARYING.contains(&name),

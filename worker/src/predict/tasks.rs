@@ -31,6 +31,14 @@ impl Predictor {
         mut pictures: Option<&mut Pictures>,
     ) -> anyhow::Result<Vec<Predicted>> {
         let task = self.task()?;
+        let is_drawn = |one| {
+            task.target_of(one)
+                .is_some_and(|target| task.shape(&task.targets[target].kind).len() > 1)
+        };
+        anyhow::ensure!(
+            pictures.is_none() || task.predictions.iter().any(is_drawn),
+            "this network predicts no masks, boxes or images: leave --draw out"
+        );
         let inputs = Task {
             targets: Vec::new(),
             ..task.clone()
@@ -65,6 +73,10 @@ impl Predictor {
     pub(super) fn measure(&self, data: &Path) -> anyhow::Result<Measures> {
         let task = self.task()?;
         let dataset = TaskDataset::for_model("--data", data, task.clone(), &self.trained)?;
+        dataset
+            .notes()
+            .iter()
+            .for_each(|note| convoy_output::notice(format_args!("note: {note}")));
         let (mut tally, mut unreadable) = (Tally::new(task), Vec::new());
         for index in 0..dataset.len() {
             match dataset.get(index, None) {

@@ -29,6 +29,12 @@ pub(crate) enum LoadError {
     Metric(#[from] UnknownMetric),
     #[error("model.file: {0}")]
     Network(#[from] convoy_network::NetworkError),
+    #[error(transparent)]
+    Key(#[from] convoy_common::task::MisplacedKey),
+    #[error(
+        "an evaluation has {samples} samples, and keeps the boxes or embeddings of {most} at most: make the split smaller, or the embeddings shorter"
+    )]
+    TooManyToMeasure { samples: usize, most: usize },
     #[error("model.init: {0}")]
     Hub(#[from] HubError),
     #[error(transparent)]
@@ -86,8 +92,7 @@ pub(crate) fn load(
     tch::set_num_threads(threads);
     // Until the canary has told what this processor computes.
     convoy_torch::use_deterministic_kernels(true).map_err(TrainingError::from)?;
-    let task = convoy_network::task_of(&spec.model)?;
-    let splits = convoy_data::open_for(&spec.data, spec.model.classes, task.as_ref())?;
+    let splits = splits(&spec)?;
     let samples = splits.train.len() as u64;
     let plan = EpochPlan::new(
         samples,
@@ -117,6 +122,25 @@ pub(crate) fn load(
         whole_epoch,
         trainer,
     })
+}
+
+/// With the inputs and targets that the network declares.
+fn splits(spec: &JobSpec) -> Result<Splits, LoadError> {
+    let task = convoy_network::task_of(&spec.model)?;
+    let splits = convoy_data::open_for(&spec.data, spec.model.classes, task.as_ref())?;
+    if let Some(task) = &task {
+        task.check_spec(spec)?;
+        let samples = splits
+            .validation
+            .as_ref()
+            .map_or(0, |split| split.len())
+            .max(splits.test.len());
+        let most = convoy_metrics::Tally::new(task).most_samples();
+        if samples > most {
+            return Err(LoadError::TooManyToMeasure { samples, most });
+        }
+    }
+    Ok(splits)
 }
 
 /// The replica's model and optimizer.

@@ -124,7 +124,7 @@ impl Predictor {
             let how = self.child.wait().how;
             bail!("the worker that computes ended: {how}");
         }
-        Ok(serde_json::from_str(&told)?)
+        serde_json::from_str::<Result<T, String>>(&told)?.map_err(anyhow::Error::msg)
     }
 }
 

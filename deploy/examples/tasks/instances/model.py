@@ -18,16 +18,16 @@ class Net(UNet):
     targets: ClassVar = {"instances": "instances"}
 
     def __init__(self) -> None:
-        # Whether a pixel is of an object, how near it is to a centre, and the way there in steps of 8 pixels.
+        # Whether a pixel is of an object, how near it is to a centre, and the offset to it in steps of 8 pixels.
         super().__init__(4)
 
     def loss(self, outputs: Tensor, targets: Named) -> Tensor:
         numbers, said = targets["instances"].flatten(1), outputs.flatten(2).mT
         members = (numbers[..., None] == torch.arange(1, MOST_OBJECTS + 1, device=numbers.device)).float()
         centres = members.mT @ pixels(outputs) / members.sum(1).clamp(min=1)[..., None]
-        ways, inside = members @ centres - pixels(outputs), members.sum(2)
-        wanted = torch.stack([inside, inside * torch.exp(-ways.square().sum(2) / 18)], 2)
-        each = F.binary_cross_entropy_with_logits(said[..., :2], wanted, reduction="none").sum(2) + inside * (said[..., 2:] - ways / 8).abs().sum(2)
+        offsets, inside = members @ centres - pixels(outputs), members.sum(2)
+        wanted = torch.stack([inside, inside * torch.exp(-offsets.square().sum(2) / 18)], 2)
+        each = F.binary_cross_entropy_with_logits(said[..., :2], wanted, reduction="none").sum(2) + inside * (said[..., 2:] - offsets / 8).abs().sum(2)
         return (each * (numbers >= 0)).mean(1).sum()
 
     def predict(self, outputs: Tensor) -> Named:

@@ -54,7 +54,9 @@ impl Classes {
         let named = number.and_then(|number| self.own.get(number as usize));
         let name = named.map_or(label, String::as_str);
         // Numbers count even where nobody wrote names beside them.
-        let known = |number: &u32| self.are_numbered && (*number as usize) < self.names.len();
+        let known = |number: &u32| {
+            self.are_numbered && name == label && (*number as usize) < self.names.len()
+        };
         let found = self.numbers.get(name).copied();
         found
             .or_else(|| number.filter(known))

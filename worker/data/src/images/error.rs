@@ -132,17 +132,7 @@ pub enum ImagesError {
         /// Why not, and what to do.
         reason: String,
     },
-    /// A key of the job spec that does not go with named inputs and targets.
-    #[error(
-        "{key} does not go with a network that declares inputs or targets: {reason}; leave the key out"
-    )]
-    NotForTasks {
-        /// The key.
-        key: &'static str,
-        /// Why not.
-        reason: &'static str,
-    },
-    /// Such a network, and data that have nothing but classes.
+    /// A network with a task, and data that have nothing but classes.
     #[error("a network that declares inputs or targets needs data.format = \"images\"")]
     TaskNeedsImages,
     /// A file can't be written.

@@ -154,7 +154,7 @@ fn splits_below(folder: &Path, level: usize) -> Option<FoundSplits> {
 
 impl FoundSplits {
     /// Those that `find` finds by one of their names; none without training images.
-    fn of(find: impl Fn(&[&str]) -> Option<PathBuf>) -> Option<Self> {
+    pub(super) fn of(find: impl Fn(&[&str]) -> Option<PathBuf>) -> Option<Self> {
         let (test, validation) = (find(&TEST[..OF_TESTS]), find(&TEST[OF_TESTS..]));
         let is_both = test.is_some();
         Some(Self {

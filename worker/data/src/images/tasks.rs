@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use convoy_common::ids::StepIndex;
-use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec, OnBroken};
+use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, OnBroken};
 use convoy_common::task::{Kind, Task};
 use convoy_common::trained::TrainedModel;
 use image::RgbImage;
@@ -30,6 +30,7 @@ use crate::error::DataError;
 use crate::splits::Splits;
 use crate::transform::Transform;
 use cells::Cell;
+pub use layouts::find_task_splits;
 use samples::Samples;
 
 /// One split.
@@ -48,7 +49,6 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     let DataFiles::Images(spec) = &data.files else {
         return Err(ImagesError::TaskNeedsImages.into());
     };
-    check_keys(spec, &data.augment, task)?;
     let known = Some(task.class_names.as_slice()).filter(|names| !names.is_empty());
     let (train, names) = Samples::read("data.train", &spec.train, task, known)?;
     train.check_masks(task)?;
@@ -67,28 +67,6 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
         normalisation: normalisation.clone(),
         on_broken: spec.on_broken,
     }))
-}
-
-fn check_keys(spec: &ImagesSpec, augment: &AugmentSpec, task: &Task) -> Result<(), ImagesError> {
-    let is_other = |size: u32| task.images[1..] != [size as usize; 2];
-    let (whole, mixed) = (
-        "it gets whole images, at the size that it was exported for",
-        "its targets can't be mixed",
-    );
-    let keys = [
-        (
-            spec.image_size.is_some_and(is_other),
-            "data.image_size",
-            whole,
-        ),
-        (spec.resize.is_some(), "data.resize", whole),
-        (augment.mixup > 0.0, "data.augment.mixup", mixed),
-        (augment.cutmix > 0.0, "data.augment.cutmix", mixed),
-    ];
-    match keys.into_iter().find(|(is_set, ..)| *is_set) {
-        Some((_, key, reason)) => Err(ImagesError::NotForTasks { key, reason }),
-        None => Ok(()),
-    }
 }
 
 impl TaskDataset {
@@ -153,7 +131,7 @@ impl TaskDataset {
         let cells = self.task.fields().zip(self.samples.cells(index));
         let fields = cells.map(|(field, cell)| match field.kind == Kind::View {
             true => Ok(self.normalised(&see()?.0)),
-            false => self.values(&field.kind, cell, &placement),
+            false => self.values(index, &field.kind, cell, &placement),
         });
         Ok(Sample {
             pixels: Cow::Owned(pixels),
@@ -164,6 +142,7 @@ impl TaskDataset {
 
     fn values(
         &self,
+        index: usize,
         kind: &Kind,
         cell: &Cell,
         placement: &Placement,
@@ -185,7 +164,12 @@ impl TaskDataset {
                 .chain(std::iter::repeat(*padding))
                 .take(count)
                 .collect(),
-            Cell::Boxes(objects) => boxes::values(objects, placement, count),
+            Cell::Boxes(objects) => {
+                boxes::values(objects, placement, count).map_err(|reason| ImagesError::Broken {
+                    path: self.path(index),
+                    reason,
+                })?
+            }
             Cell::File(name) => {
                 let path = self.samples.folder.join(name);
                 decoded(&path, decode::read(&path), |bytes| {
@@ -262,6 +246,10 @@ impl Dataset for TaskDataset {
 
     fn class_names(&self) -> &[String] {
         &self.names
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.samples.notes(&self.task)
     }
 
     fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError> {

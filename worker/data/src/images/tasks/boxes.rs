@@ -21,10 +21,37 @@ pub(super) struct Object {
     pub(super) label: Label,
     /// Left, top, right, bottom.
     pub(super) edges: [f64; 4],
-    /// Whether they are shares of the image's sides, not pixels.
-    is_relative: bool,
+    unit: Unit,
     /// Many of a class in one box: finding them is neither right nor wrong.
     is_crowd: bool,
+}
+
+/// What the edges of a box are measured in.
+#[derive(Clone, Copy, Debug)]
+enum Unit {
+    /// Shares of the image's sides.
+    Shares,
+    /// Pixels of the image when it was annotated, at this width and height; 0 where the annotation does not say.
+    Pixels([f64; 2]),
+}
+
+impl Unit {
+    /// To pixels of an image with these sides.
+    fn scales(self, [width, height]: [f64; 2]) -> Result<[f64; 2], String> {
+        match self {
+            Self::Shares => Ok([width, height]),
+            Self::Pixels([across, down]) if across <= 0.0 || down <= 0.0 => Ok([1.0; 2]),
+            // Up to the rounding of both sides.
+            Self::Pixels([across, down])
+                if (width * down - height * across).abs() <= across + down =>
+            {
+                Ok([width / across, height / down])
+            }
+            Self::Pixels([across, down]) => Err(format!(
+                "it has {width}x{height} pixels as it is shown, and its boxes are for {across}x{down}: it was cropped or turned, perhaps by its EXIF tag"
+            )),
+        }
+    }
 }
 
 impl Object {
@@ -41,26 +68,25 @@ impl Object {
 }
 
 /// So many values of [`Kind::Boxes`](convoy_common::task::Kind::Boxes). A box that is cropped away leaves its row empty, so that the others keep theirs.
-pub(super) fn values(objects: &[Object], placement: &Placement, count: usize) -> Vec<f32> {
+pub(super) fn values(
+    objects: &[Object],
+    placement: &Placement,
+    count: usize,
+) -> Result<Vec<f32>, String> {
     let sides = [placement.source.0, placement.source.1].map(f64::from);
     let row = |object: &Object| {
-        let scale = |edge: usize| {
-            if object.is_relative {
-                sides[edge % 2]
-            } else {
-                1.0
-            }
-        };
-        let seen = placement.edges(std::array::from_fn(|edge| object.edges[edge] * scale(edge)));
-        seen.map_or(PADDING, |edges| object.row(edges).map(|value| value as f32))
+        let scales = object.unit.scales(sides)?;
+        let seen = placement.edges(std::array::from_fn(|edge| {
+            object.edges[edge] * scales[edge % 2]
+        }));
+        Ok(seen.map_or(PADDING, |edges| object.row(edges).map(|value| value as f32)))
     };
-    objects
+    let mut rows = objects
         .iter()
         .map(row)
-        .chain(std::iter::repeat(PADDING))
-        .flatten()
-        .take(count)
-        .collect()
+        .collect::<Result<Vec<_>, String>>()?;
+    rows.resize(count / BOX_VALUES, PADDING);
+    Ok(rows.into_flattened())
 }
 
 /// Of a cell: the name of a file of VOC or YOLO, or COCO's boxes as Hugging Face's datasets list them.
@@ -89,6 +115,14 @@ fn checked(objects: Vec<Object>) -> Result<Vec<Object>, String> {
             ));
         }
     }
+    let is_share = |object: &Object| {
+        matches!(object.unit, Unit::Pixels(_))
+            && object.edges.iter().all(|edge| *edge < 2.0)
+            && object.edges[2].fract() > 0.0
+    };
+    if !objects.is_empty() && objects.iter().all(is_share) {
+        return Err("its boxes lie within the first pixels: give them in pixels, not as shares of the image".to_owned());
+    }
     Ok(objects)
 }
 
@@ -104,6 +138,8 @@ struct Listed {
     category: Vec<Value>,
     #[serde(default)]
     iscrowd: Vec<Value>,
+    #[serde(default)]
+    image_size: [f64; 2],
 }
 
 fn listed(value: &Value) -> Result<Vec<Object>, String> {
@@ -112,6 +148,7 @@ fn listed(value: &Value) -> Result<Vec<Object>, String> {
         bbox,
         category,
         iscrowd,
+        image_size,
     } = Listed::deserialize(value).map_err(|error| format!("{error}; {form}"))?;
     if bbox.len() != category.len() {
         return Err(format!(
@@ -124,7 +161,7 @@ fn listed(value: &Value) -> Result<Vec<Object>, String> {
         Ok(Object {
             label: Label::of(&category[index])?,
             edges: [left, top, left + width, top + height],
-            is_relative: false,
+            unit: Unit::Pixels(image_size),
             is_crowd: iscrowd
                 .get(index)
                 .is_some_and(|mark| *mark == 1 || *mark == true),
@@ -137,6 +174,15 @@ fn listed(value: &Value) -> Result<Vec<Object>, String> {
 struct Voc {
     #[serde(default)]
     object: Vec<VocObject>,
+    #[serde(default)]
+    size: VocSize,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct VocSize {
+    width: String,
+    height: String,
 }
 
 #[derive(Deserialize)]
@@ -154,12 +200,14 @@ struct VocBox {
 }
 
 fn voc(text: &str) -> Result<Vec<Object>, String> {
-    let Voc { object } = quick_xml::de::from_str(text)
+    let Voc { object, size } = quick_xml::de::from_str(text)
         .map_err(|error| format!("it is no annotation of Pascal VOC: {error}"))?;
     let of = |VocObject { name, bndbox }| Object {
         label: Label::new(&name),
         edges: [bndbox.xmin, bndbox.ymin, bndbox.xmax, bndbox.ymax],
-        is_relative: false,
+        unit: Unit::Pixels(
+            [&size.width, &size.height].map(|side| side.trim().parse().unwrap_or_default()),
+        ),
         is_crowd: false,
     };
     Ok(object.into_iter().map(of).collect())
@@ -189,7 +237,7 @@ fn yolo(text: &str) -> Result<Vec<Object>, String> {
         Some(Object {
             label,
             edges,
-            is_relative: true,
+            unit: Unit::Shares,
             is_crowd: false,
         })
     };

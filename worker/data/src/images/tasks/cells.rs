@@ -86,6 +86,15 @@ impl Cell {
         })
     }
 
+    pub(super) fn has_gaps(&self) -> bool {
+        match self {
+            Self::Missing => true,
+            Self::Classes(labels) => labels.iter().any(|(_, mark)| *mark == MISSING),
+            Self::Values { values, .. } => values.iter().any(|value| value.is_nan()),
+            Self::Class(_) | Self::File(_) | Self::Boxes(_) => false,
+        }
+    }
+
     pub(super) fn labels(&mut self) -> Vec<&mut Label> {
         match self {
             Self::Class(label) => vec![label],
@@ -141,17 +150,20 @@ fn text(value: &Value) -> Result<String, String> {
     }
 }
 
-/// Of a list of JSON, or of one that is written into a cell, also as Python prints it.
+/// Of a list of JSON, or of one that is written into a cell, also as Python prints it. The first of the separators that occurs counts; an empty item is null.
 fn items(value: &Value, separators: &[char]) -> Result<Vec<Value>, String> {
     if let Value::Array(items) = value {
         return Ok(items.clone());
     }
     let text = text(value)?;
-    let items = text.trim_matches(['[', ']']).split(separators);
-    let items = items.map(|item| item.trim().trim_matches(['"', '\'']));
+    let text = text.trim_matches(['[', ']']).trim();
+    let separator = separators.iter().copied().find(|one| text.contains(*one));
+    let items = text
+        .split_terminator(|symbol| Some(symbol) == separator)
+        .map(|item| item.trim().trim_matches(['"', '\'']));
+    let items = items.filter(|item| !item.is_empty() || separator != Some(' '));
     Ok(items
-        .filter(|item| !item.is_empty())
-        .map(Value::from)
+        .map(|item| Some(item).filter(|item| !item.is_empty()).into())
         .collect())
 }
 
@@ -160,6 +172,7 @@ fn classes(value: &Value) -> Result<Vec<(Label, f32)>, String> {
     let Value::Object(marks) = value else {
         return items(value, &['|', ';', ','])?
             .iter()
+            .filter(|item| !item.is_null())
             .map(|item| Ok((Label::of(item)?, 1.0)))
             .collect();
     };
@@ -177,9 +190,9 @@ fn classes(value: &Value) -> Result<Vec<(Label, f32)>, String> {
 fn numbers(value: &Value, length: usize) -> Result<Vec<f32>, String> {
     // A single one may have a decimal comma.
     let separators: &[char] = if length == 1 {
-        &[' ', ';', '|']
+        &['|', ';', ' ']
     } else {
-        &[' ', ';', '|', ',']
+        &['|', ';', ',', ' ']
     };
     items(value, separators)?.iter().map(number).collect()
 }

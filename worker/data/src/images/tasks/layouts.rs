@@ -2,6 +2,7 @@
 
 mod coco;
 mod siblings;
+mod yolo;
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +14,7 @@ use crate::images::error::{ImagesError, unusable};
 use crate::images::listing::{Found, Listing};
 use crate::images::manifest::{self, FILES, LABELS, column_name, has_ending};
 use crate::images::sources::{self, Source};
-use crate::images::{find, folders};
+use crate::images::{FoundSplits, find, folders};
 
 /// A row for each sample.
 pub(super) struct Table {
@@ -82,6 +83,33 @@ pub(super) fn names_of(field: &Field, task: &Task) -> Vec<String> {
         .into_iter()
         .chain(usual.iter().filter(is_free).map(|name| (*name).to_owned()))
         .collect()
+}
+
+/// The splits in a folder, also as YOLO, Pascal VOC and COCO lay them out.
+#[must_use]
+pub fn find_task_splits(folder: &Path) -> FoundSplits {
+    const PLACES: [&str; 8] = [
+        "images/*",
+        "ImageSets/Main/*.txt",
+        "ImageSets/Segmentation/*.txt",
+        "annotations/instances_*2017.json",
+        "annotations/instances_*.json",
+        "annotations/*.json",
+        "*.csv",
+        "*.jsonl",
+    ];
+    let at = |place: &str| {
+        FoundSplits::of(|names| {
+            names
+                .iter()
+                .map(|name| folder.join(place.replace('*', name)))
+                .find(|path| path.exists())
+        })
+    };
+    PLACES
+        .into_iter()
+        .find_map(at)
+        .unwrap_or_else(|| folders::find_splits(folder))
 }
 
 /// Finds out which it is.

@@ -7,6 +7,9 @@ use png::{ColorType, Decoder};
 
 use crate::images::decode::most_decoded;
 
+/// Each takes six bytes on its way.
+const MOST_PIXELS: u64 = 1 << 27;
+
 /// The foreground of a black and white mask.
 pub(super) const WHITE: u16 = 255;
 
@@ -51,6 +54,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<((u32, u32), Vec<u16>), String> {
     let mut reader = Decoder::new(Cursor::new(bytes))
         .read_info()
         .map_err(damaged)?;
+    let (width, height) = reader.info().size();
+    if u64::from(width) * u64::from(height) > MOST_PIXELS.min(8 * most_decoded(bytes)) {
+        return Err(format!(
+            "it claims {width}x{height} pixels; a mask has at most {MOST_PIXELS}"
+        ));
+    }
     let size = reader
         .output_buffer_size()
         .filter(|size| *size as u64 <= most_decoded(bytes));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use convoy_common::task::{Field, Kind, Task};
 use serde_json::Value;
 
-use super::cells::Cell;
+use super::cells::{Cell, Label};
 use super::layouts::{self, Row, Table, names_of};
 use super::masks::{self, WHITE};
 use crate::images::classes::Classes;
@@ -57,6 +57,19 @@ impl Samples {
         } else {
             table.class_names
         };
+        // Indexes stay what they are, also where some never occur.
+        let is_index = |label: &&mut Label| {
+            label
+                .written
+                .parse()
+                .is_ok_and(|index: u32| index < task.classes)
+        };
+        let are_indexes = named.is_empty() && !labels.is_empty() && labels.iter().all(is_index);
+        let named = if are_indexes {
+            (0..task.classes).map(|index| index.to_string()).collect()
+        } else {
+            named
+        };
         let classes = Classes::new(
             known,
             named,
@@ -98,6 +111,47 @@ impl Samples {
                 rows: Arc::clone(&self.rows),
             })
             .into()
+    }
+
+    /// What may be meant so, and may be a mistake.
+    pub(super) fn notes(&self, task: &Task) -> Vec<String> {
+        let all = self.files.len();
+        let count = |field: usize, is_so: fn(&Cell) -> bool| {
+            (0..all)
+                .filter(|index| is_so(&self.cells(*index)[field]))
+                .count()
+        };
+        let mut notes = Vec::new();
+        for (field, Field { name, .. }) in task
+            .fields()
+            .enumerate()
+            .filter(|(_, field)| field.kind != Kind::View)
+        {
+            notes.push((
+                count(field, Cell::has_gaps),
+                format!("lack {name:?} or a part of it: metrics leave that out, and loss() has to"),
+            ));
+            notes.push((
+                count(
+                    field,
+                    |cell| matches!(cell, Cell::Boxes(boxes) if boxes.is_empty()),
+                ),
+                format!("have no box in {name:?}"),
+            ));
+        }
+        if task.inputs.is_empty() {
+            let files: BTreeSet<&Path> = (0..all).map(|index| self.files.name(index)).collect();
+            notes.push((
+                all - files.len(),
+                "repeat the image of another: all labels of an image belong into one row"
+                    .to_owned(),
+            ));
+        }
+        notes
+            .into_iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, what)| format!("{count} of {all} samples {what}"))
+            .collect()
     }
 
     /// Black and white masks would train in silence with all of their foreground ignored.
@@ -192,7 +246,9 @@ fn parse(
         Column::One(name) if cells[name].is_null() && (is_input || *kind == Kind::Image) => {
             Err("it is missing, and inputs and images are needed for every sample".to_owned())
         }
-        Column::One(name) => parse(&cells[name]),
+        Column::One(name) => Some(parse(&cells[name])?)
+            .filter(|cell| !is_input || !cell.has_gaps())
+            .ok_or_else(|| "a part of it is missing, and inputs are needed whole".to_owned()),
     }
 }
 
@@ -224,7 +280,7 @@ fn column<'t>(
         names => listed(names),
     };
     Err(format!(
-        "the network takes {:?}, and the data have {found}; give a column of the manifest that name, or a folder beside \"images\" with a file named after each image",
+        "the network takes {:?}, and the data have {found}; give a column of the manifest that name, or a folder beside \"images\" with a file for each (a.txt, a.xml or a.png for a.jpg); of COCO, name the .json file",
         field.name
     ))
 }

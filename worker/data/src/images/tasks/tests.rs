@@ -1,5 +1,6 @@
 use std::fs;
 
+use convoy_common::spec::ImagesSpec;
 use convoy_common::task::MISSING;
 use image::{GrayImage, Luma, Rgb};
 use serde_json::{Value, json};
@@ -314,4 +315,72 @@ fn wrong_targets_are_refused_with_their_place_and_the_cure() {
             .unwrap_err();
         assert!(said.contains(reason), "{said}");
     }
+}
+
+#[test]
+fn boxes_of_an_image_that_was_scaled_are_scaled_and_those_of_a_turned_one_refused() {
+    let read = |width: u32, height: u32| {
+        let coco = json!({"images": [{"id": 1, "file_name": "a.png", "width": width, "height": height}], "categories": [{"id": 1, "name": "cell"}],
+            "annotations": [{"image_id": 1, "category_id": 1, "bbox": [40, 20, 60, 32]}]});
+        Data::new(&["a.png"])
+            .text("a.json", &coco.to_string())
+            .values("a.json", boxes())
+    };
+    assert_eq!(read(160, 80).unwrap(), [[10.0, 5.0, 25.0, 13.0, 0.0, 0.0]]);
+    assert!(
+        read(40, 80)
+            .unwrap_err()
+            .contains("its boxes are for 40x80")
+    );
+}
+
+#[test]
+fn classes_go_by_their_names_and_never_become_others() {
+    let class = |yaml: &str, names: &[&str]| {
+        let data = Data::new(&["images/train/a.png"])
+            .text("labels/train/a.txt", "1 0.5 0.5 0.1 0.1")
+            .text("data.yaml", yaml);
+        assert_eq!(
+            find_task_splits(data.0.path()).train,
+            data.path("images/train")
+        );
+        let set = data.open(
+            "images/train",
+            json!({"class_names": names, "targets": [boxes()]}),
+            AugmentSpec::default(),
+        );
+        set.map(|set| set.get(0, None).unwrap().fields[0][4]).ok()
+    };
+    assert_eq!(class("nc: 2", &[]), Some(1.0));
+    assert_eq!(class("nc: 2", &["dog", "cat"]), Some(1.0));
+    assert_eq!(class("names: ['cat', dog]", &["dog", "cat"]), Some(0.0));
+    assert_eq!(
+        class("names:\n  1: dog\n  0: cat\nnc: 2", &["dog", "cat"]),
+        Some(0.0)
+    );
+    assert_eq!(class("names: [cat, bird]", &["dog", "cat"]), None);
+}
+
+#[test]
+fn gaps_in_numbers_keep_their_places_and_are_told_or_refused() {
+    let data =
+        Data::new(&["a.png"]).text("a.tsv", "file_name\tsize\na.png\t1,,3\na.png\t1,5;2,5\n");
+    let size = json!({"name": "size", "kind": "numbers", "length": 3});
+    assert_eq!(
+        format!("{:?}", data.values("a.tsv", size.clone()).unwrap()),
+        "[[1.0, NaN, 3.0], [1.5, 2.5, NaN]]"
+    );
+    let notes = data
+        .open("a.tsv", json!({"targets": [size]}), AugmentSpec::default())
+        .unwrap()
+        .notes();
+    assert!(
+        notes[0].starts_with("1 of 2 samples lack \"size\"")
+            && notes[1].contains("repeat the image"),
+        "{notes:?}"
+    );
+    assert!(
+        data.open("a.tsv", json!({"inputs": [size]}), AugmentSpec::default())
+            .is_err()
+    );
 }

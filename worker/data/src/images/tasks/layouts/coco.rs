@@ -29,6 +29,10 @@ struct Coco {
 struct Image {
     id: i64,
     file_name: String,
+    #[serde(default)]
+    width: f64,
+    #[serde(default)]
+    height: f64,
 }
 
 #[derive(Deserialize)]
@@ -89,11 +93,17 @@ pub(super) fn read(path: &Path) -> Result<Table, ImagesError> {
     }
     let folder = folder_of_images(path, images.first().map_or("", |image| &image.file_name));
     let mut table = Table::new(path, &folder);
-    for Image { id, file_name } in images {
+    for Image {
+        id,
+        file_name,
+        width,
+        height,
+    } in images
+    {
         let (bbox, category, iscrowd) = of_image
             .remove(&id)
             .ok_or_else(|| wrong(format!("two images have the id {id}")))?;
-        let cells = json!({"objects": {"bbox": bbox, "category": category, "iscrowd": iscrowd}});
+        let cells = json!({"objects": {"bbox": bbox, "category": category, "iscrowd": iscrowd, "image_size": [width, height]}});
         table.push(
             &manifest::find(&folder, &file_name).map_err(wrong)?,
             None,

@@ -122,20 +122,30 @@ fn table(path: &Path, images: &Path, files: &[PathBuf], task: &Task) -> Result<T
             }
         }
     }
-    if let Some(file) = CLASS_NAMES
-        .iter()
-        .map(|name| root.join(name))
-        .find(|file| file.is_file())
-    {
-        let text = manifest::text(&file)?;
-        table.class_names = text
+    table.class_names = class_names(root, task)?;
+    Ok(table)
+}
+
+fn class_names(root: &Path, task: &Task) -> Result<Vec<String>, ImagesError> {
+    let first = |names: &[&str]| {
+        names
+            .iter()
+            .map(|name| root.join(name))
+            .find(|file| file.is_file())
+    };
+    if let Some(file) = first(&CLASS_NAMES) {
+        return Ok(manifest::text(&file)?
             .lines()
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .map(str::to_owned)
-            .collect();
+            .collect());
     }
-    Ok(table)
+    let has_boxes = task
+        .fields()
+        .any(|field| matches!(field.kind, Kind::Boxes { .. }));
+    let yaml = first(&["data.yaml", "../data.yaml"]).filter(|_| has_boxes);
+    yaml.map_or(Ok(Vec::new()), |file| super::yolo::class_names(&file))
 }
 
 fn endings(kind: &Kind) -> &'static [&'static str] {
