@@ -26,7 +26,7 @@ NUMBERS = {operator.add: "add", operator.sub: "sub", operator.mul: "mul", operat
            torch.sym_int: "int"}
 # They check while exporting what is true of every batch.
 CHECKS = ("aten::_assert_scalar", "aten::_assert_tensor_metadata", "aten::sym_constrain_range", "aten::sym_constrain_range_for_size")
-OPERATORS = torch.library.Library("convoy", "DEF")
+OPERATORS = torch.library.Library("convoy", "FRAGMENT")
 
 
 def follow(network: nn.Module, example: Batch, path: Path | None) -> ExportedProgram:
