@@ -24,8 +24,13 @@ fn valid_spec_is_confirmed_with_its_numbers() {
 fn examples_stay_valid() {
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/examples");
     let mut checked = 0;
-    for entry in fs::read_dir(examples).unwrap() {
-        let file = entry.unwrap().path();
+    let below = |folder| {
+        fs::read_dir(examples.join(folder))
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    };
+    let of_tasks = below("tasks").map(|task| task.join("job.toml"));
+    for file in below("").chain(of_tasks).filter(|file| file.is_file()) {
         // Configurations of the other programs, which their own tests check.
         if ["agent.toml", "config.toml", "coordinator.toml"]
             .iter()

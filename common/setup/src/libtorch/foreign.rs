@@ -150,10 +150,7 @@ mod tests {
                 text.contains(other) && text.contains("exactly 2.11.0"),
                 "{text}"
             );
-            assert!(
-                text.contains("leave --libtorch and LIBTORCH away"),
-                "{text}"
-            );
+            assert!(text.contains("or none to have it fetched"), "{text}");
         }
     }
 

@@ -174,7 +174,7 @@ mod tests {
         }
         let hashes = WHEELS.iter().flat_map(|wheel| wheel.sha256);
         assert!(hashes.clone().all(|hash| hash.len() == 64));
-        assert_eq!(hashes.count(), 9);
+        assert_eq!(hashes.count(), 3);
     }
 
     #[test]
