@@ -55,6 +55,8 @@ def compare(network: Network, program: ExportedProgram, given: Batch) -> None:
 
 def compare_evaluation(network: Network, program: ExportedProgram, given: Batch) -> None:
     graph = program.module()
+    # Without gradients nn.MultiheadAttention would take a fused kernel that no trace holds, and that rounds otherwise.
+    torch.backends.mha.set_fastpath_enabled(False)
     with torch.no_grad():
         for batch in (given, part(given, slice(-1))):
             expected = network(*batch)
