@@ -12,6 +12,9 @@ use crate::system_packages::Needs;
 use crate::workspace::Workspace;
 use crate::{python, system_packages};
 
+const FETCH_ADVISORIES: &[&str] = &["fetch", "db"];
+const CHECK_ADVISORIES: &[&str] = &["--offline", "check", "advisories"];
+
 /// All three checks; the first that fails ends it.
 pub(crate) fn run(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     format(workspace, steps)?;
@@ -73,7 +76,7 @@ pub(crate) fn advisories(workspace: &Workspace, steps: &mut Steps) -> Result<()>
         "known vulnerabilities of dependencies",
         || {
             if let Err(error) = commands::capture(
-                &mut cargo_deny(workspace, &folder, &["fetch", "db"]),
+                &mut cargo_deny(workspace, &folder, FETCH_ADVISORIES),
                 "cargo-deny fetch",
             ) {
                 notice(format_args!("    {error:#}"));
@@ -81,8 +84,7 @@ pub(crate) fn advisories(workspace: &Workspace, steps: &mut Steps) -> Result<()>
                     "the advisory database cannot be reached".to_owned(),
                 ));
             }
-            let arguments = ["check", "--disable-fetch", "advisories"];
-            let mut check = cargo_deny(workspace, &folder, &arguments);
+            let mut check = cargo_deny(workspace, &folder, CHECK_ADVISORIES);
             commands::run(&mut check, "cargo-deny").map(|()| Ending::Done)
         },
     )
@@ -92,4 +94,23 @@ fn cargo_deny(workspace: &Workspace, folder: &Path, arguments: &[&str]) -> Comma
     let mut command = Command::new(folder.join("bin/cargo-deny"));
     command.args(arguments).current_dir(&workspace.root);
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Without a network nothing else tries them.
+    #[test]
+    fn cargo_deny_knows_the_arguments_that_check_advisories() {
+        let workspace = Workspace::locate().unwrap();
+        let folder = python::CARGO_DENY.folder(&workspace);
+        if !folder.exists() {
+            return notice("skipped: cargo-deny's arguments; `cargo xtask lint` installs it");
+        }
+        for arguments in [FETCH_ADVISORIES, CHECK_ADVISORIES] {
+            let mut deny = cargo_deny(&workspace, &folder, arguments);
+            commands::capture(deny.arg("--help"), "cargo-deny").unwrap();
+        }
+    }
 }
