@@ -86,6 +86,8 @@ struct Reader {
     line: Vec<u8>,
     /// Node shows tests that failed once more at its end.
     is_repeated: bool,
+    /// Node's current group of tests, whose end looks like that of a test.
+    group: String,
 }
 
 impl Reader {
@@ -106,8 +108,11 @@ impl Reader {
             return None;
         }
         self.is_repeated |= line.trim() == "✖ failing tests:";
+        if let Some(group) = line.strip_prefix("▶ ") {
+            group.clone_into(&mut self.group);
+        }
         if let Some((name, took)) = ended_in_node(line) {
-            return (!self.is_repeated).then(|| self.timed(name, took));
+            return (!self.is_repeated && name != self.group).then(|| self.timed(name, took));
         }
         // What a test prints may stand between its name and how it ended.
         if let Some((name, _)) = line
@@ -202,6 +207,12 @@ mod tests {
             tests,
             [told("the theme is kept", 1_500), told("logs follow", 20)]
         );
+    }
+
+    #[test]
+    fn group_of_dashboard_tests_is_not_counted_as_a_test() {
+        let tests = read("▶ a page\n  ✔ logs follow (20.5ms)\n✔ a page (21.5ms)\n");
+        assert_eq!(tests, [(String::new(), "logs follow".to_owned(), 20)]);
     }
 
     #[test]
