@@ -80,7 +80,7 @@ fn trusting_a_wiped_replica_is_found() {
 #[test]
 fn step_that_is_applied_after_stop_is_found() {
     // Rare: schedules from here on come to it soon.
-    is_found(Mutation::StepAfterStop, 0x8686_9d72_ec37_8586);
+    is_found(Mutation::StepAfterStop, 0x2fab_2149_74c6_2922);
 }
 
 #[test]
