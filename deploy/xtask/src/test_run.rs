@@ -25,7 +25,9 @@ const RUNNER: &str = "target.'cfg(all())'.runner = ['env', 'RUSTC_BOOTSTRAP=1']"
 struct Suite {
     name: &'static str,
     what: &'static str,
-    /// After `cargo test --locked --profile ci --workspace`. Never of a part of the workspace: that would resolve other
+    /// The Cargo profile that it is built with.
+    profile: &'static str,
+    /// After `cargo test --locked --workspace`. Never of a part of the workspace: that would resolve other
     /// features of what it depends on, and build that once more.
     programs: &'static [&'static str],
     /// What these test programs are told.
@@ -35,6 +37,7 @@ struct Suite {
 const TIDY: Suite = Suite {
     name: "tidy",
     what: "the rules of the tree itself",
+    profile: "ci",
     programs: &["--test", "tidy"],
     options: &[],
 };
@@ -54,12 +57,14 @@ const USUAL: [Suite; 3] = [
     Suite {
         name: "unit tests",
         what: "every crate for itself",
+        profile: "ci",
         programs: UNIT_TESTS,
         options: &[],
     },
     Suite {
         name: "simulation",
         what: "the replicated coordinator under simulated faults, by seeds",
+        profile: "ci",
         programs: &["--test", "simulation"],
         // One test at a time: each uses all cores. What it did is shown.
         options: &["--test-threads=1", "--nocapture"],
@@ -67,6 +72,7 @@ const USUAL: [Suite; 3] = [
     Suite {
         name: "process tests",
         what: "clusters of real processes, two at a time",
+        profile: "ci",
         programs: &["--test", "processes", "--test", "gpu"],
         // Each alone keeps one core busy: it waits for processes to start, and for silence to be noticed.
         options: &["--test-threads=2"],
@@ -77,19 +83,21 @@ const LONG: [Suite; 3] = [
     Suite {
         name: "long unit tests",
         what: "the slow ones of every crate",
+        profile: "ci",
         programs: UNIT_TESTS,
         options: &["--ignored", "long_"],
     },
     Suite {
         name: "long simulation",
         what: "a million schedules",
-        // Built once more: that takes minutes, and saves many more.
-        programs: &["--test", "simulation", "--config", "profile.ci.opt-level=3"],
+        profile: "simulation",
+        programs: &["--test", "simulation"],
         options: &["--test-threads=1", "--nocapture", "--ignored", "long_"],
     },
     Suite {
         name: "long process tests",
         what: "the slow ones on real processes",
+        profile: "ci",
         programs: &["--test", "processes"],
         options: &["--test-threads=1", "--ignored", "long_"],
     },
@@ -188,8 +196,9 @@ fn run_suite(
 }
 
 fn command(workspace: &Workspace, suite: &Suite) -> Command {
-    let mut command = workspace.cargo(&["test", "--locked", "--profile", "ci", "--workspace"]);
+    let mut command = workspace.cargo(&["test", "--locked", "--workspace"]);
     command
+        .args(["--profile", suite.profile])
         .args(suite.programs)
         .args(["--config", RUNNER])
         .arg("--")
