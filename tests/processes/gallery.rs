@@ -136,7 +136,7 @@ fn long_segmentation_under_chaos_ends_with_the_same_bits() {
 
 #[test]
 #[ignore = "half a minute"]
-fn long_two_shapes_in_a_film_are_two_tracks() {
+fn long_two_shapes_in_a_video_are_two_tracks() {
     if let Some(example) = trained("tracking", "map50", 0.9..=1.0) {
         let lines = example
             .printed

@@ -72,7 +72,7 @@ def sentences(_folder: Path, _name: str) -> Row:
 
 
 def video(folder: Path, name: str) -> Row:
-    """Scenes to train on, and the frames of a film in which two shapes pass each other."""
+    """Scenes to train on, and the frames of a video in which two shapes pass each other."""
     frame = int(Path(name).stem)
     if folder.name == "test" and frame < 20:
         image = noise(SCENE_PX, SCENE_PX)

@@ -19,7 +19,7 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
         Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check one, name it with --coordinator"),
-        Err(error) => return report.problem("cluster", &error.to_string(), "start most of its coordinators, and check their addresses, the key and this machine's clock"),
+        Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, the key and this machine's clock"),
     };
     report.fine(
         "cluster",
@@ -92,7 +92,10 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
         Ok(..=MOST_SKEW_MS) => {}
         Ok(skew) => report.note(
             "clock",
-            &format!("that of {name} differs from this one by {} s", skew / 1_000),
+            &format!(
+                "the clock of {name} differs from this machine's by {} s",
+                skew / 1_000
+            ),
             "run chrony or systemd-timesyncd on both",
         ),
         Err(reason) => report.problem(

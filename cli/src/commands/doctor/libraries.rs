@@ -35,7 +35,7 @@ pub(super) fn check(report: &mut Report) {
             Ok(facts) => report.fine("NCCL", facts["gpu"].as_str().unwrap_or_default()),
             Err(reason) => report.problem("NCCL", &reason, "`pip install 'convoy-train[torch]'` brings CUDA and NCCL; or name a torch for CUDA in CONVOY_LIBTORCH"),
         },
-        Err(NvmlError::LibloadingError(_)) => report.note("GPUs", "no driver of NVIDIA: jobs train on processors, without NCCL", &format!("for GPUs, {DRIVER}")),
+        Err(NvmlError::LibloadingError(_)) => report.note("GPUs", "no NVIDIA driver: jobs train on processors, without NCCL", &format!("for GPUs, {DRIVER}")),
         Err(error) => report.problem("driver", &error.to_string(), DRIVER),
     }
 }

@@ -4,7 +4,7 @@
     PYTHONPATH=.. python3 compare.py unet|lraspp CAMVID     # train and test, each with images/*.jpg and masks/*.png
     PYTHONPATH=.. python3 compare.py detector BCCD          # in the layout of Pascal VOC
 
-PyTorch's side shares the module alone: it reads and scales the files itself, and takes mAP from COCO's own tool.
+PyTorch's side shares the module alone: it reads and scales the files itself, and takes mAP from pycocotools.
 """
 import argparse
 import contextlib
