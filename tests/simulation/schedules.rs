@@ -20,7 +20,7 @@ const LONG_OF_FIVE: u64 = 50_000;
 const LONG_OF_JOBS: u64 = 350_000;
 
 /// Jobs that the long run found errors with.
-const ONCE_FAILED: [u64; 5] = [
+const ONCE_FAILED: [u64; 6] = [
     // The newest checkpoint was damaged where it lay, and all workers were elsewhere: they waited for a copy for ever.
     5_997_335_572_339_466_320,
     5_069_596_101_159_688_655,
@@ -30,6 +30,8 @@ const ONCE_FAILED: [u64; 5] = [
     15_411_518_498_946_201_659,
     // Members had been stopped for an attempt that broke; the next leader took that for a planned one, and waited for ever.
     12_041_645_893_731_297_883,
+    // A manifest was on its way to the state when the leader chose the checkpoint before it: the newer one was abandoned.
+    7_029_837_583_290_179_481,
 ];
 
 const COORDINATORS_HAVE_TO_SEE: [&str; 27] = [
@@ -172,14 +174,14 @@ fn training_keeps_every_promise() {
 }
 
 #[test]
-#[ignore = "half an hour on two slow cores"]
+#[ignore = "a quarter of an hour on two cores"]
 fn long_three_and_five_coordinators_keep_every_promise() {
     keep_every_promise(&OF_THREE, LONG_OF_THREE);
     keep_every_promise(&OF_FIVE, LONG_OF_FIVE);
 }
 
 #[test]
-#[ignore = "three quarters of an hour on two slow cores"]
+#[ignore = "half an hour on two cores"]
 fn long_training_keeps_every_promise() {
     keep_every_promise(&JOBS, LONG_OF_JOBS);
 }

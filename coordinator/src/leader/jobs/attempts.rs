@@ -8,7 +8,7 @@ use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::Formation;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::{
-    Basis, Candidate, Disagreement, Forming, Next, Past, WorkerState,
+    Back, Basis, Candidate, Disagreement, Forming, Next, Past, WorkerState,
 };
 use convoy_state_machine::records::Digest;
 use convoy_state_machine::time::Moment;
@@ -190,6 +190,11 @@ impl LiveJob {
                     self.tell(cx, &member.worker, directive);
                 }
             }
+            Ok(Next::GoBack(back)) if skips_checkpoint(cx, &back) => {
+                tracing::info!(%attempt, "a newer checkpoint was completed during the attempt");
+                self.form_anew();
+                cx.mark();
+            }
             Ok(Next::GoBack(back)) => self.go_back(cx, attempt, back),
             Ok(Next::Form(formation)) => commit(cx, formation),
             Err(disagreement) => match *disagreement {
@@ -220,6 +225,19 @@ impl LiveJob {
             }
         }
     }
+}
+
+/// Whether the manifest of a newer checkpoint is recorded by now, or on its way to the state. An attempt knows only those from before
+/// it began, and going back abandons all later checkpoints.
+fn skips_checkpoint(cx: &Context<'_>, back: &Back) -> bool {
+    let recorded = cx.job.checkpoint_by(None).map(|known| known.key.step);
+    let under_way = cx.proposals.under_way().filter_map(|command| {
+        let Command::ManifestWritten { by, step } = command else {
+            return None;
+        };
+        (by.worker.job == cx.job.id).then_some(*step)
+    });
+    under_way.chain(recorded).max() > back.checkpoint
 }
 
 /// Has the log decide about a group. First it has to be recorded that the generation before began, as long as one of its members is
