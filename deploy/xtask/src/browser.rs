@@ -27,7 +27,7 @@ pub(crate) fn ensure(workspace: &Workspace, steps: &mut Steps) -> Result<PathBuf
     let folder = workspace.root.join(FOLDER);
     let mut install = npm(&node, &folder);
     steps.run(
-        "browser tests",
+        "npm packages",
         "playwright-core and axe-core, into tests/browser",
         || {
             commands::run(&mut install, "installing the packages of tests/browser")

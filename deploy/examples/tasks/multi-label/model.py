@@ -1,4 +1,4 @@
-"""Several labels for each image."""
+"""Multi-label classification."""
 from typing import ClassVar
 
 from layers import Named, backbone
