@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
@@ -103,7 +103,7 @@ const LONG: [Suite; 3] = [
     },
 ];
 
-/// Sets up, then runs every check and test; the first failure ends it.
+/// Sets up, then runs every check and test; the first failure before the slow steps ends it.
 pub(crate) fn run(
     workspace: &Workspace,
     named: Option<&Path>,
@@ -142,12 +142,26 @@ pub(crate) fn run(
         },
     )?;
     if long {
-        for suite in &LONG {
-            run_suite(workspace, suite, &beside, steps)?;
-        }
-        fuzz::run(workspace, &fuzz::Wanted::everything(), steps)?;
-        lint::advisories(workspace, steps)?;
+        run_long(workspace, &beside, steps)?;
     }
+    Ok(())
+}
+
+/// The slow steps take hours, so one that fails does not keep the others from running.
+fn run_long(workspace: &Workspace, beside: &Beside, steps: &mut Steps) -> Result<()> {
+    let mut results = Vec::new();
+    for suite in &LONG {
+        results.push(run_suite(workspace, suite, beside, steps));
+    }
+    results.push(fuzz::run(workspace, &fuzz::Wanted::everything(), steps));
+    results.push(lint::advisories(workspace, steps));
+    all_passed(results)
+}
+
+fn all_passed(results: Vec<Result<()>>) -> Result<()> {
+    let errors = results.into_iter().filter_map(Result::err);
+    let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
     Ok(())
 }
 
@@ -228,6 +242,14 @@ mod tests {
             assert!(line.contains("--test-threads="), "{line}");
             assert!(line.contains("CONVOY_BIN_DIR=/tree/target/ci "), "{line}");
         }
+    }
+
+    #[test]
+    fn long_run_fails_with_the_error_of_every_failed_step() {
+        let failed = |step: &str| Err(anyhow::anyhow!("{step} failed"));
+        let error = all_passed(vec![failed("a"), Ok(()), failed("b"), Ok(())]).unwrap_err();
+        assert_eq!(error.to_string(), "a failed\nb failed");
+        assert!(all_passed(vec![Ok(()), Ok(())]).is_ok());
     }
 
     #[test]
