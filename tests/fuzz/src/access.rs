@@ -25,17 +25,31 @@ pub(crate) fn cluster_key(bytes: &[u8]) {
     let Some(proof) = proof_of_file(bytes) else {
         return;
     };
-    let line = bytes.trim_ascii_end();
+    let text = text_of(bytes);
+    let line = text.as_bytes().trim_ascii();
     let is_even = line.len() >= 64 && line.len().is_multiple_of(2);
     let is_text = is_even && line.iter().all(u8::is_ascii_hexdigit);
     let same = if is_text {
-        bytes.to_ascii_uppercase()
+        line.to_ascii_uppercase()
     } else {
         let digits = bytes.iter().map(|byte| format!("{byte:02x}"));
         digits.collect::<String>().into_bytes()
     };
     if same.len() <= MOST_KEY_BYTES {
         assert_eq!(proof_of_file(&same), Some(proof), "the key in digits");
+    }
+}
+
+/// The file as an editor shows it.
+fn text_of(bytes: &[u8]) -> String {
+    let utf16 = |rest: &[u8], order: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(order).collect();
+        String::from_utf16_lossy(&units)
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
     }
 }
 
@@ -60,7 +74,15 @@ fn secret() -> [u8; 32] {
 
 pub(crate) fn cluster_keys() -> Vec<Vec<u8>> {
     let digits: String = secret().iter().map(|byte| format!("{byte:02x}")).collect();
-    vec![secret().to_vec(), format!("{digits}\r\n").into_bytes()]
+    let marked = format!("\u{feff}{digits}\r\n");
+    vec![
+        secret().to_vec(),
+        format!("{digits}\r\n").into_bytes(),
+        format!(" \t{digits}\n").into_bytes(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        marked.into_bytes(),
+    ]
 }
 
 /// A service that answers everything alike, and says that it was asked.
