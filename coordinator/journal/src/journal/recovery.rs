@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::Journal;
 use super::active::Active;
-use super::replay::{self, Replayed};
+use super::record::SEAL_BYTES;
+use super::replay::{self, Newest, Replayed};
 use super::segment::{self, RESERVE, UNFINISHED, UNFINISHED_RESERVE};
 use super::state::State;
 use super::tail;
@@ -40,6 +41,7 @@ pub(super) fn open<D: Disk>(
         });
     }
     let newest_name = segment::name(replayed.newest.header.sequence);
+    has_room_for_seal(&newest_name, &replayed.newest)?;
     let fitting = fit(survey, &replayed.state, &newest_name)?;
 
     let doomed: Vec<String> = left_over
@@ -50,6 +52,15 @@ pub(super) fn open<D: Disk>(
         .collect();
     clean(&*disk, &doomed, &fitting.set_aside)?;
     settle(disk, limits, replayed, fitting)
+}
+
+/// Every write leaves that room. Without it the seal would make the file longer than its header says.
+fn has_room_for_seal(name: &str, newest: &Newest) -> Result<(), JournalError> {
+    if (newest.offset + SEAL_BYTES) as u64 > newest.header.length_bytes {
+        let what = format!("its records leave no room for its seal of {SEAL_BYTES} bytes");
+        return Err(JournalError::corrupt(name, newest.offset as u64, what));
+    }
+    Ok(())
 }
 
 /// Without any segment: a new log, unless something shows that there was one.
