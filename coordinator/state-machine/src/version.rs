@@ -27,8 +27,12 @@ impl ClusterVersion {
     /// Evaluations tell of the validation split, of single classes and of the network's own metrics.
     pub const RESUMABLE: Self = Self(4);
 
+    /// Jobs pin their inputs and move to other hardware. Exit causes are typed, jobs can be removed,
+    /// and a cluster can be recovered from a backup.
+    pub const PORTABLE: Self = Self(5);
+
     /// The newest one that this build knows.
-    pub const NEWEST: Self = Self::RESUMABLE;
+    pub const NEWEST: Self = Self::PORTABLE;
 }
 
 impl Default for ClusterVersion {
