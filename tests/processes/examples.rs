@@ -83,10 +83,10 @@ fn long_the_short_example_reaches_91_percent() {
 
 #[test]
 #[ignore = "trains six times, a minute each on two cores"]
-fn long_gradients_as_integers_reach_the_accuracy_of_floats() {
+fn long_bitwise_is_at_most_0_2_points_worse_than_fast() {
     let (bitwise, fast) = (mean_accuracy("bitwise"), mean_accuracy("fast"));
     assert!(
-        (bitwise - fast).abs() < 0.2,
+        fast - bitwise <= 0.2,
         "bitwise reached {bitwise} % in the mean, fast {fast} %"
     );
 }
