@@ -12,12 +12,13 @@ mod thread;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
+pub use convoy_skip::say_skipped;
 use tempfile::TempDir;
 
 pub use daemon::Daemon;
@@ -33,12 +34,6 @@ const LONG_PATIENCE: Duration = Duration::from_secs(3 * 3600);
 
 /// A variable that every process of a run inherits.
 const MARK: &str = "CONVOY_TEST_RUN";
-
-/// Says that a test did not run, and what for. Not by a macro, whose output tests hide.
-pub fn say_skipped(reason: &str) {
-    let line = format!("skipped: {reason}\n");
-    std::io::stderr().write_all(line.as_bytes()).unwrap();
-}
 
 /// A folder with a small dataset and a spec for it.
 pub struct Bench {

@@ -212,7 +212,11 @@ fn long_recovery_benchmark_cuts_a_worker_off_where_the_machine_has_networks_to_s
 fn has_networks_to_spare() -> bool {
     let mut unshare = Command::new("unshare");
     let tried = unshare.args(["--net", "ip", "link"]).output();
-    tried.is_ok_and(|tried| tried.status.success())
+    let is_permitted = tried.is_ok_and(|tried| tried.status.success());
+    if !is_permitted {
+        harness::say_skipped("needs root and `ip`, to make network namespaces");
+    }
+    is_permitted
 }
 
 #[test]

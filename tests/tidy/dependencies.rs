@@ -9,12 +9,13 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Every crate of the workspace and the ones of the workspace it may name in its manifest.
-const ALLOWED: [(&str, &[&str]); 37] = [
+const ALLOWED: [(&str, &[&str]); 38] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
     ("convoy-output", &[]),
     ("convoy-process", &[]),
+    ("convoy-skip", &[]),
     ("convoy-telemetry", &[]),
     ("convoy-documents", &["convoy-common"]),
     ("convoy-hub", &["convoy-common", "convoy-files"]),
@@ -203,7 +204,7 @@ const ALLOWED: [(&str, &[&str]); 37] = [
         ],
     ),
     ("convoy-setup", &["convoy-output"]),
-    ("xtask", &["convoy-output", "convoy-setup"]),
+    ("xtask", &["convoy-output", "convoy-setup", "convoy-skip"]),
     (
         "cluster-tests",
         &[
@@ -221,6 +222,7 @@ const ALLOWED: [(&str, &[&str]); 37] = [
             "convoy-process",
             "convoy-proto",
             "convoy-session",
+            "convoy-skip",
             "convoy-state-machine",
             "convoy-status",
             "convoy-tensorboard",
@@ -395,7 +397,8 @@ pub(crate) fn directions(graph: &Graph) -> Vec<Finding> {
             let Some(known) = graph.nodes.get(id).filter(others) else {
                 continue;
             };
-            if !allowed.contains(&known.name.as_str()) {
+            let only_skips_tests = known.name == "convoy-skip" && !node.built_from.contains(id);
+            if !allowed.contains(&known.name.as_str()) && !only_skips_tests {
                 let what = format!("may not know {} (tests/tidy/dependencies.rs)", known.name);
                 findings.push(Finding::new(&node.name, 0, what));
             }

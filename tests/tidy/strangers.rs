@@ -6,16 +6,18 @@ use crate::tree::{File, Finding};
 const OWN_FOLDERS: [&str; 5] = ["Users", "builds", "home", "root", "work"];
 
 /// Hosts that everybody can reach, and that a reader expects here.
-const HOSTS: [&str; 16] = [
+const HOSTS: [&str; 18] = [
     "arxiv.org",
     "crates.io",
     "docs.rs",
     "doc.rust-lang.org",
+    "eslint.org",
     "git-lfs.github.com",
     "github.com",
     "huggingface.co",
     "json-schema.org",
     "localhost",
+    "opencollective.com",
     "pytorch.org",
     "raw.githubusercontent.com",
     "rustup.rs",

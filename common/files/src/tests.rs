@@ -528,17 +528,17 @@ fn disk_that_fills_up_keeps_no_part_of_the_file() {
         .env(TINY_DISK, disk.path())
         .output();
     let Ok(output) = inside else {
-        println!("skipped: there is no `unshare` to make a tiny disk with");
+        convoy_skip::say_skipped("there is no `unshare` to make a tiny disk with");
         return;
     };
     let text = String::from_utf8_lossy(&output.stdout);
     if text.contains("running 1 test") {
         assert!(output.status.success(), "{text}");
     } else {
-        println!(
-            "skipped: this user may mount no tiny disk: {}",
+        convoy_skip::say_skipped(&format!(
+            "this user may mount no tiny disk: {}",
             String::from_utf8_lossy(&output.stderr)
-        );
+        ));
     }
 }
 

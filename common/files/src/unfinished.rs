@@ -213,7 +213,7 @@ mod tests {
             unfinished
         };
         if unsynced().temporary_name.is_some() {
-            println!("skipped: files without names are not possible here");
+            convoy_skip::say_skipped("files without names are not possible here");
             return;
         }
         unsynced().publish_new(&path).unwrap_err();

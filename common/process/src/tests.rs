@@ -231,7 +231,7 @@ fn first_process_of_a_container_is_ended_too() {
     let container = ["--map-root-user", "--pid", "--fork", "--kill-child"];
     let tried = Command::new("unshare").args(container).arg("true").status();
     if !tried.is_ok_and(|status| status.success()) {
-        println!("skipped: `unshare` may not begin a container here");
+        convoy_skip::say_skipped("`unshare` may not begin a container here");
         return;
     }
     let hanging = role("hanging", Path::new("/"));

@@ -19,6 +19,8 @@ use crate::{python, quickstart, setup};
 const NAME: &str = "convoy-train";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SUMMARY: &str = "Distributed training of convolutional networks that survives lost workers";
+/// Cargo's profile of the programs in packages.
+const PROFILE: &str = "packaged";
 /// So that an installation takes seconds.
 const MAX_BYTES: u64 = 50_000_000;
 
@@ -59,12 +61,8 @@ pub(crate) fn run(
         .map(|found| found.folder);
     setup::build_only(workspace, named.or(found.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
-    steps.run("build", "the programs, optimised", || {
-        commands::run(
-            quickstart::build(workspace).env("CONVOY_DIST", "1"),
-            "the build",
-        )
-        .map(|()| Ending::Done)
+    steps.run("build", "the programs, fully optimised", || {
+        commands::run(&mut build(workspace), "the build").map(|()| Ending::Done)
     })?;
     let out = wanted
         .out
@@ -98,12 +96,18 @@ pub(crate) fn run(
     })
 }
 
+fn build(workspace: &Workspace) -> Command {
+    let mut build = quickstart::build(workspace, PROFILE);
+    build.env("CONVOY_DIST", "1");
+    build
+}
+
 /// Puts programs, completions, examples and licences in place. Returns the minor version of the oldest glibc 2 that runs them.
 fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
     fs::create_dir_all(bin)?;
     for program in PROGRAMS {
         strip(
-            &workspace.target.join("release").join(program),
+            &workspace.target.join(PROFILE).join(program),
             &bin.join(program),
         )?;
     }
@@ -185,6 +189,34 @@ fn write(path: &Path, text: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// By cargo's own plan of the build, which compiles nothing.
+    #[test]
+    fn every_crate_in_the_packages_is_fully_optimised() {
+        let mut plan = build(&Workspace::locate().unwrap());
+        plan.args(["-Zunstable-options", "--unit-graph"])
+            .env("RUSTC_BOOTSTRAP", "1");
+        let plan = commands::capture(&mut plan, "the plan of the build").unwrap();
+        let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
+        let mut open: Vec<_> = plan["roots"].as_array().unwrap().iter().collect();
+        let mut seen = std::collections::BTreeSet::new();
+        while let Some(index) = open.pop() {
+            let index = index.as_u64().unwrap();
+            let unit = &plan["units"][usize::try_from(index).unwrap()];
+            // Macros and build scripts are not shipped, but the C that the scripts compile is.
+            let kind = &unit["target"]["kind"][0];
+            let is_tool =
+                kind == "proc-macro" || (kind == "custom-build" && unit["mode"] == "build");
+            if is_tool || !seen.insert(index) {
+                continue;
+            }
+            assert_eq!(unit["profile"]["opt_level"], "3", "{}", unit["pkg_id"]);
+            assert_eq!(unit["profile"]["debug_assertions"], false);
+            let dependencies = unit["dependencies"].as_array().unwrap();
+            open.extend(dependencies.iter().map(|dependency| &dependency["index"]));
+        }
+        assert!(seen.len() > 100, "{} units", seen.len());
+    }
 
     #[test]
     fn newest_symbol_decides_which_systems_a_package_is_for() {

@@ -8,8 +8,10 @@ mod fuzz;
 mod gpu_bundle;
 mod libtorch;
 mod lint;
+mod node;
 mod python;
 mod quickstart;
+mod scripts;
 mod setup;
 mod steps;
 mod system_packages;
@@ -43,14 +45,20 @@ enum Command {
     Quickstart(Common),
     /// Set up and run every check and test.
     Test {
-        /// Add the slow tests and the advisory database.
-        #[arg(long)]
-        long: bool,
+        /// Add the slow steps. With names, run only those steps.
+        #[arg(long, value_name = "STEP", num_args = 0.., value_delimiter = ',')]
+        long: Option<Vec<test_run::LongStep>>,
         #[command(flatten)]
         common: Common,
     },
-    /// Formatting, clippy, and the rules for dependencies.
-    Lint(Common),
+    /// Formatting, clippy, ruff, mypy, ESLint, tsc, and the rules for dependencies.
+    Lint {
+        /// Check only Python and JavaScript, which takes seconds.
+        #[arg(long)]
+        scripts: bool,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Build the packages: a wheel for pip, and a .deb for the hosts of a cluster.
     Dist {
         #[command(flatten)]
@@ -90,8 +98,9 @@ struct Common {
 impl Command {
     fn common(&self) -> &Common {
         match self {
-            Self::Setup(common) | Self::Quickstart(common) | Self::Lint(common) => common,
+            Self::Setup(common) | Self::Quickstart(common) => common,
             Self::Test { common, .. }
+            | Self::Lint { common, .. }
             | Self::Dist { common, .. }
             | Self::Fuzz { common, .. }
             | Self::GpuBundle { common, .. } => common,
@@ -103,8 +112,11 @@ impl Command {
         match self {
             Self::Setup(_) => setup::everything(workspace, named.as_deref(), steps),
             Self::Quickstart(_) => quickstart::run(workspace, named.as_deref(), steps),
-            Self::Test { long, .. } => test_run::run(workspace, named.as_deref(), *long, steps),
-            Self::Lint(_) => {
+            Self::Test { long, .. } => {
+                test_run::run(workspace, named.as_deref(), long.as_deref(), steps)
+            }
+            Self::Lint { scripts: true, .. } => lint::scripts_only(workspace, steps),
+            Self::Lint { scripts: false, .. } => {
                 setup::build_only(workspace, named.as_deref(), steps)?;
                 lint::run(workspace, steps)
             }
@@ -133,5 +145,33 @@ fn main() -> ExitCode {
             notice(format_args!("error: {error:#}"));
             commands::exit_code_of(&error)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_run::LongStep;
+
+    fn long_steps(line: &str) -> Result<Option<Vec<LongStep>>, clap::Error> {
+        let Command::Test { long, .. } = Arguments::try_parse_from(line.split(' '))?.command else {
+            panic!("{line} is another command");
+        };
+        Ok(long)
+    }
+
+    #[test]
+    fn slow_steps_are_chosen_by_name() {
+        assert_eq!(long_steps("xtask test").unwrap(), None);
+        assert_eq!(
+            long_steps("xtask test --long --json a").unwrap(),
+            Some(vec![])
+        );
+        assert_eq!(
+            long_steps("xtask test --long accuracy fuzz").unwrap(),
+            Some(vec![LongStep::Accuracy, LongStep::Fuzz])
+        );
+        let error = long_steps("xtask test --long nothing").unwrap_err();
+        assert!(error.to_string().contains("process-tests"), "{error}");
     }
 }

@@ -90,6 +90,26 @@ pub(crate) const CARGO_DENY: Packages = Packages {
             assert b' 0.20.2' in subprocess.check_output([program, '--version'])",
 };
 
+/// With all that they depend on pinned: a newer version may find more, and fail an unchanged tree.
+pub(crate) const LINTERS: Packages = Packages {
+    name: "linters",
+    what: "ruff and mypy, into .tools",
+    requirements: &[
+        "--no-deps",
+        "ruff==0.17.8",
+        "mypy==2.5.0",
+        "ast_serialize==0.13.1",
+        "librt==0.17.0",
+        "mypy_extensions==1.2.0",
+        "pathspec==1.1.1",
+        "typing_extensions==4.16.0",
+    ],
+    proof: "import os, subprocess, mypy.version\n\
+            folder = os.environ['PYTHONPATH']\n\
+            assert mypy.version.__version__ == '2.5.0' and mypy.__file__.startswith(folder)\n\
+            assert b' 0.17.8' in subprocess.check_output([folder + '/bin/ruff', '--version'])",
+};
+
 impl Packages {
     /// Installs them, if they are not there, and names the folder.
     pub(crate) fn ensure(&self, workspace: &Workspace, steps: &mut Steps) -> Result<PathBuf> {

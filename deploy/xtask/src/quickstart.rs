@@ -21,7 +21,7 @@ const INTERRUPTED: [u8; 3] = [129, 130, 143];
 /// Sets up, builds, trains; the exit code of the training is passed on.
 pub(crate) fn run(workspace: &Workspace, named: Option<&Path>, steps: &mut Steps) -> Result<()> {
     setup::everything(workspace, named, steps)?;
-    let mut build = build(workspace);
+    let mut build = build(workspace, "release");
     steps.run(
         "build",
         "the programs, optimised; takes some minutes the first time",
@@ -36,8 +36,11 @@ pub(crate) fn run(workspace: &Workspace, named: Option<&Path>, steps: &mut Steps
 }
 
 /// The programs alone: with the rest of the workspace they would get what only tests need.
-pub(crate) fn build(workspace: &Workspace) -> Command {
-    of_programs(workspace, &["build", "--locked", "--release", "--bins"])
+pub(crate) fn build(workspace: &Workspace, profile: &str) -> Command {
+    of_programs(
+        workspace,
+        &["build", "--locked", "--profile", profile, "--bins"],
+    )
 }
 
 fn of_programs(workspace: &Workspace, arguments: &[&str]) -> Command {

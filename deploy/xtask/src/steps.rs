@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use convoy_output::notice;
 use serde_json::json;
 
-use crate::timed_tests::TimedTest;
+use crate::timed_tests::{Outcome, TimedTest};
 
 /// How many of the slowest tests are shown.
 const SLOWEST: usize = 20;
@@ -111,6 +111,7 @@ impl Steps {
             .map(|step| row(step.name, step.took, step.outcome, &step.note))
             .collect();
         lines.extend(self.slowest_tests());
+        lines.extend(self.test_counts());
         lines.push(row("total", self.took(), "", ""));
         lines
     }
@@ -135,6 +136,25 @@ impl Steps {
             .collect()
     }
 
+    /// The skipped tests with their reasons, then how many tests ended in which way.
+    fn test_counts(&self) -> Vec<String> {
+        let tests = || self.done.iter().flat_map(|step| &step.tests);
+        let skipped = tests().filter_map(|test| match &test.outcome {
+            Outcome::Skipped(why) => Some(format!("skipped {} {}: {why}", test.program, test.name)),
+            Outcome::Passed | Outcome::Failed => None,
+        });
+        let mut lines: Vec<String> = skipped.collect();
+        let count = |outcome| tests().filter(|test| test.outcome == outcome).count();
+        if tests().next().is_some() {
+            let (passed, failed) = (count(Outcome::Passed), count(Outcome::Failed));
+            let skipped = lines.len();
+            lines.push(format!(
+                "tests: {passed} passed, {skipped} skipped, {failed} failed"
+            ));
+        }
+        lines
+    }
+
     fn took(&self) -> Duration {
         self.done.iter().map(|step| step.took).sum()
     }
@@ -149,7 +169,8 @@ impl Steps {
                     .tests
                     .iter()
                     .map(|test| {
-                        json!({"program": test.program, "name": test.name, "seconds": test.took.as_secs_f64()})
+                        json!({"program": test.program, "name": test.name,
+                               "outcome": test.outcome.name(), "seconds": test.took.as_secs_f64()})
                     })
                     .collect();
                 json!({"name": step.name, "outcome": step.outcome, "note": step.note,
@@ -198,6 +219,11 @@ mod tests {
             program: "processes".into(),
             name: format!("test_{seconds}"),
             took: Duration::from_secs(seconds),
+            outcome: match seconds {
+                1 => Outcome::Skipped("needs a GPU".into()),
+                2 => Outcome::Failed,
+                _ => Outcome::Passed,
+            },
         };
         let work = |tests: &mut Vec<TimedTest>| {
             tests.extend(seconds.map(test));
@@ -218,6 +244,15 @@ mod tests {
     }
 
     #[test]
+    fn skipped_test_is_named_and_not_counted_as_passed() {
+        let mut steps = Steps::default();
+        tested(&mut steps, 1..=5);
+        let expected =
+            "skipped processes test_1: needs a GPU\ntests: 3 passed, 1 skipped, 1 failed\n";
+        assert!(steps.table().join("\n").contains(expected));
+    }
+
+    #[test]
     fn json_report_carries_names_outcomes_and_seconds() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("steps.json");
@@ -234,6 +269,7 @@ mod tests {
         assert!(report["seconds"].is_f64());
         let test = &report["steps"][1]["tests"][0];
         assert_eq!(test["name"], "test_3");
+        assert_eq!(test["outcome"], "passed");
         assert_eq!(test["seconds"], 3.0);
     }
 

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use clap::ValueEnum;
 use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;
-use crate::{browser, fuzz, lint, python, setup, system_packages, timed_tests};
+use crate::{browser, fuzz, lint, node, python, scripts, setup, system_packages, timed_tests};
 
 /// The package of tests that start real processes.
 const PROCESS_TESTS: &str = "cluster-tests";
@@ -79,35 +80,88 @@ const USUAL: [Suite; 3] = [
     },
 ];
 
-const LONG: [Suite; 3] = [
-    Suite {
-        name: "long unit tests",
-        what: "the slow ones of every crate",
-        profile: "ci",
-        programs: UNIT_TESTS,
-        options: &["--ignored", "long_"],
-    },
-    Suite {
-        name: "long simulation",
-        what: "a million schedules",
-        profile: "simulation",
-        programs: &["--test", "simulation"],
-        options: &["--test-threads=1", "--nocapture", "--ignored", "long_"],
-    },
-    Suite {
-        name: "long process tests",
-        what: "the slow ones on real processes",
-        profile: "ci",
-        programs: &["--test", "processes"],
-        options: &["--test-threads=1", "--ignored", "long_"],
-    },
-];
+const LONG_UNIT_TESTS: Suite = Suite {
+    name: "long unit tests",
+    what: "the slow ones of every crate",
+    profile: "ci",
+    programs: UNIT_TESTS,
+    options: &["--ignored", "long_"],
+};
+
+const LONG_SIMULATION: Suite = Suite {
+    name: "long simulation",
+    what: "a million schedules",
+    profile: "simulation",
+    programs: &["--test", "simulation"],
+    options: &["--test-threads=1", "--nocapture", "--ignored", "long_"],
+};
+
+/// The slow process tests that are a step of their own.
+const ACCURACY_TESTS: &str = "examples::long_";
+
+const LONG_PROCESS_TESTS: Suite = Suite {
+    name: "long process tests",
+    what: "the slow ones on real processes",
+    profile: "ci",
+    programs: &["--test", "processes"],
+    options: &[
+        "--test-threads=1",
+        "--skip",
+        ACCURACY_TESTS,
+        "--ignored",
+        "long_",
+    ],
+};
+
+const ACCURACY: Suite = Suite {
+    name: "accuracy",
+    what: "the examples reach what they promise, in \"bitwise\" as in \"fast\"",
+    profile: "ci",
+    programs: &["--test", "processes"],
+    options: &[
+        "--test-threads=1",
+        "--nocapture",
+        "--ignored",
+        ACCURACY_TESTS,
+    ],
+};
+
+/// The steps of `--long`, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub(crate) enum LongStep {
+    /// The slow tests of every crate.
+    UnitTests,
+    /// A million schedules.
+    Simulation,
+    /// The slow tests on real processes.
+    ProcessTests,
+    /// Train the examples to their end.
+    Accuracy,
+    /// The fuzzer, for a minute on each target.
+    Fuzz,
+    /// Known vulnerabilities of dependencies.
+    Advisories,
+}
+
+impl LongStep {
+    fn suite(self) -> Option<&'static Suite> {
+        match self {
+            Self::UnitTests => Some(&LONG_UNIT_TESTS),
+            Self::Simulation => Some(&LONG_SIMULATION),
+            Self::ProcessTests => Some(&LONG_PROCESS_TESTS),
+            Self::Accuracy => Some(&ACCURACY),
+            Self::Fuzz | Self::Advisories => None,
+        }
+    }
+}
 
 /// Sets up, then runs every check and test; the first failure before the slow steps ends it.
+///
+/// An empty `long` adds all slow steps. One that names steps runs only those.
 pub(crate) fn run(
     workspace: &Workspace,
     named: Option<&Path>,
-    long: bool,
+    long: Option<&[LongStep]>,
     steps: &mut Steps,
 ) -> Result<()> {
     setup::everything(workspace, named, steps)?;
@@ -118,19 +172,39 @@ pub(crate) fn run(
     )?;
     python::TENSORBOARD.ensure(workspace, steps)?;
     python::SCHEMATHESIS.ensure(workspace, steps)?;
-    let node = browser::ensure(workspace, steps)?;
-    lint::format(workspace, steps)?;
+    let node = node::ensure(workspace, steps)?;
+    browser::ensure(workspace, &node, steps)?;
+    let chosen = long.filter(|chosen| !chosen.is_empty());
+    if chosen.is_none() {
+        lint::format(workspace, steps)?;
+        scripts::lint(workspace, &node, steps)?;
+    }
     let beside = Beside {
         node,
         torchvision: python::TORCHVISION.ensure(workspace, steps)?,
-        long,
+        long: long.is_some(),
     };
-    run_suite(workspace, &TIDY, &beside, steps)?;
+    if let Some(chosen) = chosen {
+        let mut suites = chosen.iter().filter_map(|step| step.suite());
+        if suites.any(|suite| suite.profile == "ci") {
+            build(workspace, steps)?;
+        }
+        return run_long(workspace, chosen, &beside, steps);
+    }
+    run_usual(workspace, &beside, steps)?;
+    if beside.long {
+        run_long(workspace, LongStep::value_variants(), &beside, steps)?;
+    }
+    Ok(())
+}
+
+fn run_usual(workspace: &Workspace, beside: &Beside, steps: &mut Steps) -> Result<()> {
+    run_suite(workspace, &TIDY, beside, steps)?;
     lint::clippy(workspace, steps)?;
     lint::dependencies(workspace, steps)?;
     build(workspace, steps)?;
     for suite in &USUAL {
-        run_suite(workspace, suite, &beside, steps)?;
+        run_suite(workspace, suite, beside, steps)?;
     }
     let mut dashboard = browser::test(workspace, &beside.node);
     steps.run_tests(
@@ -140,22 +214,22 @@ pub(crate) fn run(
             timed_tests::run(&mut dashboard, "dashboard", tests)?;
             Ok(Ending::Done)
         },
-    )?;
-    if long {
-        run_long(workspace, &beside, steps)?;
-    }
-    Ok(())
+    )
 }
 
 /// The slow steps take hours, so one that fails does not keep the others from running.
-fn run_long(workspace: &Workspace, beside: &Beside, steps: &mut Steps) -> Result<()> {
-    let mut results = Vec::new();
-    for suite in &LONG {
-        results.push(run_suite(workspace, suite, beside, steps));
-    }
-    results.push(fuzz::run(workspace, &fuzz::Wanted::everything(), steps));
-    results.push(lint::advisories(workspace, steps));
-    all_passed(results)
+fn run_long(
+    workspace: &Workspace,
+    chosen: &[LongStep],
+    beside: &Beside,
+    steps: &mut Steps,
+) -> Result<()> {
+    let run = |step: &LongStep| match step.suite() {
+        Some(suite) => run_suite(workspace, suite, beside, steps),
+        None if *step == LongStep::Fuzz => fuzz::run(workspace, &fuzz::Wanted::everything(), steps),
+        None => lint::advisories(workspace, steps),
+    };
+    all_passed(chosen.iter().map(run).collect())
 }
 
 fn all_passed(results: Vec<Result<()>>) -> Result<()> {
@@ -235,9 +309,14 @@ mod tests {
         commands::line(&command(&Workspace::at("/tree".into()), suite))
     }
 
+    fn long_suites() -> impl Iterator<Item = &'static Suite> {
+        let steps = LongStep::value_variants().iter();
+        steps.filter_map(|step| step.suite())
+    }
+
     #[test]
     fn tests_of_the_cluster_don_t_overload_the_machine_and_know_the_programs() {
-        for suite in USUAL[1..].iter().chain(&LONG[1..]) {
+        for suite in USUAL[1..].iter().chain(long_suites().skip(1)) {
             let line = line(suite);
             assert!(line.contains("--test-threads="), "{line}");
             assert!(line.contains("CONVOY_BIN_DIR=/tree/target/ci "), "{line}");
@@ -254,8 +333,12 @@ mod tests {
 
     #[test]
     fn long_suites_run_exactly_the_ignored_tests() {
-        for suite in &LONG {
-            assert!(line(suite).ends_with("--ignored long_"), "{}", line(suite));
+        for suite in long_suites() {
+            let line = line(suite);
+            assert!(
+                line.contains("--ignored ") && line.ends_with("long_"),
+                "{line}"
+            );
         }
         for suite in USUAL.iter().chain([&TIDY]) {
             assert!(!line(suite).contains("--ignored"), "{}", line(suite));

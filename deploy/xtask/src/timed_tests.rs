@@ -1,5 +1,7 @@
-//! Test programs whose output is shown as it comes, and read for how long each test took.
+//! Test programs whose output is shown as it comes, and read for how each test ended and how
+//! long it took.
 
+use std::collections::BTreeMap;
 use std::io::{self, PipeReader, Read, Write};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -21,6 +23,26 @@ pub(crate) struct TimedTest {
     pub(crate) name: String,
     /// How long it ran, beside others or alone.
     pub(crate) took: Duration,
+    pub(crate) outcome: Outcome,
+}
+
+/// How a test ended.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Outcome {
+    Passed,
+    Failed,
+    /// The machine lacks what it needs; with the test's own reason.
+    Skipped(String),
+}
+
+impl Outcome {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::Skipped(_) => "skipped",
+        }
+    }
 }
 
 /// Runs `command` with its output shown, and adds every test that ended to `tests`, also where one fails.
@@ -88,6 +110,10 @@ struct Reader {
     is_repeated: bool,
     /// Node's current group of tests, whose end looks like that of a test.
     group: String,
+    /// The reasons of tests that reported a skip and have not ended yet, by their names.
+    skipped: BTreeMap<String, String>,
+    /// The beginning of a line that such a report interrupted.
+    interrupted: String,
 }
 
 impl Reader {
@@ -103,6 +129,14 @@ impl Reader {
     }
 
     fn line(&mut self, line: &str) -> Option<TimedTest> {
+        if let Some((before, report)) = line.split_once(convoy_skip::MARKER)
+            && let Some((test, reason)) = report.split_once(convoy_skip::SEPARATOR)
+        {
+            self.skipped.insert(test.to_owned(), reason.to_owned());
+            self.interrupted.push_str(before);
+            return None;
+        }
+        let line = &(std::mem::take(&mut self.interrupted) + line);
         if let Some(program) = program(line) {
             program.clone_into(&mut self.program);
             return None;
@@ -111,8 +145,9 @@ impl Reader {
         if let Some(group) = line.strip_prefix("▶ ") {
             group.clone_into(&mut self.group);
         }
-        if let Some((name, took)) = ended_in_node(line) {
-            return (!self.is_repeated && name != self.group).then(|| self.timed(name, took));
+        if let Some((name, took, outcome)) = ended_in_node(line) {
+            let is_test = !self.is_repeated && name != self.group;
+            return is_test.then(|| self.timed(name, took, outcome));
         }
         // What a test prints may stand between its name and how it ended.
         if let Some((name, _)) = line
@@ -121,15 +156,21 @@ impl Reader {
         {
             name.clone_into(&mut self.test);
         }
-        let took = ended_in_rust(line)?;
-        Some(self.timed(&self.test, took))
+        let (took, has_passed) = ended_in_rust(line)?;
+        let outcome = match (has_passed, self.skipped.remove(&self.test)) {
+            (false, _) => Outcome::Failed,
+            (true, Some(reason)) => Outcome::Skipped(reason),
+            (true, None) => Outcome::Passed,
+        };
+        Some(self.timed(&self.test, took, outcome))
     }
 
-    fn timed(&self, name: &str, took: Duration) -> TimedTest {
+    fn timed(&self, name: &str, took: Duration, outcome: Outcome) -> TimedTest {
         TimedTest {
             program: self.program.clone(),
             name: name.to_owned(),
             took,
+            outcome,
         }
     }
 }
@@ -144,18 +185,26 @@ fn program(line: &str) -> Option<&str> {
     Some(file.rsplit_once('-').map_or(file, |(name, _)| name))
 }
 
-/// `test tests::name ... ok <0.012s>`
-fn ended_in_rust(line: &str) -> Option<Duration> {
+/// `test tests::name ... ok <0.012s>`; with whether it says `ok`.
+fn ended_in_rust(line: &str) -> Option<(Duration, bool)> {
     let (before, seconds) = line.strip_suffix("s>")?.rsplit_once(" <")?;
-    let is_end = before.ends_with("ok") || before.ends_with("FAILED");
-    is_end.then(|| duration(seconds, 1.0)).flatten()
+    let has_passed = before.ends_with("ok");
+    let is_end = has_passed || before.ends_with("FAILED");
+    Some((duration(seconds, 1.0).filter(|_| is_end)?, has_passed))
 }
 
-/// `✔ what is so (1234.5ms)`
-fn ended_in_node(line: &str) -> Option<(&str, Duration)> {
-    let rest = line.trim_start().strip_prefix(['✔', '✖'])?;
-    let (name, milliseconds) = rest.strip_suffix("ms)")?.rsplit_once(" (")?;
-    Some((name.trim(), duration(milliseconds, 1e-3)?))
+/// `✔ what is so (1234.5ms)`, or `﹣ what is so (0.5ms) # why it was skipped`
+fn ended_in_node(line: &str) -> Option<(&str, Duration, Outcome)> {
+    let line = line.trim_start();
+    let rest = line.strip_prefix(['✔', '✖', '﹣'])?;
+    let (timed, note) = rest.rsplit_once("ms)")?;
+    let (name, milliseconds) = timed.rsplit_once(" (")?;
+    let outcome = match line.chars().next()? {
+        '✔' => Outcome::Passed,
+        '✖' => Outcome::Failed,
+        _ => Outcome::Skipped(note.trim_start_matches([' ', '#']).to_owned()),
+    };
+    Some((name.trim(), duration(milliseconds, 1e-3)?, outcome))
 }
 
 fn duration(number: &str, unit: f64) -> Option<Duration> {
@@ -194,6 +243,50 @@ mod tests {
     fn what_a_test_prints_hides_neither_its_name_nor_its_end() {
         let tests = read("test slow ... 30 schedules <fast>\n  2 seen\nok <31.000s>\n");
         assert_eq!(tests, [(String::new(), "slow".to_owned(), 31_000)]);
+    }
+
+    fn outcomes(text: &str) -> Vec<Outcome> {
+        let tests = Reader::default().read(text.as_bytes());
+        tests.into_iter().map(|test| test.outcome).collect()
+    }
+
+    #[test]
+    fn skip_counts_for_its_own_test_wherever_it_interrupts_the_output() {
+        let skip = |test| format!("{}{test}: needs a: b\n", convoy_skip::MARKER);
+        let text = format!(
+            "test a ... ok{} <0.1s>\ntest m::b ... ok <0.1s>\ntest c ... {}FAILED <0.1s>\n\
+             ﹣ d (0.5ms) # needs a: b\n✖ e (1ms)\n",
+            skip("m::b"),
+            skip("c")
+        );
+        let skipped = || Outcome::Skipped("needs a: b".to_owned());
+        let expected = [
+            Outcome::Passed,
+            skipped(),
+            Outcome::Failed,
+            skipped(),
+            Outcome::Failed,
+        ];
+        assert_eq!(outcomes(&text), expected);
+    }
+
+    #[test]
+    fn real_test_that_lacks_a_tool_counts_as_skipped() {
+        const IS_CHILD: &str = "CONVOY_TEST_LACKS_A_TOOL";
+        if std::env::var_os(IS_CHILD).is_some() {
+            return convoy_skip::say_skipped("needs\na tool");
+        }
+        for threads in ["--test-threads=1", "--test-threads=2"] {
+            let mut command = Command::new(std::env::current_exe().unwrap());
+            command
+                .args(["-Zunstable-options", "--report-time", threads])
+                .args(["--exact", thread::current().name().unwrap()])
+                .envs([(IS_CHILD, "1"), ("RUSTC_BOOTSTRAP", "1")]);
+            let mut tests = Vec::new();
+            run_shown(&mut command, "tests", &mut tests, &mut Vec::new()).unwrap();
+            assert_eq!(tests.len(), 1);
+            assert_eq!(tests[0].outcome, Outcome::Skipped("needs a tool".into()));
+        }
     }
 
     #[test]

@@ -62,7 +62,7 @@ fn results(out: &Tensor, images: &Tensor, weight: &Tensor) -> [Tensor; 3] {
 fn found(shape: Shape, weight_last: bool) -> Option<[Tensor; 3]> {
     let [images, weight] = leaves(shape, Kind::Float, weight_last);
     let Some(out) = convolve_3x3(&images, &weight).unwrap() else {
-        eprintln!("SKIPPED: needs AVX-512");
+        convoy_skip::say_skipped("needs AVX-512");
         return None;
     };
     Some(results(&out, &images, &weight))
@@ -119,7 +119,7 @@ fn a_value_that_is_no_number_stays_visible() {
         let [images, weight] = leaves(SHAPES[0], Kind::Float, true);
         let _ = tch::no_grad(|| images.get(7).get(31).get(13).get(13).f_fill_(value)).unwrap();
         let Some(out) = convolve_3x3(&images, &weight).unwrap() else {
-            return;
+            return convoy_skip::say_skipped("needs AVX-512");
         };
         let found = results(&out, &images, &weight);
         for tensor in [&found[0], &found[2]] {
@@ -133,7 +133,7 @@ fn images_need_no_gradient() {
     let [images, weight] = leaves(SHAPES[0], Kind::Float, true);
     let fixed = images.detach();
     let Some(out) = convolve_3x3(&fixed, &weight).unwrap() else {
-        return;
+        return convoy_skip::say_skipped("needs AVX-512");
     };
     let found = results(&out, &fixed, &weight);
     assert!(!found[1].defined());

@@ -1,7 +1,6 @@
 //! The program that writes network files, where there is a Python with PyTorch.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -71,9 +70,7 @@ fn has_torch() -> bool {
     let has_torch = import.is_ok_and(|import| import.status.success());
     assert!(has_torch || std::env::var_os("CONVOY_PYTHON").is_none());
     if !has_torch {
-        // Not by a macro, whose output a passing test hides.
-        let line = "SKIPPED: exporting networks; set CONVOY_PYTHON to a Python with torch 2.11.0\n";
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
+        convoy_skip::say_skipped("set CONVOY_PYTHON to a Python with torch 2.11.0");
     }
     has_torch
 }

@@ -1,7 +1,6 @@
 //! Convoy's ResNets beside torchvision's own, where Python has it: weights go both ways and give the same scores.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -121,9 +120,9 @@ fn torchvision_gives_the_same_scores_with_our_weights_and_we_with_its() {
         export_initial(&ModelSpec::new(name, CLASSES), folder.path());
     }
     if !torchvision_answers(folder.path()) {
-        // Not by a macro, whose output a passing test hides.
-        let line = "SKIPPED: comparison with torchvision; set CONVOY_PYTHON to a Python with torch, torchvision, safetensors\n";
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
+        convoy_skip::say_skipped(
+            "set CONVOY_PYTHON to a Python with torch, torchvision and safetensors",
+        );
         return;
     }
     for name in NETWORKS {

@@ -1,0 +1,194 @@
+//! Lints Python and JavaScript: ruff and ESLint on all of it, mypy and `tsc --checkJs` on what is
+//! no test. The files in `tests/lint/exempt.txt` are left alone.
+
+mod files;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use convoy_setup::commands;
+
+use self::files::{Language, Scripts};
+use crate::steps::{Ending, Steps};
+use crate::workspace::Workspace;
+use crate::{node, python};
+
+/// Holds ESLint, its configuration, and the TypeScript compiler.
+const NPM_FOLDER: &str = "tests/lint";
+
+/// JavaScript sources are modules that a browser loads as they are.
+const TSC_OPTIONS: &str = "--allowJs --checkJs --noEmit --strict --pretty false --target es2023 \
+     --module es2022 --moduleResolution bundler --lib es2023,dom,dom.iterable";
+
+/// Installs the linters and runs them; the first that finds something ends it.
+pub(crate) fn lint(workspace: &Workspace, node: &Path, steps: &mut Steps) -> Result<()> {
+    python::LINTERS.ensure(workspace, steps)?;
+    let what = "ESLint and TypeScript, into tests/lint";
+    node::install(workspace, node, NPM_FOLDER, what, steps)?;
+    let linters = Linters::new(workspace, node, &workspace.root);
+    let scripts = Scripts::find(&workspace.root)?;
+    for linter in Linter::ALL {
+        let (name, what) = linter.step();
+        steps.run(name, what, || linters.run(linter, &scripts))?;
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Linter {
+    Ruff,
+    Mypy,
+    Eslint,
+    Tsc,
+}
+
+impl Linter {
+    const ALL: [Self; 4] = [Self::Ruff, Self::Mypy, Self::Eslint, Self::Tsc];
+
+    fn step(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ruff => ("ruff", "Python, tests too"),
+            Self::Mypy => ("mypy", "types of Python sources"),
+            Self::Eslint => ("ESLint", "JavaScript, tests too"),
+            Self::Tsc => ("tsc", "types of JavaScript sources"),
+        }
+    }
+
+    fn files(self, scripts: &Scripts) -> Vec<&str> {
+        match self {
+            Self::Ruff => scripts.all(Language::Python).collect(),
+            Self::Mypy => scripts.sources(Language::Python).collect(),
+            Self::Eslint => scripts.all(Language::JavaScript).collect(),
+            Self::Tsc => scripts.sources(Language::JavaScript).collect(),
+        }
+    }
+}
+
+/// The installed linters, with the workspace's configuration.
+struct Linters<'a> {
+    workspace: &'a Workspace,
+    node: &'a Path,
+    /// The folder that the paths of scripts start from.
+    tree: &'a Path,
+}
+
+impl<'a> Linters<'a> {
+    fn new(workspace: &'a Workspace, node: &'a Path, tree: &'a Path) -> Self {
+        Self {
+            workspace,
+            node,
+            tree,
+        }
+    }
+
+    /// Fails with the findings of `linter`.
+    fn run(&self, linter: Linter, scripts: &Scripts) -> Result<Ending> {
+        let files = linter.files(scripts);
+        if files.is_empty() {
+            return Ok(Ending::AlreadyRight("no such file is new".to_owned()));
+        }
+        let findings = match linter {
+            Linter::Ruff => findings(self.ruff().args(files))?,
+            Linter::Mypy => self.mypy(&files)?,
+            Linter::Eslint => findings(self.eslint().args(files))?,
+            Linter::Tsc => without_exempt(&findings(self.tsc().args(files))?, scripts),
+        };
+        ensure!(
+            findings.is_empty(),
+            "{} found:\n{}\nmend it, and check with `cargo xtask lint --scripts`",
+            linter.step().0,
+            findings.trim_end()
+        );
+        Ok(Ending::Done)
+    }
+
+    fn python_folder(&self) -> PathBuf {
+        python::LINTERS.folder(self.workspace)
+    }
+
+    fn ruff(&self) -> Command {
+        let mut ruff = Command::new(self.python_folder().join("bin/ruff"));
+        ruff.args(["check", "--no-cache", "--output-format=concise", "--config"])
+            .arg(self.workspace.root.join("pyproject.toml"))
+            .current_dir(self.tree);
+        ruff
+    }
+
+    /// One run for each folder, because mypy refuses two modules of one name.
+    fn mypy(&self, files: &[&str]) -> Result<String> {
+        let mut folders: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for file in files {
+            let folder = Path::new(file).parent();
+            folders.entry(folder).or_default().push(file);
+        }
+        let run = |files| {
+            let mut mypy = Command::new("python3");
+            mypy.args(["-m", "mypy", "--config-file"])
+                .arg(self.workspace.root.join("pyproject.toml"))
+                .arg("--cache-dir")
+                .arg(self.workspace.target.join("mypy"))
+                .env("PYTHONPATH", self.python_folder())
+                .current_dir(self.tree);
+            findings(mypy.args(files))
+        };
+        folders.into_values().map(run).collect()
+    }
+
+    fn npm_program(&self, path: &str) -> Command {
+        let modules = self.workspace.root.join(NPM_FOLDER).join("node_modules");
+        let mut command = Command::new(self.node);
+        command.arg(modules.join(path)).current_dir(self.tree);
+        command
+    }
+
+    fn eslint(&self) -> Command {
+        let folder = self.workspace.root.join(NPM_FOLDER);
+        let mut eslint = self.npm_program("eslint/bin/eslint.js");
+        eslint
+            .args(["--max-warnings=0", "--config"])
+            .arg(folder.join("eslint.config.js"));
+        eslint
+    }
+
+    fn tsc(&self) -> Command {
+        let mut tsc = self.npm_program("typescript/bin/tsc");
+        tsc.args(TSC_OPTIONS.split_whitespace());
+        tsc
+    }
+}
+
+/// What a linter printed if it failed, which is never empty; nothing if it succeeded.
+fn findings(linter: &mut Command) -> Result<String> {
+    let output = linter.output();
+    let output = output.with_context(|| commands::not_started(linter, "a linter"))?;
+    if output.status.success() {
+        return Ok(String::new());
+    }
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    ensure!(
+        !printed.trim().is_empty(),
+        "this failed without output ({}):\n  {}",
+        commands::how(output.status),
+        commands::line(linter)
+    );
+    Ok(printed.into_owned())
+}
+
+/// tsc also checks the files that it follows imports into. A finding begins with
+/// `PATH(LINE,COLUMN)`, and continues in indented lines.
+fn without_exempt(findings: &str, scripts: &Scripts) -> String {
+    let mut is_exempt = false;
+    let kept = findings.split_inclusive('\n').filter(|line| {
+        if !line.starts_with(' ') {
+            let path = line.split_once('(').map(|(path, _)| path);
+            is_exempt = path.is_some_and(|path| scripts.is_exempt(path));
+        }
+        !is_exempt
+    });
+    kept.collect()
+}

@@ -1,0 +1,156 @@
+use std::{env, fs};
+
+use tempfile::TempDir;
+
+use super::files::EXEMPT;
+use super::*;
+
+const UNUSED_IMPORT: &str = "import os\n";
+const UNTYPED_PYTHON: &str = "def double(number):\n    return 2 * number\n";
+const UNDEFINED_NAME: &str = "export const answer = missing;\n";
+const UNTYPED_JAVASCRIPT: &str = "export function double(number) {\n  return 2 * number;\n}\n";
+
+fn write(tree: &TempDir, path: &str, text: &str) {
+    let path = tree.path().join(path);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// A tree whose exempt files have a fault for each linter.
+fn tree(files: &[(&str, &str)]) -> TempDir {
+    let tree = tempfile::tempdir().unwrap();
+    write(&tree, EXEMPT, "# Old.\na/old.py\na/old.js\n");
+    write(&tree, "a/old.py", &[UNUSED_IMPORT, UNTYPED_PYTHON].concat());
+    let javascript = [UNDEFINED_NAME, UNTYPED_JAVASCRIPT].concat();
+    write(&tree, "a/old.js", &javascript);
+    for (path, text) in files {
+        write(&tree, path, text);
+    }
+    tree
+}
+
+/// What the real linter finds in such a tree; `None` if it is not installed.
+fn lint(linter: Linter, files: &[(&str, &str)]) -> Option<String> {
+    let tree = tree(files);
+    let mut workspace = Workspace::locate().unwrap();
+    workspace.target = tree.path().join("target");
+    let modules = workspace.root.join(NPM_FOLDER).join("node_modules");
+    if !python::LINTERS.folder(&workspace).exists() || !modules.exists() {
+        convoy_skip::say_skipped("needs the linters, which `cargo xtask lint` installs");
+        return None;
+    }
+    let node = PathBuf::from(env::var_os("CONVOY_NODE").unwrap_or_else(|| "node".into()));
+    let scripts = Scripts::find(tree.path()).unwrap();
+    let result = Linters::new(&workspace, &node, tree.path()).run(linter, &scripts);
+    Some(
+        result
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default(),
+    )
+}
+
+fn assert_finds(linter: Linter, files: &[(&str, &str)], expected: &[&str], absent: &[&str]) {
+    let Some(found) = lint(linter, files) else {
+        return;
+    };
+    assert!(expected.iter().all(|part| found.contains(part)), "{found}");
+    assert!(!absent.iter().any(|part| found.contains(part)), "{found}");
+}
+
+#[test]
+fn ruff_finds_faults_in_new_sources_and_tests() {
+    let files = [("a/new.py", UNUSED_IMPORT), ("tests/t.py", UNUSED_IMPORT)];
+    let expected = ["a/new.py:1:8: F401", "tests/t.py:1:8: F401"];
+    assert_finds(Linter::Ruff, &files, &expected, &["old.py"]);
+}
+
+#[test]
+fn mypy_finds_wrong_and_missing_types_in_new_sources_only() {
+    let files = [
+        ("a/new.py", "import old\nimport torch\nsize: int = 'one'\n"),
+        ("b/new.py", UNTYPED_PYTHON),
+        ("b/testdata/t.py", UNTYPED_PYTHON),
+    ];
+    let expected = [
+        "a/new.py:3",
+        "[assignment]",
+        "b/new.py:1",
+        "[no-untyped-def]",
+    ];
+    assert_finds(Linter::Mypy, &files, &expected, &["old", "torch", "t.py"]);
+}
+
+#[test]
+fn eslint_finds_faults_in_new_sources_and_tests() {
+    let files = [("a/new.js", UNDEFINED_NAME), ("tests/t.js", UNDEFINED_NAME)];
+    let expected = ["a/new.js", "tests/t.js", "no-undef"];
+    assert_finds(Linter::Eslint, &files, &expected, &["old.js"]);
+}
+
+#[test]
+fn tsc_finds_wrong_and_missing_types_in_new_sources_only() {
+    let wrong = "import { double } from './old.js';\n\
+                 /** @type {string} */\nexport const text = double(1);\n";
+    let files = [
+        ("a/new.js", wrong),
+        ("b/new.js", UNTYPED_JAVASCRIPT),
+        ("tests/t.js", UNTYPED_JAVASCRIPT),
+    ];
+    let expected = ["a/new.js(3,", "TS2322", "b/new.js(1,", "TS7006"];
+    assert_finds(Linter::Tsc, &files, &expected, &["old.js", "t.js"]);
+}
+
+#[test]
+fn correct_files_pass_although_they_import_exempt_ones() {
+    let python = "import old\n\n\ndef four() -> int:\n    return int(old.double(2))\n";
+    let javascript = "import { double } from './old.js';\ndocument.title = `${double(2)}`;\n";
+    for linter in Linter::ALL {
+        let found = lint(linter, &[("a/new.py", python), ("a/new.js", javascript)]);
+        assert_eq!(found.unwrap_or_default(), "", "{linter:?}");
+    }
+}
+
+#[test]
+fn installed_packages_and_build_output_are_not_linted() {
+    let tree = tree(&[
+        (".tools/a.py", ""),
+        ("target/a.py", ""),
+        ("venv/pyvenv.cfg", ""),
+        ("venv/a.py", ""),
+        ("tests/node_modules/a.py", ""),
+        (".ci/a.py", ""),
+        ("a/target/a.py", ""),
+    ]);
+    let scripts = Scripts::find(tree.path()).unwrap();
+    assert_eq!(Linter::Ruff.files(&scripts), [".ci/a.py", "a/target/a.py"]);
+}
+
+#[test]
+fn list_of_exempt_files_may_only_shrink() {
+    let tree = tree(&[("a/new.py", "")]);
+    let git = |arguments: &str| {
+        let mut git = Command::new("git");
+        git.args(["-c", "user.name=test", "-c", "user.email=test@example.com"])
+            .args(arguments.split(' '))
+            .env("GIT_CONFIG_GLOBAL", "/dev/null")
+            .current_dir(tree.path());
+        commands::capture(&mut git, "git").unwrap();
+    };
+    if !commands::works("git", &["--version"]) {
+        return convoy_skip::say_skipped("needs git");
+    }
+    git("init");
+    let commit = |list: &str| {
+        write(&tree, EXEMPT, list);
+        git("add .");
+        git("commit -m list");
+        Scripts::find(tree.path()).map_err(|error| error.to_string())
+    };
+    commit("a/old.py\na/old.js\n").unwrap();
+    commit("a/old.py\n").unwrap();
+    for grown in ["a/old.py\na/old.js\n", "a/new.py\n"] {
+        assert!(commit(grown).unwrap_err().contains("may only shrink"));
+    }
+    assert!(commit("a/gone.py\n").unwrap_err().contains("are gone"));
+}
