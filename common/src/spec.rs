@@ -76,7 +76,7 @@ pub struct JobSpec {
     #[serde(default)]
     #[garde(dive)]
     pub schedule: ScheduleSpec,
-    /// With how many workers.
+    /// Limits on the number of workers, and on how long one may stall.
     #[serde(default)]
     #[garde(dive)]
     pub elastic: ElasticSpec,
@@ -87,7 +87,7 @@ pub struct JobSpec {
     #[serde(default)]
     #[garde(dive)]
     pub checks: ChecksSpec,
-    /// Where its numbers go that people look at.
+    /// Where metrics are written.
     // Left out where nothing is said, so that agents and workers of older builds take the spec.
     #[serde(default, skip_serializing_if = "LoggingSpec::is_default")]
     #[garde(dive)]
@@ -114,14 +114,15 @@ pub struct ClassWeightsDiffer {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ElasticSpec {
-    /// Fewer workers wait.
+    /// With fewer workers left, the job waits.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub min_workers: u32,
-    /// More workers are not used.
+    /// The largest `--workers` that is accepted. A job never grows beyond its `--workers`.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub max_workers: u32,
-    /// A worker that stands still for so many seconds while others wait for it is ended, and the job goes on without it. To stand still is
-    /// to be done with no data shard and no batch of an evaluation, so that it only has to be longer than one of them may take.
+    /// A worker that makes no progress for this many seconds while others wait for it is ended, and
+    /// the job continues without it. Every data shard and evaluation batch counts as progress, so
+    /// the timeout only has to exceed the time of one of them.
     #[garde(range(min = 1, max = 86_400))]
     pub step_timeout_s: u32,
 }

@@ -15,6 +15,7 @@ pub struct AugmentSpec {
     // Workers get the keys that it stands for.
     /// A usual set of changes; the other keys here change what it says. With `format = "images"` only.
     #[serde(skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub preset: AugmentPreset,
     /// Pad by so many black pixels on each side, then crop the old size at a random place.
@@ -32,6 +33,7 @@ pub struct AugmentSpec {
     pub random_resized_crop: Option<[f64; 2]>,
     /// Mirror half of the images top to bottom. With `format = "images"` only.
     #[serde(skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub vertical_flip: bool,
     /// Change brightness, contrast, saturation and hue by up to so much, as torchvision's `ColorJitter`: `[0.4, 0.4, 0.4, 0.1]`, each 0 for none. With `format = "images"` only.
@@ -66,6 +68,7 @@ pub struct AugmentSpec {
     pub rand_augment: Option<[u32; 2]>,
     /// torchvision's `TrivialAugmentWide`: one change to each image, of any strength. With `format = "images"` only.
     #[serde(skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub trivial_augment_wide: bool,
     /// In this share of the images, replace a rectangle of random size by the mean colour, as torchvision's `RandomErasing`.

@@ -162,10 +162,12 @@ struct DataTable {
     resize: Option<u32>,
     /// How images are scaled.
     #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     interpolation: Interpolation,
     /// What is done about a file that can't be decoded.
     #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     on_broken: OnBroken,
     /// Subtracted from each channel after scaling to 0..1. With `format = "images"`, one value has images turned grey. Default: that of ImageNet

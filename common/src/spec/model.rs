@@ -51,6 +51,7 @@ pub struct ModelSpec {
     pub init: Option<WeightsSource>,
     /// What keeps the weights of `init`.
     #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub freeze: Freeze,
     /// After so many epochs everything is trained. Default: `freeze` holds to the end.

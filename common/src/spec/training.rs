@@ -30,6 +30,7 @@ pub struct TrainingSpec {
     pub best_by: Option<String>,
     /// Which values of a metric of the network are the best.
     #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub best_is: BestIs,
     /// Samples of one optimizer update, over all workers.
@@ -70,10 +71,13 @@ pub struct TrainingSpec {
     pub class_weights: Vec<f32>,
     /// What is done so that all classes count alike, however many samples each has.
     #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub balance_classes: Balance,
-    /// What training minimises. Evaluations report cross-entropy in any case.
+    /// What training minimises. Evaluations of a classifier always report cross-entropy; those of a
+    /// network with its own inputs or targets report its own loss.
     #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub loss: LossName,
     /// How much less `"focal"` counts samples that the network already classifies correctly. Default: 2.
@@ -207,7 +211,7 @@ pub enum MemoryFormat {
 pub enum Reproducibility {
     /// Gradients are summed as 32-bit floats: results depend on the number of workers in the last bits.
     Fast,
-    /// The same final bytes for any number of workers and any failures, on processors of one kind with equal
+    /// The same final bytes for any number of workers and any failures, on CPUs of one kind with equal
     /// `threads_per_worker`: gradients are summed as 32-bit integers, each parameter's with a scale that follows its gradients.
     // A key for what makes a sample's gradient depend on more than its own shard is to be refused with it: BatchNorm over all
     // workers, mixing samples across shards, losses that are no sum over samples. There is none yet.
