@@ -18,6 +18,7 @@ pub mod listen;
 mod nearest;
 pub mod network;
 pub mod order;
+pub mod owner;
 pub mod partition;
 pub mod relay;
 pub mod scenario;

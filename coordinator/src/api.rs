@@ -7,6 +7,7 @@ mod chaos;
 mod convert;
 mod coordinators;
 mod events;
+mod first_version;
 mod http;
 mod networks;
 mod nodes;
@@ -15,8 +16,8 @@ pub mod simulation;
 
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -98,6 +99,7 @@ pub(crate) async fn serve(
         events,
         hello,
         sessions: Arc::default(),
+        has_version: Arc::default(),
         directory,
         replica,
         chaos,
@@ -143,6 +145,8 @@ struct Api {
     /// A session's first message must come within this time.
     hello: Duration,
     sessions: Arc<AtomicU64>,
+    /// Set once submissions no longer wait for a new cluster's version.
+    has_version: Arc<OnceLock<()>>,
     directory: Directory,
     replica: ReplicaHandle,
     chaos: Chaos,
@@ -159,6 +163,7 @@ impl Jobs for Api {
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let submission = Box::new(convert::submission(request.into_inner())?);
+        self.await_first_version().await?;
         let job = self
             .ask(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
             .await?;

@@ -71,6 +71,14 @@ impl Coordinators {
         cluster
     }
 
+    /// Removes the data of all, which have ended, and starts a new cluster at their addresses.
+    pub fn create_again(&mut self) {
+        for id in self.ids() {
+            fs::remove_dir_all(self.data(id)).unwrap();
+            self.launch(id, &["--create-cluster"]);
+        }
+    }
+
     /// Starts one that joins; it is no part of the cluster yet.
     pub fn join(&mut self, id: u64) {
         let text = format!("join = true\n{}", self.config_text(id));

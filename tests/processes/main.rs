@@ -19,6 +19,7 @@ mod leaders;
 mod linearizability;
 mod machine;
 mod numerics;
+mod repeated_ids;
 mod scenarios;
 mod schedules;
 mod secrets;
@@ -66,11 +67,12 @@ fn refused(bench: &Bench, ended: &Ended, words: &[&str]) {
     assert!(left.is_empty(), "{left:?} are left:\n{}", ended.text);
 }
 
-/// The summary, and below `--work-dir` logs, curves and the spec that workers read.
+/// The summary, and below `--work-dir` logs, curves, their owner and the spec that workers read.
 fn may_be_left(file: &Path) -> bool {
     let is_log = || file.extension().is_some_and(|extension| extension == "log");
     let name = file.file_name().unwrap_or_default();
     let is_curve = name.to_string_lossy().contains("tfevents");
+    let is_own = name == "spec.json" || name == convoy_checkpoint::OWNER_FILE;
     file == Path::new("summary.json")
-        || (file.starts_with("work") && (is_log() || is_curve || file.ends_with("spec.json")))
+        || (file.starts_with("work") && (is_log() || is_curve || is_own))
 }

@@ -35,6 +35,9 @@ impl Drop for Claim {
     fn drop(&mut self) {
         // Refused where there are checkpoints or logs in it, and that is right.
         for folder in &self.folders {
+            if std::fs::read_dir(folder).is_ok_and(|entries| entries.count() == 1) {
+                let _ = std::fs::remove_file(folder.join(convoy_checkpoint::OWNER_FILE));
+            }
             let _ = remove_dir(folder);
         }
     }

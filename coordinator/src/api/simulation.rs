@@ -69,6 +69,8 @@ impl<D: Disk> Coordinator<D> {
             events,
             hello: timings.hello,
             sessions: Default::default(),
+            // Simulated calls have no timers to wait with.
+            has_version: Arc::new(().into()),
             directory: directory.clone(),
             chaos: Chaos::of(false, own, handle.clone()),
             replica: handle,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
+use convoy_common::owner::JobOwner;
 use convoy_state_machine::backups::{Backup, missing_backup};
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Job;
@@ -24,6 +25,8 @@ pub(crate) struct KeptCheckpoint {
     pub(crate) job: JobId,
     pub(crate) spec_json: Arc<str>,
     pub(crate) key: CheckpointKey,
+    /// On the node that is asked.
+    pub(crate) owner: JobOwner,
 }
 
 /// Where a copy can be read.
@@ -98,7 +101,7 @@ impl Copies {
             let mut holders = known.holders.iter();
             holders.any(|holder| holder.node == *node)
         });
-        let left = left.map(|(job, known)| (node.clone(), kept(job, known)));
+        let left = left.map(|(job, known)| (node.clone(), kept(job, known, node)));
         self.made.extend(left);
     }
 
@@ -113,12 +116,12 @@ impl Copies {
         let mut orphans = job.orphans();
         let orphan = orphans.find(|(_, holder)| self.may_ask(&holder.node, cluster, sessions));
         if let Some((checkpoint, holder)) = orphan {
-            let which = kept(job, checkpoint);
+            let which = kept(job, checkpoint, &holder.node);
             let directive = AgentDirective::DeleteCopy(which.clone());
             return self.ask(&holder.node, which, Vec::new(), directive, sessions);
         }
         if let Some(backup) = self.missing_backup(job, cluster, sessions, now) {
-            let which = kept(job, &backup.checkpoint);
+            let which = kept(job, &backup.checkpoint, &backup.to);
             let from = backup.from.iter().filter_map(|holder| {
                 let offer = &cluster.node(&holder.node)?.offer;
                 Some(CopySource {
@@ -299,16 +302,18 @@ fn is_recorded(node: &NodeId, which: &KeptCheckpoint, cluster: &Cluster) -> bool
     known.any(|known| which.is(known) && known.holders.iter().any(|holder| holder.node == *node))
 }
 
-/// Of a job that is forgotten, all is that there is.
+/// Of a job that is forgotten, or is another cluster's, all is that there is.
 fn is_kept(which: &KeptCheckpoint, cluster: &Cluster) -> bool {
     let job = cluster.job(&which.job);
+    let job = job.filter(|job| job.token() == which.owner.token);
     job.is_none_or(|job| job.checkpoints.iter().any(|known| which.is(known)))
 }
 
-fn kept(job: &Job, checkpoint: &Checkpoint) -> KeptCheckpoint {
+fn kept(job: &Job, checkpoint: &Checkpoint, node: &NodeId) -> KeptCheckpoint {
     KeptCheckpoint {
         job: job.id.clone(),
         spec_json: Arc::clone(job.spec.json()),
         key: checkpoint.key.clone(),
+        owner: job.owner_on(node),
     }
 }

@@ -107,6 +107,7 @@ impl<L: Log> Leader<L> {
         let desired = assignments.into_iter().map(|assignment| DesiredWorker {
             worker: assignment.worker,
             slot: assignment.slot,
+            owner: assignment.owner,
             spec_json: Arc::clone(assignment.spec.json()),
         });
         desired.collect()

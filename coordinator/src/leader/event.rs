@@ -9,6 +9,7 @@ use std::sync::Arc;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, Position, Rank, ReplicaId, SlotIndex, StepIndex, WorkerRef,
 };
+use convoy_common::owner::JobOwner;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Obituary;
 use convoy_state_machine::membership::{Plan, Succession, WorkerState};
@@ -188,6 +189,7 @@ pub(crate) enum AgentDirective {
     ReadLog {
         request: u64,
         wanted: LogWanted,
+        owner: JobOwner,
     },
     ReadSlice {
         request: u64,
@@ -210,6 +212,7 @@ pub(crate) struct DesiredWorker {
     pub(crate) worker: WorkerRef,
     pub(crate) slot: SlotIndex,
     pub(crate) spec_json: Arc<str>,
+    pub(crate) owner: JobOwner,
 }
 
 #[derive(Debug)]

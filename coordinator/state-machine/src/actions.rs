@@ -2,6 +2,7 @@
 //! again when in doubt; every action carries the generation that justifies it.
 
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
+use convoy_common::owner::JobOwner;
 
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
@@ -18,6 +19,8 @@ pub struct Assignment<'a> {
     pub slot: SlotIndex,
     /// For what.
     pub spec: &'a StoredSpec,
+    /// Finds the job's folders on that node.
+    pub owner: JobOwner,
 }
 
 /// What one worker must be told.
@@ -61,6 +64,7 @@ pub fn desired_workers<'a>(
                 worker: worker.clone(),
                 slot,
                 spec: &job.spec,
+                owner: job.owner_on(node),
             });
         }
     }

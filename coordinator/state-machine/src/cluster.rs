@@ -10,6 +10,7 @@ mod kept;
 mod nodes;
 mod numerics;
 mod observed;
+mod owners;
 mod pauses;
 mod planned;
 mod results;
@@ -90,6 +91,7 @@ impl Cluster {
             return answer;
         }
         let answer = self.observed(unix_ms, command);
+        self.assign_owner(&answer, &origin, unix_ms);
         self.clients.remember(origin, answer.clone(), self.applied);
         answer
     }

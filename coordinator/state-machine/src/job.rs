@@ -10,6 +10,7 @@ use convoy_common::ids::Incarnation;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ShardIndex, SlotIndex, StepIndex, WorkerId, WorkerRef,
 };
+use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
 use crate::curve::Curve;
@@ -31,6 +32,9 @@ pub struct Job {
     pub id: JobId,
     /// Counts the jobs of the cluster, from 1: the order in which they are placed.
     pub number: u64,
+    /// Marks its folders; none if it was submitted before cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_token: Option<OwnerToken>,
     /// What to train.
     pub spec: StoredSpec,
     /// Exactly so many workers.

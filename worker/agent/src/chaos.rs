@@ -218,7 +218,7 @@ impl Chaos {
         job: JobId,
         work: impl FnOnce(&PathBuf, &JobId) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, ChaosError> {
-        let spec_file = self.workplace.spec_file(&job);
+        let spec_file = self.workplace.folders.spec_file(&job);
         let done = spawn_blocking(move || {
             let folder = disks::checkpoints_of(&job, &spec_file)?;
             work(&folder, &job)

@@ -9,14 +9,19 @@ mod taking;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use convoy_checkpoint::{Manifest, checkpoint_folder, delete, delete_slices, read_manifest};
+use convoy_checkpoint::{
+    FolderClaim, Manifest, checkpoint_folder, delete, delete_slices, read_manifest,
+};
 use convoy_common::ids::{Attempt, Generation, JobId, StepIndex};
+use convoy_files::FileError;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::copied::Outcome;
+use convoy_wire::owner::owner_or_assumed;
 use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Mutex;
 
+use crate::folders::checkpoints_claim;
 use crate::life::Workplace;
 
 pub(crate) use serving::Shelf;
@@ -30,20 +35,30 @@ struct Wanted {
     generation: Generation,
     attempt: Attempt,
     step: StepIndex,
-    /// Below which the checkpoints of all jobs with this spec lie.
+    /// The folder above the job's own.
     root: PathBuf,
 }
 
 impl Wanted {
-    fn parse(workplace: &Workplace, which: &v1::KeptCheckpoint) -> anyhow::Result<Self> {
+    /// None if `locate` finds no root for the job.
+    fn parse(
+        workplace: &Workplace,
+        which: &v1::KeptCheckpoint,
+        locate: impl FnOnce(FolderClaim<'_>) -> Result<Option<PathBuf>, FileError>,
+    ) -> anyhow::Result<Option<Self>> {
         let spec = workplace.spec(&which.spec_json)?;
-        Ok(Self {
-            job: parse_job_id(&which.job_id)?,
+        let job = parse_job_id(&which.job_id)?;
+        let owner = owner_or_assumed(which.owner, &job, &which.spec_json);
+        let Some(root) = locate(checkpoints_claim(&spec.checkpoints.folder, &job, owner))? else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            job,
             generation: Generation(which.generation),
             attempt: parse_attempt(which.attempt.as_ref())?,
             step: StepIndex(which.step),
-            root: spec.checkpoints.folder,
-        })
+            root,
+        }))
     }
 
     fn folder(&self) -> PathBuf {
@@ -75,7 +90,8 @@ pub(crate) async fn keep(workplace: &Workplace, order: v1::KeepCopy) -> Report {
     let (job_id, step) = (&which.job_id, which.step);
     let kept = async {
         let _turn = TURN.lock().await;
-        let wanted = Wanted::parse(workplace, &which)?;
+        let wanted = Wanted::parse(workplace, &which, |claim| claim.claim().map(Some))?;
+        let wanted = wanted.context("the job has no folder")?;
         if wanted.found().is_none() {
             taking::take(workplace, &wanted, from).await?;
         }
@@ -96,7 +112,9 @@ pub(crate) fn drop_copy(workplace: &Workplace, which: v1::KeptCheckpoint) -> Rep
     let (job_id, step) = (&which.job_id, which.step);
     let deleted = || {
         let _turn = TURN.blocking_lock();
-        let wanted = Wanted::parse(workplace, &which)?;
+        let Some(wanted) = Wanted::parse(workplace, &which, |claim| claim.find())? else {
+            return Ok(());
+        };
         let deleted = match wanted.found() {
             Some(manifest) => delete(&wanted.root, &manifest),
             // Whoever should have written it was gone.
@@ -106,7 +124,9 @@ pub(crate) fn drop_copy(workplace: &Workplace, which: v1::KeptCheckpoint) -> Rep
                 (wanted.generation, wanted.attempt),
             ),
         };
-        deleted.with_context(|| format!("cannot delete {}", wanted.folder().display()))
+        deleted
+            .map(drop)
+            .with_context(|| format!("cannot delete {}", wanted.folder().display()))
     };
     if let Err(error) = deleted() {
         tracing::warn!(job_id, step, %error, "a copy of a checkpoint stays");

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use convoy_client::Endpoints;
-use convoy_common::ids::{JobId, WorkerRef};
+use convoy_common::ids::WorkerRef;
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_process::{
     Child, ExitDescription, MissingSibling, Signal, SpawnError, Spawner, sibling_binary,
@@ -17,6 +17,7 @@ use convoy_session::agent::{Assignment, Obituary, Started};
 use tokio::sync::oneshot;
 
 use crate::environment::shared;
+use crate::folders::{Folders, JobFolders};
 use crate::gpus::{Gpus, LentGpu, NoGpu};
 use crate::log_file::LogFile;
 use crate::memory::{Excess, exceeded};
@@ -33,8 +34,9 @@ pub(crate) struct Workplace {
     pub(crate) work_dir: PathBuf,
     /// Absolute; relative paths of a job's spec start here.
     pub(crate) specs_from: PathBuf,
-    /// Absolute; the logs of a job are below its work folder if this is not set.
+    /// Absolute; logs are below `work_dir` if this is not set.
     pub(crate) log_dir: Option<PathBuf>,
+    pub(crate) folders: Folders,
     pub(crate) endpoints: Endpoints,
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
@@ -47,24 +49,11 @@ pub(crate) struct Workplace {
 }
 
 impl Workplace {
-    /// The folder of a job's logs, which need not be there.
-    pub(crate) fn logs_of(&self, job: &JobId) -> PathBuf {
-        match &self.log_dir {
-            Some(log_dir) => log_dir.join(job.as_str()),
-            None => self.work_dir.join(job.as_str()).join("logs"),
-        }
-    }
-
     pub(crate) fn worker_program(&self) -> Result<PathBuf, MissingSibling> {
         match &self.worker_binary {
             Some(named) => Ok(named.clone()),
             None => sibling_binary(WORKER_BINARY),
         }
-    }
-
-    /// Where the curves of jobs go whose specs don't say it: beside their logs.
-    fn curves(&self) -> PathBuf {
-        self.log_dir.as_ref().unwrap_or(&self.work_dir).clone()
     }
 
     /// The spec of a job as it is meant on this node, with absolute paths.
@@ -73,11 +62,6 @@ impl Workplace {
         convoy_documents::expand_home(&mut spec, "job spec")?;
         spec.resolve_paths(&self.specs_from);
         Ok(spec)
-    }
-
-    /// What workers of a job read, with absolute paths; there once one was to be started.
-    pub(crate) fn spec_file(&self, job: &JobId) -> PathBuf {
-        self.work_dir.join(job.as_str()).join("spec.json")
     }
 }
 
@@ -232,15 +216,15 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
 }
 
 async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Running, LaunchError> {
-    let mut spec = workplace.spec(&assignment.spec_json)?;
-    let curves = &mut spec.logging.tensorboard;
-    curves.get_or_insert_with(|| workplace.curves());
+    let spec = workplace.spec(&assignment.spec_json)?;
+    let (job, owner) = (&assignment.worker.job, assignment.owner);
+    let claimed = workplace.folders.claim_aside(job, owner, spec).await?;
+    let spec_file = claimed.spec_file();
+    let JobFolders { work, logs, spec } = claimed;
     let gpu = workplace.gpus.lend(assignment.slot)?;
     let on_gpu = gpu.is_some();
     let environment = environment(&spec, gpu.as_ref(), &workplace.data_plane);
-    let folder = workplace.work_dir.join(assignment.worker.job.as_str());
-    let logs = workplace.logs_of(&assignment.worker.job);
-    convoy_files::ensure_folder(&folder)?;
+    convoy_files::ensure_folder(&work)?;
     convoy_files::ensure_folder(&logs)?;
     let program = workplace.worker_program()?;
     let check = Check {
@@ -254,7 +238,6 @@ async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Runnin
         .preflight
         .ensure(&workplace.spawner, check)
         .await?;
-    let spec_file = workplace.spec_file(&assignment.worker.job);
     let spec_json = spec.to_json()?;
     // The next life of a worker finds it there. To write it again would wait for the disk, and so would all others here: whose workers just
     // ended, their jobs wait to hear that.

@@ -15,6 +15,7 @@ mod chaos;
 mod copies;
 mod environment;
 mod fitness;
+mod folders;
 mod gpus;
 mod interface;
 mod life;
@@ -76,6 +77,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     if let Some(folder) = specs_from {
         settings.workplace.specs_from = folder;
+        settings.workplace.folders.is_prepared = true;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         // The session, the exits and the signals; none of them computes.

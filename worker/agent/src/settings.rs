@@ -11,6 +11,7 @@ use convoy_common::config::AgentConfig;
 use convoy_process::Spawner;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
+use crate::folders::Folders;
 use crate::gpus::Gpus;
 use crate::interface::{address_of, name_of};
 use crate::life::{DataPlane, Workplace};
@@ -104,6 +105,7 @@ fn workplace(
     Ok(Workplace {
         spawner,
         specs_from: work_dir.clone(),
+        folders: Folders::new(work_dir.clone(), log_dir.clone()),
         work_dir,
         log_dir,
         endpoints,

@@ -177,7 +177,7 @@ fn probe_path(root: &Path, job: &JobId, attempt: Attempt) -> PathBuf {
     root.join(job.as_str()).join(format!("probe-a{attempt}"))
 }
 
-fn open(path: &Path) -> io::Result<File> {
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     // A pipe must not make the reader wait for its writer.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     OpenOptions::new()

@@ -5,6 +5,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::copied::Outcome;
 use convoy_state_machine::records::CheckpointKey;
 use convoy_wire as words;
+use convoy_wire::owner::{job_owner, owner_or_assumed};
 use tonic::Status;
 
 use super::incoming::{job_id, malformed};
@@ -17,6 +18,7 @@ pub(super) fn which(which: &KeptCheckpoint) -> v1::KeptCheckpoint {
         generation: which.key.generation.0,
         attempt: Some(words::attempt(which.key.attempt)),
         step: which.key.step.0,
+        owner: Some(job_owner(which.owner)),
     }
 }
 
@@ -49,8 +51,10 @@ pub(super) fn copied(copied: v1::Copied) -> Result<Copied, Status> {
 
 /// As far as it is told: nothing else is needed to delete it.
 fn kept(which: v1::KeptCheckpoint) -> Result<KeptCheckpoint, Status> {
+    let job = job_id(&which.job_id)?;
     Ok(KeptCheckpoint {
-        job: job_id(&which.job_id)?,
+        owner: owner_or_assumed(which.owner, &job, &which.spec_json),
+        job,
         spec_json: which.spec_json.into(),
         key: CheckpointKey {
             generation: Generation(which.generation),

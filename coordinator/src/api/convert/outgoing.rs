@@ -74,15 +74,21 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             may_go,
         }),
         AgentDirective::Shutdown { reason } => ToAgent::Shutdown(v1::Shutdown { reason }),
-        AgentDirective::ReadLog { request, wanted } => ToAgent::ReadLog(v1::ReadLog {
+        AgentDirective::ReadLog {
+            request,
+            wanted,
+            owner,
+        } => ToAgent::ReadLog(v1::ReadLog {
             request,
             what: Some(logs::wanted(&wanted)),
             slice: None,
+            owner: Some(words::owner::job_owner(owner)),
         }),
         AgentDirective::ReadSlice { request, file } => ToAgent::ReadLog(v1::ReadLog {
             request,
             what: None,
             slice: Some(slices::file(file)),
+            owner: None,
         }),
         AgentDirective::Disturb { request, fault } => ToAgent::Disturb(v1::Disturb {
             request,
@@ -101,6 +107,7 @@ fn assignment(desired: DesiredWorker) -> v1::Assignment {
         worker: Some(words::worker_ref(&desired.worker)),
         slot: desired.slot.0,
         spec_json: desired.spec_json.to_string(),
+        owner: Some(words::owner::job_owner(desired.owner)),
     }
 }
 

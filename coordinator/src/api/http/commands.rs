@@ -82,6 +82,7 @@ pub(super) async fn submit(
         spec: spec.map_err(|errors| Refusal::invalid(errors.to_string()))?,
         workers,
     });
+    api.await_first_version().await?;
     let job = api
         .ask(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
         .await?;

@@ -131,16 +131,20 @@ impl FileReads {
         now: Moment,
     ) {
         let worker = wanted.worker.clone();
-        let (node, has_ended) = match cluster.current_worker(&worker) {
+        let (node, has_ended, owner) = match cluster.current_worker(&worker) {
             Err(refusal) => return reply.give(Err(Refused::State(refusal))),
-            Ok((_, assigned)) => {
+            Ok((job, assigned)) => {
                 let has_ended = match assigned.process {
                     WorkerProcess::Ended(_) => true,
                     WorkerProcess::Assigned
                     | WorkerProcess::Started { .. }
                     | WorkerProcess::Evicted { .. } => false,
                 };
-                (assigned.node.clone(), has_ended)
+                (
+                    assigned.node.clone(),
+                    has_ended,
+                    job.owner_on(&assigned.node),
+                )
             }
         };
         let question = Question {
@@ -149,7 +153,11 @@ impl FileReads {
             since: now,
             reply,
         };
-        let directive = |request| AgentDirective::ReadLog { request, wanted };
+        let directive = |request| AgentDirective::ReadLog {
+            request,
+            wanted,
+            owner,
+        };
         self.ask(question, directive, cluster, sessions);
     }
 

@@ -132,6 +132,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
     Job {
         id,
         number,
+        owner_token: None,
         spec,
         wanted,
         phase: JobPhase::Waiting,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use convoy_common::limits::MAX_LOG_READS;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_wire::owner::parse_job_owner;
 use tokio::time::timeout;
 
 use super::{Agent, Event};
@@ -28,6 +29,7 @@ impl Agent {
             request,
             what,
             slice,
+            owner,
         }: v1::ReadLog,
     ) {
         let Ok(reading) = Arc::clone(&self.log_reads).try_acquire_owned() else {
@@ -38,7 +40,7 @@ impl Agent {
         tokio::task::spawn_blocking(move || {
             let part = match slice {
                 Some(slice) => slice_part::read(slice).map_err(|error| format!("{error:#}")),
-                None => read_log(&workplace, what),
+                None => read_log(&workplace, what, owner),
             };
             // The agent receives as long as it sends.
             let _ = events.send(Event::LogRead {
@@ -136,8 +138,15 @@ impl Agent {
     }
 }
 
-fn read_log(workplace: &Workplace, what: Option<v1::ReadLogRequest>) -> Result<LogPart, String> {
+fn read_log(
+    workplace: &Workplace,
+    what: Option<v1::ReadLogRequest>,
+    owner: Option<v1::JobOwner>,
+) -> Result<LogPart, String> {
     let (worker, from) = wire::parse_log_wanted(what).map_err(|error| error.to_string())?;
-    let folder = workplace.logs_of(&worker.job);
+    let folder = workplace
+        .folders
+        .logs(&worker.job, owner.map(parse_job_owner));
+    let folder = folder.map_err(|error| error.to_string())?;
     log_part::read(&folder, &worker, from).map_err(|error| error.to_string())
 }

@@ -230,6 +230,7 @@ pub(crate) fn assignment_with(
     v1::Assignment {
         worker: Some(worker(id, incarnation)),
         slot: id,
+        owner: Some(v1::JobOwner::default()),
         spec_json: serde_json::json!({
             "name": "toy",
             "model": {"name": "small_cnn", "classes": 10},

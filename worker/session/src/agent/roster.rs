@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use convoy_common::ids::{Incarnation, JobId, SlotIndex, WorkerId, WorkerRef};
+use convoy_common::owner::{JobOwner, OwnerToken};
 
 /// A worker that should run here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub struct Assignment {
     pub slot: SlotIndex,
     /// The spec of its job.
     pub spec_json: String,
+    /// Finds the folders of its job.
+    pub owner: JobOwner,
 }
 
 /// A worker whose process runs.
@@ -81,6 +84,8 @@ pub struct Roster {
     lives: BTreeMap<WorkerRef, Life>,
     /// The newest incarnation that was ever started of each worker: this one and older ones are never started again.
     newest: BTreeMap<(JobId, WorkerId), Incarnation>,
+    /// Which of the jobs with an id the other fields are about.
+    tokens: BTreeMap<JobId, OwnerToken>,
     /// Workers that should not run any more, and whose ends the coordinator waits for.
     departing: Vec<WorkerRef>,
     /// The ends that the coordinator may not know of: kept while it still names the worker.
@@ -93,6 +98,8 @@ struct Life {
     /// Set once the process runs.
     started: Option<Started>,
     stopping: bool,
+    /// Another job has taken its id, so the coordinator must not hear of it.
+    is_superseded: bool,
 }
 
 impl Roster {
@@ -105,6 +112,7 @@ impl Roster {
             leaving: false,
             lives: BTreeMap::new(),
             newest: BTreeMap::new(),
+            tokens: BTreeMap::new(),
             departing: Vec::new(),
             obituaries: BTreeMap::new(),
         }
@@ -133,6 +141,9 @@ impl Roster {
         if self.leaving {
             return Vec::new();
         }
+        for assignment in &desired {
+            self.forget_other_job(&assignment.worker.job, assignment.owner.token);
+        }
         self.desired = desired;
         let (desired, departing) = (&self.desired, &self.departing);
         self.obituaries
@@ -143,6 +154,9 @@ impl Roster {
     /// The process of a worker runs.
     pub fn started(&mut self, started: Started) -> Vec<Action> {
         if let Some(life) = self.lives.get_mut(&started.worker) {
+            if life.is_superseded {
+                return Vec::new();
+            }
             life.started = Some(started.clone());
         }
         vec![Action::ReportStarted(started)]
@@ -150,7 +164,10 @@ impl Roster {
 
     /// The process of a worker was waited for, or could not be started.
     pub fn ended(&mut self, obituary: Obituary) -> Vec<Action> {
-        self.lives.remove(&obituary.worker);
+        let life = self.lives.remove(&obituary.worker);
+        if life.is_some_and(|life| life.is_superseded) {
+            return self.reconcile();
+        }
         let mut actions = vec![Action::ReportEnded(obituary.clone())];
         self.obituaries.insert(obituary.worker.clone(), obituary);
         actions.extend(self.reconcile());
@@ -181,6 +198,20 @@ impl Roster {
         self.lives.is_empty()
     }
 
+    /// A new cluster gives out the same job ids and incarnations as the one before it.
+    fn forget_other_job(&mut self, job: &JobId, token: OwnerToken) {
+        let before = self.tokens.insert(job.clone(), token);
+        if before.is_none_or(|before| before == token) {
+            return;
+        }
+        self.newest.retain(|(id, _), _| id != job);
+        self.obituaries.retain(|worker, _| worker.job != *job);
+        let lives = self.lives.iter_mut();
+        for (_, life) in lives.filter(|(worker, _)| worker.job == *job) {
+            (life.is_superseded, life.started) = (true, None);
+        }
+    }
+
     fn reconcile(&mut self) -> Vec<Action> {
         let mut actions = self.stop_unwanted();
         for assignment in self.desired.clone() {
@@ -206,7 +237,7 @@ impl Roster {
     fn stop_unwanted(&mut self) -> Vec<Action> {
         let mut actions = Vec::new();
         for (worker, life) in &mut self.lives {
-            if !life.stopping && !names(&self.desired, worker) {
+            if !life.stopping && (life.is_superseded || !names(&self.desired, worker)) {
                 life.stopping = true;
                 actions.push(Action::Stop(worker.clone()));
             }
@@ -250,6 +281,7 @@ impl Roster {
             slot: assignment.slot,
             started: None,
             stopping: false,
+            is_superseded: false,
         };
         self.lives.insert(assignment.worker.clone(), life);
     }

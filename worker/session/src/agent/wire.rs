@@ -3,6 +3,7 @@
 use convoy_common::ids::{SlotIndex, WorkerRef};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_wire::owner::owner_or_assumed;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
 use super::{Assignment, Obituary, Started};
@@ -15,8 +16,10 @@ pub fn parse_desired(
     desired: v1::DesiredWorkers,
 ) -> Result<(Vec<Assignment>, Vec<WorkerRef>, bool), MalformedMessage> {
     let workers = desired.workers.into_iter().map(|assignment| {
+        let worker = parse_worker_ref(assignment.worker.as_ref())?;
         Ok(Assignment {
-            worker: parse_worker_ref(assignment.worker.as_ref())?,
+            owner: owner_or_assumed(assignment.owner, &worker.job, &assignment.spec_json),
+            worker,
             slot: SlotIndex(assignment.slot),
             spec_json: assignment.spec_json,
         })

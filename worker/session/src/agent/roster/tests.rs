@@ -13,6 +13,7 @@ fn assigned(id: u32, incarnation: u64, slot: u32) -> Assignment {
         worker: worker(id, incarnation),
         slot: SlotIndex(slot),
         spec_json: "{}".to_owned(),
+        owner: JobOwner::from_spec(&worker(id, incarnation).job, "{}"),
     }
 }
 
@@ -212,4 +213,18 @@ fn end_of_a_worker_that_should_not_run_is_reported_also_if_it_never_did() {
     assert_eq!(roster.depart(vec![worker(2, 3)]), told[1..]);
     let late = [desired, vec![assigned(2, 3, 1)]].concat();
     assert_eq!(roster.desire(late), [], "nor is it ever started");
+}
+
+#[test]
+fn worker_of_another_job_with_the_same_id_starts_after_the_first_has_ended_unreported() {
+    let mut roster = Roster::new(1);
+    roster.desire(vec![assigned(0, 1, 0)]);
+    roster.started(started(0, 1));
+    let mut other = assigned(0, 1, 0);
+    other.owner.token = OwnerToken(7);
+    let stop = Action::Stop(worker(0, 1));
+    assert_eq!(roster.desire(vec![other.clone()]), [stop]);
+    assert_eq!(roster.session_opened(), []);
+    let ended = unborn(worker(0, 1), "exit code 0".to_owned());
+    assert_eq!(roster.ended(ended), [Action::Start(other)]);
 }

@@ -1,0 +1,89 @@
+//! What distinguishes the files of two jobs that have the same id.
+//!
+//! A job id is unique only within one history of one cluster. Another cluster, `convoy run`, or a
+//! cluster that was recovered from a backup can give out the same id again.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::JobId;
+
+/// Identifies one job among all that have its id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct OwnerToken(pub u64);
+
+impl OwnerToken {
+    /// The 64-bit FNV-1a hash of `parts`, each preceded by its length. Tokens are stored in the
+    /// replicated state and on disks, so this function must never change.
+    #[must_use]
+    pub fn from_parts(parts: &[&[u8]]) -> Self {
+        let bytes = parts.iter().flat_map(|part| {
+            let length = (part.len() as u64).to_le_bytes();
+            length.into_iter().chain(part.iter().copied())
+        });
+        Self(bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        }))
+    }
+
+    /// The token of a job that was submitted before cluster version 5 and so was given none.
+    #[must_use]
+    pub fn from_spec(job: &JobId, spec_json: &str) -> Self {
+        Self::from_parts(&[job.as_str().as_bytes(), spec_json.as_bytes()])
+    }
+}
+
+impl fmt::Display for OwnerToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Whether a job may take over a folder of its name that holds files but names no owner. Older
+/// builds leave such folders, for this job or for another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Adoption {
+    /// The job has written nothing there, so the files are another job's.
+    Never,
+    /// Unless the folder holds a final checkpoint, which this job has not written.
+    Unfinished,
+    /// Whatever the folder holds.
+    Always,
+}
+
+/// What a node needs to find the folders of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JobOwner {
+    /// Written into each folder that the job claims.
+    pub token: OwnerToken,
+    /// Applies to the folder of its checkpoints.
+    pub checkpoints: Adoption,
+    /// Applies to the folders of its spec, logs and curves.
+    pub logs: Adoption,
+}
+
+impl JobOwner {
+    /// The owner to assume when the coordinator is of an older build and sends none.
+    #[must_use]
+    pub fn from_spec(job: &JobId, spec_json: &str) -> Self {
+        Self {
+            token: OwnerToken::from_spec(job, spec_json),
+            checkpoints: Adoption::Always,
+            logs: Adoption::Always,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_keep_their_values_and_respect_the_borders_of_parts() {
+        let token = OwnerToken::from_parts(&[b"ab", b"c"]);
+        assert_eq!(token.to_string(), "7e60470bf599cad6");
+        assert_ne!(token, OwnerToken::from_parts(&[b"a", b"bc"]));
+    }
+}

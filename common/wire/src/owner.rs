@@ -1,0 +1,41 @@
+//! The owner of a job's folders, between its wire form and its type.
+
+use convoy_common::ids::JobId;
+use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
+use convoy_proto::v1;
+
+/// The wire form.
+#[must_use]
+pub fn job_owner(owner: JobOwner) -> v1::JobOwner {
+    let adoption = |adoption| match adoption {
+        Adoption::Never => v1::Adoption::Never,
+        Adoption::Unfinished => v1::Adoption::Unfinished,
+        Adoption::Always => v1::Adoption::Always,
+    };
+    v1::JobOwner {
+        token: owner.token.0,
+        checkpoints: adoption(owner.checkpoints).into(),
+        logs: adoption(owner.logs).into(),
+    }
+}
+
+/// An unknown kind of adoption is read as none, which touches no other job's files.
+#[must_use]
+pub fn parse_job_owner(owner: v1::JobOwner) -> JobOwner {
+    let adoption = |adoption| match adoption {
+        v1::Adoption::Never => Adoption::Never,
+        v1::Adoption::Unfinished => Adoption::Unfinished,
+        v1::Adoption::Always => Adoption::Always,
+    };
+    JobOwner {
+        token: OwnerToken(owner.token),
+        checkpoints: adoption(owner.checkpoints()),
+        logs: adoption(owner.logs()),
+    }
+}
+
+/// The same for a message that carries the spec, and no owner if it is from an older build.
+#[must_use]
+pub fn owner_or_assumed(owner: Option<v1::JobOwner>, job: &JobId, spec_json: &str) -> JobOwner {
+    owner.map_or_else(|| JobOwner::from_spec(job, spec_json), parse_job_owner)
+}
