@@ -18,11 +18,16 @@ pub(crate) const BATCHES_AHEAD_PER_SHARD: usize = 3;
 pub(crate) const DATA_THREADS: usize = 1;
 /// The same where they decode photographs for a GPU: one decodes about a hundred a second.
 const DECODING_THREADS: usize = 8;
-/// Evaluation needs no gradients, so that its batches are bound by the cache, not by memory.
-const EVALUATION_BATCH: u64 = 250;
+/// Larger batches of a classifier outgrow the CPU's caches, and are evaluated no faster.
+const MAX_EVALUATION_BATCH: u64 = 250;
 
 /// How test and validation split are cut.
+///
+/// No batch is larger than a data shard of a step, so evaluation fits into the memory in which
+/// training does, on any device. The size follows from the spec alone: results don't depend on the
+/// number of workers.
 pub(super) fn evaluation(loaded: &Loaded) -> Evaluation {
+    let shard = loaded.plan.largest_shard();
     Evaluation {
         samples: loaded.splits.test.len() as u64,
         validation_samples: loaded
@@ -31,9 +36,9 @@ pub(super) fn evaluation(loaded: &Loaded) -> Evaluation {
             .as_ref()
             .map_or(0, |split| split.len() as u64),
         micro_batch: match loaded.trainer.task() {
-            // Masks and feature maps of their size take more memory, and some losses depend on the batch.
-            Some(_) => loaded.plan.largest_shard(),
-            None => EVALUATION_BATCH,
+            // Some losses depend on the batch.
+            Some(_) => shard,
+            None => shard.min(MAX_EVALUATION_BATCH),
         },
     }
 }
