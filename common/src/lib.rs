@@ -9,6 +9,7 @@ pub mod config;
 pub mod course;
 pub mod digest;
 pub mod document;
+pub mod exit;
 pub mod goodput;
 pub mod ids;
 pub mod impostor;

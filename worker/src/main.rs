@@ -10,6 +10,7 @@ mod convert;
 mod door;
 mod line;
 mod network;
+mod out_of_memory;
 mod predict;
 mod replica;
 mod room;
@@ -33,7 +34,7 @@ fn main() -> ExitCode {
         Err(error) => {
             // The agent passes on the last lines of this process, so that they must say everything.
             notice(format_args!("error: {error:#}"));
-            ExitCode::FAILURE
+            out_of_memory::exit_code(&format!("{error:#}"))
         }
     }
 }
@@ -51,6 +52,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Mode::Work(mut work) => {
             let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
             label.set(format!("worker {}", work.me.worker));
+            out_of_memory::watch_panics();
             let ends = hear_ends(parent)?;
             check::library(work.processor)?;
             let runtime = tokio::runtime::Builder::new_multi_thread()

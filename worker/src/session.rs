@@ -255,7 +255,10 @@ impl Worker<'_> {
     /// coordinator must not wait for its reason.
     async fn finish(mut self, end: End, link: Link<WorkerSide>) -> anyhow::Result<()> {
         self.leave("the worker ends");
-        if let End::Failed { reason } = &end {
+        // Lack of memory goes by the exit code and the agent, like a kill for it.
+        if let End::Failed { reason } = &end
+            && !crate::out_of_memory::is_cause_of(reason)
+        {
             self.report(convert::failed(reason.clone())).await;
         }
         drop(self.reporter);

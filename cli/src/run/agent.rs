@@ -123,6 +123,7 @@ fn unknown_exit() -> ExitDescription {
     ExitDescription {
         clean: false,
         how: "ended, but how is unknown".to_owned(),
+        status: None,
     }
 }
 

@@ -360,6 +360,7 @@ mod tests {
         let how = ExitDescription {
             clean: false,
             how: "killed by signal 9 (SIGKILL)".to_owned(),
+            status: None,
         };
         let reason = agent_reason(
             42,

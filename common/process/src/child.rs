@@ -193,6 +193,7 @@ impl Child {
             Err(error) => ExitDescription {
                 clean: false,
                 how: format!("ended, but how is unknown: {error}"),
+                status: None,
             },
         };
         *exit = Some(described.clone());

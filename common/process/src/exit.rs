@@ -11,6 +11,8 @@ pub struct ExitDescription {
     pub clean: bool,
     /// "exit code 3", "killed by signal 9 (SIGKILL)".
     pub how: String,
+    /// What to decide by; none where the kernel did not say.
+    pub status: Option<ExitStatus>,
 }
 
 impl fmt::Display for ExitDescription {
@@ -39,6 +41,7 @@ impl From<ExitStatus> for ExitDescription {
         Self {
             clean: status.success(),
             how,
+            status: Some(status),
         }
     }
 }

@@ -10,6 +10,7 @@ mod beginning;
 mod collective;
 mod comparisons;
 mod context;
+mod deaths;
 mod ending;
 mod poison;
 mod progress;
@@ -32,6 +33,7 @@ use crate::config::ms;
 use activity::Activities;
 use attempts::Attempts;
 use comparisons::Comparisons;
+use deaths::DeathWatch;
 use ending::Ending;
 use progress::LiveProgress;
 use recovery::Recovery;
@@ -57,6 +59,7 @@ pub(super) struct LiveJob {
     activities: Activities,
     /// What its members said of what should be the same for all.
     comparisons: Comparisons,
+    deaths: DeathWatch,
     progress: LiveProgress,
     /// Evaluations and checkpoints that are not in the state yet.
     results: Results,

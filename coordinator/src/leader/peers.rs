@@ -3,6 +3,7 @@
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::node::Withheld;
+use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Answer, Command};
 
 use super::jobs::check_life;
@@ -108,7 +109,13 @@ impl<L: Log> Leader<L> {
                 };
                 self.proposals.propose(command, Waiting::Nobody);
             }
-            AgentReport::Exited { worker, obituary } => {
+            AgentReport::Exited {
+                worker,
+                mut obituary,
+            } => {
+                if self.cluster.version() < ClusterVersion::PORTABLE {
+                    obituary.cause = None;
+                }
                 tracing::info!(%worker, how = %obituary.how, clean = obituary.clean, "worker ended");
                 self.sessions.expect_no_more(&Peer::Worker(worker.clone()));
                 if let Some((job, mut cx)) = self.job(&worker.job) {

@@ -5,6 +5,7 @@
 
 use convoy_common::ids::{NodeId, WorkerId};
 
+use crate::deaths::cure_suffix;
 use crate::job::{Job, Obituary};
 use crate::limits::MAX_EVIDENCE;
 use crate::suspicion::Suspicion;
@@ -326,6 +327,7 @@ fn describe_end(job: &Job, worker: WorkerId, obituary: &Obituary) -> String {
         clean,
         last_lines,
         log_path,
+        cause: _,
     } = obituary;
     let who = name(job, worker);
     let verb = if *pid == 0 || how.starts_with("ended") {
@@ -347,7 +349,8 @@ fn describe_end(job: &Job, worker: WorkerId, obituary: &Obituary) -> String {
     } else {
         format!("; its log is {log_path}")
     };
-    let mut reason = format!("{who} {verb}{how}{early}{at}{log}");
+    let cure = cure_suffix(&job.id, obituary.cause());
+    let mut reason = format!("{who} {verb}{how}{early}{at}{cure}{log}");
     for line in last_lines {
         reason.push_str("\n  ");
         reason.push_str(line);

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use convoy_common::ids::{WorkerId, WorkerRef};
 
-use crate::job::Job;
+use crate::deaths::cure_suffix;
+use crate::job::{Job, WorkerProcess};
 
 /// Most lives of a worker that may end one after the other before one of them becomes a member.
 pub const MAX_FAILED_STARTS: u32 = 3;
@@ -89,8 +90,14 @@ pub fn hopeless(job: &Job) -> Option<String> {
         .iter()
         .max_by_key(|(_, known)| known.incarnation)?;
     let how = last.gone().unwrap_or_default();
+    let cure = match &last.process {
+        WorkerProcess::Ended(obituary) => cure_suffix(&job.id, obituary.cause()),
+        WorkerProcess::Assigned | WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. } => {
+            String::new()
+        }
+    };
     Some(format!(
-        "no worker gets as far as to be a member: each ended {} times in a row before; worker {id} on node {} last: {how}",
+        "no worker gets as far as to be a member: each ended {} times in a row before; worker {id} on node {} last: {how}{cure}",
         last.failed_starts + 1,
         last.node
     ))

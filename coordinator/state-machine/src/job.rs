@@ -1,6 +1,7 @@
 //! One training run as the state machine holds it.
 
 mod endings;
+mod obituary;
 mod phase;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
 use crate::curve::Curve;
+use crate::deaths::Deaths;
 use crate::numerics::{Barred, NumericsClass};
 use crate::planned::Planned;
 use crate::records::{
@@ -23,6 +25,7 @@ use crate::spec::StoredSpec;
 use crate::suspicion::Suspicion;
 
 pub use endings::Endings;
+pub use obituary::Obituary;
 pub use phase::{JobPhase, PhaseName};
 
 /// One training run.
@@ -89,6 +92,9 @@ pub struct Job {
     /// Crashes of members that came one after the other without a step between them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crashes: Option<Crashes>,
+    /// Losses of members since it last made new progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deaths: Option<Box<Deaths>>,
     /// Why the next generation is not formed although all are heard, if it is not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspicion: Option<Suspicion>,
@@ -190,21 +196,6 @@ pub enum WorkerProcess {
     },
     /// It is gone, and its slot is free.
     Ended(Obituary),
-}
-
-/// How a worker's process ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Obituary {
-    /// 0 when it could not be started at all.
-    pub pid: u32,
-    /// In words: "exit code 1", "killed by signal 9 (SIGKILL)", "could not be started: ...".
-    pub how: String,
-    /// Whether it said itself that it was done.
-    pub clean: bool,
-    /// The last lines of its log, oldest first.
-    pub last_lines: Vec<String>,
-    /// Its log on its node.
-    pub log_path: String,
 }
 
 impl AssignedWorker {

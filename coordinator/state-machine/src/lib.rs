@@ -21,6 +21,7 @@ pub mod command;
 pub mod copies;
 pub mod crew;
 pub mod curve;
+pub mod deaths;
 pub mod dispute;
 pub mod event;
 pub mod goodput;

@@ -77,6 +77,16 @@ pub const MAX_MEMBERSHIPS: usize = 64;
 /// Crashes of a job at one step that are counted: with so many it fails.
 pub const MAX_CRASHES: usize = 3;
 
+/// Generations that lose a member without new progress, with which a job fails. Well beyond what
+/// bad luck with spot nodes does to a job that would get on.
+pub const MAX_DEATHS: u32 = 10;
+
+/// The same where members run out of memory: once may be a neighbour's fault, and so may twice.
+pub const MAX_DEATHS_OUT_OF_MEMORY: u32 = 3;
+
+/// How the last of them died, in one sentence. Longer ones are cut.
+pub const MAX_DEATH_BYTES: usize = 1 << 10;
+
 /// Checkpoints kept of a job. Older ones stay on disk, each with its own manifest.
 pub const MAX_CHECKPOINTS: usize = 32;
 

@@ -108,6 +108,7 @@ pub(crate) fn cut_obituary(obituary: Obituary) -> Obituary {
         clean,
         mut last_lines,
         log_path,
+        cause,
     } = obituary;
     last_lines.drain(..last_lines.len().saturating_sub(MAX_LAST_LINES));
     let lines = last_lines.into_iter();
@@ -117,6 +118,7 @@ pub(crate) fn cut_obituary(obituary: Obituary) -> Obituary {
         clean,
         last_lines: lines.map(|line| cut(line, MAX_LAST_LINE_BYTES)).collect(),
         log_path: cut_path(log_path),
+        cause,
     }
 }
 

@@ -5,9 +5,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use convoy_client::Endpoints;
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_process::{
@@ -17,10 +18,12 @@ use convoy_session::agent::{Assignment, Obituary, Started};
 use tokio::sync::oneshot;
 
 use crate::environment::shared;
+use crate::exit_cause::Observed;
 use crate::folders::{Folders, JobFolders};
 use crate::gpus::{Gpus, LentGpu, NoGpu};
 use crate::log_file::LogFile;
 use crate::memory::{Excess, exceeded};
+use crate::oom_kills::OomKills;
 use crate::preflight::{Check, CheckFailure, Environment, GPU_FLAG, Preflight};
 
 /// The worker's name beside the agent's.
@@ -138,7 +141,7 @@ pub(crate) async fn live(
         log_path: running.log.path.clone(),
     };
     started(begun, running.child.clone());
-    let mut excess = None;
+    let (mut excess, mut oom_kills) = (None, OomKills::new());
     let exit = tokio::select! {
         biased;
         exit = &mut running.exited => exit,
@@ -147,6 +150,7 @@ pub(crate) async fn live(
             running.exited.await
         }
         never = running.log.kept_short() => match never {},
+        never = oom_kills.watch() => match never {},
         exceeded = exceeded(pid, workplace.memory_limit_mib) => {
             excess = end_for(exceeded, worker, &running.child);
             running.exited.await
@@ -157,16 +161,20 @@ pub(crate) async fn live(
     if let Some(gpu) = running.gpu.filter(|_| !exit.clean) {
         gpu.suspect();
     }
-    let how = match excess {
-        Some(excess) => format!("{excess}: {}", exit.how),
-        None => exit.how,
+    let last_lines = running.log.last_lines();
+    let observed = Observed {
+        exit: &exit,
+        excess,
+        follows_oom_kill: oom_kills.explains_kill(Instant::now()),
+        last_lines: &last_lines,
     };
+    let (cause, how) = observed.explain();
     Obituary {
         worker: worker.clone(),
         pid: Some(pid),
         how,
-        clean: exit.clean,
-        last_lines: running.log.last_lines(),
+        cause,
+        last_lines,
         log_path: Some(running.log.path),
     }
 }
@@ -209,7 +217,7 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
         worker: worker.clone(),
         pid: None,
         how,
-        clean: false,
+        cause: ExitCause::NotStarted,
         last_lines,
         log_path,
     }

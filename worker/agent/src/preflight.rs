@@ -237,6 +237,7 @@ mod tests {
         let exit = ExitDescription {
             clean: false,
             how: "exit code 1".to_owned(),
+            status: None,
         };
         let lines: Vec<_> = output.lines().map(str::to_owned).collect();
         assert_eq!(

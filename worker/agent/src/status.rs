@@ -9,6 +9,7 @@ mod metrics;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use convoy_common::exit::ExitCause;
 use convoy_session::agent::Obituary;
 
 use crate::fitness::Withheld;
@@ -67,7 +68,7 @@ impl Seen {
 
     /// A process ended, or could not be started.
     pub(crate) fn worker_ended(&mut self, obituary: &Obituary) {
-        match obituary.clean {
+        match obituary.cause == ExitCause::Completed {
             true => self.workers_ended += 1,
             false => self.workers_failed += 1,
         }

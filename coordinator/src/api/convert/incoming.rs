@@ -144,6 +144,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 clean,
                 last_lines,
                 log_path,
+                cause,
             }) => AgentReport::Exited {
                 worker: words::parse_worker_ref(worker.as_ref()).map_err(malformed)?,
                 obituary: Obituary {
@@ -152,6 +153,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                     clean,
                     last_lines,
                     log_path,
+                    cause: words::exit::parse_exit_cause(cause),
                 },
             },
             FromAgent::Leaving(v1::AgentLeaving { reason }) => AgentReport::Leaving { reason },

@@ -299,7 +299,8 @@ impl LiveJob {
 
     /// Why a job that outlives its workers can't go on all the same.
     pub(super) fn note_hopeless(&mut self, cx: &mut Context<'_>) {
-        if let Some(reason) = poisoned(cx.job).or_else(|| hopeless(cx.job)) {
+        let reason = poisoned(cx.job).or_else(|| hopeless(cx.job));
+        if let Some(reason) = reason.or_else(|| self.deaths.failure(cx)) {
             self.note_once(cx, Cause::Decided(reason));
         }
     }

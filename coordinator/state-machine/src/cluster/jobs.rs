@@ -154,6 +154,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         checkpoints: Vec::new(),
         released: Vec::new(),
         crashes: None,
+        deaths: None,
         suspicion: None,
         annotations: BTreeMap::new(),
         times: JobTimes::default(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
 use convoy_common::limits::MAX_SLOTS;
 
@@ -173,7 +174,11 @@ impl Cluster {
             clean: false,
             last_lines: Vec::new(),
             log_path: known.map_or_else(String::new, |(_, known)| known.log_path().to_owned()),
+            cause: (self.version >= ClusterVersion::PORTABLE).then_some(ExitCause::Killed),
         };
+        if known.is_some_and(|(_, assigned)| assigned.is_live()) {
+            self.count_death(worker, ExitCause::Killed, &obituary.how);
+        }
         self.note_order(worker);
         self.jobs.end_worker(worker, obituary);
     }

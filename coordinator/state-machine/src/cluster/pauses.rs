@@ -45,7 +45,8 @@ impl Cluster {
         if is_over && open >= MAX_OPEN_JOBS {
             return Err(Refusal::TooManyOpenJobs { open });
         }
-        self.changed_job(id)?.paused = None;
+        let job = self.changed_job(id)?;
+        (job.paused, job.deaths) = (None, None);
         if is_over {
             self.reopen(id)?;
         }

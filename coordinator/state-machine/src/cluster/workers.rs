@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
 
 use super::Cluster;
@@ -12,6 +13,7 @@ use crate::limits::MAX_CRASHES;
 use crate::node::NodeState;
 use crate::refusal::Refusal;
 use crate::text::{cut_obituary, cut_path};
+use crate::version::ClusterVersion;
 
 impl Cluster {
     /// Whether a job outlives its workers: it has a state that is worth keeping. Until then their end tells of a fault in the job or its
@@ -217,16 +219,33 @@ impl Cluster {
             return Ok(Outcome::Unchanged);
         }
         let mut obituary = obituary;
+        let is_live = assigned.is_live();
         if let WorkerProcess::Evicted { reason, .. } = &assigned.process {
             // What its agent did then says nothing about why.
             obituary.how = format!("{reason} ({})", obituary.how);
         }
-        if self.is_elastic() && is_crash(&obituary) && assigned.is_live() {
+        let cause = obituary.cause();
+        if self.is_elastic() && cause.is_crash() && is_live {
             self.count_crash(worker);
+        }
+        // One that is short of memory may fall silent first, and be evicted for that.
+        if is_live || cause.memory_limit().is_some() {
+            self.count_death(worker, cause, &obituary.how);
         }
         self.note_order(worker);
         self.jobs.end_worker(worker, cut_obituary(obituary));
         Ok(Outcome::Done)
+    }
+
+    /// Counts the loss of a worker, unless it was to leave.
+    pub(super) fn count_death(&mut self, worker: &WorkerRef, cause: ExitCause, how: &str) {
+        if self.version < ClusterVersion::PORTABLE || self.why_leaves(worker).is_some() {
+            return;
+        }
+        let job = self.jobs.get_mut(&worker.job);
+        if let Some(job) = job.filter(|job| !job.phase.is_over()) {
+            job.count_death(worker, cause, how);
+        }
     }
 
     /// A member ended by itself: the same data may end the next one too.
@@ -275,6 +294,7 @@ impl Cluster {
         if !assigned.is_live() {
             return Ok(Outcome::Unchanged);
         }
+        self.count_death(worker, ExitCause::Killed, &reason);
         let job = self.changed_job(&worker.job)?;
         // The others may find each other now.
         job.suspicion = None;
@@ -293,15 +313,4 @@ impl Cluster {
             assigned.is_drained = true;
         }
     }
-}
-
-/// Whether a process ended by itself. Who kills from outside, be it a person or a machine that is short of memory, says nothing
-/// about the data.
-fn is_crash(obituary: &Obituary) -> bool {
-    let from_outside = ["(SIGKILL)", "(SIGTERM)"];
-    !obituary.clean
-        && obituary.pid != 0
-        && !from_outside
-            .iter()
-            .any(|signal| obituary.how.contains(signal))
 }

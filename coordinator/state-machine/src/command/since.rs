@@ -11,6 +11,9 @@ impl Command {
             // Always: how else would the version rise.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
+            Self::WorkerEnded { obituary, .. } if obituary.cause.is_some() => {
+                ClusterVersion::PORTABLE
+            }
             Self::PauseJob { .. }
             | Self::ResumeJob { .. }
             | Self::CopyKept { .. }

@@ -201,6 +201,7 @@ pub(super) fn killed() -> Obituary {
         clean: false,
         last_lines: vec!["last words".to_owned()],
         log_path: "/logs/worker-0.log".to_owned(),
+        cause: None,
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) fn stories() -> Vec<Vec<u8>> {
         clean: false,
         last_lines: vec!["the last line".to_owned()],
         log_path: "/logs/1".to_owned(),
+        cause: v1::ExitCause::Killed.into(),
     }));
     lost.answer_all();
     whole.end();

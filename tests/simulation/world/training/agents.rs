@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
@@ -267,7 +268,10 @@ impl World {
         let node = agent.node;
         if agent.lives.get(worker).is_none_or(|life| life.is_stopped) {
             let how = "could not be started: it was stopped before it ran";
-            return self.buried(process, obituary(worker, None, (how, false)));
+            return self.buried(
+                process,
+                obituary(worker, None, (how, ExitCause::NotStarted)),
+            );
         }
         let begun = self.worker_begins(process, node, worker);
         let Some(agent) = self.agents.get_mut(&process) else {
@@ -308,12 +312,12 @@ impl World {
     }
 }
 
-fn obituary(worker: &WorkerRef, pid: Option<u32>, (how, clean): (&str, bool)) -> Obituary {
+fn obituary(worker: &WorkerRef, pid: Option<u32>, (how, cause): (&str, ExitCause)) -> Obituary {
     Obituary {
         worker: worker.clone(),
         pid,
         how: how.to_owned(),
-        clean,
+        cause,
         last_lines: Vec::new(),
         log_path: pid.map(|_| LOG.into()),
     }

@@ -1,5 +1,6 @@
 //! What goes wrong, until it doesn't any more.
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Generation, Phase, WorkerRef};
 use convoy_membership::Report;
 use convoy_state_machine::command::AgentRef;
@@ -41,12 +42,12 @@ pub(crate) enum Mending {
 }
 
 impl Fate {
-    /// As an agent tells it, and whether that is a clean end.
-    pub(crate) fn told(self) -> (&'static str, bool) {
+    /// As an agent tells it, and its cause.
+    pub(crate) fn told(self) -> (&'static str, ExitCause) {
         match self {
-            Self::Killed | Self::Vanished => ("killed by signal 9 (SIGKILL)", false),
-            Self::Exit => ("exit code 0", true),
-            Self::Refused => ("exit code 1", false),
+            Self::Killed | Self::Vanished => ("killed by signal 9 (SIGKILL)", ExitCause::Killed),
+            Self::Exit => ("exit code 0", ExitCause::Completed),
+            Self::Refused => ("exit code 1", ExitCause::Failed),
         }
     }
 

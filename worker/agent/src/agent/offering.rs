@@ -51,7 +51,7 @@ impl Agent {
 
     /// A worker that ended by itself without being asked may have met something that the next one meets too.
     pub(super) fn doubt_after(&mut self, obituary: &Obituary) {
-        if !obituary.clean && obituary.ended_by_itself() {
+        if obituary.has_failed() {
             self.begin_trial();
         }
     }

@@ -190,6 +190,10 @@ async fn worker_that_uses_too_much_memory_is_ended_with_the_reason_and_its_neigh
     let exited = session.exited().await;
     assert_eq!(exited.worker, Some(worker(0, 1)));
     assert!(!exited.clean);
+    assert_eq!(
+        exited.cause(),
+        convoy_proto::v1::ExitCause::OutOfMemoryAgent
+    );
     let how = exited.how;
     assert!(
         how.starts_with("it used ")

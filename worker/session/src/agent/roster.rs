@@ -9,6 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Incarnation, JobId, SlotIndex, WorkerId, WorkerRef};
 use convoy_common::owner::{JobOwner, OwnerToken};
 
@@ -45,8 +46,8 @@ pub struct Obituary {
     pub pid: Option<u32>,
     /// How it ended, or why it never began.
     pub how: String,
-    /// Whether that was in order.
-    pub clean: bool,
+    /// The same, to decide by.
+    pub cause: ExitCause,
     /// Of its log, oldest first.
     pub last_lines: Vec<String>,
     /// `None` when it never had one.
@@ -54,10 +55,10 @@ pub struct Obituary {
 }
 
 impl Obituary {
-    /// Whether it could not be started or left by an exit code of its own, and was not ended from outside.
+    /// Whether it could not be started or gave up, so that the next worker may meet the same.
     #[must_use]
-    pub fn ended_by_itself(&self) -> bool {
-        self.pid.is_none() || self.how.starts_with("exit code")
+    pub fn has_failed(&self) -> bool {
+        matches!(self.cause, ExitCause::NotStarted | ExitCause::Failed)
     }
 }
 
@@ -312,7 +313,7 @@ fn unborn(worker: WorkerRef, how: String) -> Obituary {
         worker,
         pid: None,
         how,
-        clean: false,
+        cause: ExitCause::NotStarted,
         last_lines: Vec::new(),
         log_path: None,
     }

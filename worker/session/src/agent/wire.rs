@@ -1,8 +1,10 @@
 //! Between the messages of an agent's session and what the roster knows.
 
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::{SlotIndex, WorkerRef};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
+use convoy_wire::exit::exit_cause;
 use convoy_wire::owner::owner_or_assumed;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
@@ -50,7 +52,8 @@ impl From<Obituary> for Report {
             worker: Some(worker_ref(&obituary.worker)),
             pid: obituary.pid.unwrap_or(0),
             how: obituary.how,
-            clean: obituary.clean,
+            clean: obituary.cause == ExitCause::Completed,
+            cause: exit_cause(obituary.cause).into(),
             last_lines: obituary.last_lines,
             log_path: log_path.to_string_lossy().into_owned(),
         })

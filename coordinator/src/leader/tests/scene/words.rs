@@ -121,6 +121,7 @@ pub(in crate::leader::tests) fn killed() -> Obituary {
         clean: false,
         last_lines: Vec::new(),
         log_path: "/logs/worker.log".to_owned(),
+        cause: None,
     }
 }
 

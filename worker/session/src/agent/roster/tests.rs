@@ -30,7 +30,7 @@ fn ended(id: u32, incarnation: u64) -> Obituary {
         worker: worker(id, incarnation),
         pid: Some(100 + id),
         how: "exit code 1".to_owned(),
-        clean: false,
+        cause: ExitCause::Failed,
         last_lines: Vec::new(),
         log_path: Some("log".into()),
     }

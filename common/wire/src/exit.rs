@@ -1,0 +1,37 @@
+//! Exit causes on the wire.
+
+use convoy_common::exit::{ExitCause, MemoryLimit};
+use convoy_proto::v1;
+
+/// The wire form of a cause.
+#[must_use]
+pub fn exit_cause(cause: ExitCause) -> v1::ExitCause {
+    match cause {
+        ExitCause::Completed => v1::ExitCause::Completed,
+        ExitCause::NotStarted => v1::ExitCause::NotStarted,
+        ExitCause::Failed => v1::ExitCause::Failed,
+        ExitCause::Crashed => v1::ExitCause::Crashed,
+        ExitCause::Killed => v1::ExitCause::Killed,
+        ExitCause::OutOfMemory(MemoryLimit::Kernel) => v1::ExitCause::OutOfMemoryKernel,
+        ExitCause::OutOfMemory(MemoryLimit::Agent) => v1::ExitCause::OutOfMemoryAgent,
+        ExitCause::OutOfMemory(MemoryLimit::Allocation) => v1::ExitCause::OutOfMemoryAllocation,
+        ExitCause::OutOfMemory(MemoryLimit::Gpu) => v1::ExitCause::OutOfMemoryGpu,
+    }
+}
+
+/// None from an agent that is older than exit causes, or reports one that this build doesn't know.
+#[must_use]
+pub fn parse_exit_cause(wire: i32) -> Option<ExitCause> {
+    Some(match v1::ExitCause::try_from(wire).ok()? {
+        v1::ExitCause::Unspecified => return None,
+        v1::ExitCause::Completed => ExitCause::Completed,
+        v1::ExitCause::NotStarted => ExitCause::NotStarted,
+        v1::ExitCause::Failed => ExitCause::Failed,
+        v1::ExitCause::Crashed => ExitCause::Crashed,
+        v1::ExitCause::Killed => ExitCause::Killed,
+        v1::ExitCause::OutOfMemoryKernel => ExitCause::OutOfMemory(MemoryLimit::Kernel),
+        v1::ExitCause::OutOfMemoryAgent => ExitCause::OutOfMemory(MemoryLimit::Agent),
+        v1::ExitCause::OutOfMemoryAllocation => ExitCause::OutOfMemory(MemoryLimit::Allocation),
+        v1::ExitCause::OutOfMemoryGpu => ExitCause::OutOfMemory(MemoryLimit::Gpu),
+    })
+}

@@ -1,0 +1,97 @@
+//! Why a worker's process ended, from all that its agent can observe.
+
+use std::os::unix::process::ExitStatusExt;
+
+use convoy_common::exit::{ExitCause, MemoryLimit};
+use convoy_process::{ExitDescription, Signal};
+
+use crate::memory::Excess;
+
+/// What is known about the end of a process.
+pub(crate) struct Observed<'a> {
+    pub(crate) exit: &'a ExitDescription,
+    /// The agent killed it for this.
+    pub(crate) excess: Option<Excess>,
+    /// The kernel's OOM killer was at work just before.
+    pub(crate) follows_oom_kill: bool,
+    /// Of its log, oldest first.
+    pub(crate) last_lines: &'a [String],
+}
+
+impl Observed<'_> {
+    /// The cause, and the same in words.
+    pub(crate) fn explain(&self) -> (ExitCause, String) {
+        let (cause, how) = (self.cause(), &self.exit.how);
+        if let Some(excess) = self.excess {
+            return (cause, format!("{excess}: {how}"));
+        }
+        let why = match cause.memory_limit() {
+            None | Some(MemoryLimit::Agent) => return (cause, how.clone()),
+            Some(MemoryLimit::Kernel) => "out of memory, ended by the kernel's OOM killer",
+            Some(MemoryLimit::Allocation) => "out of memory, an allocation failed",
+            Some(MemoryLimit::Gpu) => "out of memory on its GPU",
+        };
+        (cause, format!("{why}: {how}"))
+    }
+
+    fn cause(&self) -> ExitCause {
+        if self.excess.is_some() {
+            return ExitCause::OutOfMemory(MemoryLimit::Agent);
+        }
+        let Some(status) = self.exit.status else {
+            return ExitCause::Failed;
+        };
+        let ended_by = |signal: Signal| status.signal() == Some(signal.as_raw());
+        match status.code() {
+            Some(0) => ExitCause::Completed,
+            Some(code) => {
+                MemoryLimit::from_exit_code(code).map_or(ExitCause::Failed, ExitCause::OutOfMemory)
+            }
+            None if ended_by(Signal::KILL) && self.follows_oom_kill => {
+                ExitCause::OutOfMemory(MemoryLimit::Kernel)
+            }
+            None if ended_by(Signal::KILL) || ended_by(Signal::TERM) => ExitCause::Killed,
+            // The runtimes of Rust and C++ abort at a failed allocation, and only print why.
+            None if ended_by(Signal::ABORT) => {
+                let mut lines = self.last_lines.iter();
+                let limit = lines.find_map(|line| MemoryLimit::from_error(line));
+                limit.map_or(ExitCause::Crashed, ExitCause::OutOfMemory)
+            }
+            None => ExitCause::Crashed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::ExitStatus;
+
+    use super::*;
+
+    fn cause(wait_status: i32, follows_oom_kill: bool, last_line: &str) -> ExitCause {
+        let observed = Observed {
+            exit: &ExitStatus::from_raw(wait_status).into(),
+            excess: None,
+            follows_oom_kill,
+            last_lines: &[last_line.to_owned()],
+        };
+        let (cause, how) = observed.explain();
+        assert_eq!(how.contains("memory"), cause.memory_limit().is_some());
+        cause
+    }
+
+    #[test]
+    fn lack_of_memory_is_told_from_kills_crashes_and_errors() {
+        let memory = ExitCause::OutOfMemory;
+        let [kill, term, abort] = [Signal::KILL, Signal::TERM, Signal::ABORT].map(Signal::as_raw);
+        assert_eq!(cause(0, true, ""), ExitCause::Completed);
+        assert_eq!(cause(1 << 8, true, ""), ExitCause::Failed);
+        assert_eq!(cause(81 << 8, false, ""), memory(MemoryLimit::Gpu));
+        assert_eq!(cause(kill, false, ""), ExitCause::Killed);
+        assert_eq!(cause(term, true, ""), ExitCause::Killed);
+        assert_eq!(cause(kill, true, ""), memory(MemoryLimit::Kernel));
+        assert_eq!(cause(abort, false, "assertion failed"), ExitCause::Crashed);
+        let words = "memory allocation of 64 bytes failed";
+        assert_eq!(cause(abort, false, words), memory(MemoryLimit::Allocation));
+    }
+}

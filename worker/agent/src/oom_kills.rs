@@ -1,0 +1,130 @@
+//! Whether the kernel's OOM killer was at work.
+//!
+//! Its victim ends by a `SIGKILL` like any other, and the kernel's log is for root to read. But the
+//! kernel counts its kills for each memory cgroup, whichever limit was reached, and workers are in
+//! the cgroup of their agent. A `SIGKILL` just after that count rose is taken for the OOM killer's.
+
+use std::convert::Infallible;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Between two readings of the count, so that an older kill of another process is known to be old.
+const READ_PERIOD: Duration = Duration::from_secs(1);
+
+/// The kernel counts a kill when it sends the signal. The victim ends once its pages are freed,
+/// which takes seconds for hundreds of gigabytes.
+const MAX_EXIT_DELAY: Duration = Duration::from_secs(10);
+
+/// Watches the count of OOM kills while one worker runs.
+pub(crate) struct OomKills {
+    /// Has a line `oom_kill N`.
+    file: PathBuf,
+    count: Option<u64>,
+    rose_at: Option<Instant>,
+}
+
+impl OomKills {
+    /// Counts from now on, in the cgroup of this process, or on the whole host if it has none.
+    pub(crate) fn new() -> Self {
+        let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let mut files = counter_files(&cgroups, Path::new("/sys/fs/cgroup")).into_iter();
+        let file = files.find(|file| read_count(file).is_some());
+        Self::from_file(file.unwrap_or_else(|| "/proc/vmstat".into()))
+    }
+
+    fn from_file(file: PathBuf) -> Self {
+        Self {
+            count: read_count(&file),
+            file,
+            rose_at: None,
+        }
+    }
+
+    /// Keeps reading the count.
+    pub(crate) async fn watch(&mut self) -> Infallible {
+        loop {
+            tokio::time::sleep(READ_PERIOD).await;
+            self.read(Instant::now());
+        }
+    }
+
+    /// Whether a process that ended by `SIGKILL` at `now` was the OOM killer's victim.
+    pub(crate) fn explains_kill(&mut self, now: Instant) -> bool {
+        self.read(now);
+        self.rose_at
+            .is_some_and(|at| now.duration_since(at) <= MAX_EXIT_DELAY)
+    }
+
+    fn read(&mut self, now: Instant) {
+        let Some(count) = read_count(&self.file) else {
+            return;
+        };
+        if self.count.replace(count).is_some_and(|old| count > old) {
+            self.rose_at = Some(now);
+        }
+    }
+}
+
+/// Where the count may be, innermost cgroup first, from the lines of `/proc/PID/cgroup`
+/// (cgroups(7)). Outer ones count where the controller is not enabled further in, or where a
+/// container has its own cgroup mounted as the root.
+fn counter_files(cgroups: &str, mount: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in cgroups.lines() {
+        let Some((controllers, path)) = line
+            .split_once(':')
+            .and_then(|(_, rest)| rest.split_once(':'))
+        else {
+            continue;
+        };
+        let (root, name) = match controllers {
+            "" => (mount.to_owned(), "memory.events"),
+            "memory" => (mount.join("memory"), "memory.oom_control"),
+            _ => continue,
+        };
+        let outwards = Path::new(path.trim_start_matches('/')).ancestors();
+        files.extend(outwards.map(|cgroup| root.join(cgroup).join(name)));
+    }
+    files
+}
+
+fn read_count(file: &Path) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let mut lines = text.lines();
+    lines.find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn count_is_looked_for_in_both_versions_of_cgroups_from_the_inside_out() {
+        let files = counter_files("5:cpu:/x\n4:memory:/job\n0::/a/b\n", Path::new("/c"));
+        let expected = [
+            "/c/memory/job/memory.oom_control",
+            "/c/memory/memory.oom_control",
+            "/c/a/b/memory.events",
+            "/c/a/memory.events",
+            "/c/memory.events",
+        ];
+        assert_eq!(files, expected.map(PathBuf::from));
+    }
+
+    #[test]
+    fn only_a_recent_oom_kill_explains_a_sigkill() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("memory.events");
+        let count = |kills: u32| {
+            let text = format!("oom_kill_disable 0\noom 9\noom_kill {kills}\n");
+            fs::write(&file, text).unwrap();
+        };
+        count(4);
+        let (mut kills, now) = (OomKills::from_file(file.clone()), Instant::now());
+        assert!(!kills.explains_kill(now), "those came before the worker");
+        count(5);
+        assert!(kills.explains_kill(now));
+        assert!(!kills.explains_kill(now + 2 * MAX_EXIT_DELAY));
+    }
+}

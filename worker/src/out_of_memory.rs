@@ -1,0 +1,33 @@
+//! A worker that can't allocate memory reports that to its agent by its exit code.
+
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use convoy_common::exit::MemoryLimit;
+
+/// The first limit that any thread ran into.
+static REACHED: OnceLock<MemoryLimit> = OnceLock::new();
+
+/// Notes failed allocations that come as panics, as those of tch's infallible calls do.
+pub(crate) fn watch_panics() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        is_cause_of(panic.payload_as_str().unwrap_or_default());
+        print(panic);
+    }));
+}
+
+/// Whether lack of memory is behind this error: it says so itself, or follows on one that did.
+pub(crate) fn is_cause_of(error: &str) -> bool {
+    if let Some(limit) = MemoryLimit::from_error(error) {
+        REACHED.get_or_init(|| limit);
+    }
+    REACHED.get().is_some()
+}
+
+/// The exit code of a worker that ends with this error.
+pub(crate) fn exit_code(error: &str) -> ExitCode {
+    is_cause_of(error);
+    let code = REACHED.get().and_then(|limit| limit.exit_code());
+    code.map_or(ExitCode::FAILURE, ExitCode::from)
+}
