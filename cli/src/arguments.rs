@@ -88,7 +88,7 @@ pub(crate) enum Command {
     Cancel(CancelArguments),
     /// Pause a job: its state is saved and its slots are freed.
     Pause(PauseArguments),
-    /// Resume a job that was paused or cancelled, or failed.
+    /// Resume a job that was paused or cancelled, failed, or waits for hardware that is gone.
     Resume(ResumeArguments),
     /// Submit the spec of a job again as a new job, and print its id.
     Resubmit(ResubmitArguments),

@@ -46,6 +46,12 @@ pub struct LedgerEpoch {
     pub sums: EpochSums,
 }
 
+/// What a move to other hardware after `step` steps means for a job's result.
+#[must_use]
+pub fn comparability(step: StepIndex) -> String {
+    format!("bits are comparable only up to step {step}, after which it moved to other hardware")
+}
+
 /// Everything that an audit looks at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
@@ -67,6 +73,9 @@ pub struct Ledger {
     pub forgotten_epochs: u32,
     /// The ends of epochs, oldest first.
     pub ends: Vec<LedgerEpoch>,
+    /// Completed steps when the job moved to other hardware, if it did.
+    #[serde(default)]
+    pub comparable_until: Option<StepIndex>,
     /// Completed steps: of the job once it is finished, else as far as is known.
     pub reached: StepIndex,
     /// Whether the job is finished, so that nothing may be missing.

@@ -125,6 +125,12 @@ pub struct ElasticSpec {
     /// the timeout only has to exceed the time of one of them.
     #[garde(range(min = 1, max = 86_400))]
     pub step_timeout_s: u32,
+    /// Never continue on hardware or a release that computes other bits than those the job began on: wait for a node of the
+    /// same kind instead. `convoy run` fails then, and can be resumed on such a machine.
+    #[serde(skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub same_hardware: bool,
 }
 
 impl Default for ElasticSpec {
@@ -133,6 +139,7 @@ impl Default for ElasticSpec {
             min_workers: 1,
             max_workers: 8,
             step_timeout_s: 300,
+            same_hardware: false,
         }
     }
 }

@@ -54,6 +54,9 @@ pub struct RunSummary {
     /// What the audit of a finished job's ledger came to, in one sentence.
     #[serde(default)]
     pub audit: Option<String>,
+    /// Completed steps when the job moved to other hardware: its bits are comparable only up to there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparable_until_step: Option<u64>,
     /// SHA-256 of the final weights in lower-case hexadecimal, as the checkpoint's manifest says it.
     pub weights_sha256: Option<String>,
     /// Manifest of the last checkpoint.
@@ -120,6 +123,7 @@ mod tests {
             }),
             workers: 2,
             audit: None,
+            comparable_until_step: None,
             weights_sha256: None,
             checkpoint: Some(PathBuf::from("/runs/fashion-1/step-00001404/manifest.json")),
             best_checkpoint: None,

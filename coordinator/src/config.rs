@@ -133,6 +133,7 @@ impl CoordinatorSettings {
                 attach: Duration::from_millis(timings.attach_ms),
                 forming: Duration::from_millis(timings.forming_ms),
                 finish: Duration::from_millis(timings.finish_ms),
+                other_hardware: Duration::from_millis(timings.other_hardware_ms),
                 ..Timings::default()
             },
             shutdown_ends_agents: false,
@@ -217,6 +218,8 @@ pub struct Timings {
     pub last_checkpoint: Duration,
     /// From a job's end to the end of its workers, before the agent ends them.
     pub finish: Duration,
+    /// How long a job waits for a node of its kind before it moves to other hardware unasked.
+    pub other_hardware: Duration,
     /// Between two progress records in the log.
     pub progress_record: Duration,
 }
@@ -236,6 +239,7 @@ impl Default for Timings {
             gather: Duration::from_secs(3),
             last_checkpoint: Duration::from_secs(300),
             finish: Duration::from_secs(10),
+            other_hardware: Duration::from_secs(600),
             progress_record: Duration::from_secs(5),
         }
     }

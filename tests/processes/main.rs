@@ -12,6 +12,7 @@ mod elastic;
 mod examples;
 mod faults;
 mod gallery;
+mod hardware;
 mod hosts;
 mod images;
 mod installed;

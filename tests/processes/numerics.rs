@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::leaders::{node_command, step};
 
 /// Holds libtorch to instructions that every x86 processor has.
-const OLD_PROCESSOR: [(&str, &str); 1] = [("ATEN_CPU_CAPABILITY", "default")];
+pub(crate) const OLD_PROCESSOR: [(&str, &str); 1] = [("ATEN_CPU_CAPABILITY", "default")];
 
 /// Of 10 steps each.
 const EPOCHS: u32 = 6;

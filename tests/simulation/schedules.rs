@@ -12,12 +12,16 @@ const USUAL_OF_FIVE: u64 = 2_000;
 const USUAL_OF_JOBS: u64 = 3_000;
 /// And of a job of which one worker after the other is killed.
 const USUAL_OF_KILLS: u64 = 100;
+/// And of a job whose nodes change their kind.
+const USUAL_OF_HARDWARE: u64 = 300;
 /// In the long run of the tests: a million in all.
 const LONG_OF_THREE: u64 = 600_000;
 /// See [`LONG_OF_THREE`].
 const LONG_OF_FIVE: u64 = 50_000;
 /// See [`LONG_OF_THREE`].
 const LONG_OF_JOBS: u64 = 350_000;
+/// Beside these.
+const LONG_OF_HARDWARE: u64 = 20_000;
 
 /// Jobs that the long run found errors with.
 const ONCE_FAILED: [u64; 6] = [
@@ -153,6 +157,24 @@ const KILLS: Kind<Plan> = Kind {
     simpler: |_| Vec::new(),
 };
 
+const HARDWARE: Kind<Plan> = Kind {
+    what: "a job on two kinds of hardware",
+    test: "other_hardware",
+    base: 0x6861_7264_7761_7265,
+    has_to_be_seen: &[
+        "histories on two kinds of hardware",
+        "moves to other hardware",
+    ],
+    draw: Plan::of_other_hardware,
+    run,
+    simpler: Plan::simpler,
+};
+
+#[test]
+fn job_that_moves_to_other_hardware_keeps_every_promise() {
+    keep_every_promise(&HARDWARE, USUAL_OF_HARDWARE);
+}
+
 #[test]
 fn killed_worker_stops_the_others_for_a_moment_whatever_it_did() {
     keep_every_promise(&KILLS, USUAL_OF_KILLS);
@@ -184,6 +206,7 @@ fn long_three_and_five_coordinators_keep_every_promise() {
 #[ignore = "half an hour on two cores"]
 fn long_training_keeps_every_promise() {
     keep_every_promise(&JOBS, LONG_OF_JOBS);
+    keep_every_promise(&HARDWARE, LONG_OF_HARDWARE);
 }
 
 #[test]

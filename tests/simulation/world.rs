@@ -23,8 +23,8 @@ use crate::record::{Checked, Record, caught, violated};
 use coordinators::{Coordinators, Step};
 use plan::{Mutation, Plan};
 use training::{
-    Agent, Checks, Committed, Local, Loss, Mending, Process, Ring, Session, Storage, Toy, Up,
-    Worker,
+    Agent, Checks, Committed, Kinds, Local, Loss, Mending, Process, Ring, Session, Storage, Toy,
+    Up, Worker,
 };
 
 /// Once faults are over, the job has so long to be finished and its workers to end: the longest patience of a leader, a few times.
@@ -85,6 +85,7 @@ pub(crate) struct World {
     cut_coordinators: BTreeSet<(u64, u64)>,
     checks: Checks,
     committed: Committed,
+    kinds: Kinds,
     loss: Option<Loss>,
     /// Set when faults are over.
     calm_since_us: Option<u64>,
@@ -120,6 +121,7 @@ impl World {
             cut_coordinators: BTreeSet::new(),
             checks: Checks::new(toy.clone()),
             committed: Committed::default(),
+            kinds: Kinds::default(),
             toy,
             loss: None,
             calm_since_us: None,
@@ -193,6 +195,7 @@ impl World {
         if self.job().epochs() < self.plan.epochs {
             self.see("jobs that ended early");
         }
+        self.check_comparability()?;
         self.checks.finished(self.job(), &self.plan)
     }
 

@@ -3,7 +3,9 @@
 use anyhow::{Context, bail};
 use convoy_client::JobsClient;
 use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
-use convoy_common::ledger::{Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration};
+use convoy_common::ledger::{
+    Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability,
+};
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
 
@@ -57,6 +59,7 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         generations: reply.generations.into_iter().map(generation).collect(),
         forgotten_epochs: reply.forgotten_epochs,
         ends: reply.epochs.into_iter().map(end).collect(),
+        comparable_until: reply.comparable_until_step.map(StepIndex),
         reached: StepIndex(reply.reached_step),
         is_finished,
         skipped_steps: reply.skipped_steps.into_iter().map(StepIndex).collect(),
@@ -67,6 +70,14 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
 /// The result in one sentence.
 #[must_use]
 pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
+    let samples = verdict_on_samples(ledger, audit);
+    match ledger.comparable_until {
+        Some(step) => format!("{samples}; {}", comparability(step)),
+        None => samples,
+    }
+}
+
+fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
     if let Some(first) = audit.findings.first() {
         let others = audit.findings.len() - 1;
         let more = if others == 0 {

@@ -66,6 +66,7 @@ pub fn summarise(
         goodput: goodput(view),
         workers: u32::try_from(members.count()).unwrap_or(u32::MAX),
         audit: None,
+        comparable_until_step: view.comparable_until_step,
         weights_sha256: checkpoint
             .and_then(|c| Digest::try_from(c.weights_sha256.as_slice()).ok())
             .map(|d| d.to_string()),

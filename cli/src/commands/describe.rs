@@ -13,6 +13,8 @@ use convoy_cli::words::{
     duration_ms, grouped, metric, one_line, percent, percent_roughly, printable, rate,
 };
 use convoy_client::JobsClient;
+use convoy_common::ids::StepIndex;
+use convoy_common::ledger::comparability;
 use convoy_output::answer;
 use convoy_status::{Checkpoint, Evaluation, Job, Progress, StepTimes, Straggler, Worker};
 
@@ -106,6 +108,8 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         let (node, reason) = (printable(&barred.node), lines(&barred.reason));
         rows.push(("without", format!("node {node}: {reason}")));
     }
+    let moved = job.comparable_until_step.map(StepIndex);
+    rows.extend(moved.map(|step| ("hardware", comparability(step))));
     for (key, value) in &job.notes {
         rows.push(("note", format!("{}: {}", printable(key), lines(value))));
     }

@@ -141,6 +141,9 @@ impl<'a> Run<'a> {
                         let ending = self.end(outcome, reason);
                         return Ending { audit, ..ending };
                     }
+                    if let Some(reason) = self.dead_end() {
+                        return self.give_up(reason);
+                    }
                 }
                 Event::WatchEnded(reason) => return self.unwatched(reason),
                 Event::AgentExited(how) => return self.agent_exited(&how).await,
@@ -157,6 +160,18 @@ impl<'a> Run<'a> {
                 }
             }
         }
+    }
+
+    /// Why a job can't go on that waits for another node than this machine: none will come.
+    fn dead_end(&self) -> Option<String> {
+        let is_ours = matches!(self.workers, WorkersAt::Agent(_));
+        let is_stuck = is_ours && self.view.state() == v1::JobState::Waiting;
+        (is_stuck && !self.view.barred_nodes.is_empty()).then(|| {
+            format!(
+                "job {} can't continue on this machine: {}; --resume continues it on a machine like the one that it ran on",
+                self.job, self.view.reason
+            )
+        })
     }
 
     async fn next_event(&mut self) -> Event {

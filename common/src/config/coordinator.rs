@@ -103,6 +103,9 @@ pub struct TimingsConfig {
     /// From a job's end to the end of its workers, before the agent ends them.
     #[garde(range(min = 100, max = 3_600_000))]
     pub finish_ms: u64,
+    /// A job that has no node of its kind waits so long for one before it moves to other hardware.
+    #[garde(range(min = 1_000, max = 604_800_000))]
+    pub other_hardware_ms: u64,
 }
 
 impl Default for TimingsConfig {
@@ -116,6 +119,7 @@ impl Default for TimingsConfig {
             attach_ms: 120_000,
             forming_ms: 120_000,
             finish_ms: 10_000,
+            other_hardware_ms: 600_000,
         }
     }
 }

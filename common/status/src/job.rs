@@ -49,6 +49,9 @@ pub struct Job {
     pub warnings: Vec<String>,
     /// Nodes that the job does without, oldest first.
     pub barred_nodes: Vec<BarredNode>,
+    /// Completed steps when it moved to other hardware: its bits are comparable only up to there. Null if it did not.
+    #[serde(default)]
+    pub comparable_until_step: Option<u64>,
     /// What people and tools noted about it.
     pub notes: BTreeMap<String, String>,
     /// When it was submitted.
@@ -238,6 +241,7 @@ impl From<v1::JobView> for Job {
                 .into_iter()
                 .map(BarredNode::from)
                 .collect(),
+            comparable_until_step: view.comparable_until_step,
             notes: view.annotations.into_iter().collect(),
             submitted_unix_ms: times.submitted_unix_ms,
             started_unix_ms: times.started_unix_ms,

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 pub enum JobState {
     /// A newer coordinator says something that this build does not know.
     Unknown,
-    /// It has no slots yet.
+    /// It has no slots yet, or too few workers to go on.
     Waiting,
     /// Its workers start, and come together for the first time.
     Forming,

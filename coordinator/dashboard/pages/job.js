@@ -88,7 +88,7 @@ function heading(job, { cancel, pause, resume }) {
   const isResting = ['paused', 'failed', 'cancelled'].includes(job.state);
   return title(job.job, state(shownState(job)), h('div', { class: 'actions' },
     h('a', { class: 'button', href: `/compare?${new URLSearchParams({ a: job.job })}` }, 'Compare'),
-    isResting && button(resume, 'Resume job'),
+    (isResting || (job.state === 'waiting' && job.generation > 0)) && button(resume, 'Resume job'),
     !isOver(job) && !isResting && button(pause, 'Pause job'),
     !isOver(job) && button(cancel, 'Cancel job')));
 }

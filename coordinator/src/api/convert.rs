@@ -3,6 +3,7 @@
 mod chaos;
 mod copies;
 mod events;
+mod exits;
 mod incoming;
 mod lists;
 mod load;

@@ -15,6 +15,7 @@ use convoy_state_machine::time::Moment;
 use convoy_state_machine::{Answer, Cluster, Command, Outcome};
 use tokio::sync::watch;
 
+use super::jobs::may_move;
 use super::proposals::Waiting;
 use super::sessions::Sessions;
 use super::{ClientRequest, JobOrder, Leader, Note, NumberedView, Refused, Reply, Submission};
@@ -124,7 +125,14 @@ impl<L: Log> Leader<L> {
             JobOrder::Pause { reason } => Command::PauseJob { job, reason },
             JobOrder::Resume { from_start } => {
                 let anew = from_start.then(|| self.leadership.next_attempt());
-                Command::ResumeJob { job, anew }
+                let known = self.cluster.job(&job);
+                let may_move =
+                    known.is_some_and(|job| may_move(&self.cluster, job, &self.sessions));
+                Command::ResumeJob {
+                    job,
+                    anew,
+                    may_move,
+                }
             }
         }
     }

@@ -12,6 +12,7 @@ mod comparisons;
 mod context;
 mod deaths;
 mod ending;
+mod hardware;
 mod poison;
 mod progress;
 mod recovery;
@@ -35,6 +36,7 @@ use attempts::Attempts;
 use comparisons::Comparisons;
 use deaths::DeathWatch;
 use ending::Ending;
+use hardware::HardwareWait;
 use progress::LiveProgress;
 use recovery::Recovery;
 use results::Results;
@@ -43,6 +45,7 @@ use switch::Switch;
 pub(crate) use activity::Activity;
 pub(crate) use comparisons::{ShardComputed, StateHeld};
 pub(super) use context::Context;
+pub(super) use hardware::may_move;
 pub(crate) use switch::SwitchReport;
 pub(super) use workers::check_life;
 
@@ -60,6 +63,7 @@ pub(super) struct LiveJob {
     /// What its members said of what should be the same for all.
     comparisons: Comparisons,
     deaths: DeathWatch,
+    hardware: HardwareWait,
     progress: LiveProgress,
     /// Evaluations and checkpoints that are not in the state yet.
     results: Results,

@@ -2,6 +2,8 @@
 
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_proto::PROTOCOL_VERSION;
+use convoy_state_machine::command::AgentRef;
+use convoy_state_machine::job::Obituary;
 use convoy_state_machine::node::Withheld;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Answer, Command};
@@ -109,25 +111,7 @@ impl<L: Log> Leader<L> {
                 };
                 self.proposals.propose(command, Waiting::Nobody);
             }
-            AgentReport::Exited {
-                worker,
-                mut obituary,
-            } => {
-                if self.cluster.version() < ClusterVersion::PORTABLE {
-                    obituary.cause = None;
-                }
-                tracing::info!(%worker, how = %obituary.how, clean = obituary.clean, "worker ended");
-                self.sessions.expect_no_more(&Peer::Worker(worker.clone()));
-                if let Some((job, mut cx)) = self.job(&worker.job) {
-                    job.exited(&mut cx, &worker);
-                }
-                let command = Command::WorkerEnded {
-                    agent,
-                    worker,
-                    obituary,
-                };
-                self.proposals.propose(command, Waiting::Nobody);
-            }
+            AgentReport::Exited { worker, obituary } => self.worker_exited(agent, worker, obituary),
             AgentReport::LogRead { request, part } => {
                 self.clients.files.answered(node, session, request, part);
             }
@@ -146,6 +130,23 @@ impl<L: Log> Leader<L> {
                     .agent_leaves(agent, &reason, &self.cluster, &mut self.proposals);
             }
         }
+    }
+
+    fn worker_exited(&mut self, agent: AgentRef, worker: WorkerRef, mut obituary: Obituary) {
+        tracing::info!(%worker, how = %obituary.how, cause = ?obituary.cause(), "worker ended");
+        if self.cluster.version() < ClusterVersion::PORTABLE {
+            obituary.cause = None;
+        }
+        self.sessions.expect_no_more(&Peer::Worker(worker.clone()));
+        if let Some((job, mut cx)) = self.job(&worker.job) {
+            job.exited(&mut cx, &worker);
+        }
+        let command = Command::WorkerEnded {
+            agent,
+            worker,
+            obituary,
+        };
+        self.proposals.propose(command, Waiting::Nobody);
     }
 
     fn agent_beats(

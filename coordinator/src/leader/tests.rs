@@ -3,9 +3,11 @@
 mod chaos;
 mod clients;
 mod copies;
+mod deaths;
 mod elastic;
 mod elsewhere;
 mod fingerprints;
+mod hardware;
 mod leadership;
 mod left_behind;
 mod logs;

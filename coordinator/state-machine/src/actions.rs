@@ -2,6 +2,7 @@
 //! again when in doubt; every action carries the generation that justifies it.
 
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
+use convoy_common::ledger::comparability;
 use convoy_common::owner::JobOwner;
 
 use crate::cluster::Cluster;
@@ -128,7 +129,11 @@ pub fn outcome(job: &Job) -> String {
             let saved = job
                 .last_checkpoint()
                 .map_or_else(String::new, Checkpoint::places);
-            format!("trained {epochs} in {checkpoint} steps{tested}; final checkpoint in {saved}")
+            let moved = job.comparable_until().map(comparability);
+            let moved = moved.map_or_else(String::new, |moved| format!("; {moved}"));
+            format!(
+                "trained {epochs} in {checkpoint} steps{tested}{moved}; final checkpoint in {saved}"
+            )
         }
     }
 }

@@ -4,6 +4,9 @@ mod clients;
 mod copies;
 mod fences;
 mod generations;
+mod hardware;
+#[cfg(test)]
+mod inspection;
 mod job_table;
 mod jobs;
 mod kept;
@@ -103,7 +106,11 @@ impl Cluster {
             Command::SubmitJob { spec, workers } => self.submit_job(spec, workers),
             Command::CancelJob { job, reason } => self.cancel_job(&job, reason),
             Command::PauseJob { job, reason } => self.pause_job(&job, reason),
-            Command::ResumeJob { job, anew } => self.resume_job(&job, anew),
+            Command::ResumeJob {
+                job,
+                anew,
+                may_move,
+            } => self.resume_job(&job, anew, may_move),
             Command::AnnotateJob { job, key, value } => self.annotate_job(&job, key, value),
             Command::RegisterNode { agent, offer } => self.register_node(agent, offer),
             Command::NodeLost { agent, reason } => self.node_lost(&agent, reason),
@@ -159,7 +166,16 @@ impl Cluster {
                 checkpoint,
             } => self.finish_job(&job, generation, evaluation, checkpoint),
             Command::EvictWorker { worker, reason } => self.evict_worker(&worker, reason),
-            Command::BarNode { worker, reason } => self.bar_node(&worker, reason),
+            Command::BarNode {
+                worker,
+                reason,
+                numerics,
+            } => self.bar_node(&worker, reason, numerics),
+            Command::MoveJob {
+                job,
+                current,
+                numerics,
+            } => self.move_job(&job, current, numerics),
             Command::AttemptFailed {
                 job,
                 attempt,
@@ -356,38 +372,5 @@ impl Cluster {
         self.jobs
             .get_mut(id)
             .ok_or_else(|| Refusal::UnknownJob { job: id.clone() })
-    }
-}
-
-#[cfg(test)]
-impl Cluster {
-    pub(crate) fn at_version(version: ClusterVersion) -> Self {
-        Self {
-            version,
-            ..Self::default()
-        }
-    }
-
-    pub(crate) fn client_count(&self) -> usize {
-        self.clients.len()
-    }
-
-    /// That every order in which jobs are looked for is what follows from the jobs.
-    pub(crate) fn check_orders(&self) {
-        self.jobs.check();
-    }
-
-    pub(crate) fn is_same_memory(&self, other: &Self) -> bool {
-        self.clients.is_same_memory(&other.clients)
-            && self.nodes.is_same_memory(&other.nodes)
-            && self.jobs.by_id().is_same_memory(other.jobs.by_id())
-    }
-
-    pub(crate) fn shared_jobs(&self, other: &Self) -> usize {
-        self.jobs.by_id().shared_values(other.jobs.by_id())
-    }
-
-    pub(crate) fn shared_nodes(&self, other: &Self) -> usize {
-        self.nodes.shared_values(&other.nodes)
     }
 }

@@ -5,6 +5,7 @@ mod fence;
 mod formation;
 mod reach;
 mod since;
+mod subject;
 
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, WorkerId, WorkerRef,
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::Obituary;
 use crate::node::NodeOffer;
+use crate::numerics::NumericsClass;
 use crate::records::{CheckpointKey, ClassResults, CopyReport, Evaluation, Progress, SliceReport};
 use crate::replica::Replica;
 use crate::spec::StoredSpec;
@@ -57,6 +59,9 @@ pub enum Command {
         /// From its first step instead of its newest state; fences what was formed before.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         anew: Option<Attempt>,
+        /// It stands still: it moves to other hardware as soon as it finds no node of its own kind.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        may_move: bool,
     },
     /// Notes something about a job, also one that is over.
     AnnotateJob {
@@ -243,6 +248,18 @@ pub enum Command {
         worker: WorkerRef,
         /// One sentence.
         reason: String,
+        /// What it computes, if its machine is sound and only of another kind.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        numerics: Option<NumericsClass>,
+    },
+    /// A job continues from its saved state on hardware that computes other bits.
+    MoveJob {
+        /// Which.
+        job: JobId,
+        /// The generation that is current when this is applied, or it is refused.
+        current: Generation,
+        /// What its members compute from now on.
+        numerics: NumericsClass,
     },
     /// Members were found to hold and compute the same.
     RecordVerified {
@@ -339,51 +356,4 @@ pub enum Outcome {
     Formed(Generation),
     /// The next membership is committed beside the running one.
     Planned(Generation),
-}
-
-impl Command {
-    /// The job it is about; none for a submission, whose job has no id yet, and for commands about the cluster.
-    #[must_use]
-    pub fn job(&self) -> Option<&JobId> {
-        match self {
-            Self::SubmitJob { .. }
-            | Self::RegisterNode { .. }
-            | Self::NodeLost { .. }
-            | Self::AgentLeaves { .. }
-            | Self::DrainNode { .. }
-            | Self::RemoveNode { .. }
-            | Self::SetClusterVersion { .. }
-            | Self::SetCoordinator { .. }
-            | Self::RemoveCoordinator { .. }
-            | Self::LeaderElected { .. } => None,
-            Self::CancelJob { job, .. }
-            | Self::PauseJob { job, .. }
-            | Self::ResumeJob { job, .. }
-            | Self::CopyKept { job, .. }
-            | Self::CopyDeleted { job, .. }
-            | Self::AnnotateJob { job, .. }
-            | Self::PlaceWorkers { job, .. }
-            | Self::ReplaceWorkers { job, .. }
-            | Self::RestoreFrom { job, .. }
-            | Self::ReleaseCheckpoint { job, .. }
-            | Self::AttemptFailed { job, .. }
-            | Self::FinishJob { job, .. }
-            | Self::FailJob { job, .. } => Some(job),
-            Self::EvictWorker { worker, .. }
-            | Self::BarNode { worker, .. }
-            | Self::CheckpointDeleted { worker, .. }
-            | Self::WorkerStarted { worker, .. }
-            | Self::WorkerEnded { worker, .. }
-            | Self::CommitCopies { worker, .. }
-            | Self::CommitCheckpoint { worker, .. } => Some(&worker.job),
-            Self::GenerationStarted { by, .. }
-            | Self::RecordProgress { by, .. }
-            | Self::RecordVerified { by, .. }
-            | Self::RecordEvaluation { by, .. }
-            | Self::RecordClasses { by, .. }
-            | Self::ManifestWritten { by, .. } => Some(&by.worker.job),
-            Self::FormGeneration(formation) => Some(&formation.job),
-            Self::PlanGeneration(formation) => Some(&formation.job),
-        }
-    }
 }

@@ -22,7 +22,7 @@ pub struct Deaths {
     pub checkpoint: StepIndex,
     /// The generation that lost a member last.
     pub generation: Generation,
-    /// Completed steps at the beginning of that generation.
+    /// Completed steps at the beginning of that generation, or of `checkpoint` if that is later.
     pub start: StepIndex,
     /// Generations that count.
     pub count: u32,
@@ -67,8 +67,8 @@ impl Job {
         if generation > deaths.generation && !is_carried_forward {
             deaths.count = deaths.count.saturating_add(1);
         }
-        (deaths.generation, deaths.start) = (generation, start);
         deaths.checkpoint = self.newest_checkpoint_step();
+        (deaths.generation, deaths.start) = (generation, start.max(deaths.checkpoint));
         // Once a member ran out of memory, what becomes of the others says nothing new.
         if deaths.last_out_of_memory.map(|(known, _)| known) != Some(generation) {
             deaths.last = last;

@@ -204,6 +204,10 @@ pub enum Fact {
     JobResumed {
         from_start: bool,
     },
+    /// It continues after the step of [`About`] on hardware that is described so.
+    JobMoved {
+        to: String,
+    },
 }
 
 /// The newest events by their numbers, at most [`MAX_EVENTS`].

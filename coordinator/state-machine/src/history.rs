@@ -32,6 +32,8 @@ pub struct JobLedger {
     pub skipped_steps: Vec<StepIndex>,
     /// As in [`crate::records::Progress`].
     pub skipped: u64,
+    /// See [`Job::comparable_until`].
+    pub comparable_until: Option<StepIndex>,
     /// The job's spec.
     pub spec_json: Arc<str>,
 }
@@ -178,6 +180,7 @@ impl Job {
             reached,
             skipped_steps: progress.map_or_else(Vec::new, |at| at.skipped_steps.clone()),
             skipped: progress.map_or(0, |at| at.skipped),
+            comparable_until: self.comparable_until(),
             spec_json: Arc::clone(self.spec.json()),
         }
     }

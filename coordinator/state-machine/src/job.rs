@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::curve::Curve;
 use crate::deaths::Deaths;
+use crate::hardware::Hardware;
 use crate::numerics::{Barred, NumericsClass};
 use crate::planned::Planned;
 use crate::records::{
@@ -62,9 +63,12 @@ pub struct Job {
     /// How the build of the newest generation's members names itself, as far as is known.
     #[serde(default)]
     pub build: Option<String>,
-    /// What the bits of its members depend on, fixed by the first generation; none where nobody said so.
+    /// What the bits of its members depend on, fixed by the first generation or by a move; none where nobody said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
+    /// Its moves to other hardware, and where that of its present kind is.
+    #[serde(default, skip_serializing_if = "Hardware::is_untouched")]
+    pub hardware: Hardware,
     /// Completed steps up to which members were found to hold and compute the same; none until that was looked at.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<StepIndex>,
@@ -142,7 +146,7 @@ pub struct AssignedWorker {
     /// Whether it was given up on: no word of it counts any more, also when its process is gone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_evicted: bool,
-    /// Whether it was ended because it was to leave, its machine being drained or the job paused, which says nothing about the job.
+    /// Whether it was ended because it was to leave, its machine being drained or of another kind, or the job paused: no fault of the job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_drained: bool,
 }
@@ -328,13 +332,21 @@ impl Job {
         live.filter_map(|(id, _)| self.worker_ref(*id))
     }
 
-    /// Where it stands as people see it: paused once nobody works at it any more.
+    /// Where it stands as people see it: paused once nobody works at it any more, and waiting
+    /// while it has too few workers to train.
     #[must_use]
     pub fn state(&self) -> PhaseName {
-        let rests = self.paused.is_some() && !self.phase.is_over();
-        match rests && self.live_workers().next().is_none() {
-            true => PhaseName::Paused,
-            false => self.phase.name(),
+        let live = self.workers.values().filter(|one| one.is_live()).count();
+        let is_paused = self.paused.is_some() && !self.phase.is_over();
+        if is_paused && live == 0 {
+            PhaseName::Paused
+        } else if self.phase == JobPhase::Training
+            && !is_paused
+            && live < self.least_members() as usize
+        {
+            PhaseName::Waiting
+        } else {
+            self.phase.name()
         }
     }
 

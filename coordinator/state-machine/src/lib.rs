@@ -25,6 +25,7 @@ pub mod deaths;
 pub mod dispute;
 pub mod event;
 pub mod goodput;
+pub mod hardware;
 pub mod history;
 pub mod job;
 mod keepers;

@@ -61,6 +61,9 @@ pub const MAX_BARRED_REASON_BYTES: usize = 1 << 10;
 /// Machines that one job does without; beyond, the oldest one may be tried again.
 pub const MAX_BARRED_NODES: usize = 64;
 
+/// Nodes of one job that are remembered to be of its kind; beyond, the oldest one is forgotten.
+pub const MAX_KNOWN_NODES: usize = 64;
+
 /// Steps of one job of which some members have said something that is compared, and others have not: they are said in order, a few
 /// are on their way.
 pub const MAX_OPEN_POLLS: usize = 8;

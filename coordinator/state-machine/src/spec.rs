@@ -24,6 +24,8 @@ pub struct StoredSpec {
     /// None from a coordinator that did not look for workers that stand still.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     step_timeout_s: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    same_hardware: bool,
 }
 
 impl StoredSpec {
@@ -42,6 +44,7 @@ impl StoredSpec {
             epochs: spec.training.epochs,
             retention: Some(retention),
             step_timeout_s: Some(spec.elastic.step_timeout_s),
+            same_hardware: spec.elastic.same_hardware,
         })
     }
 
@@ -74,6 +77,12 @@ impl StoredSpec {
     pub fn step_timeout_ms(&self) -> Option<u64> {
         self.step_timeout_s
             .map(|seconds| u64::from(seconds) * 1_000)
+    }
+
+    /// Whether the job must not move to hardware that computes other bits.
+    #[must_use]
+    pub fn needs_same_hardware(&self) -> bool {
+        self.same_hardware
     }
 
     /// Passes over the training split.

@@ -6,12 +6,13 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::goodput::Goodput;
-use convoy_common::ids::{EpochIndex, Generation, JobId, WorkerId};
+use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex, WorkerId};
 
 use crate::actions::outcome;
 use crate::cause::Evidence;
 use crate::cluster::Cluster;
 use crate::crew::{self, Crew};
+use crate::hardware::Search;
 use crate::job::{AssignedWorker, Job, JobPhase, JobTimes, PhaseName};
 use crate::membership::{Forming, Planning, next_members};
 use crate::numerics::Barred;
@@ -58,6 +59,8 @@ pub struct JobView {
     pub annotations: BTreeMap<String, String>,
     /// Machines that it does without, oldest first.
     pub barred: Vec<Barred>,
+    /// See [`Job::comparable_until`].
+    pub comparable_until: Option<StepIndex>,
     /// What somebody should do something about while it goes on.
     pub warnings: Vec<String>,
 }
@@ -120,6 +123,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
         checkpoints: written.cloned().collect(),
         annotations: job.annotations.clone(),
         barred: job.barred.clone(),
+        comparable_until: job.comparable_until(),
         warnings: warnings(job, live),
     }
 }
@@ -179,6 +183,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
         JobPhase::Forming => trouble.unwrap_or_else(|| forming_reason(job, live)),
         JobPhase::Training => {
             let reason = trouble
+                .or_else(|| Search::new(cluster, job, &[])?.waits_for())
                 .or_else(|| recovery_reason(cluster, job, live))
                 .unwrap_or_else(|| training_reason(cluster, job, live));
             if live.unwritten.is_empty() {

@@ -120,6 +120,8 @@ pub(crate) struct Plan {
     pub(crate) slots: u32,
     /// Each node keeps checkpoints on a disk of its own; else they share a folder.
     pub(crate) has_own_disks: bool,
+    /// A node whose agent ends may come back as a machine that computes other bits.
+    pub(crate) has_kinds: bool,
     pub(crate) data_shards: u32,
     /// Of the training split.
     pub(crate) samples: u64,
@@ -185,6 +187,7 @@ impl Plan {
             slots: slots as u32,
             has_own_disks: may_have_own_disks
                 && Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
+            has_kinds: false,
             data_shards,
             samples: steps * global_batch - random.below(steps),
             global_batch,
@@ -241,6 +244,19 @@ impl Plan {
             bears_us: Some(BORNE_US),
             ..Self::draw(seed)
         }
+    }
+
+    /// About a job whose nodes are replaced by machines of two kinds, beside all other faults.
+    pub(crate) fn of_other_hardware(seed: u64) -> Self {
+        let mut plan = Self::draw(seed);
+        plan.has_kinds = true;
+        plan.faults
+            .extend([Some(Fault::KillAgent), Some(Fault::EndAgent)]);
+        if plan.nodes < 3 {
+            // Else no kind may have enough slots.
+            plan.min_workers = plan.min_workers.min(plan.slots);
+        }
+        plan
     }
 
     /// About so many coordinators, and no job.
@@ -300,6 +316,7 @@ impl Plan {
             attach: Duration::from_secs(15),
             forming: Duration::from_secs(15),
             last_checkpoint: Duration::from_secs(60),
+            other_hardware: Duration::from_secs(4),
             ..usual
         }
     }

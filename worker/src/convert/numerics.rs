@@ -12,6 +12,7 @@ pub(crate) fn loaded(dataset: v1::DatasetFingerprint, numerics: NumericsClass) -
         numerics: Some(v1::NumericsClass {
             declared: numerics.declared,
             canary_digest: numerics.canary.0.to_vec(),
+            on_gpu: Some(numerics.on_gpu),
         }),
     })
 }

@@ -18,6 +18,7 @@ pub(crate) struct NumericsClass {
     pub(crate) declared: String,
     /// Of what the worker made of fixed input.
     pub(crate) canary: StateDigest,
+    pub(crate) on_gpu: bool,
 }
 
 /// Computes the canary. With `"fast"` too: updates are each member's own, and must leave all with the same weights.
@@ -58,5 +59,9 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
         training.precision,
     );
     tracing::info!(declared, %canary, took_ms = began.elapsed().as_millis(), "numerics class");
-    Ok(NumericsClass { declared, canary })
+    Ok(NumericsClass {
+        declared,
+        canary,
+        on_gpu: loaded.trainer.processor().is_gpu(),
+    })
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{ContentArrangement, Table};
+use convoy_common::ids::StepIndex;
+use convoy_common::ledger::comparability;
 use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 
 use crate::{goodput, words};
@@ -55,6 +57,11 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
     let path = |path: &PathBuf| words::path_from(folder, path);
     let best = summary.best_checkpoint.as_ref();
     let best = best.filter(|best| summary.checkpoint.as_ref() != Some(best));
+    // An audit's verdict says it too.
+    let moved = summary
+        .comparable_until_step
+        .map(StepIndex)
+        .map(comparability);
     let rows = [
         ("job", summary.job.as_ref().map(ToString::to_string)),
         ("outcome", Some(outcome.to_owned())),
@@ -81,6 +88,7 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
             Some(summary.workers.to_string()).filter(|_| summary.workers > 0),
         ),
         ("audit", summary.audit.clone()),
+        ("hardware", moved.filter(|_| summary.audit.is_none())),
         ("weights SHA-256", summary.weights_sha256.clone()),
         ("checkpoint", summary.checkpoint.as_ref().map(path)),
         ("best checkpoint", best.map(path)),
@@ -170,6 +178,7 @@ mod tests {
             }),
             workers: 2,
             audit: None,
+            comparable_until_step: None,
             weights_sha256: None,
             checkpoint: None,
             best_checkpoint: None,

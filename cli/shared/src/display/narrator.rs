@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::MANIFEST_FILE;
+use convoy_common::ids::StepIndex;
+use convoy_common::ledger::comparability;
 use convoy_proto::v1;
 
 use crate::words::{count, grouped, metric, one_line, path_from, percent};
@@ -22,6 +24,7 @@ pub(crate) struct Narrator {
     ended: BTreeSet<(u32, u64)>,
     /// Those that hold.
     warnings: Vec<String>,
+    comparable_until: Option<u64>,
 }
 
 impl Narrator {
@@ -35,6 +38,7 @@ impl Narrator {
             started: BTreeSet::new(),
             ended: BTreeSet::new(),
             warnings: Vec::new(),
+            comparable_until: None,
         }
     }
 
@@ -42,6 +46,7 @@ impl Narrator {
     pub(crate) fn tell(&mut self, view: &v1::JobView) -> Vec<String> {
         let mut lines = Vec::new();
         lines.extend(self.workers(view));
+        lines.extend(self.hardware(view));
         lines.extend(self.generation(view));
         lines.extend(self.evaluations(view));
         lines.extend(self.checkpoints(view));
@@ -60,6 +65,15 @@ impl Narrator {
             lines.push("checkpoints can be written again".to_owned());
         }
         lines
+    }
+
+    fn hardware(&mut self, view: &v1::JobView) -> Option<String> {
+        let told = std::mem::replace(&mut self.comparable_until, view.comparable_until_step);
+        let step = self.comparable_until.filter(|step| told != Some(*step))?;
+        Some(format!(
+            "note: the job's {}",
+            comparability(StepIndex(step))
+        ))
     }
 
     fn generation(&mut self, view: &v1::JobView) -> Option<String> {
@@ -100,7 +114,8 @@ impl Narrator {
                 lines.push(format!("worker {worker_id} started: pid {pid}, log {log}"));
             }
             // At a job's end all workers end, which is no news.
-            let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training);
+            let running = matches!(view.state(), v1::JobState::Forming | v1::JobState::Training)
+                || (view.state() == v1::JobState::Waiting && view.generation > 0);
             if running && state == "exited" && self.ended.insert((*worker_id, *incarnation)) {
                 let how = gone.as_deref().and_then(|how| how.lines().next());
                 let how = how.map_or_else(String::new, |how| format!("{}, ", one_line(how)));

@@ -28,6 +28,8 @@ pub(crate) fn done(progress: &v1::Progress) -> Done {
 pub(crate) fn status(view: &v1::JobView) -> Option<String> {
     let reason = || view.reason.lines().next().unwrap_or_default();
     match view.state() {
+        // As "generation 3 lost worker 0; waits for ...".
+        v1::JobState::Waiting if view.generation > 0 => Some(format!("waiting: {}", reason())),
         // The reason goes on: "waits for ...", "forms generation ...".
         v1::JobState::Waiting | v1::JobState::Forming => Some(format!("the job {}", reason())),
         // As "paused after step 600: ...".

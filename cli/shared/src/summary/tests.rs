@@ -91,6 +91,7 @@ fn finished_run_is_summarised_from_its_last_view() {
         }),
         workers: 2,
         audit: None,
+        comparable_until_step: None,
         weights_sha256: Some("ab".repeat(32)),
         checkpoint: Some(PathBuf::from(
             "/checkpoints/fashion-1/step-00000938/manifest.json",

@@ -7,7 +7,6 @@ use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::worker_report::Report as FromWorker;
 use convoy_state_machine::command::{AgentRef, Origin};
-use convoy_state_machine::job::Obituary;
 use convoy_state_machine::membership::WorkerState;
 use convoy_state_machine::node::{NodeOffer, Withheld};
 use convoy_state_machine::records::{
@@ -137,25 +136,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 pid,
                 log_path,
             },
-            FromAgent::WorkerExited(v1::WorkerExited {
-                worker,
-                pid,
-                how,
-                clean,
-                last_lines,
-                log_path,
-                cause,
-            }) => AgentReport::Exited {
-                worker: words::parse_worker_ref(worker.as_ref()).map_err(malformed)?,
-                obituary: Obituary {
-                    pid,
-                    how,
-                    clean,
-                    last_lines,
-                    log_path,
-                    cause: words::exit::parse_exit_cause(cause),
-                },
-            },
+            FromAgent::WorkerExited(exited) => super::exits::exited(exited)?,
             FromAgent::Leaving(v1::AgentLeaving { reason }) => AgentReport::Leaving { reason },
             FromAgent::Disturbed(v1::Disturbed { request, outcome }) => AgentReport::Disturbed {
                 request,

@@ -67,6 +67,7 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
         skipped: ledger.skipped,
         spec_json: ledger.spec_json.to_string(),
         forgotten_epochs: ledger.forgotten_epochs,
+        comparable_until_step: ledger.comparable_until.map(|step| step.0),
     }
 }
 

@@ -26,6 +26,7 @@ fn class(wire: v1::NumericsClass) -> Result<NumericsClass, Status> {
     Ok(NumericsClass {
         declared: wire.declared,
         canary: state_digest(wire.canary_digest)?,
+        on_gpu: wire.on_gpu,
     })
 }
 

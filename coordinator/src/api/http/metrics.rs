@@ -142,7 +142,8 @@ async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
             by_state
                 .get_or_create(&vec![("state", state.to_string())])
                 .inc();
-            if state == JobState::Training {
+            if state == JobState::Training || (state == JobState::Waiting && line.generation.0 > 0)
+            {
                 let job = line.id;
                 let view = api
                     .ask(|reply| Event::StaleRead(ClientRequest::Describe { job, reply }))

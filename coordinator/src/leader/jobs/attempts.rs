@@ -120,12 +120,13 @@ impl LiveJob {
         let is_elastic = cx.cluster.version() >= ClusterVersion::ELASTIC;
         let candidates = workers.iter().filter_map(|worker| {
             let session = cx.sessions.worker(worker)?;
+            let numerics = session.numerics.clone().filter(|_| is_elastic);
             let candidate = Candidate {
                 node: cx.job.workers.get(&worker.worker)?.node.clone(),
                 data_address: session.data_address.clone(),
                 build: session.build.clone(),
                 // What a cluster that was not upgraded yet does not know.
-                numerics: session.numerics.clone().filter(|_| is_elastic),
+                numerics: numerics.map(|class| class.for_version(cx.cluster.version())),
                 shard_us: self.activities.shard_us(worker.worker),
                 worker: worker.clone(),
             };

@@ -22,6 +22,7 @@ use convoy_state_machine::membership::{Back, Disagreement, Named};
 use convoy_state_machine::poll::Poll;
 use convoy_state_machine::records::{CheckpointKey, Digest, Member};
 use convoy_state_machine::time::Moment;
+use convoy_state_machine::version::ClusterVersion;
 
 use super::{Context, LiveJob};
 use crate::config::ms;
@@ -90,7 +91,7 @@ impl Comparisons {
     }
 }
 
-/// A worker that computes other bits than its job began with: it is no use, nor is its machine. Asked before any generation is formed
+/// A worker that computes other bits than its job: it is no use, nor is its machine until the job moves. Asked before any generation is formed
 /// or planned. A job that began before the cluster was upgraded is held to what its members compute.
 pub(super) fn stranger(cx: &Context<'_>) -> Option<Command> {
     let job = cx.job;
@@ -99,15 +100,19 @@ pub(super) fn stranger(cx: &Context<'_>) -> Option<Command> {
     let of_members = || members.find_map(|member| class(&member.worker));
     let pinned = job.numerics.as_ref().or_else(of_members)?;
     job.live_workers().find_map(|worker| {
-        let given = class(&worker)?;
+        let given = class(&worker).filter(|given| !given.is_that_of(pinned))?;
         let reason = Disagreement::OtherNumerics {
             job: job.id.clone(),
             worker: cx.named(&worker)?,
             given: given.clone(),
             pinned: pinned.clone(),
         };
-        let reason = reason.to_string();
-        (!given.is_that_of(pinned)).then_some(Command::BarNode { worker, reason })
+        let keeps_kinds = cx.cluster.version() >= ClusterVersion::PORTABLE;
+        Some(Command::BarNode {
+            worker,
+            reason: reason.to_string(),
+            numerics: keeps_kinds.then(|| given.clone()),
+        })
     })
 }
 
@@ -236,7 +241,11 @@ impl LiveJob {
             if let Some(worker) = cx.job.worker_ref(*worker) {
                 tracing::warn!(%worker, reason, "evicts a worker and avoids its node");
                 let reason = reason.clone();
-                cx.propose(Command::BarNode { worker, reason });
+                cx.propose(Command::BarNode {
+                    worker,
+                    reason,
+                    numerics: None,
+                });
             }
         }
     }

@@ -180,6 +180,7 @@ impl LiveJob {
         let decision = self
             .recovery
             .unheard(cx)
+            .or_else(|| self.hardware.due_move(cx))
             .or_else(|| stranger(cx))
             .or_else(|| self.attempts.overdue(cx))
             .or_else(|| self.ending.unfinished(cx))

@@ -112,7 +112,7 @@ fn workers_that_compute_other_bits_fail_their_job_before_it_begins_with_both_cla
         "worker 0 on node n1 and worker 1 on node n1 of job talk-1 compute other bits",
         &one,
         &other,
-        "ATEN_CPU_CAPABILITY",
+        "convoy drain",
     ]);
 }
 

@@ -1,5 +1,6 @@
 //! One leader, one agent with two slots, one job of two workers, and short ways to say what happens.
 
+mod fleet;
 mod nodes;
 mod words;
 
@@ -31,6 +32,7 @@ use crate::command_log::{InMemoryLog, Log};
 use crate::config::Timings;
 use crate::replication::{Directory, Failure};
 
+pub(super) use fleet::Fleet;
 pub(super) use nodes::class;
 use words::read;
 pub(super) use words::{
@@ -232,6 +234,17 @@ impl<L: Log> Scene<L> {
 
     pub(super) fn attach_agent_with(&mut self, hello: AgentHello) -> Result<SessionId, Refused> {
         let name = hello.agent.node.clone();
+        let (session, outgoing) = self.open_agent(hello)?;
+        if name == node("n1") {
+            self.agent = (session, outgoing);
+        }
+        Ok(session)
+    }
+
+    fn open_agent(
+        &mut self,
+        hello: AgentHello,
+    ) -> Result<(SessionId, Outgoing<AgentDirective>), Refused> {
         let session = self.next_session();
         let (outbound, outgoing, _gone) = channel();
         let (reply, mut answer) = oneshot::channel();
@@ -242,11 +255,7 @@ impl<L: Log> Scene<L> {
             outbound,
             reply: Reply(reply),
         }));
-        answer.try_recv().unwrap()?;
-        if name == node("n1") {
-            self.agent = (session, outgoing);
-        }
-        Ok(session)
+        answer.try_recv().unwrap().map(|()| (session, outgoing))
     }
 
     pub(super) fn agent_reports(&mut self, report: AgentReport) {

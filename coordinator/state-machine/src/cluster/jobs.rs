@@ -7,6 +7,7 @@ use convoy_common::ids::{Generation, JobId, StepIndex};
 use super::Cluster;
 use crate::command::{Answer, Outcome};
 use crate::curve::Curve;
+use crate::hardware::Hardware;
 use crate::job::{Job, JobPhase, JobTimes};
 use crate::limits::{MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS};
 use crate::refusal::Refusal;
@@ -144,6 +145,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         dataset: None,
         build: None,
         numerics: None,
+        hardware: Hardware::default(),
         verified: None,
         barred: Vec::new(),
         progress: None,

@@ -147,6 +147,10 @@ impl Cluster {
         }
         retired.insert(old);
         self.end_workers_of(&node, old, incarnation);
+        if self.version >= ClusterVersion::PORTABLE {
+            // It may be another machine or release under the same name.
+            self.retry_other_kinds(Some(&node));
+        }
         let known = self.nodes.get(&node);
         let drained = known.and_then(|known| known.drained.clone());
         self.nodes

@@ -24,7 +24,12 @@ impl Cluster {
     }
 
     /// The job goes on from its newest state; where `anew` names an attempt, from its first step.
-    pub(super) fn resume_job(&mut self, id: &JobId, anew: Option<Attempt>) -> Answer {
+    pub(super) fn resume_job(
+        &mut self,
+        id: &JobId,
+        anew: Option<Attempt>,
+        may_move: bool,
+    ) -> Answer {
         let job = self.known_job(id)?;
         let is_over = job.phase.is_over();
         if let JobPhase::Finished { .. } = job.phase {
@@ -38,7 +43,7 @@ impl Cluster {
                 return Err(Refusal::JobHasWorkers { job, workers });
             }
             check_attempt(job, attempt)?;
-        } else if !is_over && job.paused.is_none() {
+        } else if !is_over && job.paused.is_none() && !may_move {
             return Ok(Outcome::Unchanged);
         }
         let open = self.jobs.open_len();
@@ -47,6 +52,10 @@ impl Cluster {
         }
         let job = self.changed_job(id)?;
         (job.paused, job.deaths) = (None, None);
+        if may_move {
+            job.hardware.is_move_requested = true;
+            job.barred.retain(|barred| !barred.is_for_its_kind());
+        }
         if is_over {
             self.reopen(id)?;
         }

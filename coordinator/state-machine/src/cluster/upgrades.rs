@@ -54,6 +54,10 @@ impl Cluster {
         if version == self.version {
             return Ok(Outcome::Unchanged);
         }
+        if self.version < ClusterVersion::PORTABLE && version >= ClusterVersion::PORTABLE {
+            // Until now nodes were barred without their kind, which a move needs.
+            self.retry_other_kinds(None);
+        }
         self.version = version;
         Ok(Outcome::Done)
     }

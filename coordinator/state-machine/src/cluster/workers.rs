@@ -45,6 +45,9 @@ impl Cluster {
         places: &[(WorkerId, NodeId, SlotIndex)],
     ) -> Answer {
         self.check_replacement(id, places)?;
+        if self.version >= ClusterVersion::PORTABLE {
+            self.changed_job(id)?.remember_nodes();
+        }
         let mut placed = Vec::with_capacity(places.len());
         for (worker, node, slot) in places {
             let job = self.jobs.get(id);

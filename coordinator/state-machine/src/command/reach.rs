@@ -46,6 +46,7 @@ impl Command {
             | Self::CancelJob { .. }
             | Self::PauseJob { .. }
             | Self::ResumeJob { .. }
+            | Self::MoveJob { .. }
             | Self::RegisterNode { .. }
             | Self::NodeLost { .. }
             | Self::AgentLeaves { .. }

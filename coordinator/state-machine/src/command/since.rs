@@ -1,16 +1,31 @@
 //! Which cluster version brings a command.
 
-use super::{Command, Formation};
+use super::{Command, Formation, PlannedFormation};
 use crate::version::ClusterVersion;
 
 impl Command {
     /// The cluster version that must be committed before it is accepted.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub fn since(&self) -> ClusterVersion {
         match self {
             // Always: how else would the version rise.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
+            Self::MoveJob { .. }
+            | Self::ResumeJob { may_move: true, .. }
+            | Self::BarNode {
+                numerics: Some(_), ..
+            } => ClusterVersion::PORTABLE,
+            Self::SubmitJob { spec, .. } if spec.needs_same_hardware() => ClusterVersion::PORTABLE,
+            Self::FormGeneration(Formation {
+                numerics: Some(numerics),
+                ..
+            })
+            | Self::PlanGeneration(PlannedFormation {
+                numerics: Some(numerics),
+                ..
+            }) if numerics.on_gpu.is_some() => ClusterVersion::PORTABLE,
             Self::WorkerEnded { obituary, .. } if obituary.cause.is_some() => {
                 ClusterVersion::PORTABLE
             }

@@ -52,7 +52,7 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             let reason = line(reason);
             (Fact::JobPaused { reason }, About::job(job))
         }
-        Command::ResumeJob { job, anew } => {
+        Command::ResumeJob { job, anew, .. } => {
             let from_start = anew.is_some();
             (Fact::JobResumed { from_start }, About::job(job))
         }
@@ -73,11 +73,17 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             obituary,
         } => ended(cluster, worker, &agent.node, obituary),
         Command::EvictWorker { worker, reason } => evicted(cluster, worker, reason)?,
-        Command::BarNode { worker, reason } => {
+        Command::BarNode { worker, reason, .. } => {
             let (_, assigned) = cluster.current_worker(worker).ok()?;
             let reason = line(reason);
             let about = About::worker(worker, &assigned.node);
             (Fact::NodeBarred { reason }, about)
+        }
+        Command::MoveJob { job, numerics, .. } => {
+            let saved = cluster.job(job)?.checkpoint_by(None);
+            let step = saved.map(|saved| saved.key.step).unwrap_or_default();
+            let to = line(&numerics.declared);
+            (Fact::JobMoved { to }, About::job(job).at(step))
         }
         Command::AttemptFailed { job, accused, .. } => {
             let unreachable = accused.clone();

@@ -37,6 +37,9 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::JobPaused { reason } => format!("job {job} was paused: {reason}"),
         Fact::JobResumed { from_start: false } => format!("job {job} was resumed"),
         Fact::JobResumed { from_start: true } => format!("job {job} was resumed from step 0"),
+        Fact::JobMoved { to } => {
+            format!("job {job} moves to other hardware after step {step}: {to}")
+        }
         Fact::WorkerPlaced { workers } => {
             let mut text = format!("{} will be restarted", names(workers));
             if about.node.is_some() {

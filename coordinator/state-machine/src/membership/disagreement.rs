@@ -8,9 +8,9 @@ use crate::numerics::NumericsClass;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::time::Seconds;
 
-/// What to do about workers that compute other bits.
-const SAME_NUMERICS: &str = "use nodes with processors of one kind, or hold all to the oldest instruction set by ATEN_CPU_CAPABILITY and \
-                             ONEDNN_MAX_CPU_ISA in [env]";
+/// What to do about workers that compute other bits. No setting makes CPUs of two vendors agree.
+const SAME_NUMERICS: &str = "the workers of a job need one model of CPU or GPU and the same numerics in `convoy --version`: take the other \
+                             nodes out with `convoy drain`, or ask for no more workers than one node has slots";
 
 /// Why candidates can't become members of one generation. Both sides are named with their values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum Disagreement {
         other_class: NumericsClass,
     },
     #[error(
-        "{worker} of job {job} computes other bits than its members: {given}, they are {pinned}; {SAME_NUMERICS}"
+        "{worker} of job {job} computes other bits than its members: {given}, they are {pinned}"
     )]
     OtherNumerics {
         job: JobId,

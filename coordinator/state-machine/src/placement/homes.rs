@@ -11,8 +11,9 @@ use crate::job::{AssignedWorker, Job};
 /// where it lies everywhere, or a worker is there already.
 pub(super) fn homes(job: &Job) -> Vec<&NodeId> {
     let mut homes = job.homes();
-    // The job does without these machines, and so without what lies there.
-    homes.retain(|id| job.barred(id).is_none());
+    // The job does without faulty machines, and so without what lies there. From one that is only
+    // of another kind the state is copied.
+    homes.retain(|id| job.barred(id).is_none_or(|bar| bar.numerics.is_some()));
     let mut live = job.workers.values().filter(|worker| worker.is_live());
     if live.any(|worker| homes.contains(&&worker.node)) {
         return Vec::new();

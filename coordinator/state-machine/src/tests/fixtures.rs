@@ -83,6 +83,7 @@ pub(super) fn class(canary: u8) -> NumericsClass {
     NumericsClass {
         declared: "AVX512, 1 thread".to_owned(),
         canary: digest(canary),
+        on_gpu: None,
     }
 }
 

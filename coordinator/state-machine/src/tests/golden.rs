@@ -1,5 +1,6 @@
 //! Golden files: the bytes of everything that is kept or sent, beside what they say. A change of form fails here.
 
+mod portable;
 mod refusals;
 mod samples;
 
@@ -193,6 +194,7 @@ fn golden_commands() {
         samples::observed_commands(),
         samples::resumable_commands(),
         vec![samples::withholding()],
+        portable::commands(),
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {
@@ -234,6 +236,7 @@ fn golden_snapshots() {
         ("observed", samples::observed_state()),
         ("resumable", samples::resumable_state()),
         ("counted", samples::counted_state()),
+        ("moved", portable::moved_state()),
     ];
     let goldens = states.map(|(name, state)| {
         let mut bytes = Vec::new();

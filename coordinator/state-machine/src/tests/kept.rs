@@ -168,6 +168,7 @@ fn slot_that_a_job_can_not_use_is_not_kept_for_it() {
     story.ok(Command::BarNode {
         worker: worker.unwrap(),
         reason: "other bits".to_owned(),
+        numerics: None,
     });
     dies(&mut story, &first, 1);
     assert_eq!(back(&story, &first), []);

@@ -214,7 +214,7 @@ fn job_whose_workers_are_lost_or_loading_has_none_that_train() {
     story.ok(ended(worker(&id, 0, 1)));
     assert_eq!(counts(&story), (PhaseName::Training, 1, 1));
     story.ok(ended(worker(&id, 1, 2)));
-    assert_eq!(counts(&story), (PhaseName::Training, 0, 0));
+    assert_eq!(counts(&story), (PhaseName::Waiting, 0, 0));
     let places = vec![(WorkerId(0), node("a"), SlotIndex(0))];
     let job = id.clone();
     story.ok(Command::ReplaceWorkers { job, places });

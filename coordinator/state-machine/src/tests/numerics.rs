@@ -28,6 +28,7 @@ fn bar(story: &Story, worker: u32) -> Command {
     Command::BarNode {
         worker: story.job().worker_ref(WorkerId(worker)).unwrap(),
         reason: "it computes other bits".to_owned(),
+        numerics: None,
     }
 }
 

@@ -18,7 +18,11 @@ fn pause(story: &Story) -> Command {
 
 fn resume(story: &Story) -> Command {
     let (job, anew) = (story.id.clone(), None);
-    Command::ResumeJob { job, anew }
+    Command::ResumeJob {
+        job,
+        anew,
+        may_move: false,
+    }
 }
 
 fn evict(story: &mut Story) {
@@ -81,7 +85,7 @@ fn job_that_was_cancelled_or_failed_goes_on_from_its_checkpoint() {
         assert_eq!(story.ok(resume(&story)), Outcome::Done);
         story.cluster.check_orders();
         let job = story.job();
-        assert_eq!(job.state(), PhaseName::Training);
+        assert_eq!(job.phase.name(), PhaseName::Training);
         assert_eq!((job.live_workers().count(), job.times.ended), (0, None));
         assert_eq!(job.checkpoints.last().unwrap().key.step, StepIndex(4));
         assert_eq!(story.cluster.open_jobs().count(), 1);
@@ -129,6 +133,7 @@ fn job_begins_again_only_where_nobody_trains_it_and_a_finished_one_never() {
     let anew = |story: &Story, counter| Command::ResumeJob {
         job: story.id.clone(),
         anew: Some(attempt(counter)),
+        may_move: false,
     };
     let has_workers = |workers| Refusal::JobHasWorkers {
         job: story.id.clone(),

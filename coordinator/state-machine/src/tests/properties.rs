@@ -305,6 +305,7 @@ fn on_job_command(cluster: &Cluster, found: &Job, job: JobId, what: OnJob) -> Op
         OnJob::Resume { anew } => Some(Command::ResumeJob {
             job,
             anew: anew.map(attempt),
+            may_move: false,
         }),
         OnJob::Copy { node: number } => {
             let (name, key) = (named(number), &found.checkpoints.last()?.key);
@@ -336,6 +337,7 @@ fn elastic_command(cluster: &Cluster, found: &Job, job: JobId, what: &OnJob) -> 
         OnJob::Bar { worker } => Some(Command::BarNode {
             worker: found.worker_ref(WorkerId(worker))?,
             reason: "other bits".to_owned(),
+            numerics: None,
         }),
         OnJob::Accuse { counter, worker } => Some(Command::AttemptFailed {
             job,

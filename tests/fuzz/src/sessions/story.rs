@@ -164,6 +164,7 @@ fn loaded() -> FromWorker {
         numerics: Some(v1::NumericsClass {
             declared: "AVX2".to_owned(),
             canary_digest: STATE_DIGEST.to_vec(),
+            on_gpu: Some(false),
         }),
     })
 }

@@ -97,6 +97,7 @@ impl World {
             copies: CopiesMade::default(),
         };
         self.agents.insert(process, agent);
+        self.draw_kind(process);
     }
 
     /// Workers end with their agent, and another one takes its place.

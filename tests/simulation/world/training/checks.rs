@@ -274,6 +274,7 @@ impl Checks {
             generations: told.generations,
             forgotten_epochs: told.forgotten_epochs,
             ends: told.ends,
+            comparable_until: told.comparable_until,
             reached: told.reached,
             is_finished: true,
             skipped_steps: told.skipped_steps,
@@ -327,6 +328,7 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::FinishJob { .. }
         | Command::EvictWorker { .. }
         | Command::BarNode { .. }
+        | Command::MoveJob { .. }
         | Command::ReplaceWorkers { .. }
         | Command::AttemptFailed { .. }
         | Command::RestoreFrom { .. }

@@ -364,6 +364,7 @@ impl World {
     /// Something was committed, or refused.
     pub(crate) fn job_command(&mut self, command: &Command, answer: &Answer) -> Checked {
         self.note_command(command, answer);
+        self.check_kinds(command, answer)?;
         if let (Command::NodeLost { agent, reason }, Ok(_)) = (command, answer) {
             self.check_lost_node(agent, reason)?;
         }

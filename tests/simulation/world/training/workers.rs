@@ -359,7 +359,7 @@ impl World {
         let report = match told {
             Told::Loaded => Report::Loaded(v1::Loaded {
                 dataset: Some(dataset(self.plan.samples)),
-                numerics: None,
+                numerics: self.numerics_of(process),
             }),
             Told::Group(input) => return self.membership_hears(process, input),
             Told::Evaluated {

@@ -102,5 +102,6 @@ pub(in crate::leader::tests) fn class(canary: u8) -> NumericsClass {
     NumericsClass {
         declared: format!("kind {canary}"),
         canary: digest(canary),
+        on_gpu: Some(false),
     }
 }

@@ -124,6 +124,7 @@ pub(super) fn elastic_commands() -> Vec<Command> {
         Command::BarNode {
             worker: worker(&id, 1, 2),
             reason: "other bits".to_owned(),
+            numerics: None,
         },
         Command::AttemptFailed {
             job: id.clone(),
@@ -326,6 +327,7 @@ pub(super) fn elastic_state() -> Cluster {
     story.ok(Command::BarNode {
         worker: worker(&story.id, 1, 4),
         reason: "other bits".to_owned(),
+        numerics: None,
     });
     story.ok(Command::AttemptFailed {
         job: story.id.clone(),
@@ -399,6 +401,7 @@ pub(super) fn resumable_commands() -> Vec<Command> {
     let resume = |anew| Command::ResumeJob {
         job: id.clone(),
         anew,
+        may_move: false,
     };
     vec![
         Command::PauseJob {

@@ -1,0 +1,24 @@
+//! An agent's report that a worker's process ended.
+
+use convoy_proto::v1;
+use convoy_state_machine::job::Obituary;
+use convoy_wire::exit::parse_exit_cause;
+use convoy_wire::parse_worker_ref;
+use tonic::Status;
+
+use super::incoming::malformed;
+use crate::leader::AgentReport;
+
+pub(super) fn exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
+    Ok(AgentReport::Exited {
+        worker: parse_worker_ref(wire.worker.as_ref()).map_err(malformed)?,
+        obituary: Obituary {
+            pid: wire.pid,
+            how: wire.how,
+            clean: wire.clean,
+            last_lines: wire.last_lines,
+            log_path: wire.log_path,
+            cause: parse_exit_cause(wire.cause),
+        },
+    })
+}

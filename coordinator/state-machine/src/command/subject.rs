@@ -1,0 +1,53 @@
+//! Which job a command is about.
+
+use convoy_common::ids::JobId;
+
+use super::Command;
+
+impl Command {
+    /// The job it is about; none for a submission, whose job has no id yet, and for commands about the cluster.
+    #[must_use]
+    pub fn job(&self) -> Option<&JobId> {
+        match self {
+            Self::SubmitJob { .. }
+            | Self::RegisterNode { .. }
+            | Self::NodeLost { .. }
+            | Self::AgentLeaves { .. }
+            | Self::DrainNode { .. }
+            | Self::RemoveNode { .. }
+            | Self::SetClusterVersion { .. }
+            | Self::SetCoordinator { .. }
+            | Self::RemoveCoordinator { .. }
+            | Self::LeaderElected { .. } => None,
+            Self::CancelJob { job, .. }
+            | Self::PauseJob { job, .. }
+            | Self::ResumeJob { job, .. }
+            | Self::CopyKept { job, .. }
+            | Self::CopyDeleted { job, .. }
+            | Self::AnnotateJob { job, .. }
+            | Self::PlaceWorkers { job, .. }
+            | Self::ReplaceWorkers { job, .. }
+            | Self::RestoreFrom { job, .. }
+            | Self::MoveJob { job, .. }
+            | Self::ReleaseCheckpoint { job, .. }
+            | Self::AttemptFailed { job, .. }
+            | Self::FinishJob { job, .. }
+            | Self::FailJob { job, .. } => Some(job),
+            Self::EvictWorker { worker, .. }
+            | Self::BarNode { worker, .. }
+            | Self::CheckpointDeleted { worker, .. }
+            | Self::WorkerStarted { worker, .. }
+            | Self::WorkerEnded { worker, .. }
+            | Self::CommitCopies { worker, .. }
+            | Self::CommitCheckpoint { worker, .. } => Some(&worker.job),
+            Self::GenerationStarted { by, .. }
+            | Self::RecordProgress { by, .. }
+            | Self::RecordVerified { by, .. }
+            | Self::RecordEvaluation { by, .. }
+            | Self::RecordClasses { by, .. }
+            | Self::ManifestWritten { by, .. } => Some(&by.worker.job),
+            Self::FormGeneration(formation) => Some(&formation.job),
+            Self::PlanGeneration(formation) => Some(&formation.job),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Samples of what came with typed exit causes and moves to other hardware.
+
+use convoy_common::exit::{ExitCause, MemoryLimit};
+use convoy_common::ids::{Generation, SlotIndex, WorkerId};
+
+use super::super::fixtures::*;
+use crate::Cluster;
+use crate::command::Command;
+use crate::job::Obituary;
+use crate::numerics::NumericsClass;
+use crate::version::ClusterVersion;
+
+fn on_gpu(canary: u8) -> NumericsClass {
+    NumericsClass {
+        on_gpu: Some(true),
+        ..class(canary)
+    }
+}
+
+pub(super) fn commands() -> Vec<Command> {
+    let id = job("digits-1");
+    vec![
+        Command::WorkerEnded {
+            agent: agent("a", 1),
+            worker: worker(&id, 0, 1),
+            obituary: Obituary {
+                cause: Some(ExitCause::OutOfMemory(MemoryLimit::Kernel)),
+                ..killed()
+            },
+        },
+        Command::ResumeJob {
+            job: id.clone(),
+            anew: None,
+            may_move: true,
+        },
+        Command::BarNode {
+            worker: worker(&id, 0, 3),
+            reason: "other bits".to_owned(),
+            numerics: Some(on_gpu(3)),
+        },
+        Command::MoveJob {
+            job: id,
+            current: Generation(1),
+            numerics: on_gpu(2),
+        },
+    ]
+}
+
+/// A job that ran out of memory, barred a node of another kind, and moved to a third kind.
+pub(super) fn moved_state() -> Cluster {
+    let mut story = Story::training();
+    let version = ClusterVersion::PORTABLE;
+    story.ok(Command::SetClusterVersion { version });
+    story.ok(register("b", 1, 1));
+    let mut commands = commands();
+    let replacement = Command::ReplaceWorkers {
+        job: story.id.clone(),
+        places: vec![(WorkerId(0), node("b"), SlotIndex(0))],
+    };
+    commands.insert(2, replacement);
+    for command in commands {
+        story.ok(command);
+    }
+    story.cluster
+}
