@@ -6,7 +6,7 @@ use crate::tree::{File, Finding};
 const OWN_FOLDERS: [&str; 5] = ["Users", "builds", "home", "root", "work"];
 
 /// Hosts that everybody can reach, and that a reader expects here.
-const HOSTS: [&str; 18] = [
+const HOSTS: [&str; 20] = [
     "arxiv.org",
     "crates.io",
     "docs.rs",
@@ -14,6 +14,7 @@ const HOSTS: [&str; 18] = [
     "eslint.org",
     "git-lfs.github.com",
     "github.com",
+    "hf.co",
     "huggingface.co",
     "json-schema.org",
     "localhost",
@@ -21,6 +22,7 @@ const HOSTS: [&str; 18] = [
     "pytorch.org",
     "raw.githubusercontent.com",
     "rustup.rs",
+    "storage.googleapis.com",
     "www.apache.org",
     "www.cs.toronto.edu",
     "www.w3.org",

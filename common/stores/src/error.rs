@@ -1,75 +1,118 @@
-//! Why files can't be had.
+//! Why a remote file can't be read.
 
+use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use convoy_files::FileError;
 
-/// A file in a bucket or on a web server can't be had.
+/// A file in a bucket or on a web server can't be read. Addresses are [redacted](crate::redacted).
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages say what the fields are")]
 pub enum StoreError {
-    /// This is no address.
+    /// The address can't be parsed.
     #[error("{address} is no address of a bucket or web server: {reason}")]
-    Address {
-        /// As it was written.
-        address: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// Web servers don't say what they have.
+    Address { address: String, reason: String },
+    /// A variable or a configuration file of this machine is wrong.
+    #[error("{address} can't be read with the settings of this machine: {reason}")]
+    Settings { address: String, reason: String },
+    /// Web servers have no listings.
     #[error(
         "{address}: a web server does not list its files; name a manifest, or shards as train-{{0000..0127}}.tar"
     )]
-    Unlisted {
-        /// As it was written.
-        address: String,
-    },
-    /// There is nothing.
+    Unlisted { address: String },
+    /// The file or the bucket does not exist.
     #[error("{address}: there is no such file; check the address, and that this node may read it")]
-    Missing {
-        /// What was asked for.
+    Missing { address: String },
+    /// The server wants other credentials. S3 also answers so for a missing file, to a client that
+    /// may not list the bucket.
+    #[error("{address}: access is denied: {reason}")]
+    Forbidden { address: String, reason: String },
+    /// Every attempt failed in a way that may pass.
+    #[error("{address} can't be reached ({attempts} attempts): {reason}")]
+    Unreachable {
         address: String,
-    },
-    /// It is not for everybody.
-    #[error("{address}: access is denied; check the credentials in the environment of this node")]
-    Forbidden {
-        /// What was asked for.
-        address: String,
-    },
-    /// The bucket or server does not answer, or refuses.
-    #[error("{address} can't be downloaded: {reason}")]
-    Refused {
-        /// What was asked for.
-        address: String,
-        /// What it says; after many tries, where trying again could help.
+        attempts: usize,
         reason: String,
     },
+    /// The answer is of no use, and another attempt would get the same.
+    #[error("{address} can't be downloaded: {reason}")]
+    Refused { address: String, reason: String },
+    /// The file is no longer the version that was asked for. What was read of it is of no use.
+    #[error("{address} has changed: {difference}; restore it, or submit the job again")]
+    Changed { address: String, difference: String },
+    /// The sink of a read failed, with this error.
+    #[error("cannot store {address}: {source}")]
+    Sink { address: String, source: io::Error },
     /// The disk is not meant to take so much.
     #[error(
         "{address} needs {needed_mb} MB, but downloads may take {limit_mb} MB and take {taken_mb} MB already: delete folders in {folder:?} that \
          no job needs, or raise CONVOY_CACHE_MB"
     )]
     NoRoom {
-        /// What is wanted.
         address: String,
-        /// What is missing of it.
         needed_mb: u64,
-        /// What all downloads may take.
         limit_mb: u64,
-        /// What they take.
         taken_mb: u64,
-        /// Where they are.
         folder: PathBuf,
     },
-    /// A name that leads elsewhere.
+    /// A name leads out of its folder.
     #[error("{name:?} is no name of a file below its manifest")]
-    Name {
-        /// As it was written.
-        name: String,
-    },
+    Name { name: String },
     /// The disk did not take it.
     #[error(transparent)]
     File(#[from] FileError),
-    /// There is no runtime for the requests.
-    #[error("cannot start the threads that download: {0}")]
-    Runtime(#[source] std::io::Error),
+}
+
+/// Why one attempt failed. [`Failure::at`] adds the address.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// Another attempt may succeed, after `wait` if the server asked for that.
+    Transient {
+        reason: String,
+        wait: Option<Duration>,
+    },
+    Settings(String),
+    Missing,
+    Forbidden(String),
+    Refused(String),
+    Changed(String),
+    Sink(io::Error),
+}
+
+impl Failure {
+    pub(crate) fn transient(reason: impl Into<String>) -> Self {
+        Self::Transient {
+            reason: reason.into(),
+            wait: None,
+        }
+    }
+
+    pub(crate) fn at(self, address: &str, attempts: usize) -> StoreError {
+        let address = crate::redacted(address);
+        match self {
+            Self::Transient { reason, .. } => StoreError::Unreachable {
+                address,
+                attempts,
+                reason,
+            },
+            Self::Settings(reason) => StoreError::Settings { address, reason },
+            Self::Missing => StoreError::Missing { address },
+            Self::Forbidden(reason) => StoreError::Forbidden { address, reason },
+            Self::Refused(reason) => StoreError::Refused { address, reason },
+            Self::Changed(difference) => StoreError::Changed {
+                address,
+                difference,
+            },
+            Self::Sink(source) => StoreError::Sink { address, source },
+        }
+    }
+}
+
+/// Text from a server or another program, as one line of limited length.
+pub(crate) fn one_line(text: &str) -> String {
+    const MAX_CHARACTERS: usize = 300;
+    let printable = |symbol: char| if symbol.is_control() { ' ' } else { symbol };
+    let symbols = text.trim().chars().take(MAX_CHARACTERS);
+    symbols.map(printable).collect()
 }

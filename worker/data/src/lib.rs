@@ -39,8 +39,9 @@ pub use error::DataError;
 pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::{TaskDataset, find_task_splits};
 pub use images::{
-    Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, decoding_digest,
-    find_splits, image_files, image_input, labelled_images, pack, spec_lines,
+    Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, RemoteFiles,
+    decoding_digest, find_splits, image_files, image_input, labelled_images, pack, remote_files,
+    spec_lines,
 };
 pub use normalisation::mean_and_std;
 pub use pipeline::Pipeline;

@@ -38,7 +38,7 @@ pub(super) const LABELS: [&str; 6] = [
     "class_name",
 ];
 /// Some million lines; a longer one is a wrong file.
-const MOST_BYTES: u64 = 1 << 30;
+pub(super) const MOST_BYTES: u64 = 1 << 30;
 
 /// A line of it.
 pub(super) struct Row {

@@ -1,0 +1,253 @@
+//! S3 and the stores that imitate it: endpoint, region and signature.
+
+use std::sync::{Mutex, PoisonError};
+
+use reqsign_aws_v4::{Credential, RequestSigner};
+use reqsign_core::Context;
+use ureq::http::{HeaderValue, Request};
+use url::Url;
+
+use super::aws_credentials::Search;
+use super::aws_profiles::Profiles;
+use super::credentials::{self, Credentials};
+use super::platform;
+use crate::Environment;
+use crate::address::{decoded, is_plain};
+use crate::client::Client;
+use crate::error::Failure;
+
+/// Where the first request goes if no region is configured. Its answer names the right one.
+const DEFAULT_REGION: &str = "us-east-1";
+const ENDPOINT_VARIABLES: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+const SKIP_SIGNATURE: &str = "AWS_SKIP_SIGNATURE";
+
+pub(super) struct Aws {
+    environment: Environment,
+    context: Context,
+    /// None for AWS itself.
+    endpoint: Option<String>,
+    /// The bucket is a part of the host, not of the path.
+    is_virtual_hosted: bool,
+    /// Roles are assumed there, wherever the bucket is.
+    configured_region: String,
+    bucket_region: Mutex<String>,
+    pub(super) credentials: Credentials<Credential>,
+}
+
+impl Aws {
+    pub(super) fn new(environment: &Environment, client: &Client) -> Result<Self, Failure> {
+        let profiles = Profiles::load(environment).map_err(Failure::Settings)?;
+        let region = environment.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        let region = region
+            .or(profiles.get(&profiles.selected, "region"))
+            .unwrap_or(DEFAULT_REGION);
+        if !is_plain(region) {
+            let reason = format!("{region:?} is no region; write one as {DEFAULT_REGION}");
+            return Err(Failure::Settings(reason));
+        }
+        let endpoint = environment
+            .first(&ENDPOINT_VARIABLES)
+            .or(profiles.s3_endpoint());
+        Ok(Self {
+            environment: environment.clone(),
+            context: platform::context(environment, client),
+            endpoint: endpoint.map(checked_endpoint).transpose()?,
+            is_virtual_hosted: environment.is_on("AWS_VIRTUAL_HOSTED_STYLE_REQUEST"),
+            configured_region: region.to_owned(),
+            bucket_region: Mutex::new(region.to_owned()),
+            credentials: Credentials::new(),
+        })
+    }
+
+    /// With the endpoint that a web address names, instead of the configured one.
+    pub(super) fn at(self, url: &BucketUrl) -> Self {
+        if let Some(region) = &url.region {
+            self.move_to(region);
+        }
+        Self {
+            endpoint: url.endpoint.clone(),
+            is_virtual_hosted: false,
+            ..self
+        }
+    }
+
+    pub(super) fn region(&self) -> String {
+        self.bucket_region
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    pub(super) fn move_to(&self, region: &str) {
+        if is_plain(region) {
+            *self
+                .bucket_region
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = region.to_owned();
+        }
+    }
+
+    /// The address of a bucket, without a slash at its end.
+    pub(super) fn url(&self, bucket: &str, region: &str) -> String {
+        let china = if region.starts_with("cn-") { ".cn" } else { "" };
+        let host = format!("s3.{region}.amazonaws.com{china}");
+        match (&self.endpoint, self.is_virtual_hosted) {
+            (Some(endpoint), true) => endpoint.clone(),
+            (Some(endpoint), false) => format!("{endpoint}/{bucket}"),
+            (None, true) => format!("https://{bucket}.{host}"),
+            (None, false) => format!("https://{host}/{bucket}"),
+        }
+    }
+
+    /// Leaves the request anonymous if there are no credentials, which a public bucket accepts.
+    pub(super) fn sign(
+        &self,
+        mut request: Request<()>,
+        region: &str,
+    ) -> Result<Request<()>, Failure> {
+        if self.environment.is_on(SKIP_SIGNATURE) {
+            return Ok(request);
+        }
+        let search = || {
+            let search = Search {
+                environment: &self.environment,
+                context: &self.context,
+                profiles: Profiles::load(&self.environment)?,
+                sts_region: &self.configured_region,
+            };
+            let hint =
+                |reason| format!("{reason} (a public bucket needs only {SKIP_SIGNATURE}=true)");
+            search.run().map_err(hint)
+        };
+        let Some(credential) = self.credentials.get(search)? else {
+            return Ok(request);
+        };
+        if self.environment.is_on("AWS_REQUEST_PAYER")
+            || self.environment.get("AWS_REQUEST_PAYER") == Some("requester")
+        {
+            let payer = HeaderValue::from_static("requester");
+            request.headers_mut().insert("x-amz-request-payer", payer);
+        }
+        credentials::sign(
+            &RequestSigner::new("s3", region),
+            &self.context,
+            request,
+            &credential,
+        )
+    }
+
+    /// The cure for a denial.
+    pub(super) fn advice(&self) -> String {
+        match self.credentials.source() {
+            Some(source) => format!(
+                "the credentials of {source} must be valid and allow s3:GetObject and s3:ListBucket; for a public bucket set {SKIP_SIGNATURE}=true"
+            ),
+            None if self.environment.is_on(SKIP_SIGNATURE) => {
+                format!("it is not public: unset {SKIP_SIGNATURE}")
+            }
+            None => "it is not public, and this machine has no credentials: run `aws configure`, or set AWS_PROFILE or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
+        }
+    }
+}
+
+pub(super) fn checked_endpoint(endpoint: &str) -> Result<String, Failure> {
+    let is_usable = |url: &Url| {
+        ["http", "https"].contains(&url.scheme())
+            && url.query().is_none()
+            && !url.authority().contains('@')
+    };
+    match Url::parse(endpoint).ok().filter(is_usable) {
+        Some(url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
+        None => Err(Failure::Settings(format!(
+            "the endpoint {:?} is not of the form https://HOST[:PORT]",
+            crate::redacted(endpoint)
+        ))),
+    }
+}
+
+/// A folder in a bucket, as its web address names it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct BucketUrl {
+    /// None for AWS itself.
+    endpoint: Option<String>,
+    region: Option<String>,
+    pub(super) bucket: String,
+    pub(super) folder: String,
+}
+
+impl BucketUrl {
+    /// Recognises S3, Cloudflare's R2 and the endpoint in the variables. No other host gets a
+    /// signature.
+    pub(crate) fn parse(url: &Url, environment: &Environment) -> Option<Self> {
+        let (host, path) = (url.host_str()?, decoded(url.path().trim_matches('/')));
+        let in_path = path.split_once('/').unwrap_or((&path, ""));
+        let origin = Some(url.origin().ascii_serialization());
+        let configured = environment.first(&ENDPOINT_VARIABLES).map(checked_endpoint);
+        let (endpoint, region, (bucket, folder)) = if configured.and_then(Result::ok) == origin {
+            (origin, None, in_path)
+        } else if url.scheme() != "https" {
+            return None;
+        } else if host.ends_with(".r2.cloudflarestorage.com") {
+            (origin, Some("auto"), in_path)
+        } else {
+            let service = host.strip_suffix(".amazonaws.com")?;
+            let (service, region) = match service.rsplit_once('.') {
+                Some((service, region)) if region != "s3" => (service, Some(region)),
+                Some(_) | None => (service, None),
+            };
+            match service {
+                "s3" => (None, region, in_path),
+                _ => (None, region, (service.strip_suffix(".s3")?, &*path)),
+            }
+        };
+        is_plain(bucket).then(|| Self {
+            endpoint,
+            region: region.map(str::to_owned),
+            bucket: bucket.to_owned(),
+            folder: folder.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_hosts_of_buckets_are_taken_for_buckets() {
+        let parse = |host: &str, path: &str| {
+            let url = Url::parse(&format!("https://{host}/{path}")).unwrap();
+            let url = BucketUrl::parse(&url, &Environment::from_variables([]))?;
+            Some(format!(
+                "{} {} {}",
+                url.region.unwrap_or_default(),
+                url.bucket,
+                url.folder
+            ))
+        };
+        for (host, path, expected) in [
+            ("s3.amazonaws.com", "photos/a/b", " photos a/b"),
+            ("s3.eu-west-1.amazonaws.com", "photos", "eu-west-1 photos "),
+            ("my.photos.s3.amazonaws.com", "a%20b", " my.photos a b"),
+            (
+                "photos.s3.eu-west-1.amazonaws.com",
+                "a/",
+                "eu-west-1 photos a",
+            ),
+            (
+                "account.r2.cloudflarestorage.com",
+                "photos/a",
+                "auto photos a",
+            ),
+        ] {
+            assert_eq!(parse(host, path).as_deref(), Some(expected), "{host}");
+        }
+        for host in [
+            "example.com",
+            "s3.amazonaws.com.example",
+            "x.compute.amazonaws.com",
+        ] {
+            assert_eq!(parse(host, "photos/a"), None, "{host}");
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The profiles in `~/.aws/config` and `~/.aws/credentials`.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use ini::{Ini, ParseOption, Properties};
+
+use super::platform::read_limited;
+use crate::Environment;
+
+/// Both files. One that can't be read counts as empty, as for AWS's own tools.
+pub(super) struct Profiles {
+    config: Ini,
+    credentials: Ini,
+    /// The name of the profile to use.
+    pub(super) selected: String,
+}
+
+impl Profiles {
+    /// Fails if a file is malformed, or if a profile is named that neither has.
+    pub(super) fn load(environment: &Environment) -> Result<Self, String> {
+        let path = |variable, usual| environment.path(variable).or(environment.in_home(usual));
+        let config = path("AWS_CONFIG_FILE", ".aws/config");
+        let credentials = path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
+        let named = environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
+        let profiles = Self {
+            config: read(config.as_ref())?,
+            credentials: read(credentials.as_ref())?,
+            selected: named.unwrap_or("default").to_owned(),
+        };
+        match named {
+            Some(name) if name != "default" && profiles.sections(name).next().is_none() => {
+                Err(format!(
+                    "there is no AWS profile {name:?} in {:?} or {:?}; add it, or unset AWS_PROFILE",
+                    config.unwrap_or_default(),
+                    credentials.unwrap_or_default(),
+                ))
+            }
+            Some(_) | None => Ok(profiles),
+        }
+    }
+
+    pub(super) fn get(&self, profile: &str, key: &str) -> Option<&str> {
+        let mut values = self
+            .sections(profile)
+            .filter_map(|section| section.get(key));
+        values.find(|value| !value.is_empty())
+    }
+
+    /// The endpoint of S3 in the selected profile: in its `services`, under its `s3`, or for all.
+    pub(super) fn s3_endpoint(&self) -> Option<&str> {
+        let get = |key| self.get(&self.selected, key);
+        let services =
+            get("services").and_then(|name| self.config.section(Some(format!("services {name}"))));
+        let blocks = [services.and_then(|section| section.get("s3")), get("s3")];
+        let mut settings = blocks.into_iter().flatten().flat_map(str::lines);
+        let nested = settings.find_map(|line| {
+            let (key, value) = line.split_once('=')?;
+            (key.trim() == "endpoint_url").then_some(value.trim())
+        });
+        nested.or(get("endpoint_url"))
+    }
+
+    /// In the order of precedence.
+    fn sections(&self, profile: &str) -> impl Iterator<Item = &Properties> + use<'_> {
+        let sections = [
+            self.credentials.section(Some(profile)),
+            self.config.section(Some(format!("profile {profile}"))),
+            self.config
+                .section(Some("default"))
+                .filter(|_| profile == "default"),
+        ];
+        sections.into_iter().flatten()
+    }
+}
+
+fn read(path: Option<&PathBuf>) -> Result<Ini, String> {
+    let Some((path, Ok(file))) = path.map(|path| (path, File::open(path))) else {
+        return Ok(Ini::new());
+    };
+    let bytes = read_limited(file).map_err(|error| format!("cannot read {path:?}: {error}"))?;
+    let options = ParseOption {
+        enabled_quote: false,
+        enabled_escape: false,
+        enabled_indented_mutiline_value: true,
+        ..ParseOption::default()
+    };
+    // The parser's own message may quote a key.
+    Ini::load_from_str_opt(&String::from_utf8_lossy(&bytes), options)
+        .map_err(|error| format!("{path:?} is malformed near line {}", error.line))
+}

@@ -1,0 +1,220 @@
+//! Single HTTP requests: connections, proxies, certificates, and what a status means.
+
+use std::fs;
+use std::io::{self, Read};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use ureq::http::{HeaderMap, Method, Request, Response, StatusCode, header};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::{Agent, AsSendBody, Body, Proxy};
+
+use crate::error::{Failure, one_line};
+use crate::transfer::Range;
+use crate::{Environment, retry};
+
+/// For a connection, and for any next bytes on it.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// For a metadata service, which is near or absent. AWS's own tools wait as long.
+const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
+/// More than threads download at once, so that small files need no handshake each.
+const MAX_IDLE_CONNECTIONS: usize = 64;
+/// Each names a file of certificate authorities that are trusted beside the system's.
+const CA_BUNDLES: [&str; 3] = ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
+
+/// Sends requests, and follows no redirect. Clones share their connections.
+#[derive(Clone)]
+pub(crate) struct Client {
+    proxied: Agent,
+    direct: Agent,
+}
+
+impl Client {
+    pub(crate) fn new(environment: &Environment) -> Result<Self, Failure> {
+        let roots = root_certificates(environment)?;
+        let agent = |proxy| agent(roots.clone(), proxy, TIMEOUT, TIMEOUT);
+        Ok(Self {
+            proxied: agent(environment.proxy.clone()),
+            direct: agent(None),
+        })
+    }
+
+    /// For the metadata service of an instance or a container, which no proxy reaches.
+    pub(crate) fn for_metadata() -> Self {
+        let roots = RootCerts::PlatformVerifier;
+        let direct = agent(roots, None, METADATA_CONNECT_TIMEOUT, METADATA_TIMEOUT);
+        Self {
+            proxied: direct.clone(),
+            direct,
+        }
+    }
+
+    /// The answer, whatever its status.
+    pub(crate) fn send(
+        &self,
+        request: Request<impl AsSendBody>,
+    ) -> Result<Response<Body>, Failure> {
+        let host = request.uri().host().unwrap_or_default();
+        #[cfg(test)]
+        assert_eq!(host, "127.0.0.1", "tests talk to their own servers only");
+        let agent = match is_local(host) {
+            true => &self.direct,
+            false => &self.proxied,
+        };
+        agent.run(request).map_err(connection_failure)
+    }
+}
+
+pub(crate) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    #[expect(
+        deprecated,
+        reason = "it lacks post-quantum algorithms; the other provider takes a minute to build"
+    )]
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+fn agent(roots: RootCerts, proxy: Option<Proxy>, connect: Duration, idle: Duration) -> Agent {
+    let tls = TlsConfig::builder()
+        .root_certs(roots)
+        .unversioned_rustls_crypto_provider(crypto_provider())
+        .build();
+    let config = Agent::config_builder()
+        .tls_config(tls)
+        .proxy(proxy)
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .max_idle_connections(MAX_IDLE_CONNECTIONS)
+        .max_idle_connections_per_host(MAX_IDLE_CONNECTIONS)
+        .timeout_connect(Some(connect))
+        .timeout_per_read(Some(idle))
+        .timeout_per_write(Some(idle))
+        .user_agent(concat!("convoy/", env!("CARGO_PKG_VERSION")))
+        // Lengths, ranges and digests are those of the plain bytes.
+        .accept_encoding("identity");
+    config.build().into()
+}
+
+fn root_certificates(environment: &Environment) -> Result<RootCerts, Failure> {
+    let mut roots = Vec::new();
+    for variable in CA_BUNDLES {
+        let Some(path) = environment.path(variable) else {
+            continue;
+        };
+        let wrong = |reason: &str| {
+            Failure::Settings(format!(
+                "{variable} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
+            ))
+        };
+        let pem = fs::read(&path).map_err(|error| wrong(&error.to_string()))?;
+        let before = roots.len();
+        for item in parse_pem(&pem) {
+            if let PemItem::Certificate(root) = item.map_err(|error| wrong(&error.to_string()))? {
+                roots.push(root);
+            }
+        }
+        if roots.len() == before {
+            return Err(wrong("it contains no certificate"));
+        }
+    }
+    if roots.is_empty() {
+        return Ok(RootCerts::PlatformVerifier);
+    }
+    let system = rustls_native_certs::load_native_certs().certs;
+    roots.extend(
+        system
+            .iter()
+            .map(|der| Certificate::from_der(der).to_owned()),
+    );
+    Ok(RootCerts::Specific(Arc::new(roots)))
+}
+
+/// Whether a proxy would reach another machine under this name than we do.
+fn is_local(host: &str) -> bool {
+    match host.trim_matches(['[', ']']).parse() {
+        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_link_local(),
+        Ok(IpAddr::V6(address)) => address.is_loopback(),
+        Err(_) => host == "localhost",
+    }
+}
+
+fn connection_failure(error: ureq::Error) -> Failure {
+    let is_tls = |error: &io::Error| {
+        let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+        matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
+    };
+    if matches!(&error, ureq::Error::Io(error) if is_tls(error))
+        || matches!(error, ureq::Error::Rustls(_))
+    {
+        return Failure::Refused(format!(
+            "{error}; name the server's certificate authority in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
+        ));
+    }
+    // These would quote the query.
+    if matches!(error, ureq::Error::BadUri(_) | ureq::Error::Http(_)) {
+        return invalid_request();
+    }
+    Failure::transient(one_line(&error.to_string()))
+}
+
+fn invalid_request() -> Failure {
+    Failure::Refused("the address or a credential has characters that HTTP does not allow".into())
+}
+
+/// A request without a body. `authorization` is the value of that header.
+pub(crate) fn request(
+    method: Method,
+    url: &str,
+    range: Range,
+    authorization: Option<&str>,
+) -> Result<Request<()>, Failure> {
+    let mut request = Request::builder().method(method).uri(url);
+    if let Some(range) = range.header() {
+        request = request.header(header::RANGE, range);
+    }
+    if let Some(authorization) = authorization {
+        request = request.header(header::AUTHORIZATION, authorization);
+    }
+    request.body(()).map_err(|_| invalid_request())
+}
+
+pub(crate) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Whether the answer is about the bytes of a file, if only to say that it has none in the range.
+pub(crate) fn is_answer(status: StatusCode) -> bool {
+    status.is_success() || status == StatusCode::RANGE_NOT_SATISFIABLE
+}
+
+pub(crate) fn is_denial(status: StatusCode) -> bool {
+    [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&status)
+}
+
+/// What a status other than success or a denial means. `code` is the bucket's name for the error.
+pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> Failure {
+    let status = response.status();
+    let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    let reason = format!("the answer is {status}{code}");
+    match status.as_u16() {
+        404 | 410 => Failure::Missing,
+        408 | 429 | 500 | 502..=504 | 520..=524 => Failure::Transient {
+            reason,
+            wait: retry::requested_wait(status, response.headers(), SystemTime::now()),
+        },
+        _ => Failure::Refused(reason),
+    }
+}
+
+/// The whole body of an answer that is not a file.
+pub(crate) fn read_body(body: &mut Body, max_bytes: u64) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    let read = body.as_reader().take(max_bytes + 1).read_to_end(&mut bytes);
+    read.map_err(|error| Failure::transient(error.to_string()))?;
+    if bytes.len() as u64 > max_bytes {
+        let reason = format!("the answer has more than {max_bytes} bytes");
+        return Err(Failure::Refused(reason));
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,99 @@
+//! When a failed request is sent again.
+
+use std::time::{Duration, SystemTime};
+
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use ureq::http::{HeaderMap, StatusCode};
+
+use crate::client::header_text;
+use crate::error::Failure;
+use crate::{StoreError, redacted};
+
+/// Attempts in a row that bring nothing. With the delays below they last 25 to 50 seconds.
+pub(crate) const MAX_ATTEMPTS: usize = 9;
+/// It doubles with each attempt, and up to as much again is added at random, so that the nodes of
+/// a cluster do not return together.
+const FIRST_DELAY: Duration = Duration::from_millis(100);
+/// The longest wait that a server can ask for. The Hub counts requests in windows of 5 minutes.
+const MAX_REQUESTED_WAIT: Duration = Duration::from_secs(310);
+
+/// The attempts of one operation.
+pub(crate) struct Attempts<'a> {
+    address: &'a str,
+    max: usize,
+    failed: usize,
+    delays: ExponentialBackoff,
+}
+
+impl<'a> Attempts<'a> {
+    pub(crate) fn new(address: &'a str, max: usize) -> Self {
+        let delays = ExponentialBuilder::new()
+            .with_min_delay(FIRST_DELAY)
+            .with_max_times(max)
+            .with_jitter();
+        Self {
+            address,
+            max,
+            failed: 0,
+            delays: delays.build(),
+        }
+    }
+
+    /// Calls `attempt` until it succeeds, fails for good, or has failed too often.
+    pub(crate) fn run<T>(
+        mut self,
+        mut attempt: impl FnMut() -> Result<T, Failure>,
+    ) -> Result<T, StoreError> {
+        loop {
+            match attempt() {
+                Ok(value) => return Ok(value),
+                Err(failure) => self.wait_after(failure)?,
+            }
+        }
+    }
+
+    /// Returns when the next attempt is due, or with the error if there is none.
+    pub(crate) fn wait_after(&mut self, failure: Failure) -> Result<(), StoreError> {
+        self.failed += 1;
+        let (Failure::Transient { reason, wait }, true) = (&failure, self.failed < self.max) else {
+            return Err(failure.at(self.address, self.failed));
+        };
+        let delay = self.delays.next().unwrap_or(FIRST_DELAY) + wait.unwrap_or_default();
+        let (address, delay_ms) = (redacted(self.address), delay.as_millis());
+        match wait {
+            Some(_) => tracing::warn!(%address, %reason, delay_ms, "the server asks for a pause"),
+            None => tracing::debug!(%address, %reason, delay_ms, "a request is sent again"),
+        }
+        #[cfg(test)]
+        crate::tests::DELAYS.with_borrow_mut(|delays| delays.push(delay));
+        #[cfg(not(test))]
+        std::thread::sleep(delay);
+        Ok(())
+    }
+}
+
+/// How long the server wants to be left alone: by `Retry-After` (RFC 9110, 10.2.3), or by the `t`
+/// of `RateLimit`, with which the Hub says when its window ends.
+pub(crate) fn requested_wait(
+    status: StatusCode,
+    headers: &HeaderMap,
+    now: SystemTime,
+) -> Option<Duration> {
+    let seconds = |text: &str| text.trim().parse().ok().map(Duration::from_secs);
+    let retry_after = header_text(headers, "retry-after").and_then(|text| {
+        seconds(text).or_else(|| {
+            httpdate::parse_http_date(text)
+                .ok()?
+                .duration_since(now)
+                .ok()
+        })
+    });
+    // The Hub sends this header with every answer, also when the limit is far.
+    let limit =
+        header_text(headers, "ratelimit").filter(|_| status == StatusCode::TOO_MANY_REQUESTS);
+    let window = limit.and_then(|text| {
+        let mut parameters = text.split([';', ',']);
+        parameters.find_map(|parameter| seconds(parameter.trim().strip_prefix("t=")?))
+    });
+    Some(retry_after.or(window)?.min(MAX_REQUESTED_WAIT))
+}

@@ -1,0 +1,321 @@
+//! Whose credentials a request to a bucket carries. One server is the bucket and every service
+//! that issues credentials.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use super::server::{Reply, Request, Server};
+use super::{assert_says, environment, named, read};
+use crate::{Remote, StoreError};
+
+const FAR: &str = "2999-01-01T00:00:00Z";
+const ROLE: &str = "role_arn = arn:aws:iam::123456789012:role/reader";
+/// STS issues no shorter ids.
+const ROLE_ID: &str = "role_assumed_by_";
+
+/// A home folder, and the services that its files and variables name.
+struct Machine {
+    home: TempDir,
+    server: Server,
+}
+
+/// The id of the key that signed a request, or its bearer token.
+fn caller(request: &Request) -> &str {
+    let authorization = request.header("authorization");
+    let credential = authorization
+        .split_once("Credential=")
+        .map(|(_, rest)| rest);
+    credential.map_or(authorization, |rest| rest.split('/').next().unwrap())
+}
+
+fn json_credentials(id: &str, expiration: &str) -> String {
+    format!(
+        r#"{{"Version":1,"Code":"Success","AccessKeyId":"{id}","SecretAccessKey":"secret","Token":"t","Expiration":"{expiration}"}}"#
+    )
+}
+
+/// The bucket answers with the caller's name as the content of each file.
+fn services(request: &Request) -> Reply {
+    let sts = |action: &str, by: &str| {
+        format!(
+            "<{action}Response><{action}Result><Credentials><AccessKeyId>{ROLE_ID}{by}</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>\
+             <SessionToken>session</SessionToken><Expiration>{FAR}</Expiration></Credentials></{action}Result></{action}Response>"
+        )
+    };
+    let body = match request.target.split('?').next().unwrap() {
+        "/bucket/who" if caller(request) == "revoked" => {
+            return Reply::new(400, "<Error><Code>ExpiredToken</Code></Error>");
+        }
+        "/bucket/who" => caller(request).to_owned(),
+        "/" if request.body.contains("WebIdentityToken=pod") => sts("AssumeRoleWithWebIdentity", "pod"),
+        "/" if request.target.contains("Action=AssumeRole") => sts("AssumeRole", caller(request)),
+        "/sso" if request.header("x-amz-sso_bearer_token") == "login" => {
+            r#"{"roleCredentials":{"accessKeyId":"sso","secretAccessKey":"secret","sessionToken":"t","expiration":32000000000000}}"#.to_owned()
+        }
+        "/container" => json_credentials("container", FAR),
+        "/latest/api/token" | "/latest/meta-data/iam/security-credentials/" => "node".to_owned(),
+        "/latest/meta-data/iam/security-credentials/node" => json_credentials("instance", FAR),
+        "/computeMetadata/v1/instance/service-accounts/default/token" => {
+            r#"{"access_token":"instance","expires_in":3600}"#.to_owned()
+        }
+        "/google-sts" if request.body.contains("pod") => {
+            r#"{"access_token":"federated","token_type":"Bearer","expires_in":3600}"#.to_owned()
+        }
+        _ => return Reply::new(404, ""),
+    };
+    Reply::new(200, &body)
+}
+
+impl Machine {
+    fn new() -> Self {
+        Self {
+            home: tempfile::tempdir().unwrap(),
+            server: Server::new(services),
+        }
+    }
+
+    /// Returns the path of the file.
+    fn write(&self, name: &str, text: &str) -> String {
+        let path = self.home.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        path.to_str().unwrap().to_owned()
+    }
+
+    fn open(&self, scheme: &str, variables: &[(&str, &str)]) -> Result<Remote, StoreError> {
+        let (address, sso) = (
+            &*self.server.address,
+            format!("{}/sso", self.server.address),
+        );
+        let endpoints = [
+            ("HOME", self.home.path().to_str().unwrap()),
+            ("AWS_ENDPOINT_URL", address),
+            ("AWS_SSO_ENDPOINT", &sso),
+            ("AWS_EC2_METADATA_SERVICE_ENDPOINT", address),
+            ("GOOGLE_BASE_URL", address),
+            ("GCE_METADATA_HOST", address.trim_start_matches("http://")),
+        ];
+        let environment = environment(&[&endpoints, variables].concat());
+        Remote::new(&format!("{scheme}://bucket"), false, &environment)
+    }
+
+    fn caller(&self, scheme: &str, variables: &[(&str, &str)]) -> Result<String, StoreError> {
+        read(&self.open(scheme, variables)?, &named("who"), 0)
+    }
+
+    /// On a machine whose instance has a role too.
+    fn caller_of_profile(&self, profile: &str) -> Result<String, StoreError> {
+        self.caller(
+            "s3",
+            &[
+                ("AWS_PROFILE", profile),
+                ("AWS_EC2_METADATA_DISABLED", "false"),
+            ],
+        )
+    }
+}
+
+fn keys(id: &str) -> String {
+    format!("aws_access_key_id = {id}\naws_secret_access_key = secret\n")
+}
+
+#[test]
+fn variables_go_before_profiles_and_those_before_container_and_instance() {
+    let machine = Machine::new();
+    let mut variables = Vec::new();
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "");
+    assert_eq!(
+        machine.server.targets(),
+        ["/bucket/who"],
+        "metadata is switched off"
+    );
+    variables.push(("AWS_EC2_METADATA_DISABLED", "false"));
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "instance");
+    let container = format!("{}/container", machine.server.address);
+    variables.push(("AWS_CONTAINER_CREDENTIALS_FULL_URI", &container));
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "container");
+    machine.write(
+        ".aws/config",
+        &format!(
+            "[default]\n{}[profile lab]\n{}",
+            keys("config"),
+            keys("lab")
+        ),
+    );
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "config");
+    machine.write(
+        ".aws/credentials",
+        &format!("# Mine\n[default]\n{}", keys("credentials")),
+    );
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "credentials");
+    variables.push(("AWS_PROFILE", "lab"));
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "lab");
+    let token = machine.write("token", "pod");
+    variables.push(("AWS_WEB_IDENTITY_TOKEN_FILE", &token));
+    variables.push(("AWS_ROLE_ARN", ROLE.trim_start_matches("role_arn = ")));
+    assert_eq!(
+        machine.caller("s3", &variables).unwrap(),
+        format!("{ROLE_ID}pod")
+    );
+    variables.extend([
+        ("AWS_ACCESS_KEY_ID", "variables"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ]);
+    assert_eq!(machine.caller("s3", &variables).unwrap(), "variables");
+}
+
+#[test]
+fn profile_names_region_and_endpoint() {
+    let machine = Machine::new();
+    let endpoint = format!("endpoint_url = {}", machine.server.address);
+    for setting in [
+        endpoint.clone(),
+        format!("s3 =\n  max_queue_size = 9\n  {endpoint}"),
+        format!("services = mine\n\n[services mine]\ns3 =\n  {endpoint}"),
+    ] {
+        let config = format!("[default]\n{}region = fr-par\n{setting}\n", keys("me"));
+        let config = machine.write("elsewhere", &config);
+        let variables = [("AWS_ENDPOINT_URL", ""), ("AWS_CONFIG_FILE", &config)];
+        assert_eq!(machine.caller("s3", &variables).unwrap(), "me");
+        assert_says(
+            machine.server.headers("authorization").last().unwrap(),
+            "/fr-par/s3/",
+        );
+    }
+}
+
+#[test]
+fn profiles_use_programs_sso_and_roles_from_any_source() {
+    let machine = Machine::new();
+    let output = machine.write("my output", &json_credentials("program", FAR));
+    let token = machine.write("token", "pod");
+    // The SHA-1 of the session's name.
+    machine.write(
+        ".aws/sso/cache/d033e22ae348aeb5660fc2140aec35850c4da997.json",
+        &format!(r#"{{"accessToken":"login","expiresAt":"{FAR}"}}"#),
+    );
+    let config = [
+        format!("[profile program]\ncredential_process = cat \"{output}\""),
+        "[profile sso]\nsso_session = admin\nsso_account_id = 123456789012\nsso_role_name = reader"
+            .to_owned(),
+        "[sso-session admin]\nsso_region = eu-west-1\nsso_start_url = https://example.com/start"
+            .to_owned(),
+        format!("[profile role]\n{ROLE}\nsource_profile = program\nexternal_id = shared"),
+        format!("[profile chain]\n{ROLE}\nsource_profile = role"),
+        format!(
+            "[profile own]\n{ROLE}\nsource_profile = own\n{}",
+            keys("own")
+        ),
+        format!("[profile node]\n{ROLE}\ncredential_source = Ec2InstanceMetadata"),
+        format!("[profile pod]\n{ROLE}\nweb_identity_token_file = {token}"),
+    ];
+    machine.write(".aws/config", &config.join("\n"));
+    for (profile, roles, origin) in [
+        ("program", 0, "program"),
+        ("sso", 0, "sso"),
+        ("role", 1, "program"),
+        ("chain", 2, "program"),
+        ("own", 1, "own"),
+        ("node", 1, "instance"),
+        ("pod", 1, "pod"),
+    ] {
+        assert_eq!(
+            machine.caller_of_profile(profile).unwrap(),
+            ROLE_ID.repeat(roles) + origin
+        );
+    }
+    assert_eq!(
+        machine
+            .server
+            .headers("x-amz-security-token")
+            .last()
+            .unwrap(),
+        "session"
+    );
+    assert_says(&machine.server.targets().concat(), "ExternalId=shared");
+}
+
+#[test]
+fn profile_that_fails_is_an_error_and_never_becomes_the_instance() {
+    let machine = Machine::new();
+    for (profile, expected) in [
+        ("credential_process = false", "credential process failed"),
+        (
+            "credential_process = no-such-program",
+            "cannot run \"no-such-program\"",
+        ),
+        ("credential_process = echo secret", "failed to parse"),
+        ("aws_secret_access_key = secret", "set both"),
+        (
+            "sso_account_id = 1\nsso_role_name = r\nsso_region = x\nsso_start_url = u",
+            "aws sso login --profile p",
+        ),
+        ("login_session = me", "export-credentials --profile p"),
+        (&format!("{ROLE}\nsource_profile = p"), "leads in a circle"),
+        (
+            &format!("{ROLE}\nsource_profile = gone"),
+            "needs either a source_profile",
+        ),
+        (&format!("{ROLE}\nmfa_serial = 1"), "asks for an MFA code"),
+        ("[secret", "is malformed near line"),
+    ] {
+        machine.write(".aws/config", &format!("[profile p]\n{profile}\n"));
+        let error = machine.caller_of_profile("p").unwrap_err();
+        assert_says(&error, expected);
+        assert!(
+            !error
+                .to_string()
+                .replace("its secret", "")
+                .contains("secret"),
+            "{error}"
+        );
+    }
+    assert_eq!(machine.server.targets(), [""; 0]);
+}
+
+#[test]
+fn credentials_are_kept_until_they_are_about_to_expire_or_are_refused() {
+    let machine = Machine::new();
+    let output = machine.write("output", "");
+    machine.write(
+        ".aws/config",
+        &format!("[default]\ncredential_process = cat {output}"),
+    );
+    let soon = std::time::SystemTime::now() + std::time::Duration::from_secs(100);
+    let soon = humantime::format_rfc3339_seconds(soon).to_string();
+    let remote = machine.open("s3", &[]).unwrap();
+    let caller_after = |id, expiration| {
+        machine.write("output", &json_credentials(id, expiration));
+        read(&remote, &named("who"), 0)
+    };
+    assert_eq!(caller_after("first", &soon).unwrap(), "first");
+    assert_says(&caller_after("revoked", FAR).unwrap_err(), "ExpiredToken");
+    assert_eq!(caller_after("rotated", FAR).unwrap(), "rotated");
+    assert_eq!(caller_after("unused", FAR).unwrap(), "rotated");
+}
+
+#[test]
+fn google_takes_a_federated_identity_before_the_instance_whose_server_can_be_switched_off() {
+    let machine = Machine::new();
+    assert_eq!(machine.caller("gs", &[]).unwrap(), "");
+    assert_eq!(
+        machine.server.targets(),
+        ["/bucket/who"],
+        "metadata is switched off"
+    );
+    let on = [("NO_GCE_CHECK", "false")];
+    assert_eq!(machine.caller("gs", &on).unwrap(), "Bearer instance");
+    let (token, address) = (machine.write("token", "pod"), &machine.server.address);
+    let account = format!(
+        r#"{{"type":"external_account","audience":"a","subject_token_type":"jwt","token_url":"{address}/google-sts","credential_source":{{"file":"{token}"}}}}"#
+    );
+    machine.write(
+        ".config/gcloud/application_default_credentials.json",
+        &account,
+    );
+    assert_eq!(machine.caller("gs", &on).unwrap(), "Bearer federated");
+    let broken = machine.write("broken.json", "{}");
+    let error = machine.caller("gs", &[on[0], ("GOOGLE_APPLICATION_CREDENTIALS", &broken)]);
+    assert_says(&error.unwrap_err(), "broken.json");
+}

@@ -1,0 +1,387 @@
+//! Web servers: transfers, presigned addresses, redirects, and the Hub's token.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use std::{fs, io};
+
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+
+use super::server::{Reply, Request, Server};
+use super::{DELAYS, assert_says, environment, named, open, read};
+use crate::retry::MAX_ATTEMPTS;
+use crate::{Remote, RemoteFile, StoreError, file_name, redacted};
+
+const CONTENT: &str = "0123456789";
+const DATE: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
+
+fn serve(reply: impl Fn(&Request) -> Reply + Send + 'static) -> (Server, Remote) {
+    let server = Server::new(reply);
+    let remote = open(&format!("{}/photos/", server.address), &[]);
+    (server, remote)
+}
+
+fn open_parent(address: &str) -> Remote {
+    Remote::new(address, true, &environment(&[])).unwrap()
+}
+
+#[test]
+fn file_is_described_and_read_from_any_offset_without_head() {
+    let (server, remote) = serve(|request| Reply::file(request, CONTENT));
+    let file = remote.stat("./cats//a b+%.jpg").unwrap();
+    let expected = RemoteFile {
+        name: "cats/a b+%.jpg".to_owned(),
+        bytes: Some(10),
+        version: Some("v1".to_owned()),
+    };
+    assert_eq!(file, expected);
+    for offset in 0..=CONTENT.len() {
+        assert_eq!(
+            read(&remote, &file, offset as u64).unwrap(),
+            CONTENT[offset..]
+        );
+        assert_eq!(
+            read(&remote, &named(&file.name), offset as u64).unwrap(),
+            CONTENT[offset..]
+        );
+    }
+    assert!(matches!(
+        read(&remote, &file, 11),
+        Err(StoreError::Changed { .. })
+    ));
+    for request in server.requests() {
+        assert_eq!(
+            (&*request.method, &*request.target),
+            ("GET", "/photos/cats/a%20b%2B%25.jpg")
+        );
+    }
+}
+
+#[test]
+fn empty_file_has_no_first_byte_and_is_found() {
+    let (_server, remote) = serve(|request| Reply::file(request, ""));
+    assert_eq!(remote.stat("empty").unwrap().bytes, Some(0));
+    assert_eq!(read(&remote, &named("empty"), 0).unwrap(), "");
+}
+
+#[test]
+fn large_file_takes_one_request() {
+    let content = CONTENT.repeat(2 << 20);
+    let served = content.clone();
+    let (server, remote) = serve(move |request| Reply::file(request, &served));
+    assert!(read(&remote, &named("large.tar"), 0).unwrap() == content);
+    assert_eq!(server.requests().len(), 1);
+}
+
+#[test]
+fn broken_transfer_continues_as_long_as_it_advances_also_with_a_weak_etag() {
+    let content = CONTENT.repeat(3);
+    let served = content.clone();
+    let (server, remote) = serve(move |request| match request.number % 2 {
+        0 => Reply::file(request, &served)
+            .with("etag", "W/\"v1\"")
+            .cut(2),
+        _ => Reply::new(503, ""),
+    });
+    let file = remote.stat("a.tar").unwrap();
+    assert_eq!(read(&remote, &file, 0).unwrap(), content);
+    assert_eq!(server.headers("range").last().unwrap(), "bytes=28-");
+    assert!(server.headers("if-match").iter().all(String::is_empty));
+}
+
+#[test]
+fn server_without_ranges_and_lengths_is_read() {
+    let (_server, remote) = serve(|_| {
+        Reply::new(200, CONTENT)
+            .without("content-length")
+            .with("last-modified", DATE)
+    });
+    let file = remote.stat("a.tar").unwrap();
+    assert_eq!((file.bytes, file.version.as_deref()), (None, Some(DATE)));
+    assert_eq!(read(&remote, &file, 0).unwrap(), CONTENT);
+    assert_eq!(read(&remote, &file, 4).unwrap(), CONTENT[4..]);
+    let longer = RemoteFile {
+        bytes: Some(11),
+        ..file.clone()
+    };
+    assert!(
+        read(&remote, &longer, 0).is_err(),
+        "a short answer is no whole file"
+    );
+    let shorter = RemoteFile {
+        bytes: Some(9),
+        ..file
+    };
+    assert_says(
+        &read(&remote, &shorter, 0).unwrap_err(),
+        "had 9 bytes and has more",
+    );
+}
+
+#[test]
+fn parts_of_two_versions_are_never_joined() {
+    type Second = fn(&Request) -> Reply;
+    let seconds: [(Second, &str); 3] = [
+        (
+            |request| Reply::file(request, "abcdefghij").with("etag", "\"v2\""),
+            "was \"v1\" and is \"v2\"",
+        ),
+        (
+            |request| Reply::file(request, "abcdefghijk"),
+            "had 10 bytes and has 11",
+        ),
+        (
+            |request| Reply::file(request, "ab"),
+            "had 10 bytes and has 2",
+        ),
+    ];
+    for (second, difference) in seconds {
+        let (_server, remote) = serve(move |request| match request.number {
+            0 => Reply::file(request, CONTENT).cut(4),
+            _ => second(request),
+        });
+        let mut bytes = Vec::new();
+        let error = remote.read(&named("a.tar"), 0, &mut bytes).unwrap_err();
+        assert!(matches!(error, StoreError::Changed { .. }), "{error}");
+        assert_says(&error, difference);
+        assert_eq!(bytes, b"0123");
+    }
+}
+
+#[test]
+fn file_without_a_version_is_compared_after_a_break() {
+    for (second, expected) in [(CONTENT, Some(CONTENT)), ("abcdefghij", None)] {
+        let (_server, remote) = serve(move |request| match request.number {
+            0 => Reply::file(request, CONTENT).without("etag").cut(4),
+            _ => Reply::file(request, second).without("etag"),
+        });
+        assert_eq!(read(&remote, &named("a.tar"), 0).ok().as_deref(), expected);
+    }
+}
+
+#[test]
+fn failures_that_may_pass_are_tried_a_limited_number_of_times_and_others_once() {
+    for (status, requests, message) in [
+        (
+            503,
+            MAX_ATTEMPTS,
+            "can't be reached (9 attempts): the answer is 503",
+        ),
+        (404, 1, "photos/a.tar: there is no such file"),
+        (403, 1, "access is denied"),
+        (400, 1, "the answer is 400"),
+        (204, 1, "the answer is 204"),
+    ] {
+        let (server, remote) = serve(move |_| Reply::new(status, ""));
+        assert_says(&read(&remote, &named("a.tar"), 0).unwrap_err(), message);
+        assert_eq!(server.requests().len(), requests);
+    }
+}
+
+#[test]
+fn wait_that_a_server_asks_for_is_kept_up_to_a_limit() {
+    let tomorrow = httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(86_400));
+    for (status, name, value, seconds) in [
+        (429, "ratelimit", "\"resolvers\";r=0;t=217", 217),
+        (503, "ratelimit", "\"resolvers\";r=2999;t=217", 0),
+        (503, "retry-after", "7", 7),
+        (429, "retry-after", &*tomorrow, 310),
+    ] {
+        let value = value.to_owned();
+        let (_server, remote) = serve(move |request| match request.number {
+            0 => Reply::new(status, "").with(name, &value),
+            _ => Reply::file(request, CONTENT),
+        });
+        assert_eq!(read(&remote, &named("a.tar"), 0).unwrap(), CONTENT);
+        let delays: Vec<u64> = DELAYS.take().iter().map(Duration::as_secs).collect();
+        assert_eq!(delays, [seconds]);
+    }
+}
+
+#[test]
+fn error_of_the_sink_ends_the_read_and_comes_back() {
+    let (server, remote) = serve(|request| Reply::file(request, CONTENT));
+    let error = remote
+        .read(&named("a.tar"), 0, &mut &mut [0; 3][..])
+        .unwrap_err();
+    assert!(
+        matches!(error, StoreError::Sink { source, .. } if source.kind() == io::ErrorKind::WriteZero)
+    );
+    assert_eq!(server.requests().len(), 1);
+}
+
+#[test]
+fn signature_goes_with_its_file_as_it_was_spelled_and_other_queries_with_all() {
+    for (query, sibling) in [
+        (
+            "X-Amz-Credential=a%2Fb&X-Amz-Signature=secret",
+            "/photos/b.jpg",
+        ),
+        ("sr=b&sig=secret", "/photos/b.jpg"),
+        ("sr=c&sig=secret", "/photos/b.jpg?sr=c&sig=secret"),
+        ("download=true", "/photos/b.jpg?download=true"),
+    ] {
+        let server = Server::new(|request| Reply::file(request, CONTENT));
+        let target = format!("/photos/my%20list+1.csv?{query}");
+        let address = format!("{}{target}", server.address);
+        let (remote, name) = (open_parent(&address), file_name(&address).unwrap());
+        assert_eq!(name, "my list+1.csv");
+        read(&remote, &named(&name), 0).unwrap();
+        read(&remote, &named("b.jpg"), 0).unwrap();
+        assert_eq!(server.targets(), [&*target, sibling]);
+    }
+}
+
+#[test]
+fn no_error_shows_a_signature_or_a_password() {
+    let replies: [fn(&Request) -> Reply; 6] = [
+        |request| Reply::new(403, &request.target),
+        |request| Reply::new(404, &request.target),
+        |request| Reply::new(500, &request.target),
+        |request| Reply::new(302, "").with("location", &request.target),
+        |_| Reply::new(302, "").with("location", "ftp://127.0.0.1/a?sig=secret"),
+        |request| Reply::file(request, CONTENT).cut(0),
+    ];
+    for reply in replies {
+        let server = Server::new(reply);
+        let address = server.address.replace("//", "//me:secret@");
+        let remote = open_parent(&format!("{address}/a.tar?sig=secret"));
+        let errors = (
+            read(&remote, &named("a.tar"), 0).unwrap_err(),
+            remote.list().unwrap_err(),
+        );
+        assert_says(&errors.0, &format!("{}/a.tar", server.address));
+        let shown = format!("{remote:?} {errors:?}");
+        assert!(!shown.contains("secret"), "{shown}");
+    }
+    for address in [
+        "https://me:secret/1@example.com/a",
+        "s3://?secret",
+        "ftp://me:secret@x/",
+    ] {
+        let error = Remote::new(address, false, &environment(&[])).unwrap_err();
+        assert_says(&error, "is no address of a bucket");
+        assert!(!error.to_string().contains("secret"), "{error}");
+    }
+}
+
+#[test]
+fn redaction_leaves_what_is_no_secret() {
+    for text in [
+        "photos/what?.csv",
+        "s3://bucket/a@b#c",
+        "https://[::1]/a@b",
+        "http://localhost:80/a@b",
+    ] {
+        assert_eq!(redacted(text), text);
+    }
+    assert_eq!(
+        redacted("https://me:p@ss@example.com/a?x=@y"),
+        "https://example.com/a"
+    );
+}
+
+#[test]
+fn names_that_lead_out_of_the_folder_are_refused_without_a_request() {
+    let (server, remote) = serve(|request| Reply::file(request, CONTENT));
+    for name in ["../secret", "a/../../b", "/etc/passwd", "", "."] {
+        assert!(
+            matches!(remote.stat(name), Err(StoreError::Name { .. })),
+            "{name}"
+        );
+        assert!(matches!(
+            read(&remote, &named(name), 0),
+            Err(StoreError::Name { .. })
+        ));
+    }
+    assert_eq!(server.requests().len(), 0);
+}
+
+#[test]
+fn token_and_password_stay_with_their_host() {
+    let storage = Server::new(|request| Reply::file(request, CONTENT));
+    let target = format!("{}/blob?sig=1", storage.address);
+    let hub = Server::new(move |_| Reply::new(302, "").with("location", &target));
+    let variables = [("HF_ENDPOINT", &*hub.address), ("HF_TOKEN", "secret")];
+    let with_password = hub.address.replace("//", "//me:p%40ss@");
+    for address in [&hub.address, &with_password, &storage.address] {
+        assert_eq!(
+            read(&open(address, &variables), &named("a.tar"), 3).unwrap(),
+            CONTENT[3..]
+        );
+    }
+    assert_eq!(
+        hub.headers("authorization"),
+        ["Bearer secret", "Basic bWU6cEBzcw=="]
+    );
+    assert_eq!(storage.headers("authorization"), ["", "", ""]);
+}
+
+#[test]
+fn denial_by_the_hub_says_whether_a_token_was_sent() {
+    let hub = Server::new(|_| Reply::new(403, "").with("x-error-code", "GatedRepo"));
+    let home = tempfile::tempdir().unwrap();
+    let token = home.path().join("elsewhere");
+    fs::write(&token, "secret\n").unwrap();
+    let denial = |variable| {
+        let home = ("HOME", home.path().to_str().unwrap());
+        let remote = open(
+            &hub.address,
+            &[("HF_ENDPOINT", &hub.address), home, variable],
+        );
+        remote.stat("a.tar").unwrap_err()
+    };
+    assert_says(
+        &denial(("HF_TOKEN", "")),
+        "gated: accept its terms on its page, and set HF_TOKEN",
+    );
+    assert_says(
+        &denial(("HF_TOKEN_PATH", "~/elsewhere")),
+        &format!("the token in {token:?}"),
+    );
+    assert_eq!(hub.headers("authorization"), ["", "Bearer secret"]);
+}
+
+#[test]
+fn own_certificate_authority_is_trusted_when_a_variable_names_it() {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let config = ServerConfig::builder_with_provider(crate::client::crypto_provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], key);
+    let config = Arc::new(config.unwrap());
+    let server = Server::over(
+        "https",
+        move |stream| {
+            Box::new(StreamOwned::new(
+                ServerConnection::new(Arc::clone(&config)).unwrap(),
+                stream,
+            ))
+        },
+        |request| match &*request.target {
+            "/plain" => Reply::new(302, "").with("location", "http://127.0.0.1/a.tar"),
+            _ => Reply::file(request, CONTENT),
+        },
+    );
+    let bundle = tempfile::NamedTempFile::new().unwrap();
+    let path = bundle.path().to_str().unwrap();
+    let empty = Remote::new(
+        &server.address,
+        false,
+        &environment(&[("AWS_CA_BUNDLE", path)]),
+    );
+    assert_says(&empty.unwrap_err(), "contains no certificate");
+    fs::write(path, made.cert.pem()).unwrap();
+    for variable in ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE"] {
+        let remote = open(&server.address, &[(variable, path)]);
+        assert_eq!(read(&remote, &named("a.tar"), 0).unwrap(), CONTENT);
+        assert_says(
+            &remote.stat("plain").unwrap_err(),
+            "to an address without https",
+        );
+    }
+    let untrusted = open(&server.address, &[]).stat("a.tar").unwrap_err();
+    assert_says(&untrusted, "certificate authority in AWS_CA_BUNDLE");
+}
