@@ -21,6 +21,7 @@ pub mod network;
 pub mod order;
 pub mod owner;
 pub mod partition;
+pub mod redaction;
 pub mod relay;
 pub mod scenario;
 pub mod schedule;

@@ -88,6 +88,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
 
 /// The name of the folder, as a job may have it.
 fn name(folder: &Path) -> String {
+    let folder = convoy_common::redaction::redacted_path(folder);
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     let plain = |symbol: char| {
         if symbol.is_ascii_alphanumeric() {
@@ -302,6 +303,7 @@ mod tests {
         for (folder, expected) in [
             ("/data/Flowers 2026", "flowers-2026"),
             ("/", "images"),
+            ("https://example.com/a.tar?sig=se/cret", "a-tar"),
             ("/data/\"x\" \\ y", "x----y"),
             ("/data/\u{82b1}", "images"),
         ] {

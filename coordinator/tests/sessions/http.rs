@@ -320,3 +320,23 @@ fn cookie(headers: &HeaderMap) -> String {
     let cookie = headers.get("set-cookie").unwrap().to_str().unwrap();
     cookie.split(';').next().unwrap().to_owned()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn spec_is_shown_without_its_signatures_and_tokens() {
+    let (coordinator, _, _folder) = start().await;
+    let to = coordinator.address();
+    let mut body: serde_json::Value = serde_json::from_str(&submission()).unwrap();
+    let address = "https://example.com/train.tar";
+    let signed = format!("{address}?sig=secret");
+    body["spec"]["data"] = serde_json::json!({"format": "images", "train": signed});
+    body["spec"]["env"] = serde_json::json!({"HF_TOKEN": "secret"});
+    let submitted = post(to, "/v1/jobs", &body.to_string()).await;
+    assert_eq!(submitted.status, 201, "{}", submitted.text);
+    let shown = get(to, "/v1/jobs/talk-1/spec").await.json();
+    assert_eq!(shown["spec"]["data"]["train"], address);
+    assert_eq!(shown["redacted"], true);
+    for part in ["", "/history", "/spec", "/events"] {
+        let answer = get(to, &format!("/v1/jobs/talk-1{part}")).await;
+        assert!(!answer.text.contains("secret"), "{part}: {}", answer.text);
+    }
+}

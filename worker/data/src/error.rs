@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use convoy_common::redaction::redacted_path;
+
 use crate::dataset::ImageShape;
 use crate::images::ImagesError;
 use crate::problem::FileProblem;
@@ -19,7 +21,10 @@ pub enum DataError {
         unlabelled: usize,
     },
     /// One file is wrong by itself.
-    #[error("{key} = {path:?}: {problem}")]
+    #[error(
+        "{key} = {path:?}: {problem}",
+        path = redacted_path(.path)
+    )]
     File {
         /// Where the job spec names it.
         key: &'static str,
@@ -30,7 +35,10 @@ pub enum DataError {
         problem: FileProblem,
     },
     /// One file of a folder is wrong by itself.
-    #[error("{path:?}, of data.folder: {problem}")]
+    #[error(
+        "{path:?}, of data.folder: {problem}",
+        path = redacted_path(.path)
+    )]
     FileOfFolder {
         /// The file.
         path: PathBuf,
@@ -40,7 +48,8 @@ pub enum DataError {
     },
     /// There is no folder.
     #[error(
-        "data.folder = {path:?}: there is no such folder; it must be the one that {archive} unpacks to, {unpacked}"
+        "data.folder = {path:?}: there is no such folder; it must be the one that {archive} unpacks to, {unpacked}",
+        path = redacted_path(.path)
     )]
     NoFolder {
         /// As the job spec names it.

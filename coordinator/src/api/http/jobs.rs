@@ -180,6 +180,11 @@ pub(super) struct Submitted {
     spec: Box<RawValue>,
     /// Exactly so many workers.
     workers: u32,
+    /// Present if the spec lacks secrets that it was submitted with: queries and passwords of
+    /// addresses, tokens and keys in `env`. Put them back before submitting it again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    redacted: bool,
 }
 
 /// What was submitted, to submit it again
@@ -193,8 +198,11 @@ pub(super) async fn spec(
     let submitted = api
         .ask(|reply| source(stale).event(ClientRequest::Spec { job, reply }))
         .await?;
-    let spec = RawValue::from_string(submitted.json.to_string());
+    let shown = convoy_common::redaction::redacted_spec(&submitted.json);
+    let redacted = shown.is_some();
+    let spec = RawValue::from_string(shown.unwrap_or_else(|| submitted.json.to_string()));
     Ok(Json(Submitted {
+        redacted,
         spec: spec.map_err(|error| Refusal::invalid(error.to_string()))?,
         workers: submitted.workers,
     }))

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use convoy_common::document::DocumentErrors;
+use convoy_common::redaction::redacted_path;
 use convoy_files::FileError;
 use convoy_stores::StoreError;
 
@@ -65,7 +66,8 @@ pub enum ImagesError {
     },
     /// Nothing to tell apart.
     #[error(
-        "{path:?}: all images are of the class {class:?}; a network needs two or more to tell apart"
+        "{path:?}: all images are of the class {class:?}; a network needs two or more to tell apart",
+        path = redacted_path(.path)
     )]
     OneClass {
         /// The training images.
@@ -75,7 +77,8 @@ pub enum ImagesError {
     },
     /// More classes than the network has.
     #[error(
-        "{path:?} has {found} classes, but model.classes = {classes}; leave model.classes out to have one output for each class"
+        "{path:?} has {found} classes, but model.classes = {classes}; leave model.classes out to have one output for each class",
+        path = redacted_path(.path)
     )]
     TooManyClasses {
         /// The training images.
@@ -86,7 +89,10 @@ pub enum ImagesError {
         classes: u32,
     },
     /// A class that nobody can learn.
-    #[error("{path:?}: no training image is of the class {class:?}; the classes are {known}")]
+    #[error(
+        "{path:?}: no training image is of the class {class:?}; the classes are {known}",
+        path = redacted_path(.path)
+    )]
     UnknownClass {
         /// The test images, or their manifest.
         path: PathBuf,
@@ -97,7 +103,8 @@ pub enum ImagesError {
     },
     /// A share of few files may be none.
     #[error(
-        "{path:?} has too few images: the {split} split would be empty; add images, or change data.test_share or data.validation_share"
+        "{path:?} has too few images: the {split} split would be empty; add images, or change data.test_share or data.validation_share",
+        path = redacted_path(.path)
     )]
     EmptySplit {
         /// The images.
@@ -109,7 +116,10 @@ pub enum ImagesError {
     #[error(transparent)]
     Encoding(#[from] DocumentErrors),
     /// A line of a manifest that can't be used.
-    #[error("{path:?}, line {line}: {reason}")]
+    #[error(
+        "{path:?}, line {line}: {reason}",
+        path = redacted_path(.path)
+    )]
     Manifest {
         /// The manifest.
         path: PathBuf,
@@ -125,7 +135,10 @@ pub enum ImagesError {
         path: PathBuf,
     },
     /// An archive, or a file or folder with targets, that can't be used.
-    #[error("{path:?} can't be used: {reason}")]
+    #[error(
+        "{path:?} can't be used: {reason}",
+        path = redacted_path(.path)
+    )]
     Unusable {
         /// The file.
         path: PathBuf,
