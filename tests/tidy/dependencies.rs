@@ -18,8 +18,11 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ("convoy-skip", &[]),
     ("convoy-telemetry", &[]),
     ("convoy-documents", &["convoy-common"]),
-    ("convoy-hub", &["convoy-common", "convoy-files"]),
-    ("convoy-stores", &["convoy-files"]),
+    (
+        "convoy-hub",
+        &["convoy-common", "convoy-files", "convoy-stores"],
+    ),
+    ("convoy-stores", &["convoy-common", "convoy-files"]),
     ("convoy-wire", &["convoy-common", "convoy-proto"]),
     ("convoy-status", &["convoy-proto"]),
     // Its tests make calls; itself it knows no message.
@@ -246,6 +249,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             "convoy-proto",
             "convoy-session",
             "convoy-state-machine",
+            "convoy-stores",
             "convoy-wire",
         ],
     ),

@@ -1,6 +1,5 @@
 //! Where downloads lie: `models--OWNER--NAME` with the files by their SHA-256, and for each commit links to its files.
 
-use std::env;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::spec::HubFile;
 use convoy_files::{FileError, ensure_folder};
+use convoy_stores::{Environment, HubClient};
 
 use crate::Found;
 
@@ -31,30 +31,10 @@ pub(crate) fn is_hexadecimal(text: &str, digits: usize) -> bool {
     text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// The folder of Hugging Face's tools.
-pub(crate) fn home() -> PathBuf {
-    let folder = |name| {
-        env::var_os(name)
-            .filter(|path| !path.is_empty())
-            .map(PathBuf::from)
-    };
-    let cache = || {
-        let home = env::home_dir().unwrap_or_else(env::temp_dir);
-        let cache = folder("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
-        cache.join("huggingface")
-    };
-    folder("HF_HOME").unwrap_or_else(cache)
-}
-
 impl Cache {
-    pub(crate) fn from_env() -> Self {
-        let named = env::var_os("HF_HUB_CACHE").filter(|path| !path.is_empty());
-        Self(named.map_or_else(|| home().join("hub"), PathBuf::from))
-    }
-
-    #[cfg(test)]
-    pub(crate) fn below(folder: &Path) -> Self {
-        Self(folder.to_path_buf())
+    pub(crate) fn new(environment: &Environment) -> Self {
+        let usual = || HubClient::home(environment).join("hub");
+        Self(environment.path("HF_HUB_CACHE").unwrap_or_else(usual))
     }
 
     /// `name` is `OWNER/NAME`.
@@ -70,10 +50,25 @@ impl Cache {
 impl Repository {
     /// Where the file of the newest known commit of its revision lies, if it was downloaded.
     pub(crate) fn find(&self, file: &HubFile) -> Option<PathBuf> {
-        let reference = self.folder.join("refs").join(&file.revision);
-        let commit = fs::read_to_string(reference).unwrap_or_else(|_| file.revision.clone());
-        let path = self.path(commit.trim(), file);
+        let path = self.path(&self.commit(&file.revision)?, file);
         path.is_file().then_some(path)
+    }
+
+    /// The newest known commit of a revision.
+    pub(crate) fn commit(&self, revision: &str) -> Option<String> {
+        let recorded = fs::read_to_string(self.folder.join("refs").join(revision));
+        let commit = recorded.as_deref().map_or(revision, str::trim);
+        is_commit(commit).then(|| commit.to_owned())
+    }
+
+    /// Records the newest commit of a branch or a tag.
+    pub(crate) fn record(&self, revision: &str, commit: &str) -> Result<(), FileError> {
+        if is_commit(revision) || self.commit(revision).as_deref() == Some(commit) {
+            return Ok(());
+        }
+        let reference = self.folder.join("refs").join(revision);
+        ensure_folder(reference.parent().unwrap_or(&self.folder))?;
+        convoy_files::replace(&reference, |writer| writer.write_all(commit.as_bytes()))
     }
 
     pub(crate) fn blob(&self, sha256: &str) -> PathBuf {
@@ -100,13 +95,7 @@ impl Repository {
             }
             Ok(()) | Err(_) => {}
         }
-        if !is_commit(&file.revision) {
-            let reference = self.folder.join("refs").join(&file.revision);
-            ensure_folder(reference.parent().unwrap_or(&self.folder))?;
-            convoy_files::replace(&reference, |writer| {
-                writer.write_all(found.commit.as_bytes())
-            })?;
-        }
+        self.record(&file.revision, &found.commit)?;
         Ok(link)
     }
 

@@ -1,6 +1,7 @@
 //! Why weights can't be had.
 
 use convoy_files::FileError;
+use convoy_stores::StoreError;
 
 /// A file of the hub can't be had.
 #[derive(Debug, thiserror::Error)]
@@ -19,26 +20,21 @@ pub enum HubError {
         /// As it was written.
         address: String,
     },
-    /// No answer came.
-    #[error(
-        "{url} can't be reached: {reason}; where there is no network, download the file elsewhere and give its path"
-    )]
-    Unreachable {
-        /// What was asked for.
-        url: String,
-        /// What happened.
-        reason: String,
-    },
-    /// There is no such file, or it is not for everybody.
-    #[error(
-        "{url} does not exist, or needs a token (status {status}): check the name, or set HF_TOKEN"
-    )]
+    /// The hub did not answer, also after retries.
+    #[error("{0}; where there is no network, download the file elsewhere and give its path")]
+    Unreachable(StoreError),
+    /// There is no such repository, revision or file.
+    #[error("{url} does not exist: check the names of the repository, the revision and the file")]
     Missing {
         /// What was asked for.
         url: String,
-        /// The answer.
-        status: u16,
     },
+    /// The hub denied the request, or the settings of this machine are wrong.
+    #[error(transparent)]
+    Store(StoreError),
+    /// The receiver of the progress ended the download.
+    #[error("the download was cancelled")]
+    Cancelled,
     /// Another answer came.
     #[error("{url} can't be downloaded: {reason}")]
     Refused {
@@ -50,4 +46,16 @@ pub enum HubError {
     /// The disk did not take it.
     #[error(transparent)]
     File(#[from] FileError),
+}
+
+impl From<StoreError> for HubError {
+    fn from(error: StoreError) -> Self {
+        if let StoreError::Missing { address: url } = error {
+            return Self::Missing { url };
+        }
+        match matches!(error, StoreError::Unreachable { .. }) {
+            true => Self::Unreachable(error),
+            false => Self::Store(error),
+        }
+    }
 }

@@ -21,6 +21,7 @@ struct Script {
     asked: Vec<String>,
     /// Status line and headers, then the body, by method and path.
     answers: BTreeMap<String, (String, &'static str)>,
+    once: Vec<(String, (String, &'static str))>,
 }
 
 struct Stand {
@@ -39,7 +40,10 @@ fn answer(mut stream: TcpStream, script: &Mutex<Script>) {
         .collect();
     let asked = request.trim_end_matches(" HTTP/1.1").to_owned();
     let mut script = script.lock().unwrap();
-    let answer = script.answers.get(&asked).cloned();
+    let answer = match script.once.iter().position(|(what, _)| *what == asked) {
+        Some(index) => Some(script.once.remove(index).1),
+        None => script.answers.get(&asked).cloned(),
+    };
     let token = headers
         .iter()
         .any(|header| header.contains("Bearer secret"));
@@ -49,6 +53,23 @@ fn answer(mut stream: TcpStream, script: &Mutex<Script>) {
     let (head, body) =
         answer.unwrap_or_else(|| ("404 Not Found\r\ncontent-length: 0".to_owned(), ""));
     write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").unwrap();
+}
+
+fn hub(endpoint: &str, cache: &TempDir) -> Hub {
+    let variables = [
+        ("HF_ENDPOINT", endpoint),
+        ("HF_TOKEN", "secret\n"),
+        ("HF_HUB_CACHE", cache.path().to_str().unwrap()),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    Hub::new(Environment::from_variables(variables))
+}
+
+fn parsed(address: &str) -> HubAddress {
+    match WeightsSource::from(PathBuf::from(address)) {
+        WeightsSource::Hub(address) => address,
+        WeightsSource::File(path) => panic!("{path:?} is a file"),
+    }
 }
 
 impl Stand {
@@ -63,11 +84,7 @@ impl Stand {
             }
         });
         let folder = tempfile::tempdir().unwrap();
-        let hub = Hub {
-            requests: Requests::to(&address, Some("secret\n".to_owned())),
-            cache: Cache::below(folder.path()),
-            is_offline: false,
-        };
+        let hub = hub(&address, &folder);
         Self {
             hub,
             script,
@@ -90,6 +107,7 @@ impl Stand {
         );
         self.say(&format!("HEAD {path}"), &head, "");
         let path = path.replace("main", COMMIT);
+        self.say(&format!("HEAD {path}"), &head, "");
         self.say(
             &format!("GET {path}"),
             "200 OK\r\ncontent-length: 7",
@@ -98,12 +116,20 @@ impl Stand {
     }
 
     fn download(&self, address: &str) -> Result<PathBuf, String> {
-        let WeightsSource::Hub(address) = WeightsSource::from(PathBuf::from(address)) else {
-            panic!("{address} is a file");
-        };
-        self.hub
-            .download(&address)
-            .map_err(|error| error.to_string())
+        let path = self
+            .hub
+            .download(&parsed(address), &mut |_| ControlFlow::Continue(()));
+        path.map_err(|error| error.to_string())
+    }
+
+    fn pin(&self, address: &str) -> Result<String, HubError> {
+        Ok(self.hub.pin(&parsed(address))?.to_string())
+    }
+
+    /// An answer that goes before the lasting one.
+    fn say_once(&self, asked: &str, head: &str, body: &'static str) {
+        let once = &mut self.script.lock().unwrap().once;
+        once.push((asked.to_owned(), (head.to_owned(), body)));
     }
 
     fn asked(&self) -> Vec<String> {
@@ -154,14 +180,19 @@ fn file_that_was_downloaded_does_without_network() {
     let mut stand = Stand::new();
     stand.publish(SHA256, 7);
     let path = stand.download("hf://me/net").unwrap();
-    stand.hub.requests = Requests::to("http://127.0.0.1:1", None);
+    let refusing = Stand::new();
+    let silent = "HEAD /me/net/resolve/main/model.safetensors";
+    refusing.say(silent, "no answer of HTTP", "");
+    stand.hub = hub(&refusing.address, &stand.folder);
     assert_eq!(stand.download("hf://me/net").unwrap(), path);
+    assert_eq!(refusing.asked().len(), 1, "nobody waits for retries");
+    refusing.say(&silent.replace("net", "other"), "no answer of HTTP", "");
     let error = stand.download("hf://me/other").unwrap_err();
     assert!(
         error.contains("can't be reached") && error.contains("give its path"),
         "{error}"
     );
-    stand.hub.requests = Requests::to(&stand.address, None);
+    stand.hub = hub(&stand.address, &stand.folder);
     let asked = "HEAD /me/net/resolve/main/model.safetensors";
     stand.say(asked, "503 Service Unavailable\r\ncontent-length: 0", "");
     assert_eq!(
@@ -201,8 +232,15 @@ fn damaged_and_short_files_leave_nothing() {
 fn missing_and_renamed_repositories_are_told_apart() {
     let stand = Stand::new();
     let error = stand.download("hf://me/typo").unwrap_err();
+    assert!(error.contains("does not exist: check the names"), "{error}");
+    stand.say(
+        "HEAD /me/private/resolve/main/model.safetensors",
+        "401 Unauthorized\r\ncontent-length: 0",
+        "",
+    );
+    let error = stand.download("hf://me/private").unwrap_err();
     assert!(
-        error.contains("(status 404): check the name, or set HF_TOKEN"),
+        error.contains("that the token in HF_TOKEN is valid"),
         "{error}"
     );
     stand.publish(SHA256, 7);
@@ -212,4 +250,124 @@ fn missing_and_renamed_repositories_are_told_apart() {
     stand.say(&format!("HEAD {old}"), &head, "");
     let path = stand.download("hf://me/old").unwrap();
     assert_eq!(fs::read(path).unwrap(), b"weights");
+}
+
+#[test]
+fn download_outlasts_a_rate_limit_and_a_break_and_reports_its_bytes() {
+    let stand = Stand::new();
+    stand.publish(SHA256, 7);
+    let busy = "429 Too Many Requests\r\nretry-after: 0\r\ncontent-length: 0";
+    stand.say_once("HEAD /me/net/resolve/main/model.safetensors", busy, "");
+    let get = format!("GET /me/net/resolve/{COMMIT}/model.safetensors");
+    stand.say_once(&get, busy, "");
+    stand.say_once(&get, "200 OK\r\netag: \"x\"\r\ncontent-length: 7", "wei");
+    stand.say_once(
+        &get,
+        "206 Partial\r\ncontent-range: bytes 3-6/7\r\ncontent-length: 4",
+        "ghts",
+    );
+    let mut reports = Vec::new();
+    let path = stand.hub.download(&parsed("hf://me/net"), &mut |progress| {
+        reports.push((progress.bytes, progress.total_bytes));
+        ControlFlow::Continue(())
+    });
+    assert_eq!(fs::read(path.unwrap()).unwrap(), b"weights");
+    assert_eq!(reports, [(0, 7), (3, 7), (7, 7)]);
+}
+
+#[test]
+fn cancelled_download_leaves_nothing() {
+    let stand = Stand::new();
+    stand.publish(SHA256, 7);
+    let outcome = stand.hub.download(
+        &parsed("hf://me/net"),
+        &mut |progress| match progress.bytes {
+            0 => ControlFlow::Continue(()),
+            _ => ControlFlow::Break(()),
+        },
+    );
+    assert!(matches!(outcome, Err(HubError::Cancelled)), "{outcome:?}");
+    let blobs = stand.folder.path().join("models--me--net/blobs");
+    assert_eq!(fs::read_dir(blobs).unwrap().count(), 0);
+}
+
+#[test]
+fn mirror_may_redirect_to_another_hub_which_does_not_get_its_token() {
+    let (mirror, other) = (Stand::new(), Stand::new());
+    other.publish(SHA256, 7);
+    let path = "me/net/resolve/main/model.safetensors";
+    let head = format!(
+        "308 Moved\r\nlocation: {}{path}\r\ncontent-length: 0",
+        other.address
+    );
+    mirror.say(&format!("HEAD /{path}"), &head, "");
+    assert_eq!(
+        fs::read(mirror.download("hf://me/net").unwrap()).unwrap(),
+        b"weights"
+    );
+    let has_token = |stand: &Stand| -> Vec<bool> {
+        stand
+            .asked()
+            .iter()
+            .map(|asked| asked.ends_with("with token"))
+            .collect()
+    };
+    assert_eq!(
+        (has_token(&mirror), has_token(&other)),
+        (vec![true], vec![false; 2])
+    );
+}
+
+#[test]
+fn branch_is_pinned_to_its_commit_also_without_the_hub() {
+    let mut stand = Stand::new();
+    stand.publish(SHA256, 7);
+    let pinned = format!("hf://me/net@{COMMIT}/model.safetensors");
+    assert_eq!(stand.pin("hf://me/net").unwrap(), pinned);
+    let path = stand.download(&pinned).unwrap();
+    stand.asked();
+    assert_eq!(stand.pin(&pinned).unwrap(), pinned);
+    assert_eq!(stand.asked(), [""; 0], "a commit is pinned already");
+
+    let (head, newer) = (
+        "HEAD /me/net/resolve/main/model.safetensors",
+        COMMIT.replace('0', "f"),
+    );
+    stand.say_once(head, &format!("200 OK\r\nx-repo-commit: {newer}"), "");
+    assert_eq!(
+        stand.pin("hf://me/net").unwrap(),
+        pinned.replace(COMMIT, &newer)
+    );
+    stand.say(head, "503 Service Unavailable\r\ncontent-length: 0", "");
+    assert_eq!(
+        stand.pin("hf://me/net").unwrap(),
+        pinned,
+        "the commit whose file is here"
+    );
+    stand.hub.is_offline = true;
+    assert_eq!(stand.pin("hf://me/net").unwrap(), pinned);
+    assert_eq!(stand.download("hf://me/net").unwrap(), path);
+    assert!(matches!(
+        stand.pin("hf://me/net@v2"),
+        Err(HubError::Offline { .. })
+    ));
+}
+
+#[test]
+fn pull_request_is_a_revision() {
+    let stand = Stand::new();
+    stand.publish(SHA256, 7);
+    let head =
+        format!("200 OK\r\nx-repo-commit: {COMMIT}\r\netag: \"{SHA256}\"\r\ncontent-length: 7");
+    stand.say(
+        "HEAD /me/net/resolve/refs%2Fpr%2F3/model.safetensors",
+        &head,
+        "",
+    );
+    assert_eq!(
+        fs::read(stand.download("hf://me/net@refs/pr/3").unwrap()).unwrap(),
+        b"weights"
+    );
+    let reference = stand.folder.path().join("models--me--net/refs/refs/pr/3");
+    assert_eq!(fs::read_to_string(reference).unwrap(), COMMIT);
 }

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::{file_path, quoted};
+use crate::redaction::redacted;
 
 /// How addresses on the Hugging Face Hub begin.
 const SCHEME: &str = "hf://";
@@ -84,17 +85,19 @@ impl HubAddress {
     pub fn file(&self) -> Result<HubFile, String> {
         let wrong = || {
             let example = "hf://timm/resnet18.a1_in1k";
-            let written = quoted(&self.0);
+            let written = quoted(&redacted(&self.0));
             format!(
                 "{written} names no model: write hf://OWNER/NAME, as {example}, and behind it @REVISION or /FILE if needed"
             )
         };
         let rest = self.0.strip_prefix(SCHEME).ok_or_else(wrong)?;
         let (owner, rest) = rest.split_once('/').ok_or_else(wrong)?;
-        let (name, path) = rest.split_once('/').unwrap_or((rest, USUAL_FILE));
+        let (name, path) = split_path(rest);
         let (name, revision) = name.split_once('@').unwrap_or((name, USUAL_REVISION));
-        let mut parts = [owner, name, revision].into_iter().chain(path.split('/'));
-        if !parts.all(is_name) {
+        let parts = [revision, path]
+            .into_iter()
+            .flat_map(|path| path.split('/'));
+        if !parts.chain([owner, name]).all(is_name) {
             return Err(wrong());
         }
         Ok(HubFile {
@@ -103,6 +106,30 @@ impl HubAddress {
             path: path.to_owned(),
         })
     }
+}
+
+impl HubFile {
+    /// The address of this file in one commit, which is hexadecimal.
+    #[must_use]
+    pub fn at_commit(&self, commit: &str) -> HubAddress {
+        HubAddress(format!(
+            "{SCHEME}{}@{commit}/{}",
+            self.repository, self.path
+        ))
+    }
+}
+
+/// Splits `name[@revision][/file]` before the file. Only the Hub's own revisions have slashes:
+/// `refs/pr/3`, `refs/convert/parquet`.
+fn split_path(text: &str) -> (&str, &str) {
+    let revision = text.split_once('@').filter(|(name, _)| !name.contains('/'));
+    let is_reference = revision.is_some_and(|(_, revision)| {
+        revision.starts_with("refs/pr/") || revision.starts_with("refs/convert/")
+    });
+    let end = text
+        .match_indices('/')
+        .nth(if is_reference { 2 } else { 0 });
+    end.map_or((text, USUAL_FILE), |(at, _)| (&text[..at], &text[at + 1..]))
 }
 
 /// It becomes part of an address and of a path.
@@ -158,6 +185,14 @@ mod tests {
             file("hf://me/net@v1.0/weights/best.safetensors"),
             found("me/net", "v1.0", "weights/best.safetensors")
         );
+        assert_eq!(
+            file("hf://me/net@refs/pr/3"),
+            found("me/net", "refs/pr/3", "model.safetensors")
+        );
+        assert_eq!(
+            file("hf://me/net@refs/pr/3/a/b"),
+            found("me/net", "refs/pr/3", "a/b")
+        );
     }
 
     #[test]
@@ -173,10 +208,13 @@ mod tests {
             "hf://a/b/../../c",
             "hf://a/b?x=1",
             "hf://a b/c",
+            "hf://a/b@refs/pr/..",
+            "https://example.com/a?secret",
         ];
         for address in wrong {
             let reason = file(address).unwrap_err();
             assert!(reason.contains("write hf://OWNER/NAME"), "{reason}");
+            assert!(!reason.contains("secret"), "{reason}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::Url;
 
-use crate::StoreError;
+use crate::{StoreError, redacted};
 
 /// All but the unreserved characters of RFC 3986, which is what signatures of buckets assume.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -62,23 +62,6 @@ impl Location {
             key: decoded(key.trim_matches('/')),
         })
     }
-}
-
-/// The address without its query and its user info, either of which may grant access. Text that
-/// is no address stays as it is.
-#[must_use]
-pub fn redacted(address: &str) -> String {
-    let Some((scheme, rest)) = address.split_once("://") else {
-        return address.to_owned();
-    };
-    let authority = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
-    let has_bad_port = !authority.ends_with(']')
-        && (authority.rsplit_once(':')).is_some_and(|(_, port)| port.parse::<u16>().is_err());
-    // What looks like a bad port may be the start of a password with a slash in it.
-    let user_info_end = (authority.rfind('@')).or_else(|| rest.find('@').filter(|_| has_bad_port));
-    let rest = &rest[user_info_end.map_or(0, |at| at + 1)..];
-    let rest = rest.split_once('?').map_or(rest, |(path, _)| path);
-    format!("{scheme}://{rest}")
 }
 
 /// The last part of the path of an address, decoded. It is empty for a whole bucket or server.

@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use ureq::http::{HeaderMap, Method, Request, Response, StatusCode, header};
@@ -29,6 +30,7 @@ const CA_BUNDLES: [&str; 3] = ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "CURL_CA_B
 pub(crate) struct Client {
     proxied: Agent,
     direct: Agent,
+    has_contact: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -38,6 +40,7 @@ impl Client {
         Ok(Self {
             proxied: agent(environment.proxy.clone()),
             direct: agent(None),
+            has_contact: Arc::default(),
         })
     }
 
@@ -48,6 +51,7 @@ impl Client {
         Self {
             proxied: direct.clone(),
             direct,
+            has_contact: Arc::default(),
         }
     }
 
@@ -63,7 +67,19 @@ impl Client {
             true => &self.direct,
             false => &self.proxied,
         };
-        agent.run(request).map_err(connection_failure)
+        let response = agent
+            .run(request)
+            .map_err(|error| self.connection_failure(&error))?;
+        self.has_contact.store(true, Ordering::Relaxed);
+        Ok(response)
+    }
+
+    fn connection_failure(&self, error: &ureq::Error) -> Failure {
+        let reason = || one_line(&error.to_string());
+        lasting_failure(error).unwrap_or_else(|| match self.has_contact.load(Ordering::Relaxed) {
+            true => Failure::transient(reason()),
+            false => Failure::NoContact(reason()),
+        })
     }
 }
 
@@ -139,23 +155,20 @@ fn is_local(host: &str) -> bool {
     }
 }
 
-fn connection_failure(error: ureq::Error) -> Failure {
-    let is_tls = |error: &io::Error| {
+fn lasting_failure(error: &ureq::Error) -> Option<Failure> {
+    let is_certificate = |error: &io::Error| {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
         matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
     };
-    if matches!(&error, ureq::Error::Io(error) if is_tls(error))
+    if matches!(error, ureq::Error::Io(error) if is_certificate(error))
         || matches!(error, ureq::Error::Rustls(_))
     {
-        return Failure::Refused(format!(
+        return Some(Failure::Refused(format!(
             "{error}; name the server's certificate authority in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
-        ));
+        )));
     }
     // These would quote the query.
-    if matches!(error, ureq::Error::BadUri(_) | ureq::Error::Http(_)) {
-        return invalid_request();
-    }
-    Failure::transient(one_line(&error.to_string()))
+    matches!(error, ureq::Error::BadUri(_) | ureq::Error::Http(_)).then(invalid_request)
 }
 
 fn invalid_request() -> Failure {

@@ -39,6 +39,17 @@ impl Environment {
         }
     }
 
+    /// With these variables on top, as the `[env]` of a job has them. The proxy stays.
+    #[must_use]
+    pub fn overridden_by(self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
+        let all = Self::from_variables(self.variables.into_iter().chain(variables));
+        Self {
+            home: all.home.or(self.home),
+            proxy: self.proxy,
+            variables: all.variables,
+        }
+    }
+
     /// The value of a variable.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {

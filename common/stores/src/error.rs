@@ -72,6 +72,9 @@ pub(crate) enum Failure {
         reason: String,
         wait: Option<Duration>,
     },
+    /// No server has answered this client yet: more likely a wrong host or a machine without a
+    /// network than a fault that passes.
+    NoContact(String),
     Settings(String),
     Missing,
     Forbidden(String),
@@ -91,7 +94,7 @@ impl Failure {
     pub(crate) fn at(self, address: &str, attempts: usize) -> StoreError {
         let address = crate::redacted(address);
         match self {
-            Self::Transient { reason, .. } => StoreError::Unreachable {
+            Self::Transient { reason, .. } | Self::NoContact(reason) => StoreError::Unreachable {
                 address,
                 attempts,
                 reason,

@@ -77,6 +77,14 @@ impl HubToken {
     }
 }
 
+/// The Hub's answer about a file.
+pub struct Description {
+    /// Where the answer came from, after renames. Not redacted.
+    pub address: String,
+    /// With commit, digest and size.
+    pub headers: HeaderMap,
+}
+
 /// Requests to the Hub that `HF_ENDPOINT` names, with the user's token.
 pub struct HubClient {
     environment: Environment,
@@ -112,7 +120,7 @@ impl HubClient {
     ///
     /// # Errors
     /// If the Hub can't be reached, does not have the file, or denies it.
-    pub fn describe(&self, address: &str, has_fallback: bool) -> Result<HeaderMap, StoreError> {
+    pub fn describe(&self, address: &str, has_fallback: bool) -> Result<Description, StoreError> {
         let Location::Web(url) = Location::parse(address)? else {
             let reason = "HF_ENDPOINT must begin with https:// or http://".to_owned();
             return Err(Failure::Settings(reason).at(address, 0));
@@ -123,9 +131,12 @@ impl HubClient {
             text("x-repo-commit").is_some() && !text("location").is_some_and(is_on_same_host)
         };
         let attempts = Attempts::new(address, if has_fallback { 1 } else { MAX_ATTEMPTS });
-        let response =
+        let (url, response) =
             attempts.run(|| browser.follow(&Method::HEAD, &url, Range::ALL, is_description))?;
-        Ok(response.into_parts().0.headers)
+        Ok(Description {
+            address: url.into(),
+            headers: response.into_parts().0.headers,
+        })
     }
 
     /// Like [`Remote::open_parent`].

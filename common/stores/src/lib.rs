@@ -21,9 +21,17 @@ mod tests;
 mod transfer;
 mod web;
 
-pub use address::{file_name, redacted, relative_name};
+/// The parsers of what servers send, for the fuzzer.
+pub mod parsers {
+    pub use crate::bucket::listing::{ErrorBody, Page};
+    pub use crate::retry::requested_wait;
+    pub use crate::transfer::Head;
+}
+
+pub use address::{file_name, relative_name};
+pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;
-pub use hub::HubClient;
+pub use hub::{Description, HubClient};
 pub use mirror::Mirror;
 pub use remote::{Remote, RemoteFile};

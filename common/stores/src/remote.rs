@@ -54,8 +54,16 @@ impl Remote {
     /// # Errors
     /// If the address can't be parsed, or the settings of this machine are wrong.
     pub fn open(address: &str) -> Result<Self, StoreError> {
+        Self::open_with(address, &Environment::from_process())
+    }
+
+    /// [`Self::open`] with other variables than those of this process.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with(address: &str, environment: &Environment) -> Result<Self, StoreError> {
         let is_file = (address.split_once('?')).is_some_and(|(path, _)| !path.ends_with('/'));
-        Self::new(address, is_file, &Environment::from_process())
+        Self::new(address, is_file, environment)
     }
 
     /// The folder that holds the file at `address`, whose name is [`file_name`](crate::file_name).
@@ -65,6 +73,14 @@ impl Remote {
     /// As [`Self::open`].
     pub fn open_parent(address: &str) -> Result<Self, StoreError> {
         Self::new(address, true, &Environment::from_process())
+    }
+
+    /// [`Self::open_parent`] with other variables than those of this process.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_parent_with(address: &str, environment: &Environment) -> Result<Self, StoreError> {
+        Self::new(address, true, environment)
     }
 
     pub(crate) fn new(

@@ -11,9 +11,13 @@ use crate::{StoreError, redacted};
 
 /// Attempts in a row that bring nothing. With the delays below they last 25 to 50 seconds.
 pub(crate) const MAX_ATTEMPTS: usize = 9;
+/// The same while no server has answered: 1.5 to 3 seconds.
+const MAX_FIRST_ATTEMPTS: usize = 5;
 /// It doubles with each attempt, and up to as much again is added at random, so that the nodes of
 /// a cluster do not return together.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
+/// From here on somebody wonders why nothing happens.
+const NOTICEABLE_DELAY: Duration = Duration::from_secs(2);
 /// The longest wait that a server can ask for. The Hub counts requests in windows of 5 minutes.
 const MAX_REQUESTED_WAIT: Duration = Duration::from_secs(310);
 
@@ -55,14 +59,24 @@ impl<'a> Attempts<'a> {
     /// Returns when the next attempt is due, or with the error if there is none.
     pub(crate) fn wait_after(&mut self, failure: Failure) -> Result<(), StoreError> {
         self.failed += 1;
-        let (Failure::Transient { reason, wait }, true) = (&failure, self.failed < self.max) else {
-            return Err(failure.at(self.address, self.failed));
+        let (reason, wait, max) = match &failure {
+            Failure::Transient { reason, wait } => (&**reason, *wait, self.max),
+            Failure::NoContact(reason) => (&**reason, None, self.max.min(MAX_FIRST_ATTEMPTS)),
+            Failure::Settings(_)
+            | Failure::Missing
+            | Failure::Forbidden(_)
+            | Failure::Refused(_)
+            | Failure::Changed(_)
+            | Failure::Sink(_) => ("", None, 0),
         };
+        if self.failed >= max {
+            return Err(failure.at(self.address, self.failed));
+        }
         let delay = self.delays.next().unwrap_or(FIRST_DELAY) + wait.unwrap_or_default();
         let (address, delay_ms) = (redacted(self.address), delay.as_millis());
-        match wait {
-            Some(_) => tracing::warn!(%address, %reason, delay_ms, "the server asks for a pause"),
-            None => tracing::debug!(%address, %reason, delay_ms, "a request is sent again"),
+        match delay >= NOTICEABLE_DELAY {
+            true => tracing::warn!(%address, reason, delay_ms, "a request will be sent again"),
+            false => tracing::debug!(%address, reason, delay_ms, "a request will be sent again"),
         }
         #[cfg(test)]
         crate::tests::DELAYS.with_borrow_mut(|delays| delays.push(delay));
@@ -74,7 +88,8 @@ impl<'a> Attempts<'a> {
 
 /// How long the server wants to be left alone: by `Retry-After` (RFC 9110, 10.2.3), or by the `t`
 /// of `RateLimit`, with which the Hub says when its window ends.
-pub(crate) fn requested_wait(
+#[must_use]
+pub fn requested_wait(
     status: StatusCode,
     headers: &HeaderMap,
     now: SystemTime,

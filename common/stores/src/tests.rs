@@ -21,8 +21,8 @@ fn environment(variables: &[(&str, &str)]) -> Environment {
         ("AWS_EC2_METADATA_DISABLED", "true"),
         ("NO_GCE_CHECK", "true"),
     ];
-    let all = off.iter().chain(variables);
-    Environment::from_variables(all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
+    let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+    Environment::from_variables(off.iter().map(owned)).overridden_by(variables.iter().map(owned))
 }
 
 fn open(address: &str, variables: &[(&str, &str)]) -> Remote {

@@ -40,7 +40,7 @@ impl Range {
 pub(crate) type Get<'a> = &'a dyn Fn(Range) -> Result<Response<Body>, Failure>;
 
 /// What the head of an answer says about its file.
-pub(crate) struct Head {
+pub struct Head {
     /// The offset of the body in the file; none if the range begins behind the file's end.
     start: Option<u64>,
     /// Of the whole file.
@@ -50,7 +50,9 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    pub(crate) fn parse(status: StatusCode, headers: &HeaderMap) -> Result<Self, Failure> {
+    /// # Errors
+    /// If the answer does not say which bytes of the file it has.
+    pub fn parse(status: StatusCode, headers: &HeaderMap) -> Result<Self, String> {
         let text = |name| header_text(headers, name);
         let number = |text: &str| text.trim().parse::<u64>().ok();
         let range = text("content-range").and_then(|range| range.strip_prefix("bytes"));
@@ -62,10 +64,10 @@ impl Head {
             StatusCode::RANGE_NOT_SATISFIABLE => (None, total.and_then(number)),
             StatusCode::PARTIAL_CONTENT => {
                 let start = span.and_then(|span| number(span.split_once('-')?.0));
-                let unplaced = || Failure::Refused("a part came without its offset".to_owned());
+                let unplaced = || "a part came without its offset".to_owned();
                 (Some(start.ok_or_else(unplaced)?), total.and_then(number))
             }
-            _ => return Err(Failure::Refused(format!("the answer is {status}"))),
+            _ => return Err(format!("the answer is {status}")),
         };
         let versions = [text("etag").map(etag), text("last-modified").map(one_line)];
         let versions = versions.into_iter().flatten();
@@ -100,7 +102,7 @@ pub(crate) fn stat(address: &str, name: String, get: Get<'_>) -> Result<RemoteFi
                 &mut io::sink(),
             );
         }
-        Head::parse(response.status(), response.headers())
+        Head::parse(response.status(), response.headers()).map_err(Failure::Refused)
     })?;
     Ok(RemoteFile {
         name,
@@ -159,7 +161,7 @@ impl Transfer {
             None => self.next,
         };
         let mut response = get(Range::From(from))?;
-        let head = Head::parse(response.status(), response.headers())?;
+        let head = Head::parse(response.status(), response.headers()).map_err(Failure::Refused)?;
         self.check(&head)?;
         let Some(start) = head.start else {
             return match self.bytes == Some(self.next) {

@@ -40,14 +40,15 @@ impl Browser {
         })
     }
 
-    /// The answer at the end of the redirects, or the first redirect that `is_final`.
+    /// The answer at the end of the redirects, or the first redirect that `is_final`, with the
+    /// address that gave it.
     pub(crate) fn follow(
         &self,
         method: &Method,
         first: &Url,
         range: Range,
         is_final: impl Fn(&Response<Body>) -> bool,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<(Url, Response<Body>), Failure> {
         let mut url = first.clone();
         for _ in 0..=MAX_REDIRECTS {
             let password = basic_authorization(first).filter(|_| url.origin() == first.origin());
@@ -59,7 +60,7 @@ impl Browser {
             let response = self.client.send(request)?;
             let status = response.status();
             if is_answer(status) || (status.is_redirection() && is_final(&response)) {
-                return Ok(response);
+                return Ok((url, response));
             }
             if is_denial(status) {
                 let advice = self.advice(&url, first, &response);
@@ -153,7 +154,8 @@ impl WebFolder {
         }
         let public = self
             .browser
-            .follow(&Method::GET, &self.url(name), range, |_| false);
+            .follow(&Method::GET, &self.url(name), range, |_| false)
+            .map(|(_, response)| response);
         let (Err(Failure::Forbidden(_)), Some((url, environment))) = (&public, &self.in_bucket)
         else {
             return public;

@@ -21,6 +21,7 @@ mod ring;
 mod script;
 mod sessions;
 mod state;
+mod stores;
 mod words;
 
 use std::alloc::System;
@@ -88,7 +89,7 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 33] = [
+pub const TARGETS: [Target; 34] = [
     target_of(
         "job-spec-toml",
         "a user's file; what is read is the same when it is written and read again, as TOML and as JSON",
@@ -124,6 +125,12 @@ pub const TARGETS: [Target; 33] = [
         "a user's file; what is read is the same when it is written and read again, and agents accept how long its faults last",
         documents::scenario,
         documents::scenarios,
+    ),
+    target_of(
+        "stores",
+        "an address, or an answer of a bucket or web server; no name leads out of its folder, and no query is shown",
+        stores::answer,
+        stores::answers,
     ),
     target_of(
         "words",

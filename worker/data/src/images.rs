@@ -52,7 +52,7 @@ pub use folders::{FoundSplits, find_splits};
 pub use pack::{PackedSplit, Packing, pack, spec_lines};
 pub use probe::decoding_digest;
 pub use reader::{ImageReader, image_files, image_input, labelled_images};
-pub use remote::{RemoteFiles, remote_files};
+pub use remote::{RemoteFiles, remote_files, remote_files_with};
 
 /// One split.
 pub(crate) struct ImagesDataset {

@@ -41,7 +41,7 @@ pub use images::tasks::{TaskDataset, find_task_splits};
 pub use images::{
     Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, RemoteFiles,
     decoding_digest, find_splits, image_files, image_input, labelled_images, pack, remote_files,
-    spec_lines,
+    remote_files_with, spec_lines,
 };
 pub use normalisation::mean_and_std;
 pub use pipeline::Pipeline;

@@ -10,11 +10,11 @@ use crate::transfer::etag;
 const MAX_WORD_BYTES: usize = 64;
 
 /// A part of a listing.
-pub(crate) struct Page {
+pub struct Page {
     /// Key, size and version of each.
-    pub(crate) objects: Vec<(String, u64, Option<String>)>,
+    pub objects: Vec<(String, u64, Option<String>)>,
     /// The token that asks for the next page.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -41,7 +41,9 @@ struct Object {
 }
 
 impl Page {
-    pub(crate) fn parse(xml: &[u8]) -> Result<Self, String> {
+    /// # Errors
+    /// If it is no listing, or one that can't be continued.
+    pub fn parse(xml: &[u8]) -> Result<Self, String> {
         let Document::ListBucketResult(listing) =
             quick_xml::de::from_reader(xml).map_err(|error| {
                 let error = one_line(&error.to_string());
@@ -71,14 +73,17 @@ impl Page {
 /// What may be shown of an error. Its other elements quote the signature and the session token.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct ErrorBody {
-    pub(crate) code: Option<String>,
+pub struct ErrorBody {
+    /// Such as `AccessDenied`.
+    pub code: Option<String>,
     /// That of the bucket, if the request was signed for another.
-    pub(crate) region: Option<String>,
+    pub region: Option<String>,
 }
 
 impl ErrorBody {
-    pub(crate) fn parse(xml: &[u8]) -> Self {
+    /// Empty if it is no such XML.
+    #[must_use]
+    pub fn parse(xml: &[u8]) -> Self {
         let Self { code, region } = quick_xml::de::from_reader(xml).unwrap_or_default();
         let is_word = |text: &String| is_plain(text) && text.len() <= MAX_WORD_BYTES;
         Self {

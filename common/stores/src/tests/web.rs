@@ -10,7 +10,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use super::server::{Reply, Request, Server};
 use super::{DELAYS, assert_says, environment, named, open, read};
 use crate::retry::MAX_ATTEMPTS;
-use crate::{Remote, RemoteFile, StoreError, file_name, redacted};
+use crate::{Remote, RemoteFile, StoreError, file_name};
 
 const CONTENT: &str = "0123456789";
 const DATE: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
@@ -263,22 +263,6 @@ fn no_error_shows_a_signature_or_a_password() {
         assert_says(&error, "is no address of a bucket");
         assert!(!error.to_string().contains("secret"), "{error}");
     }
-}
-
-#[test]
-fn redaction_leaves_what_is_no_secret() {
-    for text in [
-        "photos/what?.csv",
-        "s3://bucket/a@b#c",
-        "https://[::1]/a@b",
-        "http://localhost:80/a@b",
-    ] {
-        assert_eq!(redacted(text), text);
-    }
-    assert_eq!(
-        redacted("https://me:p@ss@example.com/a?x=@y"),
-        "https://example.com/a"
-    );
 }
 
 #[test]

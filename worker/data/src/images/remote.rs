@@ -5,7 +5,9 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use convoy_stores::{Mirror, Remote, RemoteFile, StoreError, file_name, relative_name};
+use convoy_stores::{
+    Environment, Mirror, Remote, RemoteFile, StoreError, file_name, relative_name,
+};
 
 use super::error::ImagesError;
 use super::folders::{is_image, is_left_behind};
@@ -32,12 +34,26 @@ pub struct RemoteFiles {
 /// # Errors
 /// If the address can't be read, names no file, or names a manifest that is wrong.
 pub fn remote_files(address: &str) -> Result<RemoteFiles, ImagesError> {
+    remote_files_with(address, &Environment::from_process())
+}
+
+/// [`remote_files`] with other variables than those of this process.
+///
+/// # Errors
+/// As [`remote_files`].
+pub fn remote_files_with(
+    address: &str,
+    environment: &Environment,
+) -> Result<RemoteFiles, ImagesError> {
     let name = file_name(address)?;
     let numbered = sources::numbered(&name);
     let is_file = sources::is_manifest(&name) || sources::is_packed(&name);
     let (remote, entry) = match numbered.is_some() || name.contains('*') || is_file {
-        true => (Remote::open_parent(address)?, relative_name(&name)?),
-        false => (Remote::open(address)?, String::new()),
+        true => (
+            Remote::open_parent_with(address, environment)?,
+            relative_name(&name)?,
+        ),
+        false => (Remote::open_with(address, environment)?, String::new()),
     };
     let mut files = match (numbered, entry.split_once('*')) {
         (Some(names), _) => with_classes(&remote, remote.stat_all(&names.collect::<Vec<_>>())?)?,

@@ -5,6 +5,7 @@ mod found;
 mod manifests;
 mod operations;
 mod packed;
+mod remote;
 mod rows;
 
 use std::fs;

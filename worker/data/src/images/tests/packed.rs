@@ -110,10 +110,10 @@ fn archives_that_cannot_be_used_are_told_with_the_cure() {
 }
 
 /// Both are written by `testdata/tables.py`.
-const TABLE: &str = include_str!("../../../testdata/images.hex");
-const MANIFEST: &str = include_str!("../../../testdata/manifest.hex");
+pub(super) const TABLE: &str = include_str!("../../../testdata/images.hex");
+pub(super) const MANIFEST: &str = include_str!("../../../testdata/manifest.hex");
 
-fn bytes(hexadecimal: &str) -> Vec<u8> {
+pub(super) fn bytes(hexadecimal: &str) -> Vec<u8> {
     let digits: Vec<u8> = hexadecimal
         .chars()
         .filter_map(|digit| digit.to_digit(16))
