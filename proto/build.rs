@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "nodes.proto",
             "chaos.proto",
             "raft.proto",
+            "recovery.proto",
         ],
         ["proto"],
     )?;

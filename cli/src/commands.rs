@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod backup;
 mod broken_images;
 mod cancel;
 mod checkpoint;

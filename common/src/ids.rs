@@ -66,6 +66,11 @@ number_id! {
     ReplicaId(u64)
 }
 
+number_id! {
+    /// Orders a recovered cluster after those that it replaces; 0 for one that was never recovered.
+    ClusterEpoch(u64)
+}
+
 /// Why a text is no id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(

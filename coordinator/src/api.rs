@@ -3,6 +3,7 @@
 //! **Invariant:** the only module that knows protobuf types, all of them in [`convert`].
 
 mod asking;
+mod backups;
 mod chaos;
 mod convert;
 mod coordinators;
@@ -27,6 +28,7 @@ use convoy_common::limits::MAX_MESSAGE_BYTES;
 use convoy_proto::raft::v1::raft_server::RaftServer;
 use convoy_proto::v1;
 use convoy_proto::v1::agents_server::AgentsServer;
+use convoy_proto::v1::backups_server::BackupsServer;
 use convoy_proto::v1::chaos_server::ChaosServer;
 use convoy_proto::v1::coordinators_server::CoordinatorsServer;
 use convoy_proto::v1::jobs_server::{Jobs, JobsServer};
@@ -115,6 +117,7 @@ pub(crate) async fn serve(
         .add_service(NetworksServer::new(Shelf::new(networks)))
         .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
+        .add_service(BackupsServer::new(api.clone()))
         .add_service(ChaosServer::new(api.clone()))
         .add_service(CoordinatorsServer::new(api.clone()))
         .add_service(RaftServer::new(raft).max_decoding_message_size(MAX_DELIVERY_BYTES))

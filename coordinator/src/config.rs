@@ -14,6 +14,9 @@ use convoy_consensus::{ReplicaId, ReplicaLimits};
 use convoy_journal::JournalLimits;
 use tokio::sync::mpsc;
 
+/// The cluster number of every coordinator that runs inside another process.
+pub(crate) const EMBEDDED_CLUSTER: u64 = 1;
+
 /// How a coordinator runs.
 #[derive(Clone, Debug)]
 pub struct CoordinatorSettings {
@@ -90,7 +93,7 @@ impl CoordinatorSettings {
             collector: collector(),
             replica: ReplicaSettings {
                 id: ReplicaId(1),
-                cluster: 1,
+                cluster: EMBEDDED_CLUSTER,
                 data_dir,
                 begin: Begin::Create,
                 peers: BTreeMap::new(),
@@ -172,7 +175,7 @@ pub(crate) fn told(variables: &[&str]) -> Option<String> {
 }
 
 /// Everything that fits into one message of a client fits into one entry.
-fn replica_limits() -> ReplicaLimits {
+pub(crate) fn replica_limits() -> ReplicaLimits {
     ReplicaLimits {
         max_entry_bytes: MAX_MESSAGE_BYTES as u64 + (64 << 10),
         ..ReplicaLimits::default()

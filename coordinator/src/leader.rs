@@ -19,9 +19,11 @@ mod event;
 mod jobs;
 mod leadership;
 mod log_events;
+mod members;
 mod peers;
 mod proposals;
 mod refused;
+mod searches;
 mod sessions;
 mod views;
 
@@ -60,6 +62,8 @@ pub(crate) use jobs::{Activity, ShardComputed, StateHeld, SwitchReport};
 use leadership::Leadership;
 use proposals::Proposals;
 pub(crate) use refused::Refused;
+pub(crate) use searches::CheckpointQuery;
+use searches::Searches;
 use sessions::Sessions;
 pub(crate) use sessions::{Next, Outbound, Outgoing, SessionId, channel};
 pub(crate) use views::NumberedView;
@@ -81,6 +85,8 @@ pub(crate) struct Leader<L> {
     jobs: BTreeMap<JobId, LiveJob>,
     /// Second copies of checkpoints, which agents make.
     copies: Copies,
+    /// Which agents were asked for checkpoints after a recovery.
+    searches: Searches,
     /// What clients wait for.
     clients: Clients,
     /// What watchers of jobs see.
@@ -160,6 +166,7 @@ impl<L: Log> Leader<L> {
             sessions: Sessions::new(ms(timings.silence), shutdown_ends_agents),
             jobs: BTreeMap::new(),
             copies: Copies::default(),
+            searches: Searches::default(),
             clients: Clients::default(),
             views: Views::default(),
             newest_event,

@@ -9,12 +9,14 @@
 //! **Boundary:** protobuf types appear in [`api`] alone, and those of Raft in [`replication`].
 
 mod api;
+pub mod backup;
 mod chaos;
 mod command_log;
 mod config;
 mod coordinator;
 mod leader;
 mod random;
+pub mod recovery;
 mod replication;
 mod traces;
 

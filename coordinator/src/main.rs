@@ -1,13 +1,13 @@
 //! A coordinator as a process of its own.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
 use convoy_access::Access;
 use convoy_common::config::CoordinatorConfig;
-use convoy_coordinator::{Coordinator, CoordinatorSettings};
+use convoy_coordinator::{Coordinator, CoordinatorSettings, backup, recovery};
 use convoy_process::hear_end_requests;
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
@@ -30,6 +30,10 @@ struct Arguments {
     /// its data must not take part in a second beginning of its cluster.
     #[arg(long)]
     create_cluster: bool,
+    /// After the loss of a majority: fill the empty `data_dir` from a backup file, or from the data folder of a stopped
+    /// coordinator, and end. Do it on one host only; the result is a new cluster of one.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["check", "create_cluster"])]
+    recover_from: Option<PathBuf>,
     /// Let chaos tests kill, pause and cut off this coordinator, and pass faults on to nodes; as `allow_chaos` of the file.
     #[arg(long)]
     allow_chaos: bool,
@@ -53,7 +57,12 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     let mut config: CoordinatorConfig = convoy_documents::read(&arguments.config)?;
     config.allow_chaos |= arguments.allow_chaos;
+    // Before the key is read: the packaged unit provides it only while it runs.
+    if let Some(source) = &arguments.recover_from {
+        return recover(&config, source);
+    }
     let access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+    recovery::check_name(&config)?;
     if arguments.check {
         access.check_listen(config.listen.ip())?;
         convoy_output::answer("the configuration is valid");
@@ -77,4 +86,17 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
         coordinator.shutdown().await;
         Ok(())
     })
+}
+
+fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<()> {
+    let recovery::Recovered { name, cluster } = recovery::recover(config, source)?;
+    convoy_output::answer(format_args!(
+        "recovered {} into {}, as a new cluster whose only coordinator is {}\n\
+         put this line into its configuration, and into that of each coordinator that joins it; then start it as usual:\n\
+         cluster = {name:?}",
+        backup::contents(&cluster),
+        config.data_dir.display(),
+        config.id
+    ));
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use tempfile::TempDir;
@@ -27,6 +27,8 @@ pub struct Coordinators {
     /// At first.
     count: u64,
     allows_chaos: bool,
+    /// The `cluster` in configurations that are written from now on.
+    name: String,
 }
 
 impl Coordinators {
@@ -64,6 +66,7 @@ impl Coordinators {
             running: BTreeMap::new(),
             count,
             allows_chaos,
+            name: "test".to_owned(),
         };
         for id in cluster.ids() {
             fs::write(cluster.config(id), cluster.config_text(id)).unwrap();
@@ -77,6 +80,26 @@ impl Coordinators {
             fs::remove_dir_all(self.data(id)).unwrap();
             self.launch(id, &["--create-cluster"]);
         }
+    }
+
+    /// Runs `--recover-from` with the configuration of one that is stopped.
+    #[must_use]
+    pub fn try_recover(&self, id: u64, source: &Path) -> Output {
+        let mut command = self.command(id);
+        command.arg("--recover-from").arg(source);
+        command.stdout(Stdio::piped()).output().unwrap()
+    }
+
+    /// Recovers one that has no data folder, renames its cluster as it asks, and starts it. Those
+    /// that join later have the new name; the other configurations stay as they are.
+    pub fn recover(&mut self, id: u64, source: &Path) {
+        let recovered = self.try_recover(id, source);
+        assert!(recovered.status.success(), "{recovered:?}");
+        let said = String::from_utf8(recovered.stdout).unwrap();
+        let name = said.lines().last().unwrap().strip_prefix("cluster = ");
+        name.unwrap().trim_matches('"').clone_into(&mut self.name);
+        fs::write(self.config(id), self.config_text(id)).unwrap();
+        self.restart(id);
     }
 
     /// Starts one that joins; it is no part of the cluster yet.
@@ -148,7 +171,8 @@ impl Coordinators {
 
     fn config_text(&self, id: u64) -> String {
         let mut text = format!(
-            "id = {id}\ncluster = \"test\"\nlisten = \"{}\"\ndata_dir = \"data-{id}\"\nallow_chaos = {}\n",
+            "id = {id}\ncluster = \"{}\"\nlisten = \"{}\"\ndata_dir = \"data-{id}\"\nallow_chaos = {}\n",
+            self.name,
             self.address(id),
             self.allows_chaos
         );

@@ -68,7 +68,7 @@ impl Shape {
     }
 
     /// What the final checkpoint holds where one worker trained and nothing happened to it.
-    fn undisturbed(self) -> String {
+    pub(crate) fn undisturbed(self) -> String {
         type States = BTreeMap<(u32, u32, Network), String>;
         static STATES: Mutex<States> = Mutex::new(BTreeMap::new());
         // Where one test failed to train it, the next one tries again.

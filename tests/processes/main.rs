@@ -20,6 +20,7 @@ mod leaders;
 mod linearizability;
 mod machine;
 mod numerics;
+mod recovery;
 mod repeated_ids;
 mod scenarios;
 mod schedules;

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
 use convoy_access::Access;
 use convoy_client::Endpoints;
-use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
+use convoy_common::ids::{ClusterEpoch, Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 use convoy_common::spec::JobSpec;
 use convoy_torch::Processor;
@@ -32,6 +32,9 @@ pub(crate) struct Arguments {
     /// Where the coordinators are, http://host:port,http://host:port; any of them leads to the others.
     #[arg(long, required_unless_present = "check")]
     coordinator: Option<Endpoints>,
+    /// Coordinators of a lower epoch are ignored: their cluster was replaced by a recovered one.
+    #[arg(long, default_value_t = 0)]
+    cluster_epoch: u64,
     /// The job to work for.
     #[arg(long, required_unless_present = "check")]
     job: Option<String>,
@@ -151,6 +154,7 @@ impl Arguments {
         };
         let access = Access::open(self.cluster_key.as_deref(), self.insecure)?;
         let mut coordinators = coordinator.with_key(access.key().cloned());
+        coordinators.raise_epoch(ClusterEpoch(self.cluster_epoch));
         let mut listen_host = self.listen_host.unwrap_or(self.advertised_host);
         if let Some(relay) = self.relay {
             coordinators = coordinators.through(relay);

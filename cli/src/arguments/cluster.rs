@@ -1,5 +1,7 @@
 //! What can be typed about a cluster: which one it is, and who coordinates it.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use convoy_cli::arguments::Coordinators;
 use convoy_client::CoordinatorAddress;
@@ -45,6 +47,14 @@ pub(crate) enum ClusterCommand {
         /// Timeout in seconds; the same command continues later.
         #[arg(long, default_value_t = 600)]
         timeout_s: u64,
+    },
+    /// Save the state of the cluster, for `convoy-coordinator --recover-from`.
+    Backup {
+        /// Where to write it; an existing file is replaced once the backup is complete.
+        file: PathBuf,
+        /// Take it from any coordinator, also without a leader. It may lack the newest changes.
+        #[arg(long)]
+        stale: bool,
     },
     /// Make another coordinator the leader.
     TransferLeader {

@@ -7,11 +7,12 @@ use anyhow::bail;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{grouped, one_line};
-use convoy_client::{CoordinatorAddress, CoordinatorsClient};
+use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient};
 use convoy_output::{answer, notice};
 use convoy_proto::v1;
 use convoy_status::{Cluster, Coordinator, Standing};
 
+use super::backup::backup;
 use super::block_on;
 use crate::arguments::{ClusterArguments, ClusterCommand, OutputForm};
 
@@ -20,13 +21,17 @@ const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Runs one of the commands.
 pub(crate) fn cluster(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
-    let client = CoordinatorsClient::of(arguments.coordinators.caller()?);
-    block_on(perform(&client, &arguments.command))?;
+    block_on(perform(
+        &arguments.coordinators.caller()?,
+        &arguments.command,
+    ))?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn perform(client: &CoordinatorsClient, command: &ClusterCommand) -> anyhow::Result<()> {
+async fn perform(caller: &Caller, command: &ClusterCommand) -> anyhow::Result<()> {
+    let client = &CoordinatorsClient::of(caller.clone());
     match command {
+        ClusterCommand::Backup { file, stale } => backup(caller, file, *stale).await?,
         ClusterCommand::Status { output } => show(client.status().await?, *output)?,
         ClusterCommand::Add { id, address } => {
             client.add(*id, address).await?;

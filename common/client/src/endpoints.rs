@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_access::ClusterKey;
 use convoy_common::address::{CoordinatorAddress, InvalidAddress};
+use convoy_common::ids::ClusterEpoch;
 use convoy_common::limits::MAX_COORDINATORS;
 
 /// The coordinators of one cluster as a client knows them: their addresses, the key that it shares with them, and which of
@@ -28,6 +29,10 @@ struct Learnt {
     leader: Option<CoordinatorAddress>,
     /// Did not answer last time.
     silent: Option<CoordinatorAddress>,
+    /// All coordinators, as a leader named them last.
+    members: Vec<CoordinatorAddress>,
+    /// The highest that was met.
+    epoch: ClusterEpoch,
 }
 
 /// Why a text or list names no coordinators.
@@ -115,6 +120,60 @@ impl Endpoints {
         self.key.as_ref()
     }
 
+    /// The coordinators as a leader named them last; none before that.
+    #[must_use]
+    pub fn members(&self) -> Vec<CoordinatorAddress> {
+        self.learnt().members.clone()
+    }
+
+    /// From now on these are asked before the addresses that were given. An empty list, as older
+    /// builds send, changes nothing.
+    pub fn set_members(&self, members: impl IntoIterator<Item = CoordinatorAddress>) {
+        let members: Vec<_> = members.into_iter().take(MAX_COORDINATORS).collect();
+        if !members.is_empty() {
+            self.learnt().members = members;
+        }
+    }
+
+    /// Sessions are opened only with coordinators of this epoch or a higher one.
+    #[must_use]
+    pub fn epoch(&self) -> ClusterEpoch {
+        self.learnt().epoch
+    }
+
+    /// The epoch never falls.
+    pub fn raise_epoch(&self, epoch: ClusterEpoch) {
+        let mut learnt = self.learnt();
+        learnt.epoch = learnt.epoch.max(epoch);
+    }
+
+    /// The members and the given addresses, for another process; [`Endpoints::from_str`] reads it.
+    #[must_use]
+    pub fn current_list(&self) -> String {
+        let current = self.current();
+        let texts = current
+            .iter()
+            .take(MAX_COORDINATORS)
+            .map(ToString::to_string);
+        texts.collect::<Vec<_>>().join(",")
+    }
+
+    /// Members first. A given address that is no member's may be another name of one, or be where
+    /// the cluster will be recovered.
+    fn current(&self) -> Vec<CoordinatorAddress> {
+        let members = self.members();
+        let given = self.list.iter().cloned();
+        let (mut current, others): (Vec<_>, Vec<_>) =
+            given.partition(|given| members.contains(given));
+        current.extend(
+            members
+                .into_iter()
+                .filter(|member| !self.list.contains(member)),
+        );
+        current.extend(others);
+        current
+    }
+
     pub(crate) fn relay(&self) -> Option<SocketAddr> {
         self.relay
     }
@@ -123,8 +182,8 @@ impl Endpoints {
     /// have vanished, and whoever connects to it then waits for nothing.
     pub(crate) fn in_turn(&self) -> Vec<CoordinatorAddress> {
         let silent = self.learnt().silent.clone();
-        let mut addresses = self.list.to_vec();
-        // Stable: the others stay as they were given.
+        let mut addresses = self.current();
+        // Stable: the others keep their order.
         addresses.sort_by_key(|address| Some(address) == silent.as_ref());
         addresses
     }

@@ -11,6 +11,7 @@
 pub mod agents;
 mod answers;
 mod backoff;
+mod backups;
 mod caller;
 mod chaos;
 mod connection;
@@ -37,6 +38,7 @@ mod watch;
 mod tests;
 
 pub use answers::EndpointAnswers;
+pub use backups::BackupDownload;
 pub use caller::{Caller, Origin};
 pub use chaos::ChaosClient;
 pub use connection::Connection;

@@ -189,6 +189,11 @@ impl<S: Side> Holder<S> {
             match directive {
                 Ok(Some(directive)) => {
                     heard = true;
+                    if let Some(welcome) = S::welcome(&directive) {
+                        let members = welcome.coordinators.iter();
+                        self.endpoints
+                            .set_members(members.filter_map(|text| text.parse().ok()));
+                    }
                     self.tell(LinkEvent::Directive(directive)).await;
                 }
                 Ok(None) => {

@@ -10,15 +10,16 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_stream::Stream;
-use tonic::Streaming;
+use tonic::{Response, Status, Streaming};
 
 use convoy_access::grpc::is_for_now;
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::MAX_LOG_READS;
+use convoy_wire::redirect::Redirect;
 
 use crate::connection::dial;
 use crate::endpoints::Endpoints;
-use crate::error::ClientError;
+use crate::error::{ClientError, is_connection_loss};
 use crate::find::{Failure, Operation, find};
 use crate::side::{AgentSide, Side, WorkerSide};
 
@@ -77,8 +78,9 @@ impl<S: Side> Session<S> {
         let (reporter, outgoing, close) = queues::<S>();
         // Room for the first report is certain.
         let _ = reporter.try_send(S::hello(hello));
-        let directives = S::call(connection, outgoing)
-            .await
+        let answer = S::call(connection, outgoing).await;
+        check_epoch(endpoints, &answer)?;
+        let directives = answer
             .map_err(|status| match is_for_now(&status) {
                 // Whoever sets the clocks right need not start us again.
                 true => Failure::Lost {
@@ -226,6 +228,40 @@ impl<S: Side> fmt::Debug for Reporter<S> {
         f.debug_struct("Reporter")
             .field("room", &self.queue.capacity())
             .finish()
+    }
+}
+
+/// A cluster that was replaced may neither direct this process nor end it by a refusal.
+fn check_epoch<T>(
+    endpoints: &Endpoints,
+    answer: &Result<Response<T>, Status>,
+) -> Result<(), Failure> {
+    let metadata = answer
+        .as_ref()
+        .map_or_else(Status::metadata, Response::metadata);
+    let (theirs, ours) = (convoy_wire::epoch::parse(metadata), endpoints.epoch());
+    if theirs >= ours {
+        if answer.is_ok() {
+            endpoints.raise_epoch(theirs);
+        }
+        return Ok(());
+    }
+    let said = answer
+        .as_ref()
+        .err()
+        .map(|status| format!(" ({})", status.message()));
+    let message = format!(
+        "its cluster has epoch {theirs}, and this node has been with a recovered one of epoch {ours}{}; \
+         to move the node to another cluster, stop its agent and remove coordinators-NODE.json from its work_dir",
+        said.unwrap_or_default()
+    );
+    match answer {
+        // It is tried again anyway, and its own message says more.
+        Err(status) if is_connection_loss(status) && Redirect::of(status).is_none() => Ok(()),
+        Ok(_) | Err(_) => Err(Failure::Lost {
+            message,
+            sent: false,
+        }),
     }
 }
 

@@ -35,6 +35,8 @@ pub trait Side: Sized + Send + Sync + 'static {
     fn wrap(report: Self::Report) -> Self::ReportMessage;
     /// Unwraps a directive; `None` for a case that this version does not know.
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive>;
+    /// The welcome, if the directive is one.
+    fn welcome(directive: &Self::Directive) -> Option<&v1::Welcome>;
     /// Opens the stream.
     fn call(
         connection: Connection,
@@ -70,6 +72,13 @@ impl Side for AgentSide {
 
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive> {
         message.directive
+    }
+
+    fn welcome(directive: &Self::Directive) -> Option<&v1::Welcome> {
+        let v1::agent_directive::Directive::Welcome(welcome) = directive else {
+            return None;
+        };
+        Some(welcome)
     }
 
     async fn call(
@@ -111,6 +120,13 @@ impl Side for WorkerSide {
 
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive> {
         message.directive
+    }
+
+    fn welcome(directive: &Self::Directive) -> Option<&v1::Welcome> {
+        let v1::worker_directive::Directive::Welcome(welcome) = directive else {
+            return None;
+        };
+        Some(welcome)
     }
 
     async fn call(

@@ -3,6 +3,7 @@
 //!
 //! **Boundary:** conversions only; who talks to whom is nothing to it.
 
+pub mod epoch;
 pub mod exit;
 pub mod owner;
 pub mod redirect;

@@ -36,6 +36,7 @@ mod payload;
 mod proposals;
 mod random;
 mod reads;
+mod recovery;
 mod replica;
 mod storage;
 mod wire;
@@ -50,4 +51,5 @@ pub use membership::{MembershipChange, Replicas};
 pub use output::{
     Committed, Output, PeerStatus, ProposalId, ReadId, Role, SnapshotToSend, Start, Status,
 };
+pub use recovery::{Founder, Survivor, SurvivorError};
 pub use replica::{Mutation, Replica, Step};

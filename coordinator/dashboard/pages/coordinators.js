@@ -13,7 +13,7 @@ import { UNKNOWN, bytes, count, number } from '../view/words.js';
 const EVERY_MS = 1_000;
 const MOST_EVENTS = 100;
 /** Events that are about the coordinators themselves. */
-const OWN = ['leader-elected', 'coordinator-changed', 'coordinator-removed', 'version-changed'];
+const OWN = ['leader-elected', 'coordinator-changed', 'coordinator-removed', 'version-changed', 'cluster-recovered'];
 
 export function coordinatorsPage({ signal, refresh }) {
   let cluster = null;

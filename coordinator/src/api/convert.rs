@@ -10,6 +10,7 @@ mod load;
 mod logs;
 mod numerics;
 mod outgoing;
+mod recovery;
 mod slices;
 mod switch;
 

@@ -22,9 +22,7 @@ impl Agents for Api {
         request: Request<Streaming<v1::AgentReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let from = request.remote_addr();
-        agent(self, from, request.into_inner())
-            .await
-            .map(Response::new)
+        self.with_epoch(agent(self, from, request.into_inner()).await)
     }
 }
 
@@ -36,7 +34,20 @@ impl Workers for Api {
         &self,
         request: Request<Streaming<v1::WorkerReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        worker(self, request.into_inner()).await.map(Response::new)
+        self.with_epoch(worker(self, request.into_inner()).await)
+    }
+}
+
+impl Api {
+    /// Refusals name the epoch too, since a replaced cluster's must not end an agent or a worker.
+    fn with_epoch<T>(&self, opened: Result<T, Status>) -> Result<Response<T>, Status> {
+        let mut opened = opened.map(Response::new);
+        let metadata = match &mut opened {
+            Ok(response) => response.metadata_mut(),
+            Err(status) => status.metadata_mut(),
+        };
+        convoy_wire::epoch::insert(metadata, self.directory.epoch());
+        opened
     }
 }
 

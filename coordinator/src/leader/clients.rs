@@ -114,6 +114,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::ReadSlice { .. }
             | ClientRequest::Disturb { .. }
             | ClientRequest::ListJobs { .. }
+            | ClientRequest::State { .. }
             | ClientRequest::ListNodes { .. }) => return self.read(read),
         };
         self.proposals.propose(command, waiting);
@@ -151,6 +152,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Events { .. }
             | ClientRequest::Curve { .. }
             | ClientRequest::ListJobs { .. }
+            | ClientRequest::State { .. }
             | ClientRequest::ListNodes { .. }) => self.serve(read),
             other @ (ClientRequest::Submit { .. }
             | ClientRequest::Order { .. }
@@ -191,6 +193,7 @@ impl<L: Log> Leader<L> {
                 disturbances.disturb(node, fault, reply, &self.cluster, &self.sessions, now);
             }
             ClientRequest::ListJobs { wanted, reply } => reply.give(Ok(self.list_jobs(wanted))),
+            ClientRequest::State { reply } => reply.give(Ok(self.cluster.clone())),
             ClientRequest::Node { node, reply } => reply.give(self.listed_node(node)),
             ClientRequest::ListNodes { after, most, reply } => {
                 reply.give(Ok(self.list_nodes(after.as_ref(), most)));

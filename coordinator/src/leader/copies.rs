@@ -306,7 +306,13 @@ fn is_recorded(node: &NodeId, which: &KeptCheckpoint, cluster: &Cluster) -> bool
 fn is_kept(which: &KeptCheckpoint, cluster: &Cluster) -> bool {
     let job = cluster.job(&which.job);
     let job = job.filter(|job| job.token() == which.owner.token);
-    job.is_none_or(|job| job.checkpoints.iter().any(|known| which.is(known)))
+    // What a lost cluster wrote after the recovered state is unknown here, not superfluous.
+    let first_term = cluster.recovery().map_or(0, |recovery| recovery.first_term);
+    job.is_none_or(|job| {
+        let is_released = job.released.iter().any(|known| which.is(known));
+        let is_unknown = which.key.attempt.term < first_term && !is_released;
+        is_unknown || job.checkpoints.iter().any(|known| which.is(known))
+    })
 }
 
 fn kept(job: &Job, checkpoint: &Checkpoint, node: &NodeId) -> KeptCheckpoint {

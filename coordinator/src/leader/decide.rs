@@ -23,6 +23,7 @@ impl<L: Log> Leader<L> {
         let open: Vec<JobId> = open.map(|job| job.id.clone()).collect();
         for id in open {
             if !self.proposals.is_deciding(&id)
+                && !self.seeks_checkpoint(&id)
                 && let Some((job, mut cx)) = self.job(&id)
             {
                 job.decide(&mut cx);

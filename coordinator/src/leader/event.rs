@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use convoy_common::ids::{
-    Attempt, Generation, JobId, NodeId, Position, Rank, ReplicaId, SlotIndex, StepIndex, WorkerRef,
+    Attempt, ClusterEpoch, Generation, JobId, NodeId, Position, Rank, ReplicaId, SlotIndex,
+    StepIndex, WorkerRef,
 };
 use convoy_common::owner::JobOwner;
 use convoy_state_machine::command::AgentRef;
@@ -23,8 +24,8 @@ use convoy_state_machine::replica::Replica;
 use tokio::sync::oneshot;
 
 use super::{
-    Activity, Copied, CopySource, KeptCheckpoint, LogPart, LogWanted, Outbound, Refused, SessionId,
-    ShardComputed, SliceFile, StateHeld, SwitchReport, WireFault,
+    Activity, CheckpointQuery, Copied, CopySource, KeptCheckpoint, LogPart, LogWanted, Outbound,
+    Refused, SessionId, ShardComputed, SliceFile, StateHeld, SwitchReport, WireFault,
 };
 use crate::command_log::LogEvent;
 
@@ -132,6 +133,8 @@ pub(crate) struct AgentHello {
     pub(crate) offer: NodeOffer,
     /// Whether it knows and obeys [`AgentDirective::Disturb`].
     pub(crate) allows_chaos: bool,
+    /// The highest that it has met; none from an older build.
+    pub(crate) epoch: Option<ClusterEpoch>,
 }
 
 /// How busy a node is, as it came over the wire: only shown.
@@ -169,13 +172,20 @@ pub(crate) enum AgentReport {
         done: Result<String, String>,
     },
     Copied(Copied),
+    CheckpointFound {
+        job: JobId,
+        newest: Option<Box<Checkpoint>>,
+    },
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum AgentDirective {
     Welcome {
         term: u64,
+        /// The addresses of all coordinators.
+        members: Arc<[String]>,
     },
+    FindCheckpoint(CheckpointQuery),
     Desired {
         workers: Vec<DesiredWorker>,
         /// Those that hold slots, and should not run any more.
@@ -309,6 +319,8 @@ pub(crate) struct SliceWritten {
 pub(crate) enum WorkerDirective {
     Welcome {
         term: u64,
+        /// The addresses of all coordinators.
+        members: Arc<[String]>,
     },
     Stop {
         attempt: Attempt,

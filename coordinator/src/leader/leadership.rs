@@ -7,6 +7,7 @@ use convoy_state_machine::version::ClusterVersion;
 
 use super::copies::Copies;
 use super::proposals::Waiting;
+use super::searches::Searches;
 use super::views::Views;
 use super::{Event, Leader, Refused};
 use crate::command_log::Log;
@@ -169,6 +170,7 @@ impl<L: Log> Leader<L> {
         self.leadership.stage = Stage::Follows;
         self.jobs.clear();
         self.copies = Copies::default();
+        self.searches = Searches::default();
         self.views = Views::default();
         self.proposals.end_term();
         self.coordinators.end_term();

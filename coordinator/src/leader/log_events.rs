@@ -98,8 +98,10 @@ impl<L: Log> Leader<L> {
         if leads {
             self.views.mark_node(command, &self.cluster);
         }
+        let members = after.changes_members.then(|| self.member_addresses());
         let answer = self.cluster.apply(envelope);
-        if after.changes_members {
+        if let Some(before) = members {
+            self.announce_members(&before);
             self.proposals.log.publish_addresses(&self.cluster);
         }
         if let Some(node) = &after.lost {

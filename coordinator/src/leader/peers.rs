@@ -31,6 +31,13 @@ impl<L: Log> Leader<L> {
                 ours,
             }));
         }
+        if attach.hello.epoch > Some(self.cluster.epoch()) {
+            let peer = agent_name(&agent.node);
+            let why =
+                format!("{peer} has been with a cluster that was recovered to replace this one");
+            tracing::warn!("{why}: stop this coordinator");
+            return attach.reply.give(Err(Refused::NotNow(why)));
+        }
         let now = self.clock.now();
         if let Some(attach) = self.sessions.admit(attach, &self.cluster, now) {
             self.register(attach);
@@ -61,8 +68,8 @@ impl<L: Log> Leader<L> {
             return reply.give(Err(Refused::State(refusal)));
         }
         // The queue is empty, so this can only fail when the agent is gone, which its session will tell.
-        let term = self.leadership.term();
-        let _ = outbound.send(AgentDirective::Welcome { term });
+        let (term, members) = (self.leadership.term(), self.member_addresses());
+        let _ = outbound.send(AgentDirective::Welcome { term, members });
         reply.give(Ok(()));
         // Builds may differ, as they do while a cluster is upgraded node by node: the protocol is the same.
         tracing::info!(%node, slots = offer.slots, build = %offer.build, own_build = crate::BUILD, "agent attached");
@@ -72,6 +79,7 @@ impl<L: Log> Leader<L> {
             from,
             outbound,
             allows_chaos: hello.allows_chaos,
+            finds_checkpoints: hello.epoch.is_some(),
             offer,
             load: None,
             leaves: None,
@@ -124,6 +132,9 @@ impl<L: Log> Leader<L> {
                     self.proposals.propose(command, Waiting::Nobody);
                 }
                 self.attention = true;
+            }
+            AgentReport::CheckpointFound { job, newest } => {
+                self.checkpoint_found(agent, job, newest)
             }
             AgentReport::Leaving { reason } => {
                 self.sessions
@@ -185,8 +196,8 @@ impl<L: Log> Leader<L> {
             data_address,
             ..
         } = hello;
-        let term = self.leadership.term();
-        let _ = outbound.send(WorkerDirective::Welcome { term });
+        let (term, members) = (self.leadership.term(), self.member_addresses());
+        let _ = outbound.send(WorkerDirective::Welcome { term, members });
         reply.give(Ok(()));
         tracing::info!(%worker, pid, %build, %data_address, "worker attached");
         let new = WorkerSession {

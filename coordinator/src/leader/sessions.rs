@@ -7,6 +7,7 @@ mod silence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use convoy_common::ids::{Incarnation, JobId, NodeId, WorkerId, WorkerRef};
 use convoy_state_machine::Cluster;
@@ -49,6 +50,8 @@ pub(super) struct AgentSession {
     pub(super) from: Option<SocketAddr>,
     pub(super) outbound: Outbound<AgentDirective>,
     pub(super) allows_chaos: bool,
+    /// Whether its build knows [`AgentDirective::FindCheckpoint`].
+    pub(super) finds_checkpoints: bool,
     /// What it offers, of which clusters of an older version don't keep all.
     pub(super) offer: NodeOffer,
     /// How busy its node is, as it said last.
@@ -157,6 +160,29 @@ impl Sessions {
         }
         let (agents, workers) = (self.agents.len(), self.workers.len());
         tracing::info!(agents, workers, "coordinator shuts down");
+    }
+
+    pub(super) fn ends_agents(&self) -> bool {
+        self.ends_agents
+    }
+
+    /// Sends everyone the addresses of the coordinators. Whoever has a full queue is about to be
+    /// dropped, and gets them with its next session.
+    pub(super) fn welcome_again(&mut self, term: u64, members: &Arc<[String]>) {
+        for agent in self.agents.values_mut() {
+            let members = Arc::clone(members);
+            let _ = agent
+                .outbound
+                .send(AgentDirective::Welcome { term, members });
+            // A welcome makes an agent forget that it may leave.
+            agent.may_go = false;
+        }
+        for worker in self.workers.values() {
+            let members = Arc::clone(members);
+            let _ = worker
+                .outbound
+                .send(WorkerDirective::Welcome { term, members });
+        }
     }
 
     /// Tells agents that wait to register that they can't here.

@@ -4,22 +4,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use convoy_common::address::CoordinatorAddress;
+use convoy_common::ids::ClusterEpoch;
 use convoy_consensus::{ReplicaId, Role};
 use tokio::sync::watch;
 
 /// Where each coordinator is reached, as far as is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Addresses(Arc<BTreeMap<ReplicaId, CoordinatorAddress>>);
+pub(crate) struct Addresses {
+    by_id: Arc<BTreeMap<ReplicaId, CoordinatorAddress>>,
+    /// Of the cluster that they form.
+    pub(super) epoch: ClusterEpoch,
+}
 
 impl Addresses {
     pub(crate) fn of(&self, id: ReplicaId) -> Option<&CoordinatorAddress> {
-        self.0.get(&id)
+        self.by_id.get(&id)
     }
 }
 
 impl FromIterator<(ReplicaId, CoordinatorAddress)> for Addresses {
     fn from_iter<I: IntoIterator<Item = (ReplicaId, CoordinatorAddress)>>(addresses: I) -> Self {
-        Self(Arc::new(addresses.into_iter().collect()))
+        Self {
+            by_id: Arc::new(addresses.into_iter().collect()),
+            epoch: ClusterEpoch::default(),
+        }
     }
 }
 
@@ -62,6 +70,11 @@ impl Directory {
 
     pub(crate) fn own_id(&self) -> ReplicaId {
         self.own
+    }
+
+    /// The first one while a coordinator that joins has no state yet.
+    pub(crate) fn epoch(&self) -> ClusterEpoch {
+        self.addresses.borrow().epoch
     }
 
     pub(crate) fn leader(&self) -> Option<ReplicaId> {

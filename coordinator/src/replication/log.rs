@@ -126,7 +126,8 @@ impl Log for ReplicatedLog {
         });
         let configured = self.configured.iter();
         let configured = configured.map(|(id, address)| (*id, address.clone()));
-        let addresses: Addresses = known.chain(configured).collect();
+        let mut addresses: Addresses = known.chain(configured).collect();
+        addresses.epoch = cluster.epoch();
         self.addresses.send_if_modified(|published| {
             let changes = *published != addresses;
             *published = addresses;

@@ -14,11 +14,11 @@ use std::time::{Duration, SystemTime};
 use convoy_common::ids::{JobId, WorkerId};
 use convoy_state_machine::event::Event;
 use convoy_state_machine::event::EventKind::{
-    AttemptFailed, CheckpointSaved, CoordinatorChanged, CoordinatorRemoved, Evaluated,
-    GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobFailed, JobFinished,
-    JobMoved, JobPaused, JobPlaced, JobRestored, JobResumed, JobSubmitted, LeaderElected,
-    NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned, VersionChanged,
-    WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
+    AttemptFailed, CheckpointSaved, ClusterRecovered, CoordinatorChanged, CoordinatorRemoved,
+    Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobFailed,
+    JobFinished, JobMoved, JobPaused, JobPlaced, JobRestored, JobResumed, JobSubmitted,
+    LeaderElected, NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
+    VersionChanged, WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as Mark, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -137,7 +137,7 @@ impl Trace {
             | WorkerEnded | AttemptFailed | GenerationPlanned | Evaluated | CheckpointSaved
             | NodeBarred | NodeJoined | NodeLost | NodeDrains | NodeReturned | NodeRemoved
             | LeaderElected | CoordinatorChanged | CoordinatorRemoved | VersionChanged
-            | JobPaused | JobResumed | JobMoved => {}
+            | JobPaused | JobResumed | JobMoved | ClusterRecovered => {}
         }
         None
     }

@@ -119,7 +119,12 @@ pub fn outcome(job: &Job) -> String {
                 true => format!("{trained} of {planned} epochs, as no later one was better,"),
                 false => count(trained, "epoch"),
             };
-            let tested = job.evaluations.last().map_or_else(String::new, |last| {
+            // A recovered cluster may lack the last one.
+            let last = job
+                .evaluations
+                .last()
+                .filter(|last| last.step >= *checkpoint);
+            let tested = last.map_or_else(String::new, |last| {
                 let Some(percent) = last.accuracy_percent() else {
                     return format!("; test loss {:.4}", last.loss);
                 };

@@ -16,6 +16,7 @@ mod observed;
 mod owners;
 mod pauses;
 mod planned;
+mod recovery;
 mod results;
 mod upgrades;
 mod workers;
@@ -35,6 +36,7 @@ use crate::version::ClusterVersion;
 
 use clients::Clients;
 use job_table::JobTable;
+pub use recovery::Recovery;
 
 /// The replicated state.
 ///
@@ -58,6 +60,8 @@ pub struct Cluster {
     events: EventLog,
     #[serde(default, skip_serializing_if = "Endings::is_zero")]
     endings: Endings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recovery: Option<Recovery>,
 }
 
 impl Cluster {
@@ -196,6 +200,7 @@ impl Cluster {
                 generation,
                 step,
             } => self.checkpoint_deleted(&worker, generation, step),
+            Command::AdoptCheckpoint(adopted) => self.adopt_checkpoint(*adopted),
             Command::FailJob { job, reason } => self.fail_job(&job, reason),
             Command::SetClusterVersion { version } => self.set_version(version),
             Command::SetCoordinator {

@@ -3,6 +3,7 @@
 mod envelope;
 mod fence;
 mod formation;
+mod found;
 mod reach;
 mod since;
 mod subject;
@@ -23,6 +24,7 @@ use crate::version::ClusterVersion;
 pub use envelope::{Answer, Envelope, Origin};
 pub use fence::{AgentRef, Fence};
 pub use formation::{Formation, PlannedFormation};
+pub use found::FoundCheckpoint;
 pub use reach::Reach;
 
 /// A change that is proposed to the replicated state.
@@ -305,6 +307,8 @@ pub enum Command {
         /// Its completed steps.
         step: StepIndex,
     },
+    /// After a recovery, a job continues from a checkpoint that is newer than the state.
+    AdoptCheckpoint(Box<FoundCheckpoint>),
     /// The job can't go on.
     FailJob {
         /// Which job.

@@ -198,6 +198,11 @@ pub enum Fact {
     VersionChanged {
         version: ClusterVersion,
     },
+    /// From a backup or from a survivor's log.
+    ClusterRecovered {
+        /// The number that the next job gets.
+        first_job: u64,
+    },
     JobPaused {
         reason: String,
     },

@@ -58,6 +58,9 @@ pub struct Job {
     /// The committed successor of the newest one, while nobody told that it began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub planned: Option<Planned>,
+    /// From a recovery of the cluster until its next generation: no number up to this one is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped_generations: Option<Generation>,
     /// What its members train on, fixed by the first generation.
     pub dataset: Option<DatasetFingerprint>,
     /// How the build of the newest generation's members names itself, as far as is known.

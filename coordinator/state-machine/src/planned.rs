@@ -44,7 +44,9 @@ impl Job {
     #[must_use]
     pub fn next_generation(&self) -> Generation {
         let planned = self.planned.as_ref().map(|planned| planned.number);
-        planned.unwrap_or(self.current_generation()).next()
+        let used = planned.unwrap_or(self.current_generation());
+        used.max(self.skipped_generations.unwrap_or_default())
+            .next()
     }
 
     /// The newest attempt that was committed, of a generation that began or of the planned one.

@@ -21,6 +21,7 @@ mod observed;
 mod pauses;
 mod planned;
 mod properties;
+mod recovery;
 mod refusals;
 mod sharing;
 mod stories;

@@ -8,6 +8,7 @@
 
 mod access;
 mod annotations;
+mod backups;
 mod checkpoints;
 mod datasets;
 mod directives;
@@ -89,7 +90,13 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 34] = [
+pub const TARGETS: [Target; 35] = [
+    target_of(
+        "backup",
+        "an operator's file; a state that is read can be recovered, and then has one form",
+        backups::backup,
+        backups::backups,
+    ),
     target_of(
         "job-spec-toml",
         "a user's file; what is read is the same when it is written and read again, as TOML and as JSON",

@@ -1,8 +1,10 @@
 //! The agent itself: events in, the roster decides, actions out.
 
 mod answers;
+mod directives;
 mod doors;
 mod offering;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,18 +16,16 @@ use convoy_common::ids::WorkerRef;
 use convoy_common::limits::MAX_LOG_READS;
 use convoy_process::{Child, EndSignal, force_end_after};
 use convoy_proto::v1;
-use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::{
-    Action, Assignment, CopiesMade, Drain, Obituary, Roster, Started, parse_desired,
-};
+use convoy_session::agent::{Action, Assignment, CopiesMade, Drain, Obituary, Roster, Started};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until};
 
 use crate::chaos::{Chaos, Processes};
 use crate::fitness::{Fitness, Withheld};
 use crate::life::{Workplace, live};
 use crate::load::{LOOK_PERIOD, Meter, NodeLoad};
+use crate::members::MemberFile;
 use crate::settings::Settings;
 use crate::status::{Board, Seen};
 
@@ -48,6 +48,8 @@ enum Event {
     Measured(NodeLoad),
     /// A checkpoint was copied or a copy deleted, or could not be.
     Copied(Report),
+    /// A question that took a while has this answer.
+    Answered(Report),
     /// A worker was started to see whether it can.
     Tried(Result<(), String>),
     /// It is to end. The first signal leaves jobs the time to go on without this node's workers, unless it is Ctrl-C.
@@ -86,6 +88,8 @@ struct Agent {
     hello: watch::Sender<v1::AgentHello>,
     /// What others may see of all this.
     board: Board,
+    /// None inside `convoy run`, whose cluster is a new one each time.
+    members: Option<MemberFile>,
 }
 
 /// Runs the agent until one of `ends` or the coordinator ends it, and all its workers have ended. Fails with the reason when
@@ -106,16 +110,14 @@ pub(crate) async fn run(
         metrics,
     } = settings;
     let board = Board::new(Seen::new(hello.node_id.clone(), slots));
-    if let Some((address, access)) = metrics {
-        serve(&board, address, &access).await?;
-    }
+    serve(&board, metrics).await?;
     let (chaos, workplace) = with_chaos(allow_chaos, workplace).await?;
     let mut hello = with_copies(hello, copies).await?;
     let (events, mut inbox) = mpsc::unbounded_channel();
     let (fitness, withheld) = offering::begin(slots, tries_workers, &mut hello, &board);
+    let members = recovery::load_members(&workplace, &mut hello)?;
     let mut link = Link::start(workplace.endpoints.clone(), hello, reach_limit);
-    let mut loads = interval_at(Instant::now() + LOOK_PERIOD, LOOK_PERIOD);
-    loads.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut loads = load_ticks();
     let mut agent = Agent {
         workplace,
         roster: Roster::new(slots),
@@ -133,6 +135,7 @@ pub(crate) async fn run(
         copies: CopiesMade::default(),
         departure: None,
         board,
+        members,
     };
     agent.begin_trial();
     let departure = loop {
@@ -152,6 +155,12 @@ pub(crate) async fn run(
     link.close().await;
     anyhow::ensure!(!departure.failed, departure.reason);
     Ok(())
+}
+
+fn load_ticks() -> Interval {
+    let mut ticks = interval_at(Instant::now() + LOOK_PERIOD, LOOK_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }
 
 /// Its thread tells the agent what it measures, for as long as that receives.
@@ -196,6 +205,7 @@ impl Agent {
                 let pid = |(worker, process): (&WorkerRef, &Child)| (worker.clone(), process.pid());
                 self.meter.look(self.processes.iter().map(pid).collect());
                 self.board.note(|_| ());
+                self.remember_cluster().await;
                 self.offer_what_is_fit().await;
                 Vec::new()
             }
@@ -207,6 +217,10 @@ impl Agent {
             }
             Event::Copied(report) => {
                 self.copies.note(&report);
+                self.report(report).await;
+                Vec::new()
+            }
+            Event::Answered(report) => {
                 self.report(report).await;
                 Vec::new()
             }
@@ -248,57 +262,6 @@ impl Agent {
                 self.leave(Departure {
                     reason,
                     failed: true,
-                })
-                .await
-            }
-        }
-    }
-
-    async fn obey(&mut self, directive: Directive) -> Vec<Action> {
-        match directive {
-            Directive::Welcome(v1::Welcome { term, lets_go }) => {
-                tracing::debug!(term, "welcome");
-                self.drain.welcomed(lets_go);
-                Vec::new()
-            }
-            Directive::Desired(desired) => match parse_desired(desired) {
-                Ok((desired, departing, may_go)) => {
-                    self.drain.told(may_go);
-                    let ended = self.roster.depart(departing);
-                    ended
-                        .into_iter()
-                        .chain(self.roster.desire(desired))
-                        .collect()
-                }
-                Err(error) => {
-                    let reason = format!("the coordinator's directive makes no sense: {error}");
-                    self.leave(Departure {
-                        reason,
-                        failed: true,
-                    })
-                    .await
-                }
-            },
-            Directive::KeepCopy(order) => {
-                self.keep_copy(order);
-                Vec::new()
-            }
-            Directive::DeleteCopy(which) => {
-                self.delete_copy(which);
-                Vec::new()
-            }
-            Directive::ReadLog(read) => {
-                self.read_part(read);
-                Vec::new()
-            }
-            Directive::Disturb(v1::Disturb { request, fault }) => {
-                self.disturb(request, fault);
-                Vec::new()
-            }
-            Directive::Shutdown(v1::Shutdown { reason }) => {
-                self.leave(Departure {
-                    reason,
-                    failed: false,
                 })
                 .await
             }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use convoy_client::Endpoints;
 use convoy_common::exit::ExitCause;
-use convoy_common::ids::WorkerRef;
+use convoy_common::ids::{ClusterEpoch, WorkerRef};
 use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_process::{
     Child, ExitDescription, MissingSibling, Signal, SpawnError, Spawner, sibling_binary,
@@ -284,7 +284,7 @@ async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Runnin
 fn arguments(workplace: &Workplace, worker: &WorkerRef, spec_file: &Path) -> Vec<OsString> {
     let mut arguments: Vec<OsString> = vec![
         "--coordinator".into(),
-        workplace.endpoints.to_string().into(),
+        workplace.endpoints.current_list().into(),
         "--job".into(),
         worker.job.as_str().into(),
         "--worker-id".into(),
@@ -294,6 +294,10 @@ fn arguments(workplace: &Workplace, worker: &WorkerRef, spec_file: &Path) -> Vec
         "--spec-file".into(),
         spec_file.into(),
     ];
+    let epoch = workplace.endpoints.epoch();
+    if epoch > ClusterEpoch::default() {
+        arguments.extend(["--cluster-epoch".into(), epoch.to_string().into()]);
+    }
     arguments.extend(workplace.data_plane.arguments());
     arguments
 }

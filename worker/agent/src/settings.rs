@@ -86,6 +86,8 @@ fn hello(config: &AgentConfig, slots: u32, advertised: IpAddr) -> v1::AgentHello
         // Once it listens.
         copies_address: String::new(),
         withheld: None,
+        // Once it is read from the disk.
+        epoch: None,
     }
 }
 

@@ -133,7 +133,8 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
 fn may_replace(found: &[u8], manifest: &Manifest) -> bool {
     let found = serde_json::from_slice::<Manifest>(found).ok();
     found.is_none_or(|found| {
-        (found.generation, found.attempt) < (manifest.generation, manifest.attempt)
+        // Attempts first: a recovered cluster is sure to exceed the old terms, not the generations.
+        (found.attempt, found.generation) < (manifest.attempt, manifest.generation)
     })
 }
 

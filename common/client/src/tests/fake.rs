@@ -461,6 +461,7 @@ pub(super) fn leaving(reason: &str) -> Report {
 
 pub(super) fn welcome(term: u64) -> Directive {
     Directive::Welcome(v1::Welcome {
+        coordinators: Vec::new(),
         term,
         lets_go: false,
     })

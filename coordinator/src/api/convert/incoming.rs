@@ -1,6 +1,6 @@
 //! What peers send: parsed once, here; what is missing or malformed is an invalid argument that names it.
 
-use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
+use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
@@ -17,7 +17,7 @@ use convoy_state_machine::spec::StoredSpec;
 use convoy_wire::{self as words, MalformedMessage};
 use tonic::Status;
 
-use super::{chaos, copies, load, logs, numerics, switch};
+use super::{chaos, copies, load, logs, numerics, recovery, switch};
 use crate::leader::{
     Activity, AgentHello, AgentReport, Note, SliceWritten, Submission, WorkerHello, WorkerReport,
 };
@@ -106,6 +106,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             withheld: hello.withheld.and_then(withheld),
         },
         allows_chaos: hello.allows_chaos,
+        epoch: hello.epoch.map(ClusterEpoch),
     })
 }
 
@@ -142,6 +143,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 request,
                 done: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
             },
+            FromAgent::CheckpointFound(found) => recovery::found(found)?,
             FromAgent::Copied(copied) => AgentReport::Copied(copies::copied(copied)?),
             FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
                 request,

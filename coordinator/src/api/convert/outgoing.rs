@@ -17,7 +17,7 @@ use convoy_wire as words;
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
-use super::{chaos, copies, load, logs, numerics, slices};
+use super::{chaos, copies, load, logs, numerics, recovery, slices};
 use crate::leader::{AgentDirective, DesiredWorker, NumberedView, Refused, WorkerDirective};
 
 pub(in crate::api) fn status(refused: &Refused) -> Status {
@@ -60,7 +60,9 @@ pub(in crate::api) fn status(refused: &Refused) -> Status {
 
 pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDirective {
     let directive = match directive {
-        AgentDirective::Welcome { term } => ToAgent::Welcome(v1::Welcome {
+        AgentDirective::FindCheckpoint(query) => ToAgent::FindCheckpoint(recovery::query(&query)),
+        AgentDirective::Welcome { term, members } => ToAgent::Welcome(v1::Welcome {
+            coordinators: members.to_vec(),
             term,
             lets_go: true,
         }),
@@ -113,7 +115,8 @@ fn assignment(desired: DesiredWorker) -> v1::Assignment {
 
 pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::WorkerDirective {
     let directive = match directive {
-        WorkerDirective::Welcome { term } => ToWorker::Welcome(v1::Welcome {
+        WorkerDirective::Welcome { term, members } => ToWorker::Welcome(v1::Welcome {
+            coordinators: members.to_vec(),
             term,
             lets_go: false,
         }),

@@ -1,6 +1,7 @@
 //! What clients ask.
 
 use convoy_common::ids::{JobId, NodeId};
+use convoy_state_machine::Cluster;
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::curve::CurvePoint;
 use convoy_state_machine::history::JobLedger;
@@ -85,6 +86,10 @@ pub(crate) enum ClientRequest {
         fault: WireFault,
         reply: Reply<String>,
     },
+    /// All of it, for a backup.
+    State {
+        reply: Reply<Cluster>,
+    },
     ListJobs {
         wanted: JobsWanted,
         reply: Reply<Page<JobSummary>>,
@@ -114,6 +119,7 @@ impl ClientRequest {
             Self::Curve { reply, .. } => reply.give(Err(why)),
             Self::ReadLog { reply, .. } | Self::ReadSlice { reply, .. } => reply.give(Err(why)),
             Self::Disturb { reply, .. } => reply.give(Err(why)),
+            Self::State { reply } => reply.give(Err(why)),
             Self::ListJobs { reply, .. } => reply.give(Err(why)),
             Self::ListNodes { reply, .. } => reply.give(Err(why)),
         }

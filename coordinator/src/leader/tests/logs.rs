@@ -29,6 +29,7 @@ fn requests<L: Log>(scene: &mut Scene<L>) -> Vec<u64> {
     let requests = told.filter_map(|told| match told {
         AgentDirective::ReadLog { request, .. } => Some(request),
         AgentDirective::Welcome { .. }
+        | AgentDirective::FindCheckpoint(_)
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadSlice { .. }
         | AgentDirective::Disturb { .. }

@@ -34,6 +34,7 @@ fn asked(scene: &mut Scene<InMemoryLog>) -> Option<(u64, SliceFile)> {
     let mut files = told.filter_map(|told| match told {
         AgentDirective::ReadSlice { request, file } => Some((request, file)),
         AgentDirective::Welcome { .. }
+        | AgentDirective::FindCheckpoint(_)
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadLog { .. }
         | AgentDirective::Disturb { .. }

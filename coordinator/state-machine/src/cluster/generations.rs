@@ -49,7 +49,7 @@ impl Cluster {
         add_generation(job, formed);
         job.dataset = Some(dataset);
         job.build = build;
-        job.hardware.is_move_requested = false;
+        (job.hardware.is_move_requested, job.skipped_generations) = (false, None);
         pin_numerics(job, numerics);
         self.jobs.set_phase(&id, JobPhase::Training);
         Ok(Outcome::Formed(number))

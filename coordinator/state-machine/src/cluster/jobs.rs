@@ -142,6 +142,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         departing: Vec::new(),
         generations: Vec::new(),
         planned: None,
+        skipped_generations: None,
         dataset: None,
         build: None,
         numerics: None,

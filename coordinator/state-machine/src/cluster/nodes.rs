@@ -170,7 +170,7 @@ impl Cluster {
     }
 
     /// Ends a worker of which no agent will report the end.
-    fn bury(&mut self, worker: &WorkerRef, how: String) {
+    pub(super) fn bury(&mut self, worker: &WorkerRef, how: String) {
         let known = self.current_worker(worker).ok();
         let obituary = Obituary {
             pid: known.map_or(0, |(_, assigned)| assigned.pid()),

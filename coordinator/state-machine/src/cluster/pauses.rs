@@ -63,6 +63,7 @@ impl Cluster {
         if let Some(attempt) = anew.filter(|_| !job.generations.is_empty()) {
             let reason = "it was asked to begin again from its first step".to_owned();
             go_back(job, attempt, (Generation(0), StepIndex(0)), reason);
+            job.skipped_generations = None;
         }
         Ok(Outcome::Done)
     }

@@ -40,6 +40,7 @@ impl Command {
             | Self::BarNode { .. }
             | Self::AttemptFailed { .. }
             | Self::RestoreFrom { .. }
+            | Self::AdoptCheckpoint(_)
             | Self::ReleaseCheckpoint { .. }
             | Self::CheckpointDeleted { .. } => Reach::Job,
             Self::SubmitJob { .. }

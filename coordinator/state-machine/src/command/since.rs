@@ -11,6 +11,7 @@ impl Command {
         match self {
             // Always: how else would the version rise.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
+            Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
             Self::MoveJob { .. }
             | Self::ResumeJob { may_move: true, .. }

@@ -47,6 +47,7 @@ impl Command {
             | Self::RecordClasses { by, .. }
             | Self::ManifestWritten { by, .. } => Some(&by.worker.job),
             Self::FormGeneration(formation) => Some(&formation.job),
+            Self::AdoptCheckpoint(found) => Some(&found.job),
             Self::PlanGeneration(formation) => Some(&formation.job),
         }
     }

@@ -105,6 +105,17 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             let about = About::generation(job, number).at(generation.start);
             (Fact::GenerationStarted { workers }, about)
         }
+        Command::AdoptCheckpoint(found) => {
+            let Outcome::Formed(point) = outcome else {
+                return None;
+            };
+            let point = cluster.job(&found.job)?.generation(*point)?;
+            let reason = point.restored.clone()?;
+            (
+                Fact::JobRestored { reason },
+                About::job(&found.job).at(point.start),
+            )
+        }
         Command::RestoreFrom {
             job,
             checkpoint,

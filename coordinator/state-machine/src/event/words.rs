@@ -111,6 +111,9 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::CoordinatorRemoved { coordinator } => {
             format!("coordinator {coordinator} was removed from the cluster")
         }
+        Fact::ClusterRecovered { first_job } => format!(
+            "the cluster was recovered; all workers start anew, and job numbers continue at {first_job}"
+        ),
         Fact::VersionChanged { version } => {
             format!("all coordinators support cluster version {version}, which is in use now")
         }

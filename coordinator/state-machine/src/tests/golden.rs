@@ -195,6 +195,7 @@ fn golden_commands() {
         samples::resumable_commands(),
         vec![samples::withholding()],
         portable::commands(),
+        vec![super::recovery::found("a", 7, 20)],
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {
@@ -230,6 +231,7 @@ fn golden_answers() {
 fn golden_snapshots() {
     let states = [
         ("empty", Cluster::default()),
+        ("recovered", super::recovery::recovered().cluster),
         ("full", samples::state()),
         ("elastic", samples::elastic_state()),
         ("planned", samples::planned_state()),

@@ -222,6 +222,7 @@ impl World {
             Directive::Welcome(welcome) => agent.drain.welcomed(welcome.lets_go),
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
+            Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),
             Directive::KeepCopy(order) => self.order_copy(process, Order::Keep(order)),
             Directive::DeleteCopy(which) => self.order_copy(process, Order::Delete(which)),

@@ -332,6 +332,7 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::ReplaceWorkers { .. }
         | Command::AttemptFailed { .. }
         | Command::RestoreFrom { .. }
+        | Command::AdoptCheckpoint(_)
         | Command::ReleaseCheckpoint { .. }
         | Command::FailJob { .. }
         | Command::SetClusterVersion { .. }

@@ -45,10 +45,12 @@ pub(super) async fn with_chaos(
 /// Tells who asks what stands on the board, until the runtime ends.
 pub(super) async fn serve(
     board: &Board,
-    address: SocketAddr,
-    access: &Access,
+    metrics: Option<(SocketAddr, Access)>,
 ) -> anyhow::Result<()> {
-    let endpoint = Endpoint::bind(address, access).await?;
+    let Some((address, access)) = metrics else {
+        return Ok(());
+    };
+    let endpoint = Endpoint::bind(address, &access).await?;
     tracing::info!(address = %endpoint.address()?, "tells what it measures");
     tokio::spawn(endpoint.serve(board.clone()));
     Ok(())

@@ -67,6 +67,7 @@ impl Agents for Service {
         };
         session
             .say(Directive::Welcome(v1::Welcome {
+                coordinators: Vec::new(),
                 term: 1,
                 lets_go: false,
             }))

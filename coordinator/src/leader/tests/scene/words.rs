@@ -31,6 +31,7 @@ pub(in crate::leader::tests) fn agent_hello(name: &str, slots: u32) -> AgentHell
             copies_address: String::new(),
             withheld: None,
         },
+        epoch: None,
         allows_chaos: true,
     }
 }

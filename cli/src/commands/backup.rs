@@ -1,0 +1,43 @@
+//! `convoy cluster backup`: the replicated state as a file, from which a cluster can be recovered.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use convoy_cli::result_file;
+use convoy_cli::words::grouped;
+use convoy_client::{BackupDownload, Caller};
+use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
+use convoy_output::answer;
+
+/// Writes `file` once all of the backup is here and verified; until then an older one stays whole.
+pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow::Result<()> {
+    result_file::check("FILE", file)?;
+    ensure!(
+        !file.exists() || file.is_file(),
+        "{} is no regular file: name one for the backup",
+        file.display()
+    );
+    let mut download = BackupDownload::start(caller, stale).await?;
+    let mut bytes = Vec::new();
+    while let Some(part) = download.next().await? {
+        bytes.extend(part);
+        ensure!(
+            bytes.len() as u64 <= MAX_BACKUP_BYTES,
+            "the coordinator sent more than the {MAX_BACKUP_BYTES} bytes that a backup may have"
+        );
+    }
+    let backup = Backup::decode(&bytes).context("cannot use the backup that was sent")?;
+    convoy_files::replace(file, |output| output.write_all(&bytes))?;
+    // Specs may have secrets in `[env]`.
+    fs::set_permissions(file, Permissions::from_mode(0o600))
+        .with_context(|| format!("{} is written, but others can read it", file.display()))?;
+    answer(format_args!(
+        "saved {} to {} ({} bytes)",
+        contents(&backup.cluster),
+        file.display(),
+        grouped(bytes.len() as u64)
+    ));
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! Backups: the state as of one moment, sent as the bytes of a file.
+
+use convoy_proto::v1;
+use convoy_proto::v1::backups_server::Backups;
+use futures::{TryStreamExt, stream};
+use tokio::task::spawn_blocking;
+use tonic::{Request, Response, Status};
+
+use super::{Answers, Api};
+use crate::backup::Backup;
+use crate::leader::{ClientRequest, Event};
+use crate::recovery::unix_ms;
+
+/// Small enough that sessions on the same thread never wait long for a part.
+const PART_BYTES: usize = 256 << 10;
+
+#[tonic::async_trait]
+impl Backups for Api {
+    type SaveStream = Answers<v1::BackupPart>;
+
+    async fn save(
+        &self,
+        request: Request<v1::SaveBackupRequest>,
+    ) -> Result<Response<Self::SaveStream>, Status> {
+        let event = match request.into_inner().stale {
+            true => Event::StaleRead,
+            false => Event::Client,
+        };
+        let cluster = self.ask(|reply| event(ClientRequest::State { reply }));
+        let backup = Backup {
+            cluster: cluster.await?,
+            unix_ms: unix_ms(),
+        };
+        // Inside the stream: a client that waits long for the response tries another coordinator.
+        let parts = async move {
+            let failed = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
+            let encoded = spawn_blocking(move || backup.encode()).await;
+            let bytes = encoded.map_err(|error| failed(&error))?;
+            let bytes = bytes.map_err(|error| failed(&error))?;
+            let starts = (0..bytes.len()).step_by(PART_BYTES);
+            Ok::<_, Status>(stream::iter(starts.map(move |start| {
+                let end = bytes.len().min(start + PART_BYTES);
+                let bytes = bytes[start..end].to_vec();
+                Ok(v1::BackupPart { bytes })
+            })))
+        };
+        Ok(Response::new(Box::pin(stream::once(parts).try_flatten())))
+    }
+}

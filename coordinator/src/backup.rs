@@ -1,0 +1,157 @@
+//! The backup file: the replicated state at one moment, with a checksum.
+//!
+//! ```text
+//! "CVBACKUP", format (u32), Unix time in milliseconds (u64), length of the state (u64),
+//! the state as in a snapshot, BLAKE3 of everything before it (32 bytes)
+//! ```
+//!
+//! Numbers are little-endian. A backup holds no data, networks or checkpoints: those lie on nodes.
+
+use convoy_state_machine::Cluster;
+use convoy_state_machine::codec::{self, CodecError};
+use convoy_state_machine::limits::MAX_SNAPSHOT_BYTES;
+
+const MAGIC: &[u8; 8] = b"CVBACKUP";
+const FORMAT: u32 = 1;
+const LENGTH_OFFSET: usize = 20;
+const HEADER_BYTES: usize = 28;
+const FRAME_BYTES: u64 = (HEADER_BYTES + blake3::OUT_LEN) as u64;
+
+/// No backup is larger, since no state is.
+pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + FRAME_BYTES;
+
+/// Why bytes are no backup that this build can use.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// They are some other kind of file.
+    #[error("it is no backup: it does not begin with \"CVBACKUP\"")]
+    OtherKind,
+    /// A newer build wrote them.
+    #[error("it has format {found}, and this build reads format {FORMAT}: use a newer build")]
+    OtherFormat {
+        /// From the header.
+        found: u32,
+    },
+    /// They end inside the header.
+    #[error("it is truncated: it has {found} bytes, and its header alone needs {HEADER_BYTES}")]
+    NoHeader {
+        /// Bytes that are there.
+        found: usize,
+    },
+    /// They were cut off, or something was appended.
+    #[error("it is damaged: it has {found} bytes, and its header says {expected}")]
+    Length {
+        /// Bytes that are there.
+        found: u64,
+        /// Bytes by the header.
+        expected: u64,
+    },
+    /// Some of them changed.
+    #[error("it is damaged: its content does not match its checksum")]
+    Checksum,
+    /// They are intact, and their state is not one that this build reads.
+    #[error(transparent)]
+    State(#[from] CodecError),
+}
+
+/// The content of a backup file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Backup {
+    /// When it was taken, by the coordinator's clock.
+    pub unix_ms: u64,
+    /// The state at that moment.
+    pub cluster: Cluster,
+}
+
+impl Backup {
+    /// The bytes of the file.
+    ///
+    /// # Errors
+    /// If the state is larger than a snapshot may be.
+    pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        let (format, unix_ms) = (FORMAT.to_le_bytes(), self.unix_ms.to_le_bytes());
+        let mut bytes = [MAGIC.as_slice(), &format, &unix_ms, &[0; 8]].concat();
+        codec::write_snapshot(&self.cluster, &mut bytes)?;
+        let length = (bytes.len() - HEADER_BYTES) as u64;
+        bytes[LENGTH_OFFSET..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
+        let checksum = blake3::hash(&bytes);
+        bytes.extend_from_slice(checksum.as_bytes());
+        Ok(bytes)
+    }
+
+    /// Verifies and reads the bytes of a file.
+    ///
+    /// # Errors
+    /// With the cause, if they are damaged, of a newer build, or no backup.
+    pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
+        if !MAGIC.starts_with(&bytes[..bytes.len().min(MAGIC.len())]) {
+            return Err(BackupError::OtherKind);
+        }
+        let found = bytes.len();
+        let (format, unix_ms, length) = header(bytes).ok_or(BackupError::NoHeader { found })?;
+        if format != FORMAT {
+            return Err(BackupError::OtherFormat { found: format });
+        }
+        let (found, expected) = (found as u64, length.saturating_add(FRAME_BYTES));
+        if found != expected {
+            return Err(BackupError::Length { found, expected });
+        }
+        let (content, checksum) = bytes.split_at(bytes.len() - blake3::OUT_LEN);
+        if blake3::hash(content) != *checksum {
+            return Err(BackupError::Checksum);
+        }
+        let cluster = codec::read_snapshot(&content[HEADER_BYTES..])?;
+        Ok(Self { unix_ms, cluster })
+    }
+}
+
+/// Format, time and length.
+fn header(bytes: &[u8]) -> Option<(u32, u64, u64)> {
+    let (format, rest) = bytes.get(MAGIC.len()..)?.split_first_chunk()?;
+    let (unix_ms, rest) = rest.split_first_chunk()?;
+    let length = rest.first_chunk()?;
+    Some((
+        u32::from_le_bytes(*format),
+        u64::from_le_bytes(*unix_ms),
+        u64::from_le_bytes(*length),
+    ))
+}
+
+/// The state in a few words: "3 jobs (1 not over) and 2 nodes".
+#[must_use]
+pub fn contents(cluster: &Cluster) -> String {
+    let count = |count: usize, noun: &str| match count {
+        1 => format!("1 {noun}"),
+        _ => format!("{count} {noun}s"),
+    };
+    format!(
+        "{} ({} not over) and {}",
+        count(cluster.job_count(), "job"),
+        cluster.open_jobs().count(),
+        count(cluster.nodes().count(), "node")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_read_as_written_and_refused_with_any_byte_changed_missing_or_added() {
+        let backup = Backup {
+            unix_ms: 1_800_000_000_000,
+            cluster: Cluster::of_one_command(7),
+        };
+        let bytes = backup.encode().unwrap();
+        assert_eq!(Backup::decode(&bytes).unwrap(), backup);
+        for index in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[index] ^= 1;
+            assert!(Backup::decode(&changed).is_err(), "byte {index}");
+            assert!(Backup::decode(&bytes[..index]).is_err(), "{index} bytes");
+        }
+        let longer = [bytes.as_slice(), &[0]].concat();
+        let error = Backup::decode(&longer).unwrap_err();
+        assert!(matches!(error, BackupError::Length { .. }), "{error}");
+    }
+}

@@ -1,0 +1,201 @@
+//! `convoy-coordinator --recover-from`: a new cluster of one, from a backup or a survivor's folder.
+//!
+//! The new cluster has a new name, which keeps old coordinators out of its Raft group, and a higher
+//! epoch, which keeps them away from its agents and workers.
+//!
+//! **Invariant:** the source stays usable, and no folder that holds a log is written to.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use convoy_common::config::CoordinatorConfig;
+use convoy_consensus::{Founder, Survivor};
+use convoy_journal::{Identity, JournalLimits, RealDisk, Snapshots};
+use convoy_state_machine::{Cluster, codec};
+
+use crate::backup::{Backup, MAX_BACKUP_BYTES};
+use crate::config::{EMBEDDED_CLUSTER, replica_limits};
+use crate::random::random_u64;
+
+/// In a recovered data folder: the name of its cluster, for whoever starts it under the old one.
+const NAME_FILE: &str = "cluster-name";
+
+/// In a data folder: the network files of jobs that older builds submitted.
+const NETWORKS_FOLDER: &str = "networks";
+
+/// Stands between the old name of a cluster and the eight digits that make it a new one.
+const NAME_INFIX: &str = "-recovered-";
+
+/// What a name of at most 64 bytes has left for the old one.
+const MAX_STEM_BYTES: usize = 64 - NAME_INFIX.len() - 8;
+
+/// A data folder that is ready to be started.
+#[derive(Debug)]
+pub struct Recovered {
+    /// The `cluster` that its configuration needs.
+    pub name: String,
+    /// Its state.
+    pub cluster: Cluster,
+}
+
+/// Fills the empty `data_dir` of `config` from `source`, a backup file or the data folder of a
+/// coordinator that is stopped.
+///
+/// # Errors
+/// If the source is damaged or in use, or `data_dir` holds data or can't be written to.
+pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Recovered> {
+    let (target, limits) = (&config.data_dir, replica_limits().journal);
+    check_empty(target)?;
+    let read = match source.is_dir() {
+        true => read_survivor(source, limits),
+        false => read_backup(source),
+    };
+    let mut cluster = read.with_context(|| format!("cannot recover from {}", source.display()))?;
+    let recovery = cluster.recover(unix_ms());
+    let renamed = CoordinatorConfig {
+        cluster: new_name(&config.cluster, random_u64()),
+        ..config.clone()
+    };
+    let founder = Founder {
+        identity: Identity {
+            cluster: renamed.cluster_id(),
+            replica: config.id,
+        },
+        term: recovery.first_term,
+        birth: random_u64(),
+    };
+    let disk = Arc::new(RealDisk::open(target)?);
+    // Again, now that nobody else can fill it.
+    check_empty(target)?;
+    let name = renamed.cluster;
+    let written = copy_networks(source, target).and_then(|()| {
+        convoy_files::replace(&target.join(NAME_FILE), |file| writeln!(file, "{name}"))?;
+        founder.create(Arc::clone(&disk), limits, |writer| {
+            anyhow::Ok(codec::write_snapshot(&cluster, writer)?)
+        })
+    });
+    if written.is_err() {
+        remove_unfinished(target);
+    }
+    written.with_context(|| format!("cannot write to {}", target.display()))?;
+    Ok(Recovered { name, cluster })
+}
+
+/// Checks before a start that a recovered data folder is opened under the name that it was given.
+///
+/// # Errors
+/// If the configuration has another one.
+pub fn check_name(config: &CoordinatorConfig) -> anyhow::Result<()> {
+    // Whatever else is wrong with the folder is reported when its log is opened.
+    let name = fs::read_to_string(config.data_dir.join(NAME_FILE)).unwrap_or_default();
+    let (name, configured) = (name.trim(), &config.cluster);
+    ensure!(
+        name.is_empty() || name == configured,
+        "{} was recovered as a new cluster, and the configuration still names {configured:?}: set cluster = {name:?}",
+        config.data_dir.display()
+    );
+    Ok(())
+}
+
+pub(crate) fn unix_ms() -> u64 {
+    let since = std::time::UNIX_EPOCH.elapsed();
+    since.map_or(0, crate::config::ms)
+}
+
+fn new_name(old: &str, random: u64) -> String {
+    let stem = old.rsplit_once(NAME_INFIX).map_or(old, |(stem, _)| stem);
+    format!("{stem:.MAX_STEM_BYTES$}{NAME_INFIX}{:08x}", random >> 32)
+}
+
+/// The files of a folder that hold data: the lock file and subfolders do not count.
+fn data_files(folder: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    let mut entries = match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?.collect::<io::Result<Vec<_>>>()?,
+    };
+    entries.retain(|entry| {
+        !entry.path().is_dir() && !entry.file_name().as_encoded_bytes().starts_with(b".")
+    });
+    Ok(entries)
+}
+
+fn check_empty(target: &Path) -> anyhow::Result<()> {
+    let folder = target.display();
+    let files = data_files(target).with_context(|| format!("cannot read {folder}"))?;
+    ensure!(
+        files.is_empty(),
+        "data_dir {folder} is not empty, and recovery overwrites nothing: move it aside, for example to {folder}.old, which --recover-from can then read"
+    );
+    Ok(())
+}
+
+/// The folder was empty, so all that it holds is from the recovery that failed.
+fn remove_unfinished(target: &Path) {
+    for file in data_files(target).unwrap_or_default() {
+        // What stays is refused by the next start and by the next recovery.
+        let _ = fs::remove_file(file.path());
+    }
+}
+
+fn read_backup(path: &Path) -> anyhow::Result<Cluster> {
+    let file = File::open(path)?;
+    let length = file.metadata()?.len();
+    if length > MAX_BACKUP_BYTES {
+        bail!("it is no backup: it has {length} bytes, and none has more than {MAX_BACKUP_BYTES}");
+    }
+    let mut bytes = Vec::new();
+    file.take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
+    Ok(Backup::decode(&bytes)?.cluster)
+}
+
+fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster> {
+    // To open a folder leaves a lock file in it.
+    ensure!(!data_files(folder)?.is_empty(), "it holds no log");
+    let disk = Arc::new(RealDisk::open(folder)?);
+    let survivor = Survivor::read(Arc::clone(&disk), limits)?;
+    ensure!(
+        survivor.identity.cluster != EMBEDDED_CLUSTER,
+        "it belongs to `convoy run`: continue that with `convoy run --resume`"
+    );
+    let mut cluster = match &survivor.snapshot {
+        Some(meta) => codec::read_snapshot(Snapshots::open(disk)?.reader(meta)?)?,
+        None => Cluster::default(),
+    };
+    for bytes in &survivor.commands {
+        let envelope = codec::decode_command(bytes)?;
+        cluster.check_build(&envelope.command)?;
+        // A command that is refused here was refused by the lost cluster too.
+        let _ = cluster.apply(envelope);
+    }
+    Ok(cluster)
+}
+
+fn copy_networks(source: &Path, target: &Path) -> anyhow::Result<()> {
+    let (from, to) = (source.join(NETWORKS_FOLDER), target.join(NETWORKS_FOLDER));
+    if !from.is_dir() {
+        return Ok(());
+    }
+    convoy_files::ensure_folder(&to)?;
+    for entry in data_files(&from)? {
+        convoy_files::create_new(&to.join(entry.file_name()), |file| {
+            io::copy(&mut File::open(entry.path())?, file).map(drop)
+        })?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_name_fits_the_limit_and_does_not_grow_with_each_recovery() {
+        let first = new_name("training", 0xabc << 32);
+        assert_eq!(first, "training-recovered-00000abc");
+        assert_eq!(new_name(&first, 1 << 32), "training-recovered-00000001");
+        assert_eq!(new_name(&"x".repeat(64), u64::MAX).len(), 64);
+    }
+}

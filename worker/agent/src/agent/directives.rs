@@ -1,0 +1,65 @@
+//! What the agent does with each directive of the coordinator.
+
+use convoy_proto::v1;
+use convoy_proto::v1::agent_directive::Directive;
+use convoy_session::agent::{Action, parse_desired};
+
+use super::{Agent, Departure};
+
+impl Agent {
+    pub(super) async fn obey(&mut self, directive: Directive) -> Vec<Action> {
+        match directive {
+            Directive::Welcome(v1::Welcome { term, lets_go, .. }) => {
+                self.remember_cluster().await;
+                tracing::debug!(term, "welcome");
+                self.drain.welcomed(lets_go);
+                Vec::new()
+            }
+            Directive::Desired(desired) => match parse_desired(desired) {
+                Ok((desired, departing, may_go)) => {
+                    self.drain.told(may_go);
+                    let ended = self.roster.depart(departing);
+                    ended
+                        .into_iter()
+                        .chain(self.roster.desire(desired))
+                        .collect()
+                }
+                Err(error) => {
+                    let reason = format!("the coordinator's directive makes no sense: {error}");
+                    self.leave(Departure {
+                        reason,
+                        failed: true,
+                    })
+                    .await
+                }
+            },
+            Directive::FindCheckpoint(query) => {
+                self.find_checkpoint(query);
+                Vec::new()
+            }
+            Directive::KeepCopy(order) => {
+                self.keep_copy(order);
+                Vec::new()
+            }
+            Directive::DeleteCopy(which) => {
+                self.delete_copy(which);
+                Vec::new()
+            }
+            Directive::ReadLog(read) => {
+                self.read_part(read);
+                Vec::new()
+            }
+            Directive::Disturb(v1::Disturb { request, fault }) => {
+                self.disturb(request, fault);
+                Vec::new()
+            }
+            Directive::Shutdown(v1::Shutdown { reason }) => {
+                self.leave(Departure {
+                    reason,
+                    failed: false,
+                })
+                .await
+            }
+        }
+    }
+}

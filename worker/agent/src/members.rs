@@ -1,0 +1,133 @@
+//! What the agent remembers of its cluster across restarts: its coordinators and its epoch.
+
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use convoy_client::{CoordinatorAddress, Endpoints};
+use convoy_common::ids::ClusterEpoch;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+/// Twice 16 addresses take less than 10 KiB.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+
+/// The content of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Remembered {
+    /// The agent's `coordinators` at the time. Whoever changes them may mean another cluster.
+    configured: Vec<CoordinatorAddress>,
+    members: Vec<CoordinatorAddress>,
+    epoch: ClusterEpoch,
+}
+
+impl Remembered {
+    fn new(endpoints: &Endpoints) -> Self {
+        Self {
+            configured: endpoints.addresses().to_vec(),
+            members: endpoints.members(),
+            epoch: endpoints.epoch(),
+        }
+    }
+}
+
+/// The file `coordinators-NODE.json` in the work folder, which several agents may share.
+#[derive(Debug)]
+pub(crate) struct MemberFile {
+    path: PathBuf,
+    endpoints: Endpoints,
+    stored: Remembered,
+    /// A failure to write is logged once, not at each try.
+    is_failing: bool,
+}
+
+impl MemberFile {
+    /// Gives `endpoints` what the file holds, if there is one.
+    ///
+    /// # Errors
+    /// If it can't be read: without its epoch the agent could obey a cluster that was replaced.
+    pub(crate) fn load(work_dir: &Path, node: &str, endpoints: &Endpoints) -> anyhow::Result<Self> {
+        let path = work_dir.join(format!("coordinators-{node}.json"));
+        let remembered = read(&path).with_context(|| {
+            let path = path.display();
+            format!("cannot read {path}; remove it once no replaced coordinator can run any more")
+        })?;
+        if let Some(remembered) = remembered {
+            endpoints.raise_epoch(remembered.epoch);
+            if remembered.configured == endpoints.addresses() {
+                endpoints.set_members(remembered.members);
+            }
+        }
+        Ok(Self {
+            path,
+            endpoints: endpoints.clone(),
+            stored: Remembered::new(endpoints),
+            is_failing: false,
+        })
+    }
+
+    /// Writes what the endpoints have learned since the last call, if anything. After a failure,
+    /// such as on a full disk, the next call tries again.
+    pub(crate) async fn save(&mut self) {
+        let current = Remembered::new(&self.endpoints);
+        if current == self.stored {
+            return;
+        }
+        let (path, content) = (self.path.clone(), current.clone());
+        let written = spawn_blocking(move || {
+            convoy_files::replace(&path, |file| {
+                Ok(serde_json::to_writer_pretty(file, &content)?)
+            })
+        });
+        match async { anyhow::Ok(written.await??) }.await {
+            Ok(()) => (self.stored, self.is_failing) = (current, false),
+            Err(_) if self.is_failing => {}
+            Err(error) => {
+                tracing::warn!(%error, "a restart would forget the current coordinators");
+                self.is_failing = true;
+            }
+        }
+    }
+}
+
+fn read(path: &Path) -> anyhow::Result<Option<Remembered>> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        file => file?,
+    };
+    let mut json = Vec::new();
+    file.take(MAX_FILE_BYTES).read_to_end(&mut json)?;
+    Ok(Some(serde_json::from_slice(&json)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loaded(folder: &Path, configured: &str) -> (MemberFile, Endpoints) {
+        let endpoints: Endpoints = configured.parse().unwrap();
+        (
+            MemberFile::load(folder, "n1", &endpoints).unwrap(),
+            endpoints,
+        )
+    }
+
+    #[tokio::test]
+    async fn other_configured_addresses_replace_the_members_but_not_the_epoch() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut file, endpoints) = loaded(folder.path(), "http://a:1");
+        endpoints.set_members(["http://b:1".parse().unwrap()]);
+        endpoints.raise_epoch(ClusterEpoch(7));
+        file.save().await;
+        let (_, same) = loaded(folder.path(), "http://a:1");
+        assert_eq!(same.current_list(), "http://b:1,http://a:1");
+        let (_, other) = loaded(folder.path(), "http://c:1");
+        assert_eq!(other.current_list(), "http://c:1");
+        assert_eq!([same.epoch(), other.epoch()], [ClusterEpoch(7); 2]);
+
+        std::fs::write(&file.path, "{").unwrap();
+        let error = MemberFile::load(folder.path(), "n1", &same).unwrap_err();
+        assert!(error.to_string().contains("coordinators-n1.json"));
+    }
+}

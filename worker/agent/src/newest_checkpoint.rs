@@ -1,0 +1,58 @@
+//! Tells a recovered cluster which checkpoint of a job is the newest on this node.
+
+use convoy_checkpoint::{Manifest, latest};
+use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report;
+use convoy_wire::owner::owner_or_assumed;
+use convoy_wire::{attempt, parse_job_id};
+
+use crate::folders::checkpoints_claim;
+use crate::life::Workplace;
+
+/// Blocks on the file system. Slices are not verified: the worker that restores from them does that.
+pub(crate) fn find(workplace: &Workplace, query: v1::FindCheckpoint) -> Report {
+    let newest = newest(workplace, &query).unwrap_or_else(|error| {
+        tracing::warn!(job_id = query.job_id, "no checkpoint was found: {error:#}");
+        None
+    });
+    Report::CheckpointFound(v1::CheckpointFound {
+        job_id: query.job_id,
+        newest,
+    })
+}
+
+fn newest(
+    workplace: &Workplace,
+    query: &v1::FindCheckpoint,
+) -> anyhow::Result<Option<v1::Manifest>> {
+    let spec = workplace.spec(&query.spec_json)?;
+    let job = parse_job_id(&query.job_id)?;
+    let owner = owner_or_assumed(query.owner, &job, &query.spec_json);
+    let Some(root) = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()? else {
+        return Ok(None);
+    };
+    let newest = latest(&root, &job)?;
+    Ok(newest.map(|(folder, manifest)| wire(manifest, folder.to_string_lossy().into_owned())))
+}
+
+fn wire(manifest: Manifest, folder: String) -> v1::Manifest {
+    let slices = manifest.slices.into_iter().map(|slice| v1::Slice {
+        rank: slice.rank.0,
+        file: slice.file,
+        bytes: slice.bytes,
+        blake3: slice.blake3.0.to_vec(),
+    });
+    v1::Manifest {
+        job_id: manifest.job.into(),
+        step: manifest.step.0,
+        epoch: manifest.epoch.0,
+        generation: manifest.generation.0,
+        attempt: Some(attempt(manifest.attempt)),
+        slices: slices.collect(),
+        weights_sha256: manifest.weights_sha256.0.to_vec(),
+        folder,
+        r#final: manifest.is_final,
+        holders: Vec::new(),
+        best: false,
+    }
+}
