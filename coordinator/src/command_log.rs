@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod in_memory;
 
+use convoy_common::ids::ReplicaId;
 use convoy_consensus::{MembershipChange, Rejected, Replicas, Role};
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::{Cluster, Envelope};
@@ -57,6 +58,10 @@ pub(crate) trait Log: Send + 'static {
 
     /// Says where the coordinators are, from the state that was just applied.
     fn publish_addresses(&mut self, cluster: &Cluster);
+
+    /// Another coordinator has connected and named its `HOST:PORT`. That counts where neither state
+    /// nor configuration has one: a newcomer must answer a leader that its `peers` do not name.
+    fn introduce(&mut self, _id: ReplicaId, _address: &str, _cluster: &Cluster) {}
 
     /// What the log can tell at once.
     fn next_event(&mut self) -> Option<LogEvent>;

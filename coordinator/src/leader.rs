@@ -208,6 +208,9 @@ impl<L: Log> Leader<L> {
                     .requested(request, cluster, directory, proposals);
             }
             Event::Introduced { id, replica, reply } => {
+                self.proposals
+                    .log
+                    .introduce(id, &replica.raft_address, &self.cluster);
                 reply.give(self.coordinators.introduced(id, replica, &self.cluster));
             }
             Event::AgentAttach(attach) => self.agent_attaches(attach),

@@ -22,6 +22,7 @@ mod machine;
 mod numerics;
 mod recovery;
 mod repeated_ids;
+mod replaced_coordinators;
 mod scenarios;
 mod schedules;
 mod secrets;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use convoy_common::address::CoordinatorAddress;
+use convoy_common::limits::MAX_COORDINATORS;
 use convoy_consensus::{MembershipChange, Rejected, ReplicaId};
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::codec::{self, CodecError};
@@ -27,6 +28,8 @@ pub(crate) struct ReplicatedLog {
     addresses: watch::Sender<Addresses>,
     /// From the configuration: whoever moves a coordinator writes it there first.
     configured: BTreeMap<ReplicaId, CoordinatorAddress>,
+    /// As others have named themselves; the last resort.
+    introduced: BTreeMap<ReplicaId, CoordinatorAddress>,
     named: u64,
     /// What needs no driver to be known.
     events: VecDeque<LogEvent>,
@@ -44,6 +47,7 @@ impl ReplicatedLog {
             save,
             addresses,
             configured,
+            introduced: BTreeMap::new(),
             named: 0,
             events: VecDeque::new(),
         }
@@ -124,15 +128,27 @@ impl Log for ReplicatedLog {
             let address = format!("http://{}", replica.raft_address).parse();
             Some((ReplicaId(id.0), address.ok()?))
         });
+        let introduced = self.introduced.clone().into_iter();
         let configured = self.configured.iter();
         let configured = configured.map(|(id, address)| (*id, address.clone()));
-        let mut addresses: Addresses = known.chain(configured).collect();
+        let mut addresses: Addresses = introduced.chain(known).chain(configured).collect();
         addresses.epoch = cluster.epoch();
         self.addresses.send_if_modified(|published| {
             let changes = *published != addresses;
             *published = addresses;
             changes
         });
+    }
+
+    fn introduce(&mut self, id: ReplicaId, address: &str, cluster: &Cluster) {
+        let Ok(address) = format!("http://{address}").parse() else {
+            return;
+        };
+        self.introduced.insert(id, address);
+        if self.introduced.len() > MAX_COORDINATORS {
+            self.introduced.retain(|other, _| *other == id);
+        }
+        self.publish_addresses(cluster);
     }
 
     fn next_event(&mut self) -> Option<LogEvent> {
