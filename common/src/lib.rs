@@ -13,6 +13,7 @@ pub mod exit;
 pub mod goodput;
 pub mod ids;
 pub mod impostor;
+pub mod inputs;
 pub mod ledger;
 pub mod limits;
 pub mod listen;
@@ -29,6 +30,7 @@ pub mod spec;
 pub mod summary;
 pub mod task;
 pub mod trained;
+pub mod units;
 
 pub use nearest::nearest;
 

@@ -70,5 +70,14 @@ pub const MAX_LISTED_SKIPPED_STEPS: usize = 100;
 /// Classes of a network: each costs a row of its last layer.
 pub const MAX_CLASSES: u32 = 100_000;
 
+/// Inputs that an agent reports as held: the pinned ones of all open jobs, and the most recently used.
+pub const MAX_REPORTED_INPUTS: usize = 4_096;
+
+/// Nodes that an agent is given to fetch an input from, and that `convoy submit` asks.
+pub const MAX_INPUT_SOURCES: usize = 16;
+
+/// Nodes that keep each input of an open job, so that the loss of one disk loses nothing.
+pub const INPUT_COPIES: usize = 2;
+
 /// Most bytes of a file with a model: a billion weights.
 pub const MAX_MODEL_BYTES: u64 = 4 << 30;

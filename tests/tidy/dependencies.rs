@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Every crate of the workspace and the ones of the workspace it may name in its manifest.
-const ALLOWED: [(&str, &[&str]); 38] = [
+const ALLOWED: [(&str, &[&str]); 39] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -20,9 +20,15 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ("convoy-documents", &["convoy-common"]),
     (
         "convoy-hub",
-        &["convoy-common", "convoy-files", "convoy-stores"],
+        &[
+            "convoy-common",
+            "convoy-files",
+            "convoy-inputs",
+            "convoy-stores",
+        ],
     ),
-    ("convoy-stores", &["convoy-common", "convoy-files"]),
+    ("convoy-stores", &["convoy-common"]),
+    ("convoy-inputs", &["convoy-common", "convoy-files"]),
     ("convoy-wire", &["convoy-common", "convoy-proto"]),
     ("convoy-status", &["convoy-proto"]),
     // Its tests make calls; itself it knows no message.
@@ -32,6 +38,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
         &[
             "convoy-access",
             "convoy-common",
+            "convoy-inputs",
             "convoy-proto",
             "convoy-wire",
         ],
@@ -80,7 +87,12 @@ const ALLOWED: [(&str, &[&str]); 38] = [
     ),
     (
         "convoy-data",
-        &["convoy-common", "convoy-files", "convoy-stores"],
+        &[
+            "convoy-common",
+            "convoy-files",
+            "convoy-inputs",
+            "convoy-stores",
+        ],
     ),
     ("convoy-checkpoint", &["convoy-common", "convoy-files"]),
     ("convoy-metrics", &["convoy-common"]),
@@ -109,8 +121,12 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             "convoy-checkpoint",
             "convoy-client",
             "convoy-common",
+            "convoy-data",
             "convoy-documents",
             "convoy-files",
+            "convoy-hub",
+            "convoy-inputs",
+            "convoy-network",
             "convoy-output",
             "convoy-process",
             "convoy-proto",
@@ -132,7 +148,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             // The same.
             "convoy-fake-gpu",
             "convoy-files",
-            "convoy-hub",
+            "convoy-inputs",
             "convoy-membership",
             "convoy-metrics",
             "convoy-network",
@@ -157,6 +173,8 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             "convoy-data",
             "convoy-documents",
             "convoy-files",
+            "convoy-hub",
+            "convoy-inputs",
             "convoy-network",
             "convoy-output",
             "convoy-process",
@@ -219,6 +237,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             "convoy-coordinator",
             "convoy-data",
             "convoy-files",
+            "convoy-inputs",
             "convoy-journal",
             "convoy-membership",
             "convoy-network",
@@ -242,6 +261,7 @@ const ALLOWED: [(&str, &[&str]); 38] = [
             "convoy-consensus",
             "convoy-coordinator",
             "convoy-data",
+            "convoy-inputs",
             "convoy-journal",
             "convoy-membership",
             "convoy-network",

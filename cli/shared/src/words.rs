@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+pub use convoy_common::units::{duration, size};
+
 /// `60000` as `60,000`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
@@ -16,18 +18,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// Two numbers are enough to plan by: `9.4 s`, `1 min 05 s`, `3 h 20 min`.
-pub fn duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    match seconds {
-        0..10 => format!("{:.1} s", duration.as_secs_f64()),
-        10..60 => format!("{seconds} s"),
-        60..3600 => format!("{} min {:02} s", seconds / 60, seconds % 60),
-        _ => format!("{} h {:02} min", seconds / 3600, seconds % 3600 / 60),
-    }
-}
-
-/// The same for milliseconds.
+/// [`duration`] of milliseconds.
 pub fn duration_ms(ms: u64) -> String {
     duration(Duration::from_millis(ms))
 }
@@ -61,15 +52,6 @@ pub fn rate(images_per_second: f64) -> String {
 pub fn memory(used_bytes: u64, all_bytes: u64) -> String {
     let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
     format!("{:.1}/{:.1} GiB", gib(used_bytes), gib(all_bytes))
-}
-
-/// Of a file: `44.7 MB`.
-pub fn size(bytes: u64) -> String {
-    match bytes {
-        0..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
-        1_000_000..1_000_000_000 => format!("{:.1} MB", bytes as f64 / 1e6),
-        _ => format!("{:.1} GB", bytes as f64 / 1e9),
-    }
 }
 
 /// When somebody was heard last: `0.4 s ago`.

@@ -14,6 +14,7 @@ mod datasets;
 mod directives;
 mod documents;
 mod images;
+mod inputs;
 mod journal;
 pub mod mutation;
 mod networks;
@@ -90,7 +91,7 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 35] = [
+pub const TARGETS: [Target; 37] = [
     target_of(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -108,6 +109,18 @@ pub const TARGETS: [Target; 35] = [
         "a submitted spec; what is read is the same when it is written and read again",
         documents::job_spec_json,
         documents::job_specs_json,
+    ),
+    target_of(
+        "file-list",
+        "an upload, or another node; what is read can be searched",
+        inputs::file_list,
+        inputs::file_lists,
+    ),
+    target_of(
+        "file-batch",
+        "the same; no object is stored whose content is not as listed",
+        inputs::file_batch,
+        inputs::file_batches,
     ),
     target_of(
         "agent-config",

@@ -1,0 +1,131 @@
+//! How a job names what it reads: its network, its starting weights and its data.
+
+mod orders;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+pub use orders::{InputOrders, InputReport, JobOrder, Repair, Source, Staging, Step, Subject};
+
+/// One of a job's inputs, in the order in which a node stages them: how data are read depends on
+/// the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InputKind {
+    /// `model.file`.
+    Network,
+    /// `model.init`.
+    Weights,
+    /// The files of `[data]`.
+    Data,
+}
+
+impl InputKind {
+    /// All kinds, in staging order.
+    pub const ALL: [Self; 3] = [Self::Network, Self::Weights, Self::Data];
+}
+
+impl fmt::Display for InputKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Network => "network",
+            Self::Weights => "weights",
+            Self::Data => "data",
+        })
+    }
+}
+
+/// The BLAKE3 hash of a file. An input is named by the digest of its file list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Digest(pub [u8; 32]);
+
+/// The inputs that a job is bound to, each by the digest of its file list.
+pub type Pins = BTreeMap<InputKind, Digest>;
+
+/// Text or bytes that are no [`Digest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a digest has 32 bytes, written as 64 hexadecimal digits")]
+pub struct InvalidDigest;
+
+impl Digest {
+    /// The first 12 digits, for messages.
+    #[must_use]
+    pub fn short(&self) -> String {
+        let mut text = self.to_string();
+        text.truncate(12);
+        text
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const DIGITS: &[u8; 16] = b"0123456789abcdef";
+        // Once for each file that is opened in a store, so without the formatter's machinery.
+        let digits = self
+            .0
+            .map(|byte| [byte >> 4, byte & 15].map(|half| DIGITS[usize::from(half)]));
+        f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
+    }
+}
+
+impl fmt::Debug for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for Digest {
+    type Err = InvalidDigest;
+
+    fn from_str(text: &str) -> Result<Self, InvalidDigest> {
+        let (pairs, []) = text.as_bytes().as_chunks::<2>() else {
+            return Err(InvalidDigest);
+        };
+        let half = |digit: u8| char::from(digit).to_digit(16);
+        let byte = |[high, low]: &[u8; 2]| u8::try_from(half(*high)? << 4 | half(*low)?).ok();
+        let bytes: Option<Vec<u8>> = pairs.iter().map(byte).collect();
+        bytes.ok_or(InvalidDigest)?.as_slice().try_into()
+    }
+}
+
+impl TryFrom<&[u8]> for Digest {
+    type Error = InvalidDigest;
+
+    fn try_from(bytes: &[u8]) -> Result<Self, InvalidDigest> {
+        bytes.try_into().map(Self).map_err(|_| InvalidDigest)
+    }
+}
+
+impl TryFrom<String> for Digest {
+    type Error = InvalidDigest;
+
+    fn try_from(text: String) -> Result<Self, InvalidDigest> {
+        text.parse()
+    }
+}
+
+impl From<Digest> for String {
+    fn from(digest: Digest) -> Self {
+        digest.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_is_read_as_it_is_written_and_nothing_else_is() {
+        let digest = Digest(std::array::from_fn(|index| index as u8 * 8));
+        let text = digest.to_string();
+        assert!(text.starts_with("0008101820"), "{text}");
+        assert_eq!(text.parse(), Ok(digest));
+        for wrong in ["", &text[1..], &text[2..], &text.replace('8', "g")] {
+            assert_eq!(wrong.parse::<Digest>(), Err(InvalidDigest));
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! File lists, and the batches that bring their files.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use convoy_inputs::{
+    Batch, Content, EntryKind, FileList, Intake, Origin, Progress, Root, Span, Store, digest_of,
+};
+
+const FILES: [(&str, &[u8]); 2] = [
+    ("/data/a/1.png", b"first"),
+    ("/data/b/2.png", b"the second"),
+];
+
+fn list() -> FileList {
+    let entry = |(name, bytes): (&str, &[u8])| {
+        let (digest, bytes) = (digest_of(bytes), bytes.len() as u64);
+        (name.into(), EntryKind::Stored(Content { digest, bytes }))
+    };
+    let mut entries = BTreeMap::from(FILES.map(entry));
+    entries.insert(b"/data/empty".to_vec(), EntryKind::Folder);
+    let root = Root {
+        path: "/data".into(),
+        is_relative: true,
+    };
+    let origin = Origin {
+        base: "/".into(),
+        roots: vec![root],
+    };
+    FileList::new(&origin, &entries).expect("a short list")
+}
+
+pub(crate) fn file_list(bytes: &[u8]) {
+    let Ok(list) = FileList::parse(bytes.to_vec()) else {
+        return;
+    };
+    let (files, _) = list.totals();
+    assert!(list.stored().len() as u64 <= files);
+    for (_, entry) in list.entries().take(64) {
+        let _ = list.find(entry.name);
+        let _ = list.origin().location(entry.name, Path::new("/elsewhere"));
+        let _ = list.children(entry.name.parent().unwrap_or(entry.name));
+    }
+}
+
+pub(crate) fn file_lists() -> Vec<Vec<u8>> {
+    vec![list().as_bytes().to_vec()]
+}
+
+/// A count of spans, three bytes for each, and the data.
+pub(crate) fn file_batch(bytes: &[u8]) {
+    let Some((count, rest)) = bytes.split_first() else {
+        return;
+    };
+    let (spans, data) = rest.split_at(rest.len().min(3 * usize::from(*count % 8)));
+    let span = |[index, offset, bytes]: &[u8; 3]| Span {
+        index: (*index).into(),
+        offset: (*offset).into(),
+        bytes: (*bytes).into(),
+    };
+    let batch = Batch {
+        spans: spans.as_chunks().0.iter().map(span).collect(),
+        data: data.to_vec(),
+    };
+    // In memory where possible: every object is synced.
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let folder = folder.expect("a temporary folder");
+    let (store, list) = (Store::new(folder.path().into(), Some(1)), list());
+    let (claim, progress) = (
+        store.claim(list.id()).expect("a claim"),
+        Progress::default(),
+    );
+    let wanted = claim
+        .reserve(&list, &list.stored(), &progress)
+        .expect("room");
+    let intake = Intake::new(&claim).expect("a folder");
+    let _ = intake.receive(&list, wanted, [batch], &progress);
+    for (_, content) in FILES {
+        let stored = std::fs::read(store.object(&digest_of(content)));
+        assert!(stored.ok().is_none_or(|stored| stored == content));
+    }
+}
+
+pub(crate) fn file_batches() -> Vec<Vec<u8>> {
+    vec![[&[3, 0, 0, 5, 1, 0, 4, 1, 4, 6], FILES[0].1, FILES[1].1].concat()]
+}
