@@ -71,8 +71,27 @@ pub struct IdxPaths {
 }
 
 impl DataFiles {
-    /// Every path, to be changed in place.
+    /// Every path and address.
+    #[must_use]
+    pub fn locations(&self) -> Vec<PathBuf> {
+        let mut files = self.clone();
+        files
+            .locations_mut()
+            .into_iter()
+            .map(std::mem::take)
+            .collect()
+    }
+
+    /// Every path on a disk, to be changed in place.
     pub(super) fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
+        let may_be_remote = matches!(self, Self::Images(_));
+        let all = self.locations_mut().into_iter();
+        all.filter(|path| !(may_be_remote && is_remote(path)))
+            .collect()
+    }
+
+    /// Every path and address, to be changed in place.
+    pub fn locations_mut(&mut self) -> Vec<&mut PathBuf> {
         match self {
             Self::Idx(paths) => vec![
                 &mut paths.train_images,
@@ -83,8 +102,7 @@ impl DataFiles {
             Self::Cifar10 { folder } | Self::Cifar100 { folder } => vec![folder],
             Self::Images(images) => {
                 let others = images.test.iter_mut().chain(&mut images.validation);
-                let all = [&mut images.train].into_iter().chain(others);
-                all.filter(|path| !is_remote(path)).collect()
+                [&mut images.train].into_iter().chain(others).collect()
             }
         }
     }

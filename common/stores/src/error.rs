@@ -1,10 +1,7 @@
 //! Why a remote file can't be read.
 
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
-
-use convoy_files::FileError;
 
 /// A file in a bucket or on a web server can't be read. Addresses are [redacted](crate::redacted).
 #[derive(Debug, thiserror::Error)]
@@ -44,24 +41,9 @@ pub enum StoreError {
     /// The sink of a read failed, with this error.
     #[error("cannot store {address}: {source}")]
     Sink { address: String, source: io::Error },
-    /// The disk is not meant to take so much.
-    #[error(
-        "{address} needs {needed_mb} MB, but downloads may take {limit_mb} MB and take {taken_mb} MB already: delete folders in {folder:?} that \
-         no job needs, or raise CONVOY_CACHE_MB"
-    )]
-    NoRoom {
-        address: String,
-        needed_mb: u64,
-        limit_mb: u64,
-        taken_mb: u64,
-        folder: PathBuf,
-    },
     /// A name leads out of its folder.
     #[error("{name:?} is no name of a file below its manifest")]
     Name { name: String },
-    /// The disk did not take it.
-    #[error(transparent)]
-    File(#[from] FileError),
 }
 
 /// Why one attempt failed. [`Failure::at`] adds the address.

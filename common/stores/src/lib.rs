@@ -8,12 +8,10 @@
 
 mod address;
 mod bucket;
-mod cache;
 mod client;
 mod environment;
 mod error;
 mod hub;
-mod mirror;
 mod remote;
 mod retry;
 #[cfg(test)]
@@ -33,5 +31,5 @@ pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;
 pub use hub::{Description, HubClient};
-pub use mirror::Mirror;
 pub use remote::{Remote, RemoteFile};
+pub use retry::activity;

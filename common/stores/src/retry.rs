@@ -1,5 +1,6 @@
 //! When a failed request is sent again.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
@@ -20,6 +21,15 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const NOTICEABLE_DELAY: Duration = Duration::from_secs(2);
 /// The longest wait that a server can ask for. The Hub counts requests in windows of 5 minutes.
 const MAX_REQUESTED_WAIT: Duration = Duration::from_secs(310);
+
+static ACTIVITY: AtomicU64 = AtomicU64::new(0);
+
+/// Grows with every request of this process that is answered, and during pauses that a server asks
+/// for: a long listing and a rate limit can be told from a stall.
+#[must_use]
+pub fn activity() -> u64 {
+    ACTIVITY.load(Ordering::Relaxed)
+}
 
 /// The attempts of one operation.
 pub(crate) struct Attempts<'a> {
@@ -50,7 +60,10 @@ impl<'a> Attempts<'a> {
     ) -> Result<T, StoreError> {
         loop {
             match attempt() {
-                Ok(value) => return Ok(value),
+                Ok(value) => {
+                    ACTIVITY.fetch_add(1, Ordering::Relaxed);
+                    return Ok(value);
+                }
                 Err(failure) => self.wait_after(failure)?,
             }
         }
@@ -81,7 +94,10 @@ impl<'a> Attempts<'a> {
         #[cfg(test)]
         crate::tests::DELAYS.with_borrow_mut(|delays| delays.push(delay));
         #[cfg(not(test))]
-        std::thread::sleep(delay);
+        for _ in 0..100 {
+            std::thread::sleep(delay / 100);
+            ACTIVITY.fetch_add(wait.is_some().into(), Ordering::Relaxed);
+        }
         Ok(())
     }
 }

@@ -13,6 +13,7 @@ use convoy_common::impostor::{Impostor, TELLING_BYTES};
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
+use crate::files;
 use crate::problem::FileProblem;
 use crate::storage::{FileBytes, map_plain};
 
@@ -100,14 +101,14 @@ impl CifarVersion {
     /// The folder of the files: `folder` itself, or the one in it that the archive unpacks to. Whether there is a folder at all
     /// is one mistake less that looks like a missing file.
     pub(crate) fn find_folder(self, folder: &Path) -> Result<PathBuf, DataError> {
-        if !folder.is_dir() {
+        if !files::is_dir(folder) {
             return Err(DataError::NoFolder {
                 path: folder.to_path_buf(),
                 archive: self.archive(),
                 unpacked: self.unpacked(),
             });
         }
-        let has_files = |folder: &Path| folder.join(self.test_files()[0]).exists();
+        let has_files = |folder: &Path| files::exists(&folder.join(self.test_files()[0]));
         let inner = folder.join(self.unpacked());
         let is_inner = !has_files(folder) && has_files(&inner);
         Ok(if is_inner {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::path::Path;
 
 use crate::draws::Draws;
 use crate::error::DataError;
@@ -81,6 +82,9 @@ pub trait Dataset: Send + Sync {
     fn label(&self, index: usize) -> Result<Option<u32>, DataError> {
         Ok(self.get(index, None)?.label)
     }
+
+    /// Visits the files that [`Dataset::get`] reads, beyond those that were opened with the split.
+    fn each_file(&self, _visit: &mut dyn FnMut(&Path)) {}
 
     /// BLAKE3 over what identifies the split without reading every pixel: headers, lengths and labels.
     fn index_hash(&self) -> [u8; 32];

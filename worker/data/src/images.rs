@@ -7,6 +7,7 @@ mod changes;
 mod classes;
 mod colours;
 mod decode;
+pub(crate) mod download;
 mod drawing;
 mod error;
 mod filters;
@@ -40,6 +41,7 @@ use convoy_common::spec::{DataSpec, HeldOut, ImagesSpec, OnBroken, is_remote};
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
+use crate::files::Files;
 use crate::splits::Splits;
 
 use listing::{Found, Listing};
@@ -57,6 +59,7 @@ pub use remote::{RemoteFiles, remote_files, remote_files_with};
 /// One split.
 pub(crate) struct ImagesDataset {
     files: Listing,
+    source: Files,
     /// Of all classes that training images have.
     names: Arc<[String]>,
     classes: u32,
@@ -98,6 +101,7 @@ pub(crate) fn open(
     let names = all_names(names, classes);
     let dataset = |files| ImagesDataset {
         files,
+        source: Files::current(),
         names: Arc::clone(&names),
         classes,
         view: View::of(spec, data),
@@ -170,11 +174,17 @@ fn checked_classes(
     }
 }
 
+/// Whether a path of `[data]`, or a pattern, names anything on this machine.
+pub(crate) fn is_there(path: &Path) -> bool {
+    path.exists() || sources::find("data", path).is_ok()
+}
+
 /// The files of a split, with the classes that are known already or their own.
 fn find(key: &'static str, path: &Path, known: Option<&[String]>) -> Result<Found, ImagesError> {
+    let source = Files::current();
     let downloaded;
-    let path = if is_remote(path) {
-        downloaded = remote::download(path)?;
+    let path = if is_remote(path) && source.is_disk() {
+        downloaded = download::for_command(path, source.progress())?;
         &downloaded
     } else {
         path
@@ -194,7 +204,8 @@ impl ImagesDataset {
             path: path.clone(),
             reason,
         };
-        let bytes = self.files.read(index).map_err(|source| ImagesError::Io {
+        let bytes = self.source.scope(|| self.files.read(index));
+        let bytes = bytes.map_err(|source| ImagesError::Io {
             path: path.clone(),
             source,
         })?;
@@ -242,6 +253,10 @@ impl Dataset for ImagesDataset {
 
     fn label(&self, index: usize) -> Result<Option<u32>, DataError> {
         Ok((index < self.files.len()).then(|| self.files.label(index)))
+    }
+
+    fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
+        self.files.each_file(visit);
     }
 
     /// Over names and labels: the files themselves are not read for it.

@@ -7,8 +7,8 @@
 //! **Invariant:** what a batch holds is a function of the job's seed, the request and the files. Neither the worker, nor the
 //! number of workers, threads or batches ahead appears in it.
 //!
-//! **Boundary:** files are read. What is written are a decompressed `.gz` and the unpacked images of a Parquet file, each beside itself, downloads in the
-//! user's cache, and what [`pack`] is asked for. A file must keep its
+//! **Boundary:** files are read. What is written are a decompressed `.gz` and the unpacked images of a Parquet file, each beside itself or in the
+//! input store, downloads in that store, and what [`pack`] is asked for. A file must keep its
 //! length while a job runs: a mapped file that is cut short ends the process with SIGBUS.
 
 mod aligned;
@@ -18,9 +18,11 @@ mod cifar;
 mod dataset;
 mod draws;
 mod error;
+mod files;
 mod idx;
 mod images;
 mod normalisation;
+mod pinning;
 mod pipeline;
 mod problem;
 mod requests;
@@ -36,6 +38,7 @@ pub use batch::{Batch, BatchMaker, BatchRequest, NO_LABEL, SampleOrdering, Split
 pub use dataset::{Dataset, ImageShape, Sample};
 pub use draws::Draws;
 pub use error::DataError;
+pub use files::Files;
 pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::{TaskDataset, find_task_splits};
 pub use images::{
@@ -44,6 +47,7 @@ pub use images::{
     remote_files_with, spec_lines,
 };
 pub use normalisation::mean_and_std;
+pub use pinning::{DataSource, Delivery, ListedData, identity_of};
 pub use pipeline::Pipeline;
 pub use problem::FileProblem;
 pub use requests::{Evaluation, evaluation_requests, job_requests, training_requests};

@@ -28,7 +28,8 @@ pub struct Splits {
 /// What all workers of a job must agree on before they train together.
 ///
 /// Labels, headers and lengths enter it, pixels do not: it tells another dataset, another version or a cut file from the
-/// right one in milliseconds (of images that are files of their own, names and labels only), not a flipped bit in an image.
+/// right one in milliseconds (of images that are files of their own, names and labels only). Content is what a job's pinned file
+/// list is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     /// Samples of the training split.

@@ -6,11 +6,12 @@ mod tests;
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mmap_io::MemoryMappedFile;
 
 use crate::error::DataError;
+use crate::files;
 use crate::idx::Content;
 use crate::problem::FileProblem;
 
@@ -54,16 +55,23 @@ impl FileBytes {
 
 /// Opens a file; a `.gz` by way of its decompressed sibling, unless a browser has unpacked it and kept the name.
 pub(crate) fn open_bytes(file: &NamedFile<'_>, content: Content) -> Result<FileBytes, DataError> {
-    check_regular(file.path).map_err(|problem| problem.of(file))?;
+    let located = locate(file.path).map_err(|problem| problem.of(file))?;
     let is_named_so = file
         .path
         .extension()
         .is_some_and(|extension| extension == "gz");
-    if is_named_so && begins_as_gzip(file.path).map_err(|problem| problem.of(file))? {
-        gzip::open_gz(file, content)
+    if is_named_so && begins_as_gzip(&located).map_err(|problem| problem.of(file))? {
+        let plain = files::unpacked(file.path, &file.path.with_extension(""));
+        let path = &located;
+        gzip::open_gz(&NamedFile { path, ..*file }, &plain, content)
     } else {
-        map(file.path).map_err(|problem| problem.of(file))
+        map(&located).map_err(|problem| problem.of(file))
     }
+}
+
+fn locate(path: &Path) -> Result<PathBuf, FileProblem> {
+    let located = files::locate(path).map_err(|_| FileProblem::Missing)?;
+    check_regular(&located).map(|()| located)
 }
 
 fn begins_as_gzip(path: &Path) -> Result<bool, FileProblem> {
@@ -78,8 +86,7 @@ fn begins_as_gzip(path: &Path) -> Result<bool, FileProblem> {
 
 /// Maps a file that is nothing but itself: no `.gz`.
 pub(crate) fn map_plain(path: &Path) -> Result<FileBytes, FileProblem> {
-    check_regular(path)?;
-    map(path)
+    map(&locate(path)?)
 }
 
 /// Opening a pipe would block and a folder has no bytes, so that both are refused by name.

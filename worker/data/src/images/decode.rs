@@ -3,8 +3,7 @@
 //! **Invariant:** the same bytes give the same pixels on every processor: there is one decoder for each format, and none of them asks the
 //! operating system.
 
-use std::fs::File;
-use std::io::{self, Cursor, Read};
+use std::io::{self, Cursor};
 use std::panic::catch_unwind;
 use std::path::Path;
 
@@ -31,11 +30,7 @@ const END_OF_IMAGE: [u8; 2] = [0xff, 0xd9];
 
 /// All bytes of a file, and one more than allowed of a longer one.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let file = File::open(path)?;
-    bytes.reserve(usize::try_from(file.metadata()?.len().min(MOST_BYTES)).unwrap_or(0));
-    file.take(MOST_BYTES + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    crate::files::read(path, MOST_BYTES + 1)
 }
 
 /// The image in these bytes, whatever they are.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use convoy_common::document::DocumentErrors;
 use convoy_common::redaction::redacted_path;
 use convoy_files::FileError;
+use convoy_inputs::InputError;
 use convoy_stores::StoreError;
 
 /// Why images can't be trained on.
@@ -154,6 +155,9 @@ pub enum ImagesError {
     /// Images can't be downloaded.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// Their list or a download can't be kept.
+    #[error(transparent)]
+    Input(#[from] InputError),
     /// An image that can't be decoded.
     #[error(
         "{path:?} can't be used: {reason}; replace the file, or leave it out with data.on_broken = \"skip\""

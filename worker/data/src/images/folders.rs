@@ -1,7 +1,6 @@
 //! A folder of images for each class, as torchvision's `ImageFolder` has them, and as they come out of archives, cameras and file managers.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -10,6 +9,7 @@ use super::classes::Classes;
 use super::error::{ImagesError, listed};
 use super::listing::{Found, Listing};
 use super::sources;
+use crate::files::{self, Files};
 
 /// What files with these endings hold is decided by their bytes.
 const IMAGES: [&str; 14] = [
@@ -72,10 +72,11 @@ pub(super) fn read(
 /// Of each class, by name.
 fn images_of(root: &Path, classes: &[PathBuf]) -> Result<Vec<Vec<PathBuf>>, ImagesError> {
     let at_a_time = classes.len().div_ceil(THREADS).max(1);
+    let source = &Files::current();
     thread::scope(|scope| {
         let parts = classes.chunks(at_a_time);
         let threads: Vec<_> = parts
-            .map(|part| scope.spawn(move || images_in_turn(root, part)))
+            .map(|part| scope.spawn(move || source.scope(|| images_in_turn(root, part))))
             .collect();
         let mut all = Vec::with_capacity(classes.len());
         for thread in threads {
@@ -235,20 +236,16 @@ pub(super) fn entries(folder: &Path) -> Result<Entries, ImagesError> {
         source,
     };
     let mut found = Entries::default();
-    for entry in fs::read_dir(folder).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let name = PathBuf::from(entry.file_name());
+    let keep = |name: &Path, is_folder| {
         let text = name.to_string_lossy();
-        if is_left_behind(&text) {
-            continue;
-        }
-        let kind = entry.file_type().map_err(failed)?;
-        let is_folder = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
+        !is_left_behind(&text) && (is_folder || is_image(name) || sources::is_packed(&text))
+    };
+    for (name, is_folder) in files::entries(folder, keep).map_err(failed)? {
         if is_folder {
             found.folders.push(name);
         } else if is_image(&name) {
             found.images.push(name);
-        } else if sources::is_packed(&text) {
+        } else {
             found.packed.push(name);
         }
     }

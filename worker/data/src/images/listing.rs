@@ -13,6 +13,7 @@ use std::time::SystemTime;
 use convoy_common::order::mix;
 
 use super::decode;
+use crate::files;
 
 /// What was found at a path.
 pub(super) struct Found {
@@ -39,6 +40,8 @@ pub(super) struct Listing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Archive {
     path: PathBuf,
+    /// Where it is opened.
+    located: PathBuf,
     version: Version,
 }
 
@@ -78,9 +81,12 @@ impl Listing {
     /// Images get in by [`Listing::push_packed`].
     pub(super) fn of_archives(archives: &[PathBuf]) -> io::Result<Self> {
         let archive = |path: &PathBuf| {
-            let version = version(&path.metadata()?);
-            let path = path.clone();
-            Ok(Archive { path, version })
+            let located = files::locate(path)?;
+            Ok(Archive {
+                path: path.clone(),
+                version: version(&located.metadata()?),
+                located,
+            })
         };
         let archives: io::Result<Vec<Archive>> = archives.iter().map(archive).collect();
         Ok(Self {
@@ -131,12 +137,17 @@ impl Listing {
             return decode::read(&self.path(index));
         };
         let archive = &self.archives[place.archive as usize];
-        let file = File::open(&archive.path)?;
+        let file = File::open(&archive.located)?;
         if version(&file.metadata()?) != archive.version {
             let reason = "its archive was replaced after it was opened";
             return Err(io::Error::other(reason));
         }
         place.read(&file)
+    }
+
+    /// Visits the images that are files of their own.
+    pub(super) fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
+        (self.places.len()..self.len()).for_each(|index| visit(&self.path(index)));
     }
 
     pub(super) fn name(&self, index: usize) -> &Path {

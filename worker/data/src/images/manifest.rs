@@ -1,7 +1,5 @@
 //! A table that says which image is of which class: `metadata.csv`, `.tsv` or `.jsonl`, as Hugging Face's `imagefolder` reads them.
 
-use std::fs::{self, File};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use convoy_common::document::text_of;
@@ -11,6 +9,7 @@ use super::classes::Classes;
 use super::error::{ImagesError, listed};
 use super::listing::{Found, Listing};
 use super::tables;
+use crate::files;
 
 /// Names of a manifest beside its images.
 pub(super) const NAMES: [&str; 4] = [
@@ -50,7 +49,7 @@ pub(super) struct Row {
 /// The manifest in a folder, if there is one.
 pub(super) fn inside(folder: &Path) -> Option<PathBuf> {
     let paths = NAMES.iter().map(|name| folder.join(name));
-    paths.into_iter().find(|path| path.is_file())
+    paths.into_iter().find(|path| files::is_file(path))
 }
 
 /// All images that it lists, in its order: samples have the numbers of their lines.
@@ -140,9 +139,7 @@ pub(super) fn listed_files(
 }
 
 fn bytes(path: &Path) -> Result<Vec<u8>, ImagesError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MOST_BYTES + 1).read_to_end(&mut bytes));
-    read.map_err(|source| ImagesError::Io {
+    let bytes = files::read(path, MOST_BYTES + 1).map_err(|source| ImagesError::Io {
         path: path.to_path_buf(),
         source,
     })?;
@@ -162,8 +159,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, ImagesError> {
 pub(super) fn find(folder: &Path, file: &str) -> Result<PathBuf, String> {
     let names = [file.to_owned(), file.replace('\\', "/")];
     let mut names = names.into_iter().map(PathBuf::from);
-    let found =
-        names.find(|name| fs::metadata(folder.join(name)).is_ok_and(|found| found.is_file()));
+    let found = names.find(|name| files::is_file(&folder.join(name)));
     found.ok_or_else(|| {
         format!(
             "there is no file {} in {folder:?}; correct its name, or the folder of the manifest",

@@ -5,9 +5,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use convoy_stores::{
-    Environment, Mirror, Remote, RemoteFile, StoreError, file_name, relative_name,
-};
+use convoy_stores::{Environment, Remote, RemoteFile, StoreError, file_name, relative_name};
 
 use super::error::ImagesError;
 use super::folders::{is_image, is_left_behind};
@@ -68,14 +66,6 @@ pub fn remote_files_with(
         files,
         entry,
     })
-}
-
-/// Downloads what is needed of this address. Returns the path on this machine that corresponds to it.
-pub(super) fn download(address: &Path) -> Result<PathBuf, ImagesError> {
-    let found = remote_files(&address.to_string_lossy())?;
-    let mirror = Mirror::new(&found.remote);
-    mirror.fetch(&found.files, |name| is_meant(&found.entry, name))?;
-    Ok(mirror.folder().join(&found.entry))
 }
 
 /// The files of a folder or a pattern, whose names all begin with `start`.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,7 @@ use super::error::ImagesError;
 use super::folders::{is_image, is_left_behind, is_split};
 use super::listing::{Found, Listing, Place};
 use super::manifest;
+use crate::files;
 
 /// Names of the classes, one in a line, beside shards whose labels are numbers.
 pub(super) const CLASSES: &str = "classes.txt";
@@ -72,9 +73,13 @@ pub(super) fn read(
 
 fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
     let file = archive.with_file_name(CLASSES);
-    let Ok(bytes) = fs::read(&file) else {
+    if !files::is_file(&file) {
         return Ok(Vec::new());
-    };
+    }
+    let bytes = files::read(&file, u64::MAX).map_err(|source| ImagesError::Io {
+        path: file.clone(),
+        source,
+    })?;
     let text = text_of(&bytes, &file.display().to_string())?;
     let names = text.trim_end().lines();
     Ok(names.map(|name| name.trim().to_owned()).collect())
@@ -91,7 +96,7 @@ pub(super) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result
     let mut samples: HashMap<PathBuf, usize> = HashMap::new();
     let mut labels = Vec::new();
     for entry in archive.entries_with_seek().map_err(unreadable)? {
-        let mut entry = entry.map_err(unreadable)?;
+        let mut entry = files::advance().and(entry).map_err(unreadable)?;
         let name = entry.path().map_err(unreadable)?.into_owned();
         let mut parts = name.iter().map(OsStr::to_string_lossy);
         if !entry.header().entry_type().is_file() || parts.any(|part| is_left_behind(&part)) {
@@ -147,7 +152,7 @@ pub(super) fn append(
 /// An archive and its length in bytes.
 fn open(path: &Path) -> Result<(Archive<File>, u64), ImagesError> {
     let opened = || {
-        let mut file = File::open(path)?;
+        let mut file = File::open(files::locate(path)?)?;
         let length = file.metadata()?.len();
         let mut beginning = [0; GZIP.len()];
         let read = file.read(&mut beginning)?;

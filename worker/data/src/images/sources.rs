@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::error::{ImagesError, listed};
 use super::folders::{self, Entries};
 use super::manifest;
+use crate::files;
 
 /// Folders around files, as downloads have them.
 const MOST_LEVELS: usize = 4;
@@ -26,10 +27,10 @@ pub(super) enum Source {
 
 /// What of `path` there is.
 pub(super) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError> {
-    if path.is_dir() {
+    if files::is_dir(path) {
         return inside(key, path, 0);
     }
-    let files = match path.exists() {
+    let files = match files::exists(path) {
         true => vec![path.to_path_buf()],
         false => matching(path)?,
     };
@@ -149,7 +150,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if let Some(names) = numbered(&name) {
         let files: Vec<PathBuf> = names.map(|name| folder.join(name)).collect();
-        return match files.iter().find(|file| !file.is_file()) {
+        return match files.iter().find(|file| !files::is_file(file)) {
             Some(missing) => Err(ImagesError::MissingShard {
                 path: missing.clone(),
             }),

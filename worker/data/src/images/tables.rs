@@ -19,6 +19,7 @@ use super::error::{ImagesError, listed};
 use super::listing::{Found, Listing};
 use super::manifest::{self, Row};
 use super::shards;
+use crate::files;
 
 /// Images that are in memory at a time.
 const IMAGES_AT_A_TIME: usize = 16;
@@ -114,7 +115,8 @@ pub(super) fn rows(path: &Path) -> Result<Vec<Row>, ImagesError> {
 
 impl Table {
     fn open(path: &Path) -> Result<Self, ImagesError> {
-        let file = File::open(path).map_err(|source| ImagesError::Io {
+        let file = files::locate(path).and_then(File::open);
+        let file = file.map_err(|source| ImagesError::Io {
             path: path.to_path_buf(),
             source,
         })?;
@@ -215,12 +217,13 @@ impl Table {
     fn unpacked(&self) -> Result<PathBuf, ImagesError> {
         let mut name = self.path.clone().into_os_string();
         name.push(".tar");
-        let archive = PathBuf::from(name);
+        let name = PathBuf::from(name);
+        let archive = files::unpacked(&self.path, &name);
         let io = |source| ImagesError::Io {
             path: self.path.clone(),
             source,
         };
-        let file = File::open(&self.path).map_err(io)?;
+        let file = files::locate(&self.path).and_then(File::open).map_err(io)?;
         // Several workers may start at once. Where files can't be locked, each unpacks it.
         let _ = file.lock();
         let modified = file
@@ -238,7 +241,7 @@ impl Table {
             let dated = unpacked.and_then(|file| file.set_modified(modified));
             dated.map_err(io)?;
         }
-        Ok(archive)
+        Ok(name)
     }
 
     fn unpack(&self, writer: &mut dyn Write) -> Result<(), ParquetError> {
@@ -258,6 +261,7 @@ impl Table {
                 let (mut levels, mut images) = (Vec::new(), Vec::new());
                 let read =
                     reader.read_records(IMAGES_AT_A_TIME, Some(&mut levels), None, &mut images)?;
+                files::advance()?;
                 if read.0 == 0 {
                     break;
                 }

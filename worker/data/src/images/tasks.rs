@@ -27,6 +27,7 @@ use super::{all_names, decode, split};
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
+use crate::files::Files;
 use crate::splits::Splits;
 use crate::transform::Transform;
 use cells::Cell;
@@ -37,6 +38,7 @@ use samples::Samples;
 pub struct TaskDataset {
     task: Task,
     samples: Samples,
+    source: Files,
     names: Arc<[String]>,
     view: View,
     /// For images beside the first.
@@ -62,6 +64,7 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     Ok(splits.into_datasets(|samples| TaskDataset {
         task: task.clone(),
         samples,
+        source: Files::current(),
         names: Arc::clone(&names),
         view: view(),
         normalisation: normalisation.clone(),
@@ -84,6 +87,7 @@ impl TaskDataset {
         let view = View::whole(task.images, input.interpolation, AugmentSpec::default());
         Ok(Self {
             samples: Samples::read(key, path, &task, Some(&model.classes))?.0,
+            source: Files::current(),
             task,
             names: model.classes.as_slice().into(),
             normalisation: Transform::evaluation(view.shape(), &input.mean, &input.std)?,
@@ -259,7 +263,7 @@ impl Dataset for TaskDataset {
                 samples: self.len(),
             });
         }
-        match self.sample(index, draws) {
+        match self.source.scope(|| self.sample(index, draws)) {
             Err(error @ ImagesError::Broken { .. }) if self.on_broken == OnBroken::Skip => {
                 tracing::warn!(%error, "left out");
                 Ok(self.left_out())
@@ -270,6 +274,17 @@ impl Dataset for TaskDataset {
 
     fn label(&self, index: usize) -> Result<Option<u32>, DataError> {
         Ok((index < self.len()).then(|| self.class(index)).flatten())
+    }
+
+    fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
+        if !self.task.without_image {
+            self.samples.files.each_file(visit);
+        }
+        for cell in (0..self.len()).flat_map(|index| self.samples.cells(index)) {
+            if let Cell::File(name) = cell {
+                visit(&self.samples.folder.join(name));
+            }
+        }
     }
 
     /// Over names and all cells: images and masks are not read for it.

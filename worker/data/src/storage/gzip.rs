@@ -27,11 +27,15 @@ const TRAILER_BYTES: u64 = 8;
 /// Large enough that calls cost nothing beside the decompression itself.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The content of a `.gz` file.
-pub(super) fn open_gz(gz: &NamedFile<'_>, content: Content) -> Result<FileBytes, DataError> {
+/// The content of a `.gz` file, which is kept in `plain`.
+pub(super) fn open_gz(
+    gz: &NamedFile<'_>,
+    plain: &Path,
+    content: Content,
+) -> Result<FileBytes, DataError> {
     let plain = NamedFile {
         key: gz.key,
-        path: &gz.path.with_extension(""),
+        path: plain,
     };
     match check_regular(plain.path) {
         Err(FileProblem::Missing) => {
@@ -190,7 +194,7 @@ fn open_decoder(gz: &Path) -> Result<MultiGzDecoder<BufReader<File>>, FileProble
 
 fn read_chunk<'a>(source: &mut impl Read, chunk: &'a mut [u8]) -> Result<&'a [u8], FileProblem> {
     loop {
-        match source.read(chunk) {
+        match crate::files::advance().and_then(|()| source.read(chunk)) {
             Ok(read) => return Ok(&chunk[..read]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(FileProblem::Gzip(error)),

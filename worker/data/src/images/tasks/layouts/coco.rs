@@ -54,7 +54,7 @@ pub(super) fn inside(folder: &Path) -> Option<PathBuf> {
     NAMES
         .iter()
         .map(|name| folder.join(name))
-        .find(|path| path.is_file())
+        .find(|path| crate::files::is_file(path))
 }
 
 /// Images and classes in the order of their ids, as COCO's own tool takes them.

@@ -131,7 +131,7 @@ fn class_names(root: &Path, task: &Task) -> Result<Vec<String>, ImagesError> {
         names
             .iter()
             .map(|name| root.join(name))
-            .find(|file| file.is_file())
+            .find(|file| crate::files::is_file(file))
     };
     if let Some(file) = first(&CLASS_NAMES) {
         return Ok(manifest::text(&file)?
@@ -173,7 +173,7 @@ fn add_column(
             .flat_map(|ending| [(*ending).to_owned(), ending.to_uppercase()]);
         endings
             .map(|ending| folder.join(image).with_extension(ending))
-            .find(|file| table.folder.join(file).is_file())
+            .find(|file| crate::files::is_file(&table.folder.join(file)))
     };
     let files: Vec<Option<PathBuf>> = images.iter().map(file_of).collect();
     let Some(first) = files.iter().flatten().next() else {

@@ -1,0 +1,258 @@
+//! Where readers get their files: from the disk as it is, or from a job's pinned list.
+//!
+//! Readers call the functions of this module in place of `std::fs`. What these do is set for a
+//! thread by [`Files::scope`], as a subscriber is for `tracing`. To pin a data set, it is opened
+//! once while every answer is recorded. Opened from that list later, it has the same samples,
+//! whatever was added to its folders.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use convoy_common::spec::DataSpec;
+use convoy_common::task::Task;
+use convoy_inputs::{EntryKind, PinnedFiles, Progress, entry_name};
+
+use crate::error::DataError;
+use crate::splits::{Splits, open_for};
+
+thread_local! {
+    static CURRENT: RefCell<Files> = RefCell::default();
+}
+
+/// A source of files; by default the disk. Clones are the same one.
+#[derive(Clone, Debug, Default)]
+pub struct Files(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Answers for all paths; while recording, only for those that were downloaded.
+    pinned: Option<PinnedFiles>,
+    /// What was asked of the disk, while recording.
+    seen: Option<Mutex<BTreeMap<Vec<u8>, Seen>>>,
+    /// Where the files lie that readers unpacked, by the names that they gave them.
+    unpacked: Mutex<BTreeMap<PathBuf, PathBuf>>,
+    progress: Arc<Progress>,
+}
+
+/// What a reader found at a path; a later case replaces an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Seen {
+    Folder,
+    Unread,
+    Read,
+}
+
+impl Files {
+    /// The files of a list, or else those on the disk. Work on them counts as `progress`.
+    #[must_use]
+    pub fn new(pinned: Option<PinnedFiles>, progress: Arc<Progress>) -> Self {
+        Self(Arc::new(Shared {
+            pinned,
+            progress,
+            ..Shared::default()
+        }))
+    }
+
+    /// The disk beside what was `downloaded`, with a record of what is asked of it.
+    pub(crate) fn recording(downloaded: PinnedFiles, progress: Arc<Progress>) -> Self {
+        Self(Arc::new(Shared {
+            pinned: Some(downloaded),
+            seen: Some(Mutex::default()),
+            progress,
+            ..Shared::default()
+        }))
+    }
+
+    /// As [`open_for`], from this source. With a list, its paths replace those of `spec`.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn open(
+        &self,
+        spec: &DataSpec,
+        classes: Option<u32>,
+        task: Option<&Task>,
+    ) -> Result<Splits, DataError> {
+        let mut spec = spec.clone();
+        let roots = self
+            .0
+            .pinned
+            .iter()
+            .flat_map(|pinned| &pinned.list().origin().roots);
+        for (location, root) in spec.files.locations_mut().into_iter().zip(roots) {
+            location.clone_from(&root.path);
+        }
+        self.scope(|| open_for(&spec, classes, task))
+    }
+
+    /// The source of this thread.
+    pub(crate) fn current() -> Self {
+        CURRENT.with_borrow(Self::clone)
+    }
+
+    /// Makes this the source of the thread while `work` runs.
+    pub(crate) fn scope<T>(&self, work: impl FnOnce() -> T) -> T {
+        struct Restore(Files);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                CURRENT.with_borrow_mut(|current| std::mem::swap(current, &mut self.0));
+            }
+        }
+        let _restore = Restore(CURRENT.replace(self.clone()));
+        work()
+    }
+
+    /// Whether addresses have yet to be downloaded.
+    pub(crate) fn is_disk(&self) -> bool {
+        self.0.pinned.is_none()
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.0.progress
+    }
+
+    /// Adds to the record, if there is one and `path` is on the disk.
+    pub(crate) fn note(&self, path: &Path, how: Seen) {
+        if let Some(seen) = self.0.seen.as_ref().filter(|_| path.is_absolute()) {
+            let mut seen = locked(seen);
+            let known = seen.entry(entry_name(path)).or_insert(how);
+            *known = how.max(*known);
+        }
+    }
+
+    pub(crate) fn take_record(&self) -> BTreeMap<Vec<u8>, Seen> {
+        let seen = self.0.seen.as_ref();
+        seen.map_or_else(BTreeMap::new, |seen| std::mem::take(&mut *locked(seen)))
+    }
+
+    /// The list that answers for `path`. Names of downloads are not absolute.
+    fn list_for(&self, path: &Path) -> Option<&PinnedFiles> {
+        let _ = self.0.progress.advance(0);
+        let is_recorded = self.0.seen.is_some() && path.is_absolute();
+        self.0.pinned.as_ref().filter(|_| !is_recorded)
+    }
+}
+
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Counts as progress of a long loop.
+///
+/// # Errors
+/// If the work was cancelled.
+pub(crate) fn advance() -> io::Result<()> {
+    CURRENT.with_borrow(|files| files.progress().advance(0).map_err(io::Error::other))
+}
+
+pub(crate) fn is_dir(path: &Path) -> bool {
+    look(path) == Some(Seen::Folder)
+}
+
+pub(crate) fn is_file(path: &Path) -> bool {
+    look(path) == Some(Seen::Unread)
+}
+
+pub(crate) fn exists(path: &Path) -> bool {
+    look(path).is_some() || (Files::current().is_disk() && path.exists())
+}
+
+/// A folder or a regular file.
+fn look(path: &Path) -> Option<Seen> {
+    let files = Files::current();
+    if let Some(pinned) = files.list_for(path) {
+        let is_folder = pinned.list().find(path)? == EntryKind::Folder;
+        return Some(if is_folder {
+            Seen::Folder
+        } else {
+            Seen::Unread
+        });
+    }
+    let found = fs::metadata(path).ok()?;
+    let seen = match found.is_dir() {
+        true => Seen::Folder,
+        false => found.is_file().then_some(Seen::Unread)?,
+    };
+    files.note(path, seen);
+    Some(seen)
+}
+
+/// Those names in `folder` that `keep` accepts, each with whether it is a folder.
+pub(crate) fn entries(
+    folder: &Path,
+    keep: impl Fn(&Path, bool) -> bool,
+) -> io::Result<Vec<(PathBuf, bool)>> {
+    let files = Files::current();
+    advance()?;
+    if let Some(pinned) = files.list_for(folder) {
+        if !is_dir(folder) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let children = pinned.list().children(folder).into_iter();
+        return Ok(children
+            .filter(|(name, is_folder)| keep(name, *is_folder))
+            .collect());
+    }
+    let mut kept = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let (name, kind) = (PathBuf::from(entry.file_name()), entry.file_type()?);
+        let is_folder = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
+        if keep(&name, is_folder) {
+            let how = if is_folder {
+                Seen::Folder
+            } else {
+                Seen::Unread
+            };
+            files.note(&folder.join(&name), how);
+            kept.push((name, is_folder));
+        }
+        let _ = files.progress().advance(0);
+    }
+    files.note(folder, Seen::Folder);
+    Ok(kept)
+}
+
+/// Where a file is opened that is mapped or read in parts.
+pub(crate) fn locate(path: &Path) -> io::Result<PathBuf> {
+    let files = Files::current();
+    if let Some(unpacked) = locked(&files.0.unpacked).get(path) {
+        return Ok(unpacked.clone());
+    }
+    if let Some(pinned) = files.list_for(path) {
+        return pinned.locate(path);
+    }
+    if path.is_file() {
+        files.note(path, Seen::Read);
+    }
+    Ok(path.to_path_buf())
+}
+
+/// Where to keep what is decompressed from `source`. From now on it has the name `beside`.
+pub(crate) fn unpacked(source: &Path, beside: &Path) -> PathBuf {
+    let files = Files::current();
+    let path = match files.list_for(source) {
+        Some(pinned) => pinned.unpacked(source, beside),
+        None => beside.to_path_buf(),
+    };
+    locked(&files.0.unpacked).insert(beside.to_path_buf(), path.clone());
+    path
+}
+
+/// All bytes of a file, or the first `max_bytes` of a longer one.
+pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    let files = Files::current();
+    if let Some(pinned) = files.list_for(path) {
+        return pinned.read(path, max_bytes);
+    }
+    let file = File::open(path)?;
+    let length = file.metadata()?.len().min(max_bytes);
+    let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
+    file.take(max_bytes).read_to_end(&mut bytes)?;
+    files.note(path, Seen::Read);
+    Ok(bytes)
+}

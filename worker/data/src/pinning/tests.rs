@@ -1,0 +1,200 @@
+use std::fs;
+
+use convoy_common::spec::{DataFiles, ImagesSpec};
+use convoy_inputs::Intake;
+use image::{GrayImage, Luma};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::*;
+use crate::synthetic::{FileCompression, SyntheticDataset};
+use crate::{Splits, open_for};
+
+const SPEC: &str = include_str!("../../../../deploy/examples/fashion-mnist.toml");
+
+struct Folder(TempDir);
+
+impl Folder {
+    /// With an image of its own in each of these files, unless they are text.
+    fn new(files: &[(&str, &str)]) -> Self {
+        let folder = Self(TempDir::new().unwrap());
+        for (value, (name, text)) in (0..).zip(files) {
+            folder.write(name, text, value);
+        }
+        folder
+    }
+
+    fn write(&self, name: &str, text: &str, value: u8) {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        let pixel = |x, y| Luma([u8::from(x + y > u32::from(value))]);
+        match text {
+            "" => GrayImage::from_fn(16, 16, pixel).save(path).unwrap(),
+            text => fs::write(path, text).unwrap(),
+        }
+    }
+
+    fn list(&self, spec: &JobSpec, task: Option<&Task>, delivery: Delivery) -> FileList {
+        let (source, stamps) = (DataSource::new(spec, self.0.path()), Stamps::default());
+        let listed = source.list(task, delivery, &self.store(), &stamps, &Arc::default());
+        listed.unwrap().list
+    }
+
+    fn store(&self) -> Store {
+        Store::new(self.0.path().join(".store"), None)
+    }
+
+    fn open(&self, list: FileList, spec: &JobSpec, task: Option<&Task>) -> Splits {
+        let pinned = PinnedFiles::new(list, self.store(), self.0.path().into());
+        let files = Files::new(Some(pinned), Arc::default());
+        files.open(&spec.data, None, task).unwrap()
+    }
+
+    fn as_it_is(&self, spec: &JobSpec, task: Option<&Task>) -> Splits {
+        let mut spec = spec.clone();
+        spec.resolve_paths(self.0.path());
+        open_for(&spec.data, None, task).unwrap()
+    }
+}
+
+fn spec(train: &str) -> JobSpec {
+    let mut spec = JobSpec::parse(SPEC, "job.toml").unwrap();
+    spec.model.classes = None;
+    spec.data.files = DataFiles::Images(ImagesSpec {
+        image_size: Some(8),
+        ..ImagesSpec::new(train.into(), Some(train.into()))
+    });
+    spec
+}
+
+fn task(target: serde_json::Value) -> Task {
+    Task {
+        images: [1, 8, 8],
+        classes: 2,
+        ..serde_json::from_value(json!({ "targets": [target] })).unwrap()
+    }
+}
+
+fn everything(splits: &Splits) -> String {
+    let samples = (0..splits.train.len()).map(|index| splits.train.get(index, None).unwrap());
+    let names = splits.train.class_names();
+    format!(
+        "{} {names:?} {:?}",
+        splits.fingerprint(),
+        Vec::from_iter(samples)
+    )
+}
+
+/// Uploads the data, deletes them, and reads them from the store of another machine.
+#[track_caller]
+fn assert_travels(here: Folder, spec: &JobSpec, task: Option<&Task>, files: u64) {
+    let expected = everything(&here.as_it_is(spec, task));
+    let upload = PinnedFiles::at_origin(here.list(spec, task, Delivery::Upload), here.store());
+    let (there, list, progress) = (Folder::new(&[]), upload.list(), Progress::default());
+    assert_eq!(list.totals().0, files, "{list:?}");
+    let claim = there.store().claim(list.id()).unwrap();
+    let wanted = claim.reserve(list, &list.stored(), &progress).unwrap();
+    let mut batches = Vec::new();
+    upload.send(&wanted, |batch| {
+        batches.push(batch);
+        true
+    });
+    Intake::new(&claim)
+        .unwrap()
+        .receive(list, wanted, batches, &progress)
+        .unwrap();
+    drop(here);
+    let list = there.store().list(&list.id()).unwrap().unwrap();
+    assert_eq!(everything(&there.open(list, spec, task)), expected);
+}
+
+#[test]
+fn class_folders_and_manifests_travel_with_just_the_files_that_are_read() {
+    let files = [
+        ("set/wrap/a/1.png", ""),
+        ("set/wrap/b/deep/2.png", ""),
+        ("set/wrap/b/notes.txt", "private"),
+        (
+            "lists/train.csv",
+            "file_name,label\n../set/wrap/a/1.png,x\n./own.png,y\n",
+        ),
+        ("lists/own.png", ""),
+        ("lists/unlisted.png", ""),
+    ];
+    assert_travels(Folder::new(&files), &spec("set"), None, 2);
+    assert_travels(Folder::new(&files), &spec("lists/train.csv"), None, 3);
+}
+
+#[test]
+fn masks_boxes_and_class_names_beside_the_images_travel_too() {
+    let coco = r#"{"images": [{"id": 7, "file_name": "a.png"}], "categories": [{"id": 1, "name": "cell"}],
+        "annotations": [{"image_id": 7, "category_id": 1, "bbox": [2, 1, 9, 6]}]}"#;
+    let files = [
+        ("set/images/train/a.png", ""),
+        ("set/images/val/b.png", ""),
+        ("set/masks/train/a.png", ""),
+        ("set/labels/train/a.txt", "0 0.5 0.5 0.4 0.4\n"),
+        ("set/data.yaml", "names: [cell, dust]\n"),
+        ("set/annotations/instances_train.json", coco),
+    ];
+    let mask = task(json!({"name": "mask", "kind": "mask"}));
+    let boxes = task(json!({"name": "labels", "kind": "boxes", "length": 1, "nms_iou": 0.5}));
+    for (path, task, count) in [
+        ("set/images/train", &mask, 2),
+        ("set/images/train", &boxes, 3),
+        ("set/annotations/instances_train.json", &boxes, 2),
+    ] {
+        assert_travels(Folder::new(&files), &spec(path), Some(task), count);
+    }
+}
+
+#[test]
+fn archives_and_compressed_files_travel_and_are_unpacked_in_the_store() {
+    let here = Folder::new(&[("set/a/1.png", ""), ("set/b/2.png", "")]);
+    let packing = crate::Packing {
+        shard_bytes: 1,
+        longest_side: None,
+    };
+    let path = |name| here.0.path().join(name);
+    crate::pack(&path("set"), &path("packed"), packing, &|| ()).unwrap();
+    assert_travels(here, &spec("packed/train-*.tar"), None, 3);
+
+    let here = Folder::new(&[]);
+    let idx = SyntheticDataset {
+        train_samples: 4,
+        test_samples: 4,
+        side_px: 8,
+        classes: 2,
+        seed: 1,
+        compression: FileCompression::Gzip,
+    };
+    let mut spec = spec("");
+    spec.data = idx.write(here.0.path()).unwrap().data_spec();
+    assert_travels(here, &spec, None, 4);
+
+    let here = Folder::new(&[]);
+    let table = include_str!("../../testdata/images.hex")
+        .split_whitespace()
+        .collect::<String>();
+    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
+    let table: Vec<u8> = table.as_bytes().chunks(2).map(byte).collect();
+    fs::write(here.0.path().join("train.parquet"), table).unwrap();
+    assert_travels(here, &self::spec("train.parquet"), None, 1);
+}
+
+#[test]
+fn pinned_data_ignore_added_files_and_refuse_changed_ones_also_after_a_move() {
+    let files = [("set/a/1.png", ""), ("set/b/2.png", "")];
+    let (first, spec) = (Folder::new(&files), spec("set"));
+    let expected = everything(&first.as_it_is(&spec, None));
+    let list = first.list(&spec, None, Delivery::InPlace);
+    drop(first);
+    let moved = Folder::new(&files);
+    moved.write("set/a/0.png", "", 5);
+    moved.write("set/new class/3.png", "", 6);
+    let splits = moved.open(list, &spec, None);
+    assert_eq!(everything(&splits), expected);
+    moved.write("set/b/2.png", "", 7);
+    let error = splits.train.get(1, None).unwrap_err().to_string();
+    assert!(error.contains("b/2.png\": it has changed since"), "{error}");
+}
