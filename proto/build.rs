@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         [
             "convoy.proto",
             "cluster.proto",
+            "inputs.proto",
             "networks.proto",
             "nodes.proto",
             "chaos.proto",

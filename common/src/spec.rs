@@ -29,6 +29,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::{self, file_path};
+use crate::inputs::{InputKind, Pins};
 use crate::limits::{MAX_DATA_SHARDS, MAX_KEPT_CHECKPOINTS};
 
 pub use crate::document::{DocumentErrors as SpecErrors, Place, Problem};
@@ -96,6 +97,12 @@ pub struct JobSpec {
     #[serde(default)]
     #[garde(skip)]
     pub env: BTreeMap<String, String>,
+    /// What `convoy submit` has put into the stores of nodes; not a key of the TOML file. Agents of
+    /// older builds refuse a spec with it, and so never train on other files of the same names.
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    #[schemars(skip)]
+    #[garde(skip)]
+    pub inputs: Pins,
 }
 
 /// There is no weight for each class.
@@ -192,6 +199,17 @@ impl JobSpec {
         self.training
             .data_shards
             .unwrap_or(self.elastic.max_workers)
+    }
+
+    /// The inputs that it has, in staging order.
+    #[must_use]
+    pub fn input_kinds(&self) -> Vec<InputKind> {
+        let has = |kind: &InputKind| match kind {
+            InputKind::Network => self.model.file.is_some(),
+            InputKind::Weights => self.model.init.is_some(),
+            InputKind::Data => true,
+        };
+        InputKind::ALL.into_iter().filter(has).collect()
     }
 
     /// The network for data of so many classes.

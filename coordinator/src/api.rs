@@ -14,6 +14,7 @@ mod networks;
 mod nodes;
 mod session;
 pub mod simulation;
+mod tunnels;
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -34,6 +35,7 @@ use convoy_proto::v1::coordinators_server::CoordinatorsServer;
 use convoy_proto::v1::jobs_server::{Jobs, JobsServer};
 use convoy_proto::v1::networks_server::NetworksServer;
 use convoy_proto::v1::nodes_server::NodesServer;
+use convoy_proto::v1::tunnels_server::TunnelsServer;
 use convoy_proto::v1::workers_server::WorkersServer;
 use convoy_wire::redirect::Redirect;
 use futures::stream;
@@ -52,6 +54,7 @@ use crate::replication::{Directory, MAX_DELIVERY_BYTES, RaftService, ReplicaHand
 
 use events::Source;
 use networks::Shelf;
+use tunnels::TunnelService;
 
 /// A peer that vanished without a word is noticed after both together.
 const PING_PERIOD: Duration = Duration::from_secs(5);
@@ -118,6 +121,7 @@ pub(crate) async fn serve(
         .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(BackupsServer::new(api.clone()))
+        .add_service(TunnelsServer::new(TunnelService::new(api.clone())))
         .add_service(ChaosServer::new(api.clone()))
         .add_service(CoordinatorsServer::new(api.clone()))
         .add_service(RaftServer::new(raft).max_decoding_message_size(MAX_DELIVERY_BYTES))

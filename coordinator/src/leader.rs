@@ -16,6 +16,7 @@ mod coordinators;
 mod copies;
 mod decide;
 mod event;
+mod inputs;
 mod jobs;
 mod leadership;
 mod log_events;
@@ -57,6 +58,7 @@ pub(crate) use event::{
     DesiredWorker, Detached, Event, JobOrder, KnownCoordinators, Note, ReplaceProgress, Reply,
     SliceWritten, Submission, WireLoad, WorkerAttach, WorkerDirective, WorkerHello, WorkerReport,
 };
+use inputs::Inputs;
 use jobs::LiveJob;
 pub(crate) use jobs::{Activity, ShardComputed, StateHeld, SwitchReport};
 use leadership::Leadership;
@@ -87,6 +89,8 @@ pub(crate) struct Leader<L> {
     copies: Copies,
     /// Which agents were asked for checkpoints after a recovery.
     searches: Searches,
+    /// Who holds and fetches which input.
+    inputs: Inputs,
     /// What clients wait for.
     clients: Clients,
     /// What watchers of jobs see.
@@ -167,6 +171,7 @@ impl<L: Log> Leader<L> {
             jobs: BTreeMap::new(),
             copies: Copies::default(),
             searches: Searches::default(),
+            inputs: Inputs::default(),
             clients: Clients::default(),
             views: Views::default(),
             newest_event,

@@ -202,7 +202,7 @@ impl Coordinators {
         self.launch(id, &[]);
     }
 
-    fn launch(&mut self, id: u64, more: &[&str]) {
+    pub(crate) fn launch(&mut self, id: u64, more: &[&str]) {
         let mut command = self.command(id);
         command.args(more).stderr(append(&self.log_path(id)));
         let before = self.running.insert(id, command.spawn().unwrap());

@@ -7,6 +7,7 @@ mod hosted;
 pub mod linearizability;
 mod network;
 pub mod random;
+mod site;
 mod thread;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use tempfile::TempDir;
 pub use daemon::Daemon;
 pub use hosted::{AGENTS, COORDINATORS, HostedCluster};
 pub use network::{Host, Network};
+pub use site::Site;
 pub use thread::ThreadHolder;
 
 /// Only a hang takes so long.

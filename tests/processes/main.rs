@@ -15,6 +15,7 @@ mod gallery;
 mod hardware;
 mod hosts;
 mod images;
+mod inputs;
 mod installed;
 mod leaders;
 mod linearizability;
@@ -70,12 +71,13 @@ fn refused(bench: &Bench, ended: &Ended, words: &[&str]) {
     assert!(left.is_empty(), "{left:?} are left:\n{}", ended.text);
 }
 
-/// The summary, and below `--work-dir` logs, curves, their owner and the spec that workers read.
+/// The summary, and below `--work-dir` logs, curves, their owner, the spec that workers read and the input store.
 fn may_be_left(file: &Path) -> bool {
     let is_log = || file.extension().is_some_and(|extension| extension == "log");
     let name = file.file_name().unwrap_or_default();
     let is_curve = name.to_string_lossy().contains("tfevents");
     let is_own = name == "spec.json" || name == convoy_checkpoint::OWNER_FILE;
     file == Path::new("summary.json")
+        || file.starts_with("work/.inputs")
         || (file.starts_with("work") && (is_log() || is_curve || is_own))
 }

@@ -173,22 +173,23 @@ fn a_node_that_is_cut_off_is_lost_with_a_reason_its_job_goes_on_without_it_and_t
 }
 
 #[test]
-fn hosts_with_different_data_are_told_apart() {
+fn hosts_with_different_data_train_on_those_of_one_and_the_other_names_the_files() {
     let Some(cluster) = HostedCluster::start() else {
         return;
     };
     dataset(&cluster.data(AGENT), IMAGES + 8);
     let id = cluster.submit(BYSTANDER, 1);
-    let failed = ended(&cluster, &id);
-    assert_eq!(state(&failed), "failed");
-    let told = reason(&failed);
-    let beginning = format!(
-        "worker 0 on node gpu-03 and worker 1 on node gpu-04 of job {id} train on different data: "
+    let finished = ended(&cluster, &id);
+    assert_eq!(state(&finished), "finished", "{}", reason(&finished));
+    let logs = cluster.logs().into_iter();
+    let logs: String = logs
+        .map(|(_, log)| String::from_utf8_lossy(&log).into_owned())
+        .collect();
+    let named = logs
+        .lines()
+        .find(|line| line.contains("are not as the job pinned them"));
+    assert!(
+        named.is_some_and(|line| line.contains("train-images-idx3-ubyte")),
+        "{logs}"
     );
-    assert!(told.starts_with(&beginning), "{told}");
-    for images in [IMAGES, IMAGES + 8] {
-        let fingerprint = format!("{images} training and 40 test samples with index hash ");
-        assert!(told.contains(&fingerprint), "{told}");
-    }
-    assert!(told.ends_with("; give all nodes the same files"), "{told}");
 }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
@@ -101,8 +101,6 @@ pub(crate) struct Work {
     pub(crate) coordinators: Endpoints,
     pub(crate) me: WorkerRef,
     pub(crate) spec: JobSpec,
-    /// The job's own on this node.
-    pub(crate) folder: PathBuf,
     /// Where other workers are told to connect to.
     pub(crate) advertised_host: IpAddr,
     /// Where the ring listens.
@@ -165,10 +163,6 @@ impl Arguments {
             coordinators,
             me,
             spec: read_spec(&spec_file)?,
-            folder: spec_file
-                .parent()
-                .map(Path::to_path_buf)
-                .unwrap_or_default(),
             advertised_host: self.advertised_host,
             listen_host,
             data_ports: self.data_ports.unwrap_or(0..=0),

@@ -15,7 +15,7 @@ use convoy_wire as words;
 use crate::replica::{Checkpoint, ClassResult, EpochEnd, Evaluated, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_computed, state_held};
-pub(crate) use progress::{liveness, progress, unwritten};
+pub(crate) use progress::{liveness, loading, progress, unwritten};
 
 /// `checkpoints` is where this worker finds those of all jobs: another node may have them elsewhere.
 pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Result<Checkpoint> {

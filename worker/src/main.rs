@@ -9,7 +9,6 @@ mod check;
 mod convert;
 mod door;
 mod line;
-mod network;
 mod out_of_memory;
 mod predict;
 mod replica;
@@ -49,7 +48,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Mode::Check(processor) => check::check(processor),
         Mode::Bench(command) => bench::run(&command),
         Mode::Predict(arguments) => predict::serve(&arguments),
-        Mode::Work(mut work) => {
+        Mode::Work(work) => {
             let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
             label.set(format!("worker {}", work.me.worker));
             out_of_memory::watch_panics();
@@ -60,7 +59,6 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
                 .enable_all()
                 .build()
                 .context("could not start the runtime of the session")?;
-            network::fetch(&mut work, &runtime)?;
             runtime.block_on(session::run(*work, ends, &label))
         }
     }

@@ -1,6 +1,7 @@
 //! The session with the coordinator: directives in, membership decides, the replica performs, reports out.
 
 mod groups;
+mod loading;
 mod perform;
 
 use std::net::SocketAddr;
@@ -30,6 +31,7 @@ use crate::door::Door;
 use crate::replica::{Checkpoint, Event, Liveness, Outlets, Progress, Replica};
 use crate::room::Unwritten;
 use groups::Place;
+use loading::Loading;
 
 /// Training goes on without a coordinator. How long that makes sense is for the agent to say, which ends this process.
 const REACH_LIMIT: Duration = Duration::from_secs(3600);
@@ -58,6 +60,7 @@ pub(crate) async fn run(
     mut ends: mpsc::UnboundedReceiver<EndSignal>,
     label: &Label,
 ) -> anyhow::Result<()> {
+    let (files, loading) = Loading::start()?;
     let mut listener =
         RingListener::bind_within(work.listen_host, work.data_ports.clone(), &work.access)
             .context("cannot listen for other workers")?;
@@ -72,13 +75,7 @@ pub(crate) async fn run(
         .as_ref()
         .map_or(listener.local_addr().port(), |door| door.port);
     let data_address = SocketAddr::new(work.advertised_host, port);
-    let hello = v1::WorkerHello {
-        protocol_version: PROTOCOL_VERSION,
-        build: BUILD.to_owned(),
-        worker: Some(words::worker_ref(&work.me)),
-        pid: std::process::id(),
-        data_address: data_address.to_string(),
-    };
+    let hello = hello(&work.me, data_address);
     let mut link = Link::<WorkerSide>::start(work.coordinators.clone(), hello, REACH_LIMIT);
     let reporter = tokio::select! {
         opened = first_session(&mut link) => opened?,
@@ -89,7 +86,7 @@ pub(crate) async fn run(
     };
     let membership = Membership::new(work.me.clone());
     let checkpoints = work.spec.checkpoints.folder.clone();
-    let (replica, outlets) = Replica::start(work.spec, work.me, listener, work.processor)
+    let (replica, outlets) = Replica::start(work.spec, files, work.me, listener, work.processor)
         .context("could not start the replica")?;
     let Outlets {
         events,
@@ -109,12 +106,23 @@ pub(crate) async fn run(
         reporter,
         sent: SentReports::default(),
         dataset: None,
+        loading,
         label,
         running: Place::default(),
         next: Place::default(),
     };
     let end = worker.work(&mut link, events, ends).await?;
     worker.finish(end, link).await
+}
+
+fn hello(me: &convoy_common::ids::WorkerRef, data_address: SocketAddr) -> v1::WorkerHello {
+    v1::WorkerHello {
+        protocol_version: PROTOCOL_VERSION,
+        build: BUILD.to_owned(),
+        worker: Some(words::worker_ref(me)),
+        pid: std::process::id(),
+        data_address: data_address.to_string(),
+    }
 }
 
 async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<WorkerSide>> {
@@ -152,6 +160,7 @@ struct Worker<'a> {
     sent: SentReports,
     /// What was loaded.
     dataset: Option<v1::DatasetFingerprint>,
+    loading: Loading,
     label: &'a Label,
     /// In the group that stands or is being built.
     running: Place,
@@ -170,23 +179,26 @@ impl Worker<'_> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let flow = tokio::select! {
-                event = link.next() => self.link_event(event).await?,
-                event = events.recv() => match event {
-                    Some(event) => self.event(event).await,
-                    None => ControlFlow::Break(End::Failed { reason: "the replica thread ended".to_owned() }),
-                },
-                _ = ticks.tick() => {
-                    self.report_progress().await;
-                    self.report_liveness().await;
-                    self.report_unwritten().await;
-                    ControlFlow::Continue(())
-                }
-                Some(written) = self.manifests.join_next() => match written {
-                    Ok(written) => self.manifest_written(written).await,
-                    Err(error) => ControlFlow::Break(End::Failed { reason: format!("a manifest was not written: {error}") }),
-                },
-                Some(signal) = ends.recv() => ControlFlow::Break(End::Terminated(signal)),
-            };
+                            event = link.next() => self.link_event(event).await?,
+                            event = events.recv() => match event {
+                                Some(event) => self.event(event).await,
+                                None => ControlFlow::Break(End::Failed { reason: "the replica thread ended".to_owned() }),
+                            },
+                            _ = ticks.tick() => {
+                                self.report_progress().await;
+                                self.report_liveness().await;
+                                self.report_unwritten().await;
+                                if self.dataset.is_none() && self.loading.has_moved() {
+             self.send(convert::loading()).await;
+            }
+                                ControlFlow::Continue(())
+                            }
+                            Some(written) = self.manifests.join_next() => match written {
+                                Ok(written) => self.manifest_written(written).await,
+                                Err(error) => ControlFlow::Break(End::Failed { reason: format!("a manifest was not written: {error}") }),
+                            },
+                            Some(signal) = ends.recv() => ControlFlow::Break(End::Terminated(signal)),
+                        };
             if let ControlFlow::Break(end) = flow {
                 return Ok(end);
             }

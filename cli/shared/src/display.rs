@@ -10,6 +10,8 @@ mod narrator;
 mod pace;
 mod progress;
 mod screen;
+mod transfer;
 
 pub use closing::{closing_rows, plain_table, table};
 pub use screen::Screen;
+pub use transfer::TransferBar;

@@ -8,6 +8,7 @@ pub mod clusters;
 pub mod display;
 pub mod failure;
 pub mod goodput;
+pub mod inputs;
 mod interrupt;
 pub mod moment;
 pub mod result_file;

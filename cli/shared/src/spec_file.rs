@@ -1,13 +1,16 @@
 //! Whether the data that a job spec names can be trained on, and whether two specs mean the same run.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_common::partition::EpochPlan;
-use convoy_common::spec::{DataSpec, JobSpec, ModelSpec};
-use convoy_data::{ImageShape, Splits, Transform};
+use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, is_remote};
+use convoy_data::{Files, ImageShape, Splits, Transform};
 use convoy_files::sha256_of;
+use convoy_inputs::Store;
 
+use crate::display::TransferBar;
 use crate::words::grouped;
 
 /// How much work the data of a spec makes.
@@ -79,10 +82,24 @@ pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<N
     Ok(Some(NetworkToSend { path, sha256 }))
 }
 
+/// The folder of the store that [`open_data`] downloads the data of `spec` into, if it does.
+#[must_use]
+pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
+    let is_downloaded = spec
+        .data
+        .files
+        .locations()
+        .iter()
+        .any(|path| is_remote(path));
+    is_downloaded.then(|| Store::for_user().folder().to_path_buf())
+}
+
 /// With the inputs and targets that the network declares.
 pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
     let task = convoy_network::task_of(model).context("model.file can't be used")?;
-    Ok(convoy_data::open_for(data, model.classes, task.as_ref())?)
+    let bar = TransferBar::start(false);
+    let files = Files::new(None, Arc::clone(bar.progress()));
+    Ok(files.open(data, model.classes, task.as_ref())?)
 }
 
 /// Opens both splits, checks everything but the pixels, also against the network, and cuts the epochs.

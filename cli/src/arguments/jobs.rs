@@ -11,11 +11,15 @@ use super::{ListForm, OutputForm};
 
 #[derive(Debug, Args)]
 pub(crate) struct SubmitArguments {
-    /// The job spec, a TOML file; its relative paths start from the work folder of each node.
+    /// The job spec, a TOML file. Its relative paths start from the work folder of each node; data and weights that no node has are
+    /// uploaded from beside the spec.
     pub(crate) spec: PathBuf,
     /// Number of workers.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) workers: u32,
+    /// Upload the data and weights of this machine also if the nodes have files under the same paths.
+    #[arg(long)]
+    pub(crate) upload: bool,
     /// Follow the job to its end, with the exit codes of `convoy run`; Ctrl-C cancels it.
     #[arg(long)]
     pub(crate) wait: bool,

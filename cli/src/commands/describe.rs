@@ -103,6 +103,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         let (step, places) = (grouped(checkpoint.step), places(checkpoint));
         rows.push(("checkpoint", format!("after step {step}: {places}")));
     }
+    rows.extend(job.inputs.iter().map(|one| ("input", input(one))));
     rows.extend(job.straggler.iter().map(|slow| ("slow", straggler(slow))));
     for barred in &job.barred_nodes {
         let (node, reason) = (printable(&barred.node), lines(&barred.reason));
@@ -114,6 +115,14 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         rows.push(("note", format!("{}: {}", printable(key), lines(value))));
     }
     rows
+}
+
+fn input(convoy_status::Input { kind, id, nodes }: &convoy_status::Input) -> String {
+    let holders = match nodes.is_empty() {
+        true => "on no live node".to_owned(),
+        false => format!("on {}", nodes.join(", ")),
+    };
+    printable(&format!("{kind} {id:.12}, {holders}"))
 }
 
 /// When it was submitted, how long it waited, and for how long it trained.

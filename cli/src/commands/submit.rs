@@ -1,34 +1,40 @@
 //! `convoy submit`: a job for a cluster that runs already.
 
 use std::env::current_dir;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context;
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
-use convoy_cli::spec_file::pin_network;
-use convoy_client::{Caller, JobsClient, keep_network};
+use convoy_cli::inputs::Shipping;
+use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::spec::{JobSpec, check_message};
-use convoy_network::NetworkFile;
-use convoy_output::answer;
+use convoy_output::{answer, notice};
 
 use super::block_on;
 use crate::arguments::SubmitArguments;
 use crate::run::{Run, WorkersAt, conclude};
 
-/// Checks the spec, except for what only a node can know, hands it over, prints the job's id and, if asked to, follows it.
+/// Checks the spec, except for what only a node can know, uploads what only this machine has, hands the job over, prints the job's id and, if asked to, follows it.
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let mut spec: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
     spec.check_workers(arguments.workers)?;
+    let folder = convoy_documents::folder_of(&arguments.spec)?;
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::of(caller.clone());
     block_on(async {
-        send_network(&mut spec, &arguments.spec, &caller).await?;
+        let shipping = Shipping {
+            caller: &caller,
+            folder: &folder,
+            always_uploads: arguments.upload,
+            plain: arguments.plain,
+            say: &|line| notice(line),
+        };
+        shipping.ship(&mut spec).await?;
         let spec_json = spec.to_json()?;
         // As many as one agent may be told to run.
         check_message(&spec_json, arguments.workers.min(MAX_SLOTS))?;
@@ -41,17 +47,6 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             Some(interrupts) => follow(jobs, job, interrupts, arguments.plain, started).await,
         }
     })
-}
-
-/// Has the coordinators keep the file of a network of the user's own, which lies here and not on the nodes.
-async fn send_network(spec: &mut JobSpec, spec_file: &Path, caller: &Caller) -> anyhow::Result<()> {
-    let folder = spec_file.parent().unwrap_or(Path::new("."));
-    if let Some(network) = pin_network(spec, folder)? {
-        NetworkFile::open(&network.path).context("model.file can't be used")?;
-        let kept = keep_network(caller, &network.path, &network.sha256).await;
-        kept.context("model.file could not be sent to the coordinators")?;
-    }
-    Ok(())
 }
 
 async fn follow(

@@ -33,6 +33,8 @@ pub(crate) struct AgentCommand<'a> {
     pub(crate) work_dir: &'a Path,
     /// Where relative paths of the job's spec start. Absolute.
     pub(crate) specs_from: &'a Path,
+    /// The input store, if not its own: the one that has downloaded the data.
+    pub(crate) input_dir: Option<PathBuf>,
     /// Its own log; its folder exists.
     pub(crate) log: PathBuf,
 }
@@ -63,6 +65,9 @@ impl LocalAgent {
             .arg("--untried")
             .stdout(output)
             .stderr(errors);
+        if let Some(folder) = &command.input_dir {
+            process.env("CONVOY_CACHE", folder);
+        }
         if command.gpus {
             process.arg("--gpus");
         }

@@ -151,6 +151,7 @@ async fn with_coordinator(
         gpus: checked.gpus,
         work_dir: &checked.work_dir,
         specs_from: &checked.specs_from,
+        input_dir: spec_file::download_store(&checked.spec),
         log: logs.join("agent.log"),
     })
     .context("cannot start the agent")?;

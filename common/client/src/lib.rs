@@ -20,6 +20,7 @@ mod endpoints;
 mod error;
 mod events;
 mod find;
+pub mod inputs;
 mod jobs;
 mod link;
 mod logs;

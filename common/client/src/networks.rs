@@ -1,4 +1,4 @@
-//! Files of users' networks, on their way to the coordinators and from there to workers.
+//! Files of users' networks where no input store can take them: to the coordinators, and from there to agents.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

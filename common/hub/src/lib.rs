@@ -5,6 +5,7 @@
 mod cache;
 mod download;
 mod error;
+mod input;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use http::HeaderMap;
 use cache::{Cache, Repository, is_commit, is_hexadecimal};
 
 pub use error::HubError;
+pub use input::{for_job, pinned_file};
 
 /// The largest ResNet has 0.25 GB.
 const MAX_BYTES: u64 = 8 << 30;

@@ -24,6 +24,9 @@ const HOUR_S: u64 = 3_600;
 /// More than any machine has.
 const MAX_MEMORY_MIB: u64 = 1 << 24;
 
+/// More than any disk has.
+const MAX_INPUT_MB: u64 = 1 << 40;
+
 /// How the agent of a node runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
@@ -59,7 +62,7 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(skip)]
     pub data_port_range: Option<[u16; 2]>,
-    /// Port on which other nodes read the checkpoints that they copy from here, at the address of the workers. Default: any free port.
+    /// Port on which other nodes read checkpoints and inputs from here, and `convoy submit` uploads, at the address of the workers. Default: any free port.
     #[serde(default)]
     #[garde(skip)]
     pub copy_port: u16,
@@ -76,6 +79,15 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub log_dir: Option<PathBuf>,
+    /// Folder of the input store, which holds the networks, weights and data that were uploaded or downloaded. Default: `CONVOY_CACHE`, or
+    /// `.inputs` in `work_dir`.
+    #[serde(default)]
+    #[garde(inner(custom(file_path)))]
+    pub input_dir: Option<PathBuf>,
+    /// Megabytes that the input store may take. Default: `CONVOY_CACHE_MB`, or 200,000.
+    #[serde(default)]
+    #[garde(range(min = 1, max = MAX_INPUT_MB))]
+    pub input_limit_mb: Option<u64>,
     /// The worker to run. Default: `convoy-worker` beside the agent.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
@@ -135,6 +147,7 @@ impl Document for AgentConfig {
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let mut paths = vec![&mut self.work_dir];
         paths.extend(&mut self.log_dir);
+        paths.extend(&mut self.input_dir);
         paths.extend(&mut self.worker_binary);
         paths.extend(&mut self.cluster_key);
         paths

@@ -94,7 +94,7 @@ pub struct TimingsConfig {
     /// A session's first message must come within this time.
     #[garde(range(min = 100, max = 60_000))]
     pub hello_ms: u64,
-    /// From a worker's placement to its first session: it starts, loads libtorch and opens its data.
+    /// Without progress between a worker's placement and its having loaded the job: its node stages the inputs, it starts and opens them.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub attach_ms: u64,
     /// From the first directive of an attempt until all its members are ready.

@@ -86,16 +86,22 @@ impl ModelSpec {
         }
     }
 
-    /// The SHA-256 of its network file, if the coordinators keep that.
+    /// The SHA-256 of its network file, if the spec names that by its content.
     #[must_use]
     pub fn kept_network(&self) -> Option<&str> {
         let name = self.file.as_ref()?.to_str()?.strip_prefix(KEPT)?;
         is_sha256(name).then_some(name)
     }
 
-    /// From now on the coordinators keep its network file.
+    /// From now on it names its network file by content.
     pub fn keep_network(&mut self, sha256: &str) {
-        self.file = Some(format!("{KEPT}{sha256}").into());
+        self.file = Some(Self::kept_name(sha256));
+    }
+
+    /// What stands for the network file with this SHA-256.
+    #[must_use]
+    pub fn kept_name(sha256: &str) -> PathBuf {
+        format!("{KEPT}{sha256}").into()
     }
 
     /// Where its layers come from.
@@ -135,7 +141,7 @@ impl ModelSpec {
     }
 }
 
-/// Before the SHA-256 of a network file that the coordinators keep, where its path stands otherwise.
+/// Before the SHA-256 of a network file that came with the job, where its path stands otherwise.
 const KEPT: &str = "sha256:";
 
 /// Whether this is a SHA-256 as 64 digits.

@@ -6,6 +6,7 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::input::Input;
 use crate::state::JobState;
 use crate::worker::{Straggler, Worker, straggler, workers};
 
@@ -47,6 +48,9 @@ pub struct Job {
     pub checkpoints: Vec<Checkpoint>,
     /// What somebody should do something about while the job goes on, each in one sentence: checkpoints that can't be written.
     pub warnings: Vec<String>,
+    /// What it is bound to, once that is pinned.
+    #[serde(default)]
+    pub inputs: Vec<Input>,
     /// Nodes that the job does without, oldest first.
     pub barred_nodes: Vec<BarredNode>,
     /// Completed steps when it moved to other hardware: its bits are comparable only up to there. Null if it did not.
@@ -236,6 +240,7 @@ impl From<v1::JobView> for Job {
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
             checkpoints,
             warnings: view.warnings,
+            inputs: view.inputs.into_iter().map(Input::from).collect(),
             barred_nodes: view
                 .barred_nodes
                 .into_iter()

@@ -5,6 +5,7 @@
 
 pub mod epoch;
 pub mod exit;
+pub mod inputs;
 pub mod owner;
 pub mod redirect;
 pub mod sources;

@@ -5,6 +5,7 @@ mod copies;
 mod events;
 mod exits;
 mod incoming;
+mod inputs;
 mod lists;
 mod load;
 mod logs;

@@ -1,4 +1,5 @@
-//! Files of users' networks, kept for the workers that train them: each coordinator keeps what it is given, by the SHA-256 of its bytes.
+//! Files of users' networks where no input store took them: from older command lines, for older agents, or before any node has joined. Each
+//! coordinator keeps what it is given, by the SHA-256 of its bytes, and agents move it into their stores.
 //!
 //! **Invariant:** a file is there whole, with the bytes that its name says, or not at all.
 

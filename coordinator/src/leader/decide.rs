@@ -61,6 +61,8 @@ impl<L: Log> Leader<L> {
                 job.tell_owed(&mut cx, &worker);
             }
         }
+        let now = self.clock.now();
+        self.inputs.perform(&self.cluster, &mut self.sessions, now);
         for node in self.nodes_in_use() {
             self.tell_desired(&node);
         }
@@ -85,7 +87,9 @@ impl<L: Log> Leader<L> {
         let Some(agent) = self.sessions.agent_mut(node) else {
             return;
         };
-        let may_go = agent.leaves.is_some() && self.copies.may_go(node, &self.cluster);
+        let may_go = agent.leaves.is_some()
+            && self.copies.may_go(node, &self.cluster)
+            && !self.inputs.needs(node);
         let is_told = agent.departing == departing && agent.may_go == may_go;
         if agent.desired.as_ref() == Some(&desired) && is_told {
             return;

@@ -10,6 +10,7 @@ use convoy_common::ids::{
     Attempt, ClusterEpoch, Generation, JobId, NodeId, Position, Rank, ReplicaId, SlotIndex,
     StepIndex, WorkerRef,
 };
+use convoy_common::inputs::{InputOrders, InputReport};
 use convoy_common::owner::JobOwner;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Obituary;
@@ -176,6 +177,7 @@ pub(crate) enum AgentReport {
         job: JobId,
         newest: Option<Box<Checkpoint>>,
     },
+    Inputs(InputReport),
 }
 
 #[derive(Clone, Debug)]
@@ -215,6 +217,7 @@ pub(crate) enum AgentDirective {
         from: Vec<CopySource>,
     },
     DeleteCopy(KeptCheckpoint),
+    Inputs(InputOrders),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -248,6 +251,8 @@ pub(crate) enum WorkerReport {
         /// What it can't write at the moment, if that changed.
         unwritten: Option<Vec<String>>,
     },
+    /// It got on with loading its job.
+    Loading,
     Stopped {
         attempt: Attempt,
         state: WorkerState,

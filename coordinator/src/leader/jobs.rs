@@ -26,9 +26,10 @@ use convoy_state_machine::curve::Curve;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::retention::superfluous;
-use convoy_state_machine::view::Live;
+use convoy_state_machine::view::{Live, LiveInputs};
 use convoy_state_machine::{Command, Outcome, Refusal};
 
+use super::inputs::Inputs;
 use super::sessions::Sessions;
 use crate::config::ms;
 use activity::Activities;
@@ -225,6 +226,7 @@ impl LiveJob {
         &self,
         job: &Job,
         sessions: &Sessions,
+        inputs: &Inputs,
         look: impl FnOnce(Live<'_>) -> T,
     ) -> T {
         look(Live {
@@ -238,6 +240,10 @@ impl LiveJob {
             unwritten: &self.ending.unwritten(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
+            inputs: LiveInputs {
+                holders: Some(inputs.holders()),
+                staging: inputs.status(job).as_deref(),
+            },
         })
     }
 }

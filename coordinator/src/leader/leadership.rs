@@ -6,6 +6,7 @@ use convoy_state_machine::Command;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::copies::Copies;
+use super::inputs::Inputs;
 use super::proposals::Waiting;
 use super::searches::Searches;
 use super::views::Views;
@@ -171,6 +172,7 @@ impl<L: Log> Leader<L> {
         self.jobs.clear();
         self.copies = Copies::default();
         self.searches = Searches::default();
+        self.inputs = Inputs::default();
         self.views = Views::default();
         self.proposals.end_term();
         self.coordinators.end_term();

@@ -136,6 +136,7 @@ impl<L: Log> Leader<L> {
             AgentReport::CheckpointFound { job, newest } => {
                 self.checkpoint_found(agent, job, newest)
             }
+            AgentReport::Inputs(report) => self.inputs_reported(node, session, &report),
             AgentReport::Leaving { reason } => {
                 self.sessions
                     .agent_leaves(agent, &reason, &self.cluster, &mut self.proposals);

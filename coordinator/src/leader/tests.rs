@@ -8,6 +8,7 @@ mod elastic;
 mod elsewhere;
 mod fingerprints;
 mod hardware;
+mod inputs;
 mod leadership;
 mod left_behind;
 mod logs;

@@ -185,6 +185,6 @@ impl<L: Log> Leader<L> {
     pub(super) fn look_at<T>(&self, job: &Job, look: impl FnOnce(Live<'_>) -> T) -> T {
         let nothing = LiveJob::default();
         let live = self.jobs.get(&job.id).unwrap_or(&nothing);
-        live.look_at(job, &self.sessions, look)
+        live.look_at(job, &self.sessions, &self.inputs, look)
     }
 }

@@ -5,6 +5,7 @@ mod copies;
 mod fences;
 mod generations;
 mod hardware;
+mod inputs;
 #[cfg(test)]
 mod inspection;
 mod job_table;
@@ -116,6 +117,7 @@ impl Cluster {
                 may_move,
             } => self.resume_job(&job, anew, may_move),
             Command::AnnotateJob { job, key, value } => self.annotate_job(&job, key, value),
+            Command::PinInputs { job, pins } => self.pin_inputs(&job, pins),
             Command::RegisterNode { agent, offer } => self.register_node(agent, offer),
             Command::NodeLost { agent, reason } => self.node_lost(&agent, reason),
             Command::AgentLeaves { agent, reason } => self.agent_leaves(&agent, reason),

@@ -11,6 +11,7 @@ mod subject;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, WorkerId, WorkerRef,
 };
+use convoy_common::inputs::Pins;
 use serde::{Deserialize, Serialize};
 
 use crate::job::Obituary;
@@ -73,6 +74,13 @@ pub enum Command {
         key: String,
         /// What it says; none takes it away.
         value: Option<String>,
+    },
+    /// A node listed inputs of a job; of each kind the first pin wins.
+    PinInputs {
+        /// Whose.
+        job: JobId,
+        /// What the node found.
+        pins: Pins,
     },
     /// An agent offers its machine, or comes back.
     RegisterNode {

@@ -11,6 +11,7 @@ use convoy_common::ids::Incarnation;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ShardIndex, SlotIndex, StepIndex, WorkerId, WorkerRef,
 };
+use convoy_common::inputs::Pins;
 use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +64,9 @@ pub struct Job {
     pub skipped_generations: Option<Generation>,
     /// What its members train on, fixed by the first generation.
     pub dataset: Option<DatasetFingerprint>,
+    /// The inputs that nodes pinned for it; [`Job::pins`] has the uploaded ones too.
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    pub inputs: Pins,
     /// How the build of the newest generation's members names itself, as far as is known.
     #[serde(default)]
     pub build: Option<String>,

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use convoy_common::inputs::Pins;
 use convoy_common::spec::{JobSpec, SpecErrors, WorkerBounds};
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,8 @@ pub struct StoredSpec {
     step_timeout_s: Option<u32>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     same_hardware: bool,
+    #[serde(default, skip_serializing_if = "Pins::is_empty")]
+    uploads: Pins,
 }
 
 impl StoredSpec {
@@ -45,6 +48,7 @@ impl StoredSpec {
             retention: Some(retention),
             step_timeout_s: Some(spec.elastic.step_timeout_s),
             same_hardware: spec.elastic.same_hardware,
+            uploads: spec.inputs.clone(),
         })
     }
 
@@ -83,6 +87,12 @@ impl StoredSpec {
     #[must_use]
     pub fn needs_same_hardware(&self) -> bool {
         self.same_hardware
+    }
+
+    /// The inputs that its submitter put into the stores of nodes.
+    #[must_use]
+    pub fn uploads(&self) -> &Pins {
+        &self.uploads
     }
 
     /// Passes over the training split.

@@ -1,5 +1,6 @@
 //! What a job looks like from outside: its state together with what the leader knows beyond it.
 
+mod inputs;
 mod lists;
 mod workers;
 
@@ -21,6 +22,7 @@ use crate::records::{Checkpoint, ClassResult, Evaluation, Progress};
 
 use workers::worker_view;
 
+pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
 pub use workers::{Pace, StepTimes, WorkerStage, WorkerView};
 
@@ -63,6 +65,8 @@ pub struct JobView {
     pub comparable_until: Option<StepIndex>,
     /// What somebody should do something about while it goes on.
     pub warnings: Vec<String>,
+    /// What it is bound to.
+    pub inputs: Vec<InputView>,
 }
 
 /// What the leader knows about a job beyond the state.
@@ -88,6 +92,8 @@ pub struct Live<'a> {
     pub progress: Option<&'a Progress>,
     /// What is known about its trouble.
     pub evidence: &'a Evidence,
+    /// Where its inputs are.
+    pub inputs: LiveInputs<'a>,
 }
 
 /// What `job` looks like from outside.
@@ -125,6 +131,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
         barred: job.barred.clone(),
         comparable_until: job.comparable_until(),
         warnings: warnings(job, live),
+        inputs: live.inputs.views(job),
     }
 }
 
@@ -164,7 +171,7 @@ fn epoch(job: &Job, progress: &Progress) -> EpochIndex {
 fn reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     let why_paused = job.paused.as_ref().filter(|_| !job.phase.is_over());
     match why_paused {
-        None => phase_reason(cluster, job, live),
+        None => live.inputs.added_to(phase_reason(cluster, job, live), job),
         Some(why) if job.state() == PhaseName::Paused => rest_reason(job, why),
         Some(why) => {
             let until_then = phase_reason(cluster, job, live);

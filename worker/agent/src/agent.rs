@@ -5,6 +5,7 @@ mod directives;
 mod doors;
 mod offering;
 mod recovery;
+mod stock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_client::{AgentSide, Link, LinkEvent, Reporter};
 use convoy_common::ids::WorkerRef;
+use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
 use convoy_process::{Child, EndSignal, force_end_after};
 use convoy_proto::v1;
@@ -23,6 +25,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_unti
 
 use crate::chaos::{Chaos, Processes};
 use crate::fitness::{Fitness, Withheld};
+use crate::inputs::Inputs;
 use crate::life::{Workplace, live};
 use crate::load::{LOOK_PERIOD, Meter, NodeLoad};
 use crate::members::MemberFile;
@@ -30,6 +33,7 @@ use crate::settings::Settings;
 use crate::status::{Board, Seen};
 
 use doors::{serve, with_chaos, with_copies};
+use stock::Stock;
 
 /// Beyond the workers' grace, how long leaving may take at most: the last reports, and slack.
 const LEAVE_SLACK: Duration = Duration::from_secs(5);
@@ -50,6 +54,8 @@ enum Event {
     Copied(Report),
     /// A question that took a while has this answer.
     Answered(Report),
+    /// What the input store holds or does has changed.
+    Inputs(InputReport),
     /// A worker was started to see whether it can.
     Tried(Result<(), String>),
     /// It is to end. The first signal leaves jobs the time to go on without this node's workers, unless it is Ctrl-C.
@@ -79,6 +85,7 @@ struct Agent {
     log_reads: Arc<Semaphore>,
     drain: Drain<Instant>,
     copies: CopiesMade,
+    stock: Stock,
     departure: Option<Departure>,
     meter: Meter,
     fitness: Fitness,
@@ -96,7 +103,7 @@ struct Agent {
 /// the coordinator refuses it or is gone.
 pub(crate) async fn run(
     settings: Settings,
-    mut ends: mpsc::UnboundedReceiver<EndSignal>,
+    ends: mpsc::UnboundedReceiver<EndSignal>,
 ) -> anyhow::Result<()> {
     let Settings {
         hello,
@@ -112,13 +119,13 @@ pub(crate) async fn run(
     let board = Board::new(Seen::new(hello.node_id.clone(), slots));
     serve(&board, metrics).await?;
     let (chaos, workplace) = with_chaos(allow_chaos, workplace).await?;
-    let mut hello = with_copies(hello, copies).await?;
-    let (events, mut inbox) = mpsc::unbounded_channel();
+    let inputs = Inputs::new(Arc::clone(&workplace), hello.node_id.clone().try_into()?);
+    let mut hello = with_copies(hello, copies, &inputs).await?;
+    let (events, inbox) = mpsc::unbounded_channel();
     let (fitness, withheld) = offering::begin(slots, tries_workers, &mut hello, &board);
     let members = recovery::load_members(&workplace, &mut hello)?;
-    let mut link = Link::start(workplace.endpoints.clone(), hello, reach_limit);
-    let mut loads = load_ticks();
-    let mut agent = Agent {
+    let link = Link::start(workplace.endpoints.clone(), hello, reach_limit);
+    let agent = Agent {
         workplace,
         roster: Roster::new(slots),
         chaos,
@@ -126,6 +133,7 @@ pub(crate) async fn run(
         stops: BTreeMap::new(),
         reporter: None,
         meter: meter(events.clone())?,
+        stock: Stock::start(inputs, events.clone()),
         fitness,
         withheld,
         hello: link.hello(),
@@ -137,6 +145,16 @@ pub(crate) async fn run(
         board,
         members,
     };
+    handle_events(agent, link, inbox, ends).await
+}
+
+async fn handle_events(
+    mut agent: Agent,
+    mut link: Link<AgentSide>,
+    mut inbox: mpsc::UnboundedReceiver<Event>,
+    mut ends: mpsc::UnboundedReceiver<EndSignal>,
+) -> anyhow::Result<()> {
+    let mut loads = load_ticks();
     agent.begin_trial();
     let departure = loop {
         let event = tokio::select! {
@@ -224,6 +242,7 @@ impl Agent {
                 self.report(report).await;
                 Vec::new()
             }
+            Event::Inputs(report) => self.inputs_changed(report).await,
             Event::Tried(found) => {
                 self.tried(found).await;
                 Vec::new()
@@ -245,6 +264,7 @@ impl Agent {
                 tracing::info!(%coordinator, "session opened");
                 self.reporter = Some(reporter);
                 self.drain.session_opened();
+                self.stock.is_asked_for = false;
                 self.board.note(|seen| seen.no_session = None);
                 self.report_again().await;
                 self.roster.session_opened()
@@ -347,13 +367,17 @@ impl Agent {
         let (stop, stopped) = oneshot::channel();
         self.stops.insert(assignment.worker.clone(), stop);
         let workplace = Arc::clone(&self.workplace);
-        let events = self.events.clone();
+        let (events, inputs) = (self.events.clone(), Arc::clone(&self.stock.inputs));
         tokio::spawn(async move {
             // The agent receives until every life has ended.
             let tell = |event| drop(events.send(event));
-            let obituary = live(&workplace, &assignment, stopped, |started, process| {
-                tell(Event::Started(started, process))
-            })
+            let obituary = live(
+                &workplace,
+                &inputs,
+                &assignment,
+                stopped,
+                |started, process| tell(Event::Started(started, process)),
+            )
             .await;
             tell(Event::Ended(obituary));
         });

@@ -130,6 +130,8 @@ impl Arguments {
             labels: Default::default(),
             work_dir,
             log_dir: None,
+            input_dir: None,
+            input_limit_mb: None,
             worker_binary: self.worker_binary,
             worker_memory_limit_mib: None,
             stop_grace_ms: self.stop_grace_ms,

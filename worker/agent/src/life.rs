@@ -5,12 +5,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use convoy_client::Endpoints;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{ClusterEpoch, WorkerRef};
 use convoy_common::spec::{JobSpec, SpecErrors};
+use convoy_inputs::Store;
 use convoy_process::{
     Child, ExitDescription, MissingSibling, Signal, SpawnError, Spawner, sibling_binary,
 };
@@ -21,6 +23,7 @@ use crate::environment::shared;
 use crate::exit_cause::Observed;
 use crate::folders::{Folders, JobFolders};
 use crate::gpus::{Gpus, LentGpu, NoGpu};
+use crate::inputs::{Inputs, Staged, sentence};
 use crate::log_file::LogFile;
 use crate::memory::{Excess, exceeded};
 use crate::oom_kills::OomKills;
@@ -40,6 +43,7 @@ pub(crate) struct Workplace {
     /// Absolute; logs are below `work_dir` if this is not set.
     pub(crate) log_dir: Option<PathBuf>,
     pub(crate) folders: Folders,
+    pub(crate) store: Store,
     pub(crate) endpoints: Endpoints,
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
@@ -61,9 +65,15 @@ impl Workplace {
 
     /// The spec of a job as it is meant on this node, with absolute paths.
     pub(crate) fn spec(&self, json: &str) -> Result<JobSpec, SpecErrors> {
+        let mut spec = self.spec_as_written(json)?;
+        spec.resolve_paths(&self.specs_from);
+        Ok(spec)
+    }
+
+    /// The same with relative paths as they are.
+    pub(crate) fn spec_as_written(&self, json: &str) -> Result<JobSpec, SpecErrors> {
         let mut spec = JobSpec::from_json(json)?;
         convoy_documents::expand_home(&mut spec, "job spec")?;
-        spec.resolve_paths(&self.specs_from);
         Ok(spec)
     }
 }
@@ -91,6 +101,8 @@ pub(crate) struct DataPlane {
 enum LaunchError {
     #[error("its job spec is no good: {0}")]
     Spec(#[from] SpecErrors),
+    #[error("{}", sentence(.0))]
+    Inputs(anyhow::Error),
     #[error(transparent)]
     Files(#[from] convoy_files::FileError),
     #[error("cannot open its log in {folder}: {source}")]
@@ -114,12 +126,15 @@ struct Running {
     exited: oneshot::Receiver<ExitDescription>,
     /// Free again once the process is gone.
     gpu: Option<LentGpu>,
+    /// Not evicted while the process runs.
+    _inputs: Arc<Staged>,
 }
 
 /// Starts the worker, tells `started`, waits for its exit and returns how it ended. `stop` (sent or dropped) begins the
 /// orderly end at any time, also while the worker is still being started.
 pub(crate) async fn live(
     workplace: &Workplace,
+    inputs: &Arc<Inputs>,
     assignment: &Assignment,
     mut stop: oneshot::Receiver<()>,
     started: impl FnOnce(Started, Child),
@@ -128,7 +143,7 @@ pub(crate) async fn live(
     let launched = tokio::select! {
         biased;
         _ = &mut stop => Err(LaunchError::Stopped),
-        launched = launch(workplace, assignment) => launched,
+        launched = launch(workplace, inputs, assignment) => launched,
     };
     let mut running = match launched {
         Ok(running) => running,
@@ -206,6 +221,7 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
             CheckFailure::Log { .. } | CheckFailure::Spawn(_) | CheckFailure::Libtorch(_),
         )
         | LaunchError::Spec(_)
+        | LaunchError::Inputs(_)
         | LaunchError::Files(_)
         | LaunchError::Log { .. }
         | LaunchError::Missing(_)
@@ -223,9 +239,19 @@ fn stillborn(worker: &WorkerRef, error: LaunchError) -> Obituary {
     }
 }
 
-async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Running, LaunchError> {
-    let spec = workplace.spec(&assignment.spec_json)?;
+async fn launch(
+    workplace: &Workplace,
+    inputs: &Arc<Inputs>,
+    assignment: &Assignment,
+) -> Result<Running, LaunchError> {
+    let mut spec = workplace.spec_as_written(&assignment.spec_json)?;
     let (job, owner) = (&assignment.worker.job, assignment.owner);
+    let staged = inputs
+        .stage(job, &spec)
+        .await
+        .map_err(LaunchError::Inputs)?;
+    spec.resolve_paths(&workplace.specs_from);
+    staged.apply(&mut spec);
     let claimed = workplace.folders.claim_aside(job, owner, spec).await?;
     let spec_file = claimed.spec_file();
     let JobFolders { work, logs, spec } = claimed;
@@ -246,14 +272,7 @@ async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Runnin
         .preflight
         .ensure(&workplace.spawner, check)
         .await?;
-    let spec_json = spec.to_json()?;
-    // The next life of a worker finds it there. To write it again would wait for the disk, and so would all others here: whose workers just
-    // ended, their jobs wait to hear that.
-    if std::fs::read(&spec_file).ok().as_deref() != Some(spec_json.as_bytes()) {
-        convoy_files::replace(&spec_file, |file| {
-            io::Write::write_all(file, spec_json.as_bytes())
-        })?;
-    }
+    write_spec(&spec, &spec_file)?;
 
     // From here on nothing waits: a cancelled launch can't leave a process that nobody knows of.
     let no_log = |source| LaunchError::Log {
@@ -266,6 +285,7 @@ async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Runnin
         .args(arguments(workplace, &assignment.worker, &spec_file))
         .args(on_gpu.then_some(GPU_FLAG))
         .envs(environment)
+        .envs(staged.environment.iter().cloned())
         .stdout(log.writer().map_err(no_log)?)
         .stderr(log.writer().map_err(no_log)?);
     let (sender, exited) = oneshot::channel();
@@ -278,7 +298,18 @@ async fn launch(workplace: &Workplace, assignment: &Assignment) -> Result<Runnin
         log,
         exited,
         gpu,
+        _inputs: staged,
     })
+}
+
+fn write_spec(spec: &JobSpec, file: &Path) -> Result<(), LaunchError> {
+    let json = spec.to_json()?;
+    // The next life of a worker finds it there. To write it again would wait for the disk, and so would all others here: whose workers just
+    // ended, their jobs wait to hear that.
+    if std::fs::read(file).ok().as_deref() != Some(json.as_bytes()) {
+        convoy_files::replace(file, |file| io::Write::write_all(file, json.as_bytes()))?;
+    }
+    Ok(())
 }
 
 fn arguments(workplace: &Workplace, worker: &WorkerRef, spec_file: &Path) -> Vec<OsString> {

@@ -1,7 +1,7 @@
 //! The agent of a node: starts, watches and ends one worker process per device slot.
 //!
 //! `arguments` and `settings` turn flags or a configuration file into what it works with. Which workers run, and when the agent may go,
-//! is decided purely, in `convoy_session::agent`; `agent` feeds that and performs; `life` is one worker process from start to exit. `fitness` says which slots can be offered, by what `trial` finds out. `load` measures how busy the node is, `status`
+//! is decided purely, in `convoy_session::agent`; `agent` feeds that and performs; `life` is one worker process from start to exit, which `inputs` brings its files first. `fitness` says which slots can be offered, by what `trial` finds out. `load` measures how busy the node is, `status`
 //! tells it, and whether the agent is well, to who asks over HTTP. The session with the leader is `convoy_client`'s. `chaos` causes
 //! faults on purpose, where that is allowed.
 //!
@@ -18,6 +18,7 @@ mod exit_cause;
 mod fitness;
 mod folders;
 mod gpus;
+mod inputs;
 mod interface;
 mod life;
 mod links;

@@ -8,6 +8,7 @@ use anyhow::Context;
 use convoy_access::Access;
 use convoy_client::{Endpoints, random_u64};
 use convoy_common::config::AgentConfig;
+use convoy_inputs::Store;
 use convoy_process::Spawner;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
@@ -104,7 +105,12 @@ fn workplace(
     if let Some(log_dir) = &log_dir {
         convoy_files::ensure_folder(log_dir)?;
     }
+    let input_dir = config.input_dir.as_deref().map(absolute).transpose()?;
+    let input_dir = input_dir.or_else(Store::folder_from_env);
+    // Hidden, since the relative paths of users start in the same folder.
+    let input_dir = input_dir.unwrap_or_else(|| work_dir.join(".inputs"));
     Ok(Workplace {
+        store: Store::new(input_dir, config.input_limit_mb),
         spawner,
         specs_from: work_dir.clone(),
         folders: Folders::new(work_dir.clone(), log_dir.clone()),

@@ -81,6 +81,7 @@ pub(crate) fn load(load: NodeLoad, held_back: Option<&Withheld>) -> Report {
         load: Some(load),
         withheld: Some(withheld(held_back)),
         unwritten: None,
+        is_loading: false,
     })
 }
 

@@ -26,6 +26,15 @@ pub(crate) fn unwritten(sentences: Vec<String>) -> WireReport {
         withheld: None,
         load: None,
         unwritten: Some(v1::Unwritten { sentences }),
+        is_loading: false,
+    })
+}
+
+/// In a heartbeat too.
+pub(crate) fn loading() -> WireReport {
+    WireReport::Heartbeat(v1::Heartbeat {
+        is_loading: true,
+        ..Default::default()
     })
 }
 

@@ -9,10 +9,9 @@ use convoy_common::ids::{StepIndex, WorkerRef};
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
 use convoy_common::schedule::Schedule;
-use convoy_common::spec::{Balance, ClassWeightsDiffer, JobSpec, NetworkSource, WeightsSource};
+use convoy_common::spec::{Balance, ClassWeightsDiffer, JobSpec, NetworkSource};
 use convoy_common::trained::TrainedModel;
-use convoy_data::{BalancedEpochs, DataError, Splits, balanced_weights, image_input};
-use convoy_hub::HubError;
+use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_torch::Processor;
 use convoy_training::{Accounting, LossFunction, Trainer, TrainerSpec, TrainingError};
 
@@ -35,8 +34,6 @@ pub(crate) enum LoadError {
         "an evaluation has {samples} samples, and keeps the boxes or embeddings of {most} at most: make the split smaller, or the embeddings shorter"
     )]
     TooManyToMeasure { samples: usize, most: usize },
-    #[error("model.init: {0}")]
-    Hub(#[from] HubError),
     #[error(transparent)]
     Training(#[from] TrainingError),
 }
@@ -85,6 +82,7 @@ impl Loaded {
 
 pub(crate) fn load(
     spec: Arc<JobSpec>,
+    files: &Files,
     me: WorkerRef,
     processor: Processor,
 ) -> Result<Loaded, LoadError> {
@@ -92,7 +90,7 @@ pub(crate) fn load(
     tch::set_num_threads(threads);
     // Until the canary has told what this processor computes.
     convoy_torch::use_deterministic_kernels(true).map_err(TrainingError::from)?;
-    let splits = splits(&spec)?;
+    let splits = splits(&spec, files)?;
     let samples = splits.train.len() as u64;
     let plan = EpochPlan::new(
         samples,
@@ -125,9 +123,9 @@ pub(crate) fn load(
 }
 
 /// With the inputs and targets that the network declares.
-fn splits(spec: &JobSpec) -> Result<Splits, LoadError> {
+fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     let task = convoy_network::task_of(&spec.model)?;
-    let splits = convoy_data::open_for(&spec.data, spec.model.classes, task.as_ref())?;
+    let splits = files.open(&spec.data, spec.model.classes, task.as_ref())?;
     if let Some(task) = &task {
         task.check_spec(spec)?;
         let samples = splits
@@ -150,10 +148,7 @@ fn trainer(
     course: Course,
     processor: Processor,
 ) -> Result<Trainer, LoadError> {
-    let mut model = spec.model_for(splits.train.classes())?;
-    if let Some(source) = &mut model.init {
-        *source = WeightsSource::File(convoy_hub::local_file(source)?);
-    }
+    let model = spec.model_for(splits.train.classes())?;
     let mut trainer = Trainer::new(TrainerSpec {
         processor,
         augment: spec.data.augment.clone(),

@@ -174,6 +174,7 @@ impl Replica {
     /// If the thread can't be started.
     pub(crate) fn start(
         spec: JobSpec,
+        files: convoy_data::Files,
         me: WorkerRef,
         listener: RingListener,
         processor: Processor,
@@ -197,7 +198,15 @@ impl Replica {
         let (next, own_liveness) = (Arc::clone(&replica.next), Arc::clone(&liveness));
         let thread = std::thread::Builder::new()
             .name("replica".to_owned())
-            .spawn(move || run((spec, me, processor), next, inbox, &teller, own_liveness))?;
+            .spawn(move || {
+                run(
+                    (spec, files, me, processor),
+                    next,
+                    inbox,
+                    &teller,
+                    own_liveness,
+                )
+            })?;
         let thread = Some(thread);
         let outlets = Outlets {
             events,
@@ -261,13 +270,13 @@ pub(crate) fn gpu_limits(step_timeout_s: u32) -> Limits {
 }
 
 fn run(
-    (spec, me, processor): (JobSpec, WorkerRef, Processor),
+    (spec, files, me, processor): (JobSpec, convoy_data::Files, WorkerRef, Processor),
     next: Arc<Next>,
     mut inbox: mpsc::Receiver<Command>,
     teller: &Teller,
     liveness: Arc<Liveness>,
 ) {
-    let loaded = load::load(Arc::new(spec), me, processor).and_then(|mut loaded| {
+    let loaded = load::load(Arc::new(spec), &files, me, processor).and_then(|mut loaded| {
         let numerics = canary::numerics_class(&mut loaded)?;
         if loaded.spec.training.reproducibility == Reproducibility::Fast {
             convoy_torch::use_deterministic_kernels(false).map_err(TrainingError::from)?;

@@ -462,6 +462,7 @@ pub(super) fn leaving(reason: &str) -> Report {
 pub(super) fn welcome(term: u64) -> Directive {
     Directive::Welcome(v1::Welcome {
         coordinators: Vec::new(),
+        orders_inputs: false,
         term,
         lets_go: false,
     })

@@ -17,7 +17,7 @@ use convoy_state_machine::spec::StoredSpec;
 use convoy_wire::{self as words, MalformedMessage};
 use tonic::Status;
 
-use super::{chaos, copies, load, logs, numerics, recovery, switch};
+use super::{chaos, copies, inputs, load, logs, numerics, recovery, switch};
 use crate::leader::{
     Activity, AgentHello, AgentReport, Note, SliceWritten, Submission, WorkerHello, WorkerReport,
 };
@@ -144,6 +144,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 done: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
             },
             FromAgent::CheckpointFound(found) => recovery::found(found)?,
+            FromAgent::Inputs(report) => inputs::report(report)?,
             FromAgent::Copied(copied) => AgentReport::Copied(copies::copied(copied)?),
             FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
                 request,
@@ -177,6 +178,7 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
             FromWorker::Hello(_) => {
                 return Err(Status::invalid_argument("a second hello in one session"));
             }
+            FromWorker::Heartbeat(heartbeat) if heartbeat.is_loading => WorkerReport::Loading,
             FromWorker::Heartbeat(heartbeat) => WorkerReport::Heartbeat {
                 unwritten: heartbeat.unwritten.map(|unwritten| unwritten.sentences),
             },

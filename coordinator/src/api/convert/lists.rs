@@ -98,6 +98,7 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         view: node,
         silent_ms,
         load,
+        takes_uploads,
     } = listed;
     v1::NodeView {
         node_id: node.id.to_string(),
@@ -118,6 +119,7 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         load: load.as_ref().and_then(load::shown),
         silent_ms,
         is_drained: node.is_drained,
+        takes_uploads,
     }
 }
 

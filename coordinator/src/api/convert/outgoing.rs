@@ -17,7 +17,7 @@ use convoy_wire as words;
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
-use super::{chaos, copies, load, logs, numerics, recovery, slices};
+use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
 use crate::leader::{AgentDirective, DesiredWorker, NumberedView, Refused, WorkerDirective};
 
 pub(in crate::api) fn status(refused: &Refused) -> Status {
@@ -65,6 +65,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             coordinators: members.to_vec(),
             term,
             lets_go: true,
+            orders_inputs: true,
         }),
         AgentDirective::Desired {
             workers,
@@ -97,6 +98,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             fault: Some(chaos::wire_fault(&fault)),
         }),
         AgentDirective::KeepCopy { which, from } => ToAgent::KeepCopy(copies::keep(&which, from)),
+        AgentDirective::Inputs(orders) => ToAgent::Inputs(words::inputs::orders(&orders)),
         AgentDirective::DeleteCopy(which) => ToAgent::DeleteCopy(copies::which(&which)),
     };
     v1::AgentDirective {
@@ -119,6 +121,7 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
             coordinators: members.to_vec(),
             term,
             lets_go: false,
+            orders_inputs: false,
         }),
         WorkerDirective::Stop { attempt } => ToWorker::Stop(v1::Stop {
             attempt: Some(words::attempt(attempt)),
@@ -265,6 +268,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         workers_wanted: view.wanted,
         data_shards: view.data_shards,
         warnings: view.warnings.clone(),
+        inputs: view.inputs.iter().map(inputs::view).collect(),
         classes: view.classes.iter().map(class_result).collect(),
     }
 }

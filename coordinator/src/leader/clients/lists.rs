@@ -7,6 +7,7 @@ use convoy_state_machine::Refusal;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::job::{Job, PhaseName};
 use convoy_state_machine::node::Node;
+use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::view::{JobSummary, NodeView, job_summary, node_view};
 
 use crate::command_log::Log;
@@ -35,6 +36,8 @@ pub(crate) struct ListedNode {
     pub(crate) silent_ms: Option<u64>,
     /// What its agent said last.
     pub(crate) load: Option<WireLoad>,
+    /// Whether a job may pin what is uploaded to it.
+    pub(crate) takes_uploads: bool,
 }
 
 /// What was submitted.
@@ -133,8 +136,12 @@ impl<L: Log> Leader<L> {
     fn listed(&self, id: &NodeId, node: &Node) -> ListedNode {
         let session = self.sessions.agent(id);
         let silent_ms = session.and_then(|_| self.sessions.silent_ms(id, self.clock.now()));
+        let mut view = node_view(&self.cluster, id, node);
+        view.is_drained &= !self.inputs.needs(id);
+        let pins_uploads = self.cluster.version() >= ClusterVersion::PORTABLE;
         ListedNode {
-            view: node_view(&self.cluster, id, node),
+            view,
+            takes_uploads: pins_uploads && self.inputs.has_store(id),
             silent_ms,
             load: session.and_then(|session| session.load.clone()),
         }

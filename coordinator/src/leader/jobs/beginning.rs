@@ -112,22 +112,26 @@ impl LiveJob {
         })
     }
 
-    /// A worker that takes longer to load the job than it may.
+    /// A worker that does not get on with loading the job.
     pub(super) fn late_workers(&self, cx: &Context<'_>) -> Option<Cause> {
         let job = cx.job;
         // Those that were attached before are judged by their silence.
-        let waited_ms = cx.now.ms_since(self.attempts.awaits_workers_since()?);
-        if waited_ms < ms(cx.timings.attach) {
-            return None;
-        }
+        let since = self.attempts.awaits_workers_since()?;
         let mut workers = job.workers.iter();
-        let (worker, assigned) = workers.find(|(id, _)| {
+        let (worker, assigned) = workers.find(|(id, assigned)| {
             let name = job.worker_ref(**id);
             name.is_none_or(|name| !cx.sessions.is_present(&name))
+                && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach)
         })?;
-        let (node, waited) = (&assigned.node, Seconds { ms: waited_ms });
+        let node = &assigned.node;
+        let waited = Seconds {
+            ms: cx.stalled_ms(node, since),
+        };
         let process = match &assigned.process {
-            WorkerProcess::Assigned => "its agent did not report its start".to_owned(),
+            WorkerProcess::Assigned => match cx.inputs.status_on(&job.id, node) {
+                Some(status) => format!("its agent is {status}"),
+                None => "its agent did not report its start".to_owned(),
+            },
             WorkerProcess::Started { pid, log_path } => {
                 format!("its process {pid} was started; its log is {log_path}")
             }
@@ -135,7 +139,7 @@ impl LiveJob {
             WorkerProcess::Ended(obituary) => obituary.how.clone(),
         };
         let reason = format!(
-            "worker {worker} on node {node} did not attach and load the job within {waited} of its placement: {process}"
+            "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms): {process}"
         );
         let worker = *worker;
         Some(Cause::Unfit { worker, reason })

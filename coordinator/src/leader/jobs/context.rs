@@ -1,6 +1,6 @@
 //! What decisions about one job look at, and how they take effect.
 
-use convoy_common::ids::{Generation, JobId, WorkerRef};
+use convoy_common::ids::{Generation, JobId, NodeId, WorkerRef};
 use convoy_state_machine::command::Fence;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::Named;
@@ -13,6 +13,7 @@ use crate::command_log::Log;
 use crate::config::Timings;
 use crate::leader::Leader;
 use crate::leader::copies::Copies;
+use crate::leader::inputs::Inputs;
 use crate::leader::leadership::Leadership;
 use crate::leader::proposals::{Proposals, Waiting};
 use crate::leader::sessions::Sessions;
@@ -26,6 +27,7 @@ pub(in crate::leader) struct Context<'a> {
     pub(super) now: Moment,
     pub(super) sessions: &'a mut Sessions,
     pub(super) copies: &'a mut Copies,
+    pub(super) inputs: &'a mut Inputs,
     pub(super) proposals: &'a mut Proposals,
     pub(super) leadership: &'a mut Leadership,
     pub(super) views: &'a mut Views,
@@ -43,6 +45,7 @@ impl<L: Log> Leader<L> {
             now: self.clock.now(),
             sessions: &mut self.sessions,
             copies: &mut self.copies,
+            inputs: &mut self.inputs,
             proposals: &mut self.proposals,
             leadership: &mut self.leadership,
             views: &mut self.views,
@@ -97,6 +100,21 @@ impl<'a> Context<'a> {
         tracing::warn!(%worker, reason, "evicts a worker");
         let worker = worker.clone();
         self.propose(Command::EvictWorker { worker, reason });
+    }
+
+    /// A worker got on with loading the job.
+    pub(super) fn note_loading(&mut self, worker: &WorkerRef) {
+        if let Some(Named { node, .. }) = self.named(worker) {
+            self.inputs.note_move(&worker.job, Some(&node), self.now);
+        }
+    }
+
+    /// For how long a worker on `node` that is awaited `since` has not got on with staging and
+    /// loading the job.
+    pub(super) fn stalled_ms(&self, node: &NodeId, since: Moment) -> u64 {
+        let moved = self.inputs.moved_at(&self.job.id, node);
+        self.now
+            .ms_since(moved.map_or(since, |moved| moved.max(since)))
     }
 
     /// See [`Cluster::outlives_workers`].

@@ -148,6 +148,8 @@ impl Recovery {
             let node = cx.cluster.node(&assigned.node);
             let life = self.lives.get(&worker.worker)?;
             let waited_ms = cx.now.ms_since(life.since);
+            let stalled_ms = cx.stalled_ms(&assigned.node, life.since);
+            let status = cx.inputs.status_on(&cx.job.id, &assigned.node);
             let reason = match node.map(|node| &node.state) {
                 // Its agent alone may be silent: then this leader hears of it soon.
                 Some(NodeState::Lost { reason })
@@ -155,12 +157,13 @@ impl Recovery {
                 {
                     format!("node {} was lost: {reason}", assigned.node)
                 }
-                Some(NodeState::Lost { .. } | NodeState::Alive) | None if waited_ms < limit_ms => {
+                Some(NodeState::Lost { .. } | NodeState::Alive) | None if stalled_ms < limit_ms => {
                     return None;
                 }
                 Some(NodeState::Lost { .. } | NodeState::Alive) | None => format!(
-                    "it did not attach and load the job within {}",
-                    Seconds { ms: waited_ms }
+                    "it did not attach and load the job within {} of its last progress (attach_ms){}",
+                    Seconds { ms: stalled_ms },
+                    status.map_or_else(String::new, |status| format!(": its agent is {status}"))
                 ),
             };
             Some(Command::EvictWorker { worker, reason })

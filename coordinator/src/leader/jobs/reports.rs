@@ -26,6 +26,7 @@ impl LiveJob {
                 self.ending.keep_unwritten(worker, sentences, cx.now);
                 cx.mark();
             }
+            WorkerReport::Loading => cx.note_loading(worker),
             WorkerReport::Stopped { attempt, state } => self.stopped(cx, worker, attempt, state),
             WorkerReport::Ready {
                 attempt,

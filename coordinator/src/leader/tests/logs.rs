@@ -35,6 +35,7 @@ fn requests<L: Log>(scene: &mut Scene<L>) -> Vec<u64> {
         | AgentDirective::Disturb { .. }
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
+        | AgentDirective::Inputs(_)
         | AgentDirective::Shutdown { .. } => None,
     });
     requests.collect()

@@ -40,6 +40,7 @@ fn asked(scene: &mut Scene<InMemoryLog>) -> Option<(u64, SliceFile)> {
         | AgentDirective::Disturb { .. }
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
+        | AgentDirective::Inputs(_)
         | AgentDirective::Shutdown { .. } => None,
     });
     files.next()

@@ -144,6 +144,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         planned: None,
         skipped_generations: None,
         dataset: None,
+        inputs: BTreeMap::new(),
         build: None,
         numerics: None,
         hardware: Hardware::default(),

@@ -79,6 +79,10 @@ impl Cluster {
                 known.failed_starts = 0;
             }
         }
+        if job.generations.is_empty() {
+            // It never trained: its files may have been corrected meanwhile.
+            job.inputs.clear();
+        }
         let phase = match job.generations.is_empty() {
             true => JobPhase::Waiting,
             false => JobPhase::Training,

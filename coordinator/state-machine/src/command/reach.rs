@@ -27,6 +27,7 @@ impl Command {
             | Self::RemoveCoordinator { .. }
             | Self::LeaderElected { .. } => Reach::Shown,
             Self::WorkerStarted { .. }
+            | Self::PinInputs { .. }
             | Self::FormGeneration(_)
             | Self::PlanGeneration(_)
             | Self::GenerationStarted { .. }

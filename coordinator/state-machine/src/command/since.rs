@@ -12,6 +12,8 @@ impl Command {
             // Always: how else would the version rise.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
+            Self::PinInputs { .. } => ClusterVersion::PORTABLE,
+            Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
             Self::MoveJob { .. }
             | Self::ResumeJob { may_move: true, .. }

@@ -25,6 +25,7 @@ impl Command {
             | Self::CopyKept { job, .. }
             | Self::CopyDeleted { job, .. }
             | Self::AnnotateJob { job, .. }
+            | Self::PinInputs { job, .. }
             | Self::PlaceWorkers { job, .. }
             | Self::ReplaceWorkers { job, .. }
             | Self::RestoreFrom { job, .. }

@@ -18,6 +18,7 @@ type Found = (Fact, About);
 macro_rules! no_event {
     () => {
         Command::AnnotateJob { .. }
+            | Command::PinInputs { .. }
             | Command::RecordProgress { .. }
             | Command::RecordVerified { .. }
             | Command::RecordClasses { .. }

@@ -48,6 +48,7 @@ pub(super) fn job(name: &str) -> JobId {
 pub(super) fn with_nobody<T>(look: impl FnOnce(Live<'_>) -> T) -> T {
     let (nobody, evidence) = (BTreeSet::new(), Evidence::default());
     look(Live {
+        inputs: crate::view::LiveInputs::default(),
         attached: &nobody,
         loaded: &nobody,
         broken: None,

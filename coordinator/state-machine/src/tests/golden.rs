@@ -1,5 +1,6 @@
 //! Golden files: the bytes of everything that is kept or sent, beside what they say. A change of form fails here.
 
+mod inputs;
 mod portable;
 mod refusals;
 mod samples;
@@ -196,6 +197,7 @@ fn golden_commands() {
         vec![samples::withholding()],
         portable::commands(),
         vec![super::recovery::found("a", 7, 20)],
+        vec![inputs::pin()],
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {
@@ -239,6 +241,7 @@ fn golden_snapshots() {
         ("resumable", samples::resumable_state()),
         ("counted", samples::counted_state()),
         ("moved", portable::moved_state()),
+        ("pinned", inputs::pinned_state()),
     ];
     let goldens = states.map(|(name, state)| {
         let mut bytes = Vec::new();

@@ -221,6 +221,7 @@ impl World {
             }
             Directive::Welcome(welcome) => agent.drain.welcomed(welcome.lets_go),
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
+            Directive::Inputs(_) => panic!("no agent reports on inputs"),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),

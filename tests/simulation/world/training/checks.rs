@@ -338,6 +338,7 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::SetClusterVersion { .. }
         | Command::SetCoordinator { .. }
         | Command::RemoveCoordinator { .. }
+        | Command::PinInputs { .. }
         | Command::LeaderElected { .. } => None,
     }
 }

@@ -9,12 +9,18 @@ use super::{Agent, Departure};
 impl Agent {
     pub(super) async fn obey(&mut self, directive: Directive) -> Vec<Action> {
         match directive {
-            Directive::Welcome(v1::Welcome { term, lets_go, .. }) => {
+            Directive::Welcome(v1::Welcome {
+                term,
+                lets_go,
+                orders_inputs,
+                ..
+            }) => {
                 self.remember_cluster().await;
                 tracing::debug!(term, "welcome");
                 self.drain.welcomed(lets_go);
-                Vec::new()
+                self.welcome_inputs(orders_inputs).await
             }
+            Directive::Inputs(orders) => self.order_inputs(orders),
             Directive::Desired(desired) => match parse_desired(desired) {
                 Ok((desired, departing, may_go)) => {
                     self.drain.told(may_go);

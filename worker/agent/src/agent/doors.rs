@@ -9,20 +9,23 @@ use convoy_proto::v1;
 
 use crate::chaos::Chaos;
 use crate::copies::Shelf;
+use crate::inputs::{Inputs, StoreService};
 use crate::life::Workplace;
 use crate::status::{Board, Endpoint};
 
-/// Lets other agents read the checkpoints of this node, until the runtime ends, and says where. Without the address for that the node can't
+/// Lets other agents read the checkpoints and inputs of this node, until the runtime ends, and says where. Without the address for that the node can't
 /// be used for workers either, which is told elsewhere.
 pub(super) async fn with_copies(
     mut hello: v1::AgentHello,
     (address, access): (SocketAddr, Access),
+    inputs: &Arc<Inputs>,
 ) -> anyhow::Result<v1::AgentHello> {
     match Shelf::open(address, access).await {
         Ok(shelf) => {
             let host: IpAddr = hello.advertised_host.parse()?;
             hello.copies_address = SocketAddr::new(host, shelf.port()?).to_string();
-            tokio::spawn(shelf.serve());
+            inputs.serves_at(&hello.copies_address);
+            tokio::spawn(shelf.serve(StoreService::new(Arc::clone(inputs))));
         }
         Err(error) => tracing::warn!("copies no checkpoints: {error:#}"),
     }

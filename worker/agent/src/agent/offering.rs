@@ -84,6 +84,7 @@ impl Agent {
         self.withheld = withheld;
         self.report(Report::Heartbeat(v1::Heartbeat {
             unwritten: None,
+            is_loading: false,
             load: None,
             withheld: Some(told),
         }))

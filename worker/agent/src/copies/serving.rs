@@ -9,8 +9,10 @@ use convoy_access::Access;
 use convoy_access::grpc::AccessLayer;
 use convoy_checkpoint::{checkpoint_folder, read_manifest};
 use convoy_client::agents::PING_PERIOD;
+use convoy_client::inputs::WINDOW_BYTES;
 use convoy_proto::v1;
 use convoy_proto::v1::copies_server::{Copies, CopiesServer};
+use convoy_proto::v1::inputs_server::InputsServer;
 use convoy_proto::v1::probes_server::ProbesServer;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc};
@@ -20,6 +22,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
+use crate::inputs::StoreService;
 use crate::links::LinkMeter;
 use crate::slice_part::WantedFile;
 
@@ -29,6 +32,9 @@ const PART_BYTES: usize = 1 << 20;
 const PARTS_AHEAD: usize = 4;
 /// Files that are read at the same time. Who comes later waits.
 const MOST_READS: usize = 4;
+
+/// Of an upload: few for a batch, and a ping does not wait long behind one on a slow link.
+const FRAME_BYTES: u32 = 128 << 10;
 
 /// A listener for other agents, which are answered once it serves.
 #[derive(Debug)]
@@ -59,8 +65,8 @@ impl Shelf {
         Ok(self.listener.local_addr()?.port())
     }
 
-    /// Answers other agents for as long as it is polled.
-    pub(crate) async fn serve(self) {
+    /// Answers other agents, also about the input `store`, for as long as it is polled.
+    pub(crate) async fn serve(self, store: StoreService) {
         let reads = Reads {
             places: Arc::new(Semaphore::new(MOST_READS)),
         };
@@ -68,12 +74,16 @@ impl Shelf {
             // A reader that vanished must not keep its place.
             .http2_keepalive_interval(Some(PING_PERIOD))
             .http2_keepalive_timeout(Some(PING_PERIOD))
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(2 * WINDOW_BYTES)
+            .max_frame_size(FRAME_BYTES)
             .layer(AccessLayer::new(self.access.key().cloned()))
             .add_service(CopiesServer::new(reads))
+            .add_service(InputsServer::new(store))
             .add_service(ProbesServer::new(LinkMeter::new(
                 self.access.key().cloned(),
             )))
-            .serve_with_incoming(TcpIncoming::from(self.listener))
+            .serve_with_incoming(TcpIncoming::from(self.listener).with_nodelay(Some(true)))
             .await;
         if let Err(error) = served {
             tracing::error!(%error, "other nodes can't read the checkpoints of this one any more");

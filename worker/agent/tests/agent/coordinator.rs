@@ -68,6 +68,7 @@ impl Agents for Service {
         session
             .say(Directive::Welcome(v1::Welcome {
                 coordinators: Vec::new(),
+                orders_inputs: false,
                 term: 1,
                 lets_go: false,
             }))

@@ -160,8 +160,14 @@ impl Job {
         };
         let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let address = listener.local_addr();
-        let (replica, outlets) =
-            Replica::start(self.spec.clone(), me.clone(), listener, self.processor).unwrap();
+        let (replica, outlets) = Replica::start(
+            self.spec.clone(),
+            Default::default(),
+            me.clone(),
+            listener,
+            self.processor,
+        )
+        .unwrap();
         let Outlets {
             events,
             progress,

@@ -1,0 +1,117 @@
+//! The nodes that a submission talks to.
+
+use std::time::Duration;
+
+use convoy_client::inputs::RemoteStore;
+use convoy_client::{Caller, JobsClient};
+use convoy_common::inputs::{Digest, InputKind, Source};
+use convoy_common::limits::MAX_INPUT_SOURCES;
+use convoy_inputs::digest_of;
+use convoy_proto::v1;
+use futures::future::join_all;
+
+/// Some nodes of a cluster, always in the same order for one data set: an upload then resumes
+/// where it was, and a new version meets the files of the old one.
+pub(super) struct Nodes<'a> {
+    caller: &'a Caller,
+    key: Digest,
+    stores: Vec<RemoteStore>,
+    /// Those that were tried in vain, each with why.
+    unreached: Vec<String>,
+    /// A live node for which a job can't pin an upload.
+    outdated: Option<String>,
+    /// Whether a node answered that it has no store.
+    has_old_agent: bool,
+}
+
+impl<'a> Nodes<'a> {
+    /// `key` names the data set.
+    pub(super) async fn connect(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
+        let mut nodes = JobsClient::of(caller.clone()).list_nodes().await?;
+        nodes.retain(|node| node.lost.is_none());
+        // One without a session has just been killed, or looks for a new leader.
+        let outdated = nodes
+            .iter()
+            .find(|node| node.silent_ms.is_some() && !node.takes_uploads);
+        let outdated = outdated.map(|node| node.node_id.clone());
+        nodes.sort_by_cached_key(|node| {
+            let rank = digest_of(&[&key.0, node.node_id.as_bytes()].concat());
+            (node.drains.is_some(), rank)
+        });
+        let sources = nodes.into_iter().take(MAX_INPUT_SOURCES).filter_map(source);
+        let connect = async |source| (RemoteStore::connect_any_way(&source, caller).await, source);
+        let mut nodes = Self {
+            caller,
+            key,
+            stores: Vec::new(),
+            unreached: Vec::new(),
+            outdated,
+            has_old_agent: false,
+        };
+        for (store, Source { node, .. }) in join_all(sources.map(connect)).await {
+            match store {
+                Ok(store) => nodes.stores.push(store),
+                Err(error) => {
+                    nodes.has_old_agent |= !error.is_transient();
+                    nodes.unreached.push(format!("node {node}: {error}"));
+                }
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// Lists and connects anew.
+    pub(super) async fn reconnect(&mut self) -> anyhow::Result<()> {
+        *self = Self::connect(self.caller, self.key).await?;
+        Ok(())
+    }
+
+    /// Those that answered.
+    pub(super) fn stores(&self) -> &[RemoteStore] {
+        &self.stores
+    }
+
+    /// Whether no node is too old to be asked what it has.
+    pub(super) fn all_answer(&self) -> bool {
+        !self.has_old_agent
+    }
+
+    /// Whether there are nodes to upload to, and a job with uploads can run on all.
+    pub(super) fn all_take_uploads(&self) -> bool {
+        !self.stores.is_empty() && self.outdated.is_none() && !self.has_old_agent
+    }
+
+    /// Why not all take uploads, or answer.
+    pub(super) fn trouble(&self) -> String {
+        match (&self.outdated, self.unreached.first()) {
+            (Some(node), _) => format!(
+                "node {node} takes no uploads; start and upgrade all coordinators, and upgrade its agent"
+            ),
+            (None, Some(why)) => format!("not every node can be asked ({why})"),
+            (None, None) => "the cluster has no live node; start an agent".to_owned(),
+        }
+    }
+
+    /// What the first `count` nodes say about an input of a spec, as far as they answer in time.
+    pub(super) async fn find(
+        &self,
+        spec_json: &str,
+        kind: InputKind,
+        count: usize,
+        limit: Duration,
+    ) -> Vec<(RemoteStore, v1::FindReply)> {
+        let find = async |store: &RemoteStore| {
+            let answer = store.find(spec_json, kind, limit).await.ok()?;
+            Some((store.clone(), answer))
+        };
+        let answers = join_all(self.stores.iter().take(count).map(find)).await;
+        answers.into_iter().flatten().collect()
+    }
+}
+
+fn source(node: v1::NodeView) -> Option<Source> {
+    Some(Source {
+        node: node.node_id.try_into().ok()?,
+        address: node.copies_address,
+    })
+}

@@ -1,0 +1,194 @@
+//! Orders and reports about inputs, to and from the wire.
+
+use convoy_common::ids::NodeId;
+use convoy_common::inputs::{
+    Digest, InputKind, InputOrders, InputReport, JobOrder, Pins, Repair, Source, Staging, Subject,
+};
+use convoy_common::limits::{MAX_REPORTED_INPUTS, MAX_SLOTS};
+use convoy_common::spec::is_sha256;
+use convoy_proto::v1;
+
+use crate::{MalformedMessage, parse_job_id};
+
+/// Of a status or a failure: a sentence that names a few files.
+const MAX_TEXT_BYTES: usize = 1_000;
+
+/// As it travels.
+#[must_use]
+pub fn kind(kind: InputKind) -> i32 {
+    let kind = match kind {
+        InputKind::Network => v1::InputKind::Network,
+        InputKind::Weights => v1::InputKind::Weights,
+        InputKind::Data => v1::InputKind::Data,
+    };
+    kind.into()
+}
+
+/// None for a kind that a newer build knows.
+#[must_use]
+pub fn parse_kind(number: i32) -> Option<InputKind> {
+    InputKind::ALL
+        .into_iter()
+        .find(|known| kind(*known) == number)
+}
+
+/// # Errors
+/// If it has another length.
+pub fn parse_digest(bytes: &[u8]) -> Result<Digest, MalformedMessage> {
+    bytes.try_into().map_err(malformed)
+}
+
+/// As they travel.
+#[must_use]
+pub fn sources(sources: &[Source]) -> Vec<v1::InputSource> {
+    let source = |source: &Source| v1::InputSource {
+        node_id: source.node.to_string(),
+        address: source.address.clone(),
+    };
+    sources.iter().map(source).collect()
+}
+
+/// # Errors
+/// If a node has no valid id.
+pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<Source>, MalformedMessage> {
+    let source = |v1::InputSource { node_id, address }| {
+        let node = NodeId::try_from(node_id).map_err(malformed)?;
+        Ok(Source { node, address })
+    };
+    sources.into_iter().map(source).collect()
+}
+
+/// As they travel.
+#[must_use]
+pub fn orders(orders: &InputOrders) -> v1::InputOrders {
+    let jobs = orders.jobs.iter().map(|(job, order)| v1::JobInputOrder {
+        job_id: job.to_string(),
+        pins: pins(&order.pins),
+        unpinned: order.unpinned.iter().copied().map(kind).collect(),
+        is_pinner: order.is_pinner,
+        sources: sources(&order.sources),
+        all_nodes_reported: order.all_nodes_reported,
+    });
+    let repair = orders.repair.as_ref();
+    v1::InputOrders {
+        jobs: jobs.collect(),
+        pinned: orders.pinned.iter().map(|id| id.0.to_vec()).collect(),
+        repair: repair.map(|repair| subject(&repair.subject)),
+        repair_sources: repair.map_or_else(Vec::new, |repair| sources(&repair.sources)),
+    }
+}
+
+/// # Errors
+/// If an id is malformed.
+pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMessage> {
+    let jobs = orders.jobs.into_iter().map(|job| {
+        let order = JobOrder {
+            pins: parse_pins(&job.pins)?,
+            unpinned: job.unpinned.into_iter().filter_map(parse_kind).collect(),
+            is_pinner: job.is_pinner,
+            sources: parse_sources(job.sources)?.into(),
+            all_nodes_reported: job.all_nodes_reported,
+        };
+        Ok((parse_job_id(&job.job_id)?, order))
+    });
+    let sources = parse_sources(orders.repair_sources)?;
+    let subject = orders.repair.map(parse_subject).transpose()?;
+    let pinned = orders.pinned.iter().map(|id| parse_digest(id));
+    Ok(InputOrders {
+        jobs: jobs.collect::<Result<_, MalformedMessage>>()?,
+        pinned: pinned.collect::<Result<_, _>>()?,
+        repair: subject.map(|subject| Repair { subject, sources }),
+    })
+}
+
+/// As it travels.
+#[must_use]
+pub fn report(report: &InputReport) -> v1::InputReport {
+    let staging = report.staging.iter().map(|(job, staging)| v1::JobStaging {
+        job_id: job.to_string(),
+        status: cut(staging.status.clone()),
+        moves: staging.moves,
+        proposed: pins(&staging.proposed),
+    });
+    let failed = report.failed.as_ref();
+    v1::InputReport {
+        held: report.held.iter().map(|id| id.0.to_vec()).collect(),
+        staging: staging.collect(),
+        failed: failed.map(|(failed, _)| subject(failed)),
+        failure: failed.map_or_else(String::new, |(_, why)| cut(why.clone())),
+    }
+}
+
+/// Takes what is within the limits.
+///
+/// # Errors
+/// If an id is malformed.
+pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMessage> {
+    // One job for each slot, and one that is repaired.
+    let jobs = report.staging.into_iter().take(MAX_SLOTS as usize + 1);
+    let jobs = jobs.map(|job| {
+        let staging = Staging {
+            status: cut(job.status),
+            moves: job.moves,
+            proposed: parse_pins(&job.proposed)?,
+        };
+        Ok((parse_job_id(&job.job_id)?, staging))
+    });
+    let held = report.held.iter().take(MAX_REPORTED_INPUTS);
+    let failed = report.failed.map(parse_subject).transpose()?;
+    Ok(InputReport {
+        held: held.map(|id| parse_digest(id)).collect::<Result<_, _>>()?,
+        staging: jobs.collect::<Result<_, MalformedMessage>>()?,
+        failed: failed.map(|subject| (subject, cut(report.failure))),
+    })
+}
+
+fn pins(pins: &Pins) -> Vec<v1::Pin> {
+    let pin = |(which, id): (&InputKind, &Digest)| v1::Pin {
+        kind: kind(*which),
+        id: id.0.to_vec(),
+    };
+    pins.iter().map(pin).collect()
+}
+
+fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
+    let known = pins
+        .iter()
+        .filter_map(|pin| Some((parse_kind(pin.kind)?, &pin.id)));
+    known
+        .map(|(kind, id)| Ok((kind, parse_digest(id)?)))
+        .collect()
+}
+
+fn subject(subject: &Subject) -> v1::RepairSubject {
+    match subject {
+        Subject::Input(id) => v1::RepairSubject {
+            id: id.0.to_vec(),
+            ..Default::default()
+        },
+        Subject::Network { job, sha256 } => v1::RepairSubject {
+            id: Vec::new(),
+            job_id: job.to_string(),
+            network_sha256: sha256.clone(),
+        },
+    }
+}
+
+fn parse_subject(subject: v1::RepairSubject) -> Result<Subject, MalformedMessage> {
+    if !is_sha256(&subject.network_sha256) {
+        return parse_digest(&subject.id).map(Subject::Input);
+    }
+    Ok(Subject::Network {
+        job: parse_job_id(&subject.job_id)?,
+        sha256: subject.network_sha256,
+    })
+}
+
+fn cut(mut text: String) -> String {
+    text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+    text
+}
+
+fn malformed(error: impl ToString) -> MalformedMessage {
+    MalformedMessage::new(error.to_string())
+}

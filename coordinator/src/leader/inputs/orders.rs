@@ -1,0 +1,130 @@
+//! What each node is told about inputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use convoy_common::ids::NodeId;
+use convoy_common::inputs::{InputKind, InputOrders, JobOrder, Source, Subject};
+use convoy_common::limits::MAX_INPUT_SOURCES;
+use convoy_state_machine::Cluster;
+use convoy_state_machine::job::Job;
+use convoy_state_machine::time::Moment;
+
+use super::{Inputs, nodes_of, source};
+use crate::leader::AgentDirective;
+use crate::leader::sessions::{Sessions, Unsent};
+
+impl Inputs {
+    /// Plans repairs, and tells every node whose orders have changed.
+    pub(in crate::leader) fn perform(
+        &mut self,
+        cluster: &Cluster,
+        sessions: &mut Sessions,
+        now: Moment,
+    ) {
+        self.forget_gone(cluster, sessions);
+        self.plan_repairs(cluster, sessions, now);
+        if self.stores.is_empty() {
+            return;
+        }
+        let mut orders = self.orders(cluster, sessions);
+        for node in self.told.keys() {
+            orders.entry(node.clone()).or_default();
+        }
+        for (node, orders) in orders {
+            let is_told = self.told.get(&node).and_then(Option::as_ref) == Some(&orders);
+            let Some(agent) = sessions.agent(&node).filter(|_| !is_told) else {
+                continue;
+            };
+            let sent = agent.outbound.send(AgentDirective::Inputs(orders.clone()));
+            if sent == Err(Unsent::Slow) {
+                sessions.drop_slow_agent(&node);
+            }
+            match orders == InputOrders::default() {
+                true => self.told.remove(&node),
+                false => self.told.insert(node, Some(orders)),
+            };
+        }
+    }
+
+    /// Of the nodes that have anything to do with an open job.
+    fn orders(&self, cluster: &Cluster, sessions: &Sessions) -> BTreeMap<NodeId, InputOrders> {
+        let mut orders: BTreeMap<NodeId, InputOrders> = BTreeMap::new();
+        let all_nodes_reported = cluster.nodes().all(|(node, _)| self.has_store(node));
+        for job in cluster.open_jobs() {
+            let pins = job.pins();
+            for (id, node) in pins
+                .values()
+                .flat_map(|id| self.holders_of(id).map(move |node| (id, node)))
+            {
+                orders.entry(node.clone()).or_default().pinned.insert(*id);
+            }
+            let mut nodes = nodes_of(job);
+            nodes.retain(|node| self.has_store(node));
+            if nodes.is_empty() {
+                continue;
+            }
+            let unpinned = cluster.unpinned_inputs(job);
+            let sources = self.sources(job, &unpinned, sessions);
+            let pinner = self.pinner(job, &nodes);
+            for node in nodes {
+                let order = JobOrder {
+                    pins: pins.clone(),
+                    unpinned: unpinned.clone(),
+                    is_pinner: Some(node) == pinner,
+                    sources: Arc::clone(&sources),
+                    all_nodes_reported,
+                };
+                let orders = orders.entry(node.clone()).or_default();
+                orders.pinned.extend(pins.values());
+                orders.jobs.insert(job.id.clone(), order);
+            }
+        }
+        for (node, repair) in self.repairs.under_way() {
+            let orders = orders.entry(node.clone()).or_default();
+            if let Subject::Input(id) = repair.subject {
+                orders.pinned.insert(id);
+            }
+            orders.repair = Some(repair.clone());
+        }
+        orders
+    }
+
+    /// The node that pins: one that stages the job now, since one whose workers run has no reason
+    /// to. It stays the same while it does.
+    fn pinner<'a>(&self, job: &Job, nodes: &BTreeSet<&'a NodeId>) -> Option<&'a NodeId> {
+        let stages = |node: &&NodeId| {
+            let store = self.stores.get(*node);
+            store.is_some_and(|store| store.report.staging.contains_key(&job.id))
+        };
+        let staging = || nodes.iter().copied().filter(stages);
+        let present = staging().find(|node| self.is_pinner(node, &job.id));
+        present.or_else(|| staging().next())
+    }
+
+    /// Those that hold its inputs. Before its data are pinned, also others that may have them.
+    fn sources(&self, job: &Job, unpinned: &[InputKind], sessions: &Sessions) -> Arc<[Source]> {
+        let pins = job.pins();
+        let holders = pins
+            .values()
+            .flat_map(|id| self.holders_of(id).take(MAX_INPUT_SOURCES));
+        let mut nodes: BTreeSet<&NodeId> = holders.collect();
+        if unpinned.contains(&InputKind::Data) {
+            let others = nodes_of(job).into_iter().chain(self.stores.keys());
+            nodes.extend(
+                others
+                    .filter(|node| self.has_store(node))
+                    .take(MAX_INPUT_SOURCES),
+            );
+        }
+        nodes
+            .into_iter()
+            .filter_map(|node| source(node, sessions))
+            .collect()
+    }
+}
+
+/// Whether nodes of `job` may be waiting for its pinner: data are pinned last.
+pub(super) fn awaits_pin(job: &Job, unpinned: &[InputKind]) -> bool {
+    !unpinned.is_empty() && !job.inputs.contains_key(&InputKind::Data)
+}

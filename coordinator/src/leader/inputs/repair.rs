@@ -1,0 +1,182 @@
+//! Keeps the inputs of open jobs on two nodes, whichever nodes are lost or leave.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::ids::{JobId, NodeId};
+use convoy_common::inputs::{Digest, InputKind, InputReport, Repair, Subject};
+use convoy_common::limits::{INPUT_COPIES, MAX_INPUT_SOURCES};
+use convoy_common::spec::JobSpec;
+use convoy_state_machine::Cluster;
+use convoy_state_machine::job::Job;
+use convoy_state_machine::node::Node;
+use convoy_state_machine::time::Moment;
+
+use super::{Inputs, nodes_of, source};
+use crate::leader::sessions::Sessions;
+
+/// Before a node is given a repair again that it failed at.
+const RETRY_MS: u64 = 30_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// One at a time for each node.
+    under_way: BTreeMap<NodeId, Repair>,
+    /// Until when a node is not asked.
+    failed: BTreeMap<(Subject, NodeId), Moment>,
+    /// Nodes that leave, and have to stay until a repair is done.
+    needed: BTreeSet<NodeId>,
+    /// The SHA-256 of each job's network, if its spec has one: parsed once.
+    networks: BTreeMap<JobId, Option<String>>,
+}
+
+impl Repairs {
+    pub(super) fn under_way(&self) -> impl Iterator<Item = (&NodeId, &Repair)> {
+        self.under_way.iter()
+    }
+
+    pub(super) fn needs(&self, node: &NodeId) -> bool {
+        self.needed.contains(node)
+    }
+
+    pub(super) fn failed(&mut self, node: &NodeId, subject: &Subject, why: &str, now: Moment) {
+        if self
+            .under_way
+            .get(node)
+            .is_some_and(|repair| repair.subject == *subject)
+        {
+            tracing::warn!(%node, ?subject, why, "an input was not copied");
+            self.under_way.remove(node);
+            let until = now.plus_ms(RETRY_MS);
+            self.failed.insert((subject.clone(), node.clone()), until);
+        }
+    }
+
+    /// The network of a job without workers that only the coordinators have.
+    fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<Subject> {
+        let is_unpinned = cluster.unpinned_inputs(job).contains(&InputKind::Network);
+        if !is_unpinned || !nodes_of(job).is_empty() {
+            return None;
+        }
+        let parse = || {
+            let spec = JobSpec::from_json(job.spec.json()).ok()?;
+            spec.model.kept_network().map(str::to_owned)
+        };
+        let sha256 = self
+            .networks
+            .entry(job.id.clone())
+            .or_insert_with(parse)
+            .clone()?;
+        let job = job.id.clone();
+        Some(Subject::Network { job, sha256 })
+    }
+}
+
+impl Inputs {
+    pub(super) fn plan_repairs(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+        let mut repairs = std::mem::take(&mut self.repairs);
+        if self.stores.is_empty() {
+            return;
+        }
+        repairs.failed.retain(|_, until| now < *until);
+        repairs
+            .networks
+            .retain(|job, _| cluster.job(job).is_some_and(|job| !job.phase.is_over()));
+        let stays = |node: &NodeId| {
+            let is_leaving = sessions
+                .agent(node)
+                .is_none_or(|agent| agent.leaves.is_some());
+            self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::stays)
+        };
+        let mut lacking = BTreeSet::new();
+        for job in cluster.open_jobs() {
+            let pins = job.pins().into_values();
+            let pins = pins.filter(|id| self.lacks_copy(id, job, stays));
+            lacking.extend(
+                pins.map(Subject::Input)
+                    .chain(repairs.unpinned_network(job, cluster)),
+            );
+        }
+        repairs.under_way.retain(|node, repair| {
+            stays(node) && lacking.contains(&repair.subject) && !self.holds(node, &repair.subject)
+        });
+        repairs.needed.clear();
+        for subject in lacking {
+            self.assign(&mut repairs, subject, stays, sessions);
+        }
+        self.repairs = repairs;
+    }
+
+    /// Whether an input that some node has is on too few that stay, and no node of `job` is about
+    /// to have it anyway.
+    fn lacks_copy(&self, id: &Digest, job: &Job, stays: impl Fn(&NodeId) -> bool) -> bool {
+        let copies = self
+            .holders_of(id)
+            .filter(|node| stays(node))
+            .take(INPUT_COPIES)
+            .count();
+        let fetches = |node: &&NodeId| {
+            let report = self.stores.get(*node).map(|store| &store.report);
+            let is_coming = |report: &InputReport| {
+                report.staging.contains_key(&job.id) && !report.held.contains(id)
+            };
+            report.is_some_and(is_coming) && stays(node)
+        };
+        self.holders.contains_key(id)
+            && copies < INPUT_COPIES
+            && (copies == 0 || !nodes_of(job).iter().any(fetches))
+    }
+
+    fn holds(&self, node: &NodeId, subject: &Subject) -> bool {
+        self.holders_of_subject(subject)
+            .any(|holder| holder == node)
+    }
+
+    fn holders_of_subject(&self, subject: &Subject) -> impl Iterator<Item = &NodeId> {
+        let id = match subject {
+            Subject::Input(id) => Some(*id),
+            Subject::Network { .. } => None,
+        };
+        id.and_then(|id| self.holders.get(&id))
+            .into_iter()
+            .flatten()
+    }
+
+    fn assign(
+        &self,
+        repairs: &mut Repairs,
+        subject: Subject,
+        stays: impl Fn(&NodeId) -> bool,
+        sessions: &Sessions,
+    ) {
+        let may_take = |node: &&NodeId| {
+            let has_failed = repairs
+                .failed
+                .contains_key(&(subject.clone(), (*node).clone()));
+            stays(node) && !has_failed && !self.holds(node, &subject)
+        };
+        let is_under_way = repairs
+            .under_way
+            .values()
+            .any(|repair| repair.subject == subject);
+        let holders = || self.holders_of_subject(&subject);
+        if !holders().any(&stays) && self.stores.keys().any(|node| may_take(&node)) {
+            repairs.needed.extend(holders().cloned());
+        }
+        if is_under_way {
+            return;
+        }
+        let idle = self
+            .stores
+            .keys()
+            .filter(|node| !repairs.under_way.contains_key(*node));
+        let least_filled = |node: &&NodeId| self.stores[*node].report.held.len();
+        if let Some(node) = idle.filter(may_take).min_by_key(least_filled) {
+            let sources = holders().filter_map(|holder| source(holder, sessions));
+            let sources = sources.take(MAX_INPUT_SOURCES).collect();
+            tracing::info!(%node, ?subject, "asks for a copy of an input");
+            repairs
+                .under_way
+                .insert(node.clone(), Repair { subject, sources });
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Samples of pinned inputs.
+
+use convoy_common::inputs::{Digest, InputKind};
+
+use super::super::fixtures::*;
+use crate::Cluster;
+use crate::command::Command;
+use crate::version::ClusterVersion;
+
+pub(super) fn pin() -> Command {
+    Command::PinInputs {
+        job: job("digits-1"),
+        pins: [
+            (InputKind::Weights, Digest([1; 32])),
+            (InputKind::Data, Digest([2; 32])),
+        ]
+        .into(),
+    }
+}
+
+/// One job whose inputs a node pinned, and one with an upload, which version 4 refuses.
+pub(super) fn pinned_state() -> Cluster {
+    let mut story = Story::submitted();
+    let mut uploaded = serde_json::to_value(spec()).unwrap();
+    uploaded["uploads"] = serde_json::json!({ "network": Digest([3; 32]) });
+    let submit = Command::SubmitJob {
+        spec: serde_json::from_value(uploaded).unwrap(),
+        workers: 1,
+    };
+    for version in [ClusterVersion::RESUMABLE, ClusterVersion::PORTABLE] {
+        story.ok(Command::SetClusterVersion { version });
+        for command in [pin(), submit.clone()] {
+            assert_eq!(
+                story.cluster.apply(command).is_ok(),
+                version == ClusterVersion::PORTABLE
+            );
+        }
+    }
+    story.cluster
+}

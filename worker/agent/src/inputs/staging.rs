@@ -1,0 +1,278 @@
+//! Brings all inputs of a job to this node, before a worker of it starts.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, on_thread};
+use convoy_common::ids::JobId;
+use convoy_common::inputs::{Digest, InputKind, JobOrder, Source, Step};
+use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
+use convoy_inputs::{Claim, PinnedFiles, Progress, Stamps};
+use tokio::time::timeout;
+
+use super::fetching::{Fetch, Fetched, Lack};
+use super::{Inputs, JobWork, locked};
+
+/// Before sources that did not answer are asked again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The inputs of a job on this node, which stay until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct Staged {
+    network: Option<PathBuf>,
+    weights: Option<PathBuf>,
+    /// What tells a worker of the pinned data.
+    pub(crate) environment: Vec<(&'static str, std::ffi::OsString)>,
+    claims: Vec<Arc<Claim>>,
+}
+
+impl Staged {
+    /// Makes `spec` name the staged files, in keys that workers of older builds know too.
+    pub(crate) fn apply(&self, spec: &mut JobSpec) {
+        spec.inputs.clear();
+        spec.model.file = self.network.clone().or(spec.model.file.take());
+        let weights = self.weights.clone().map(WeightsSource::File);
+        spec.model.init = weights.or(spec.model.init.take());
+    }
+}
+
+/// One job that is being staged.
+struct Stager<'a> {
+    inputs: &'a Arc<Inputs>,
+    job: &'a JobId,
+    /// With its paths as written.
+    spec: &'a JobSpec,
+    work: &'a JobWork,
+    staged: Staged,
+}
+
+impl Inputs {
+    /// Returns when a worker of `job` can start. Dropping the future cancels the work, and what
+    /// has arrived stays.
+    pub(crate) async fn stage(
+        self: &Arc<Self>,
+        job: &JobId,
+        spec: &JobSpec,
+    ) -> anyhow::Result<Arc<Staged>> {
+        let work = self.work_on(job);
+        let stager = Stager {
+            inputs: self,
+            job,
+            spec,
+            work: &work,
+            staged: Staged::default(),
+        };
+        let staged = work.staged.get_or_try_init(|| stager.run()).await.cloned();
+        drop(work);
+        self.changed.notify_one();
+        staged
+    }
+}
+
+impl Stager<'_> {
+    async fn run(mut self) -> anyhow::Result<Arc<Staged>> {
+        for kind in self.spec.input_kinds() {
+            let Some(id) = self.choose(kind).await? else {
+                continue;
+            };
+            let fetched = self.fetch(kind, id).await?;
+            match kind {
+                InputKind::Network => self.staged.network = Some(single_file(&fetched).await?),
+                InputKind::Weights => self.staged.weights = Some(single_file(&fetched).await?),
+                InputKind::Data => self.staged.environment = fetched.files.environment(),
+            }
+            self.staged.claims.push(fetched.claim);
+        }
+        Ok(Arc::new(self.staged))
+    }
+
+    /// Which input it is to be. None for files of this node that a worker reads unpinned.
+    async fn choose(&mut self, kind: InputKind) -> anyhow::Result<Option<Digest>> {
+        let mut last = None;
+        loop {
+            let is_new = |order: &JobOrder| Some(order.step(kind)) != last;
+            let order = self.inputs.order(self.job, is_new).await;
+            last = Some(order.step(kind));
+            match order.step(kind) {
+                Step::Fetch(id) => return Ok(Some(id)),
+                Step::AwaitPin => self.work.progress.pause(),
+                Step::Pin => {
+                    let id = self.pin(kind, &order.sources).await?;
+                    locked(&self.work.proposed).insert(kind, id);
+                    self.work.progress.pause();
+                    self.inputs.changed.notify_one();
+                }
+                Step::UseAsFound => {
+                    return match self.spec.inputs.get(&kind) {
+                        Some(uploaded) => Ok(Some(*uploaded)),
+                        None if self.is_on_disk(kind) => Ok(None),
+                        None => self.pin_here(kind).await.map(Some),
+                    };
+                }
+            }
+        }
+    }
+
+    /// Data that this node lacks are listed by another one that has them.
+    async fn pin(&mut self, kind: InputKind, sources: &[Source]) -> anyhow::Result<Digest> {
+        let data = self.inputs.data(self.spec);
+        if kind == InputKind::Data && on_thread(move || data.missing_path().is_some()).await {
+            for source in sources
+                .iter()
+                .filter(|source| source.node != self.inputs.node)
+            {
+                if let Some(id) = self.pin_at(source).await? {
+                    return Ok(id);
+                }
+            }
+        }
+        self.pin_here(kind).await
+    }
+
+    async fn pin_at(&self, source: &Source) -> anyhow::Result<Option<Digest>> {
+        let mut spec = self.spec.clone();
+        let order = self.inputs.order(self.job, |_| true).await;
+        spec.inputs = order.pins;
+        let (json, kind) = (spec.to_json()?, InputKind::Data);
+        let Ok(remote) = RemoteStore::connect(source, self.inputs.workplace.endpoints.key()).await
+        else {
+            return Ok(None);
+        };
+        let found = remote.find(&json, kind, STALL_TIMEOUT).await;
+        if !found.is_ok_and(|found| found.missing.is_empty()) {
+            return Ok(None);
+        }
+        let own = [self.inputs.own_source()];
+        let id = remote.survey(&json, kind, &own, &self.work.progress).await;
+        id.map(Some)
+            .with_context(|| format!("on node {}, which has the data", source.node))
+    }
+
+    async fn pin_here(&mut self, kind: InputKind) -> anyhow::Result<Digest> {
+        let (network, progress) = (self.staged.network.as_deref(), &self.work.progress);
+        let claim = self
+            .inputs
+            .pin_here(self.spec, kind, network, progress)
+            .await?;
+        let id = claim.id();
+        self.staged.claims.push(Arc::new(claim));
+        Ok(id)
+    }
+
+    /// From other nodes, or else from where it was pinned. Waits while a node that may have it
+    /// does not answer: the leader ends that wait, since nothing moves in it.
+    async fn fetch(&mut self, kind: InputKind, id: Digest) -> anyhow::Result<Fetched> {
+        let (inputs, progress) = (self.inputs, &self.work.progress);
+        if kind != InputKind::Data {
+            discard_if_damaged(inputs, id, progress).await?;
+        }
+        let mut fetch = Fetch::new(inputs, id, format!("the {kind}"), progress)
+            .await?
+            .for_workers();
+        let mut has_tried_origin = false;
+        loop {
+            let order = inputs.order(self.job, |_| true).await;
+            let lack = match fetch.round(&order.sources).await? {
+                Ok(fetched) => return Ok(fetched),
+                Err(lack) => lack,
+            };
+            let has_origin = kind != InputKind::Data || !self.spec.inputs.contains_key(&kind);
+            if has_origin && !lack.is_in_place && !std::mem::replace(&mut has_tried_origin, true) {
+                if let Err(error) = self.pin_here(kind).await {
+                    tracing::warn!(job = %self.job, %kind, "not found where it came from: {error:#}");
+                }
+                continue;
+            }
+            if lack.unanswered.is_none() && (lack.is_in_place || order.all_nodes_reported) {
+                return Err(gone(kind, &lack));
+            }
+            let why = lack
+                .unanswered
+                .unwrap_or_else(|| "not all nodes are connected".to_owned());
+            let what = lack.what;
+            progress.begin(
+                format!("waiting for a node that has the {kind} ({what}; {why})"),
+                0,
+            );
+            let _ = timeout(RETRY_PAUSE, inputs.order(self.job, |new| *new != order)).await;
+        }
+    }
+
+    /// Whether a worker can read the input as the spec names it.
+    fn is_on_disk(&self, kind: InputKind) -> bool {
+        match kind {
+            InputKind::Network => self.spec.model.kept_network().is_none(),
+            InputKind::Weights => matches!(self.spec.model.init, Some(WeightsSource::File(_))),
+            InputKind::Data => !self
+                .spec
+                .data
+                .files
+                .locations()
+                .iter()
+                .any(|path| is_remote(path)),
+        }
+    }
+}
+
+fn gone(
+    kind: InputKind,
+    Lack {
+        what, is_in_place, ..
+    }: &Lack,
+) -> anyhow::Error {
+    match is_in_place {
+        true => anyhow!(
+            "the {kind} are not as the job pinned them, and no other node has the old files: {what}; \
+             put them back and resume the job, or start a new job with the files as they are"
+        ),
+        false => anyhow!(
+            "no node has the {kind} of the job any more ({what}); submit the same files again from \
+             the same folder, which also lets this job resume"
+        ),
+    }
+}
+
+/// A network or weights are read whole by each worker anyway, so they are verified at each start.
+async fn discard_if_damaged(
+    inputs: &Inputs,
+    id: Digest,
+    progress: &Arc<Progress>,
+) -> anyhow::Result<()> {
+    let Some(files) = inputs.pinned_files(id).await? else {
+        return Ok(());
+    };
+    let (store, progress) = (inputs.store().clone(), Arc::clone(progress));
+    let check = move || {
+        for content in files
+            .list()
+            .entries()
+            .filter_map(|(_, entry)| entry.kind.content())
+        {
+            let path = store.object(&content.digest);
+            let found = Stamps::default().content(&path, "checking its inputs", &progress);
+            if found.is_ok_and(|found| found != content) {
+                store.discard(&content.digest);
+            }
+        }
+    };
+    on_thread(check).await;
+    Ok(())
+}
+
+/// The one file of an input, by a path that ends in its name.
+pub(super) async fn single_file(Fetched { claim, files }: &Fetched) -> anyhow::Result<PathBuf> {
+    let (claim, files): (_, Arc<PinnedFiles>) = (Arc::clone(claim), Arc::clone(files));
+    let link = move || {
+        let (Some(entry), None) = (files.list().get(0), files.list().get(1)) else {
+            bail!("input {} is not a single file", claim.id().short());
+        };
+        let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
+        match link.starts_with(claim.store().folder()) && link.is_file() {
+            true => Ok(link),
+            false => Ok(files.locate(entry.name)?),
+        }
+    };
+    on_thread(link).await
+}
