@@ -119,6 +119,24 @@ fn server_without_ranges_and_lengths_is_read() {
 }
 
 #[test]
+fn answer_in_chunks_that_breaks_off_is_not_taken_for_the_whole_file() {
+    const CHUNKS: &str = "4\r\n0123\r\n6\r\n456789\r\n0\r\n\r\n";
+    for cut in 0..CHUNKS.len() {
+        let (_server, remote) = serve(move |request| {
+            let reply = Reply::new(200, CHUNKS).without("content-length");
+            let reply = reply.with("transfer-encoding", "chunked");
+            if request.number == 0 {
+                reply.cut(cut)
+            } else {
+                reply
+            }
+        });
+        let content = read(&remote, &named("a.tar"), 0).unwrap();
+        assert_eq!(content, CONTENT, "cut after {cut} bytes");
+    }
+}
+
+#[test]
 fn parts_of_two_versions_are_never_joined() {
     type Second = fn(&Request) -> Reply;
     let seconds: [(Second, &str); 3] = [
