@@ -115,6 +115,7 @@ impl Cluster {
         };
         if !job.generations.is_empty() {
             job.skip_generations_after(job.next_generation());
+            job.forget_unwritten_manifests();
             (job.planned, job.suspicion, job.deaths) = (None, None, None);
             return;
         }
@@ -178,6 +179,16 @@ impl Job {
     fn skip_generations_after(&mut self, used: Generation) {
         let last = Generation(used.0.saturating_add(SKIPPED_NUMBERS));
         self.skipped_generations = self.skipped_generations.max(Some(last));
+    }
+
+    /// The lost cluster may have deleted their folders since, and a worker would try for ever to
+    /// write them. Those that it wrote and kept are found again, so nothing is released here.
+    fn forget_unwritten_manifests(&mut self) {
+        self.checkpoints.retain_mut(|known| {
+            let is_shared = known.holders.is_empty();
+            known.holders.retain(|holder| holder.manifest_written);
+            known.manifest_written && (is_shared || !known.holders.is_empty())
+        });
     }
 
     /// A checkpoint that the job has abandoned may still be on a disk.

@@ -96,3 +96,22 @@ fn job_that_was_told_to_begin_again_adopts_nothing() {
     assert_eq!(story.ok(found("a", 7, 20)), Outcome::Unchanged);
     assert!(story.job().current_generation() > Generation(1_000));
 }
+
+#[test]
+fn checkpoint_whose_manifest_was_pending_counts_only_if_a_node_has_it() {
+    let mut story = Story::saved_on_one_node();
+    story.ok(Command::CommitCheckpoint {
+        worker: worker(&story.id, 0, 1),
+        key: checkpoint(8, false),
+        slices: vec![slice(0, 9), slice(1, 9)],
+    });
+    story.cluster.recover(NOW_MS);
+    let steps = |story: &Story| -> Vec<u64> {
+        let checkpoints = story.job().checkpoints.iter();
+        checkpoints.map(|known| known.key.step.0).collect()
+    };
+    assert_eq!(steps(&story), [4]);
+    assert_eq!(story.job().released, []);
+    story.ok(found("a", 1, 8));
+    assert_eq!(steps(&story), [4, 8]);
+}
