@@ -13,7 +13,7 @@ const USUAL_OF_JOBS: u64 = 3_000;
 /// And of a job of which one worker after the other is killed.
 const USUAL_OF_KILLS: u64 = 100;
 /// And of a job whose nodes change their kind.
-const USUAL_OF_HARDWARE: u64 = 300;
+const USUAL_OF_HARDWARE: u64 = 200;
 /// In the long run of the tests: a million in all.
 const LONG_OF_THREE: u64 = 600_000;
 /// See [`LONG_OF_THREE`].

@@ -125,7 +125,9 @@ impl<'a> Search<'a> {
             let nodes = kinds.iter().filter(|(_, known)| known.is_that_of(kind));
             nodes.map(|(id, _)| slots(id)).fold(0, u32::saturating_add)
         };
-        if slots_of(own) >= least {
+        // Nodes of its kind are no use as long as its checkpoint can't be copied to them.
+        let holding = kinds_that_alone_hold_state(cluster, job);
+        if slots_of(own) >= least && holding.is_empty() {
             return None;
         }
         let untried = cluster.nodes().filter(|(id, node)| {
@@ -134,7 +136,10 @@ impl<'a> Search<'a> {
         let untried = untried.map(|(_, node)| node.offer.slots);
         let possible = untried.fold(slots_of(own), u32::saturating_add);
         let others = kinds.iter().map(|(id, kind)| (*id, *kind));
-        let others = others.filter(|(_, kind)| slots_of(kind) >= least);
+        let others = others.filter(|(_, kind)| {
+            let has_state = holding.is_empty() || holding.iter().any(|one| one.is_that_of(kind));
+            has_state && slots_of(kind) >= least
+        });
         let other = others.max_by_key(|(_, kind)| (kind.is_on_gpu(), slots_of(kind)));
         // Beyond so many, nodes that were tried are forgotten and tried again, without an end.
         let has_tried_enough = job.barred.len() >= MAX_BARRED_NODES;
@@ -193,6 +198,15 @@ impl<'a> Search<'a> {
 fn is_trying(cluster: &Cluster, job: &Job, reported: usize) -> bool {
     let live = job.live_workers().count();
     live > reported || (live < job.workers.len() && no_room(cluster, job, 1).is_none())
+}
+
+/// The kinds of the nodes that keep the newest checkpoint, if all that are there are of other kinds.
+fn kinds_that_alone_hold_state<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NumericsClass> {
+    let homes = job.homes().into_iter();
+    let there = homes.filter(|id| cluster.node(id).is_some_and(Node::takes_workers));
+    let bars: Option<Vec<_>> = there.map(|id| job.barred(id)).collect();
+    let bars = bars.into_iter().flatten();
+    bars.filter_map(|bar| bar.numerics.as_ref()).collect()
 }
 
 /// Where only lost nodes keep the newest checkpoint, the job waits for them, whatever else there is.

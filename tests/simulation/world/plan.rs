@@ -252,8 +252,8 @@ impl Plan {
         plan.has_kinds = true;
         plan.faults
             .extend([Some(Fault::KillAgent), Some(Fault::EndAgent)]);
-        if plan.nodes < 3 {
-            // Else no kind may have enough slots.
+        if plan.nodes < 3 || plan.has_own_disks {
+            // Else no kind may have enough slots, or not the one that keeps the checkpoint.
             plan.min_workers = plan.min_workers.min(plan.slots);
         }
         plan

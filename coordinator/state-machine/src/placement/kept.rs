@@ -71,7 +71,8 @@ impl<'a> Kept<'a> {
         let id = &job.job.id;
         let has = |kept: &Self| kept.places.values().filter(|owner| owner.job == id).count();
         let already = has(self);
-        let is_home = |place: &Place<'a>| job.homes.contains(&place.0);
+        let is_home =
+            |place: &Place<'a>| job.homes.contains(&place.0) && job.job.barred(place.0).is_none();
         let all = || job.own.iter().chain(free);
         let at_home = all().find(|place| is_home(place) && !self.places.contains_key(place));
         let places = at_home.into_iter().chain(all());

@@ -25,14 +25,16 @@ pub(crate) struct Kinds {
 }
 
 impl World {
-    /// An agent starts. Until the job trains, all machines are alike.
+    /// An agent starts. All machines are alike until the job has a kind, which one that began
+    /// under cluster version 1 gets late.
     pub(crate) fn draw_kind(&mut self, agent: u64) {
         if !self.plan.has_kinds {
             return;
         }
-        let is_other = self.is_training() && self.random.chance(700);
+        let has_kind = self.is_training() && self.job().numerics.is_some();
+        let is_other = has_kind && self.random.chance(700);
         self.kinds.agents.insert(agent, is_other.into());
-        if self.is_training() && self.random.chance(RESUME_PERMILLE) {
+        if has_kind && self.random.chance(RESUME_PERMILLE) {
             self.propose_by_nobody(Command::ResumeJob {
                 job: self.job().id.clone(),
                 anew: None,
