@@ -44,7 +44,8 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
     let training = &loaded.spec.training;
     let processor = match loaded.trainer.processor() {
         Processor::Cpu => format!(
-            "instruction set {}, threads {}",
+            "{}, instruction set {}, threads {}",
+            cpu_model(),
             convoy_torch::cpu_capability(),
             training.threads_per_worker
         ),
@@ -64,4 +65,12 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
         canary,
         on_gpu: loaded.trainer.processor().is_gpu(),
     })
+}
+
+/// CPUs of two vendors with the same instruction set compute other bits, so people need the model.
+fn cpu_model() -> String {
+    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let line = info.lines().find(|line| line.starts_with("model name"));
+    let model = line.and_then(|line| line.split_once(':'));
+    model.map_or("a CPU", |(_, name)| name.trim()).to_owned()
 }
