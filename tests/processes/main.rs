@@ -20,6 +20,7 @@ mod installed;
 mod leaders;
 mod linearizability;
 mod machine;
+mod memory;
 mod numerics;
 mod recovery;
 mod repeated_ids;

@@ -349,7 +349,7 @@ fn describe_end(job: &Job, worker: WorkerId, obituary: &Obituary) -> String {
     } else {
         format!("; its log is {log_path}")
     };
-    let cure = cure_suffix(&job.id, obituary.cause());
+    let cure = cure_suffix(job, obituary.cause());
     let mut reason = format!("{who} {verb}{how}{early}{at}{cure}{log}");
     for line in last_lines {
         reason.push_str("\n  ");

@@ -91,7 +91,7 @@ pub fn hopeless(job: &Job) -> Option<String> {
         .max_by_key(|(_, known)| known.incarnation)?;
     let how = last.gone().unwrap_or_default();
     let cure = match &last.process {
-        WorkerProcess::Ended(obituary) => cure_suffix(&job.id, obituary.cause()),
+        WorkerProcess::Ended(obituary) => cure_suffix(job, obituary.cause()),
         WorkerProcess::Assigned | WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. } => {
             String::new()
         }

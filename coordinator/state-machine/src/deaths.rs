@@ -97,7 +97,7 @@ impl Job {
 impl Deaths {
     /// Why `job` fails, if it ran out of memory too often.
     #[must_use]
-    pub fn memory_failure(&self, job: &JobId) -> Option<String> {
+    pub fn memory_failure(&self, job: &Job) -> Option<String> {
         let (_, limit) = self.last_out_of_memory?;
         let (times, last) = (self.out_of_memory, &self.last);
         (times >= MAX_DEATHS_OUT_OF_MEMORY).then(|| {
@@ -125,23 +125,27 @@ impl Deaths {
 }
 
 /// What helps a job whose workers reach this limit.
-#[must_use]
-pub fn memory_cure(job: &JobId, limit: MemoryLimit) -> String {
+fn memory_cure(job: &Job, limit: MemoryLimit) -> String {
     let more = match limit {
         MemoryLimit::Kernel => {
             "raise the memory limit of the node, container or batch job, or run fewer workers on it"
         }
         MemoryLimit::Agent => "raise worker_memory_limit_mib of the agent",
-        MemoryLimit::Allocation => "free memory on the node, or raise its `ulimit -v`",
+        MemoryLimit::Allocation => "free memory on the node, or raise `ulimit -v` and `ulimit -d`",
         MemoryLimit::Gpu => "end other processes on the GPU, or use one with more memory",
     };
+    // A run that never trained leaves nothing to resume.
+    let then = match job.generations.is_empty() {
+        true => "start the job again".to_owned(),
+        false => format!("resume job {}", job.id),
+    };
     format!(
-        "{more}, then resume job {job}; or start it anew with smaller micro-batches: a higher training.data_shards or a lower training.global_batch"
+        "{more}, then {then}; or start it anew with smaller micro-batches: a higher training.data_shards or a lower training.global_batch"
     )
 }
 
 /// The end of a sentence about a worker that ended so: the cure, if it ran out of memory.
-pub(crate) fn cure_suffix(job: &JobId, cause: ExitCause) -> String {
+pub(crate) fn cure_suffix(job: &Job, cause: ExitCause) -> String {
     let cure = cause.memory_limit().map(|limit| memory_cure(job, limit));
     cure.map_or_else(String::new, |cure| format!("; {cure}"))
 }

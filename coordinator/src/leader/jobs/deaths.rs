@@ -39,6 +39,6 @@ impl DeathWatch {
         let is_new = std::mem::replace(&mut stall.count, deaths.count) < deaths.count;
         let is_lasting = cx.now.ms_since(stall.since) >= MIN_STALL_MS;
         let of_any_cause = || deaths.failure(&cx.job.id).filter(|_| is_new && is_lasting);
-        deaths.memory_failure(&cx.job.id).or_else(of_any_cause)
+        deaths.memory_failure(cx.job).or_else(of_any_cause)
     }
 }

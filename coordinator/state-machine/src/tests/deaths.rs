@@ -92,7 +92,7 @@ fn workers_that_run_out_of_memory_one_after_the_other_at_the_same_step_fail_thei
         story
             .job()
             .deaths_without_progress()?
-            .memory_failure(&story.id)
+            .memory_failure(story.job())
     };
     for _ in 0..3 {
         assert_eq!(failure(&story), None);
