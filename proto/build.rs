@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "inputs.proto",
             "networks.proto",
             "nodes.proto",
+            "removal.proto",
             "chaos.proto",
             "raft.proto",
             "recovery.proto",

@@ -7,6 +7,7 @@ mod data;
 mod jobs;
 mod machine;
 mod models;
+mod removal;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -33,6 +34,7 @@ pub(crate) use models::{
     EvaluateArguments, ModelArgument, ModelCommand, NetworkArguments, NewArguments,
     PredictArguments, ResultForm,
 };
+pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 
 const AFTER_HELP: &str = "\
 First steps:
@@ -92,6 +94,10 @@ pub(crate) enum Command {
     Resume(ResumeArguments),
     /// Submit the spec of a job again as a new job, and print its id.
     Resubmit(ResubmitArguments),
+    /// Delete the logs, checkpoints and inputs of jobs that have ended; final models stay.
+    Rm(RmArguments),
+    /// Do the same for all jobs that ended long ago.
+    Prune(PruneArguments),
     /// Download the model of a job from whichever node has its newest checkpoint.
     Fetch(FetchArguments),
     /// Classify images with a trained model, or find their masks, boxes or text.

@@ -48,6 +48,8 @@ fn main() -> ExitCode {
         Command::Evaluate(arguments) => commands::evaluate(arguments),
         Command::Logs(arguments) => commands::logs(arguments),
         Command::Resubmit(arguments) => commands::resubmit(arguments),
+        Command::Rm(arguments) => commands::rm(arguments),
+        Command::Prune(arguments) => commands::prune(arguments),
         Command::Validate(arguments) => commands::validate(arguments),
         Command::Schema => commands::schema(),
         Command::Checkpoint(CheckpointCommand::Ls(arguments)) => commands::ls(arguments),

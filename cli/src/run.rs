@@ -15,6 +15,7 @@ mod log_tail;
 mod preflight;
 
 pub(crate) use closing::conclude;
+pub(crate) use finished::best_step;
 pub(crate) use follow::{Run, WorkersAt};
 
 use std::process::ExitCode;

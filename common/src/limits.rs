@@ -49,6 +49,12 @@ pub const MAX_METRICS: usize = 16;
 /// Bytes of the name of one.
 pub const MAX_METRIC_NAME_BYTES: usize = 64;
 
+/// Jobs that one call has a node clean, so that directive and answer stay small.
+pub const MAX_CLEANED_JOBS: usize = 64;
+
+/// Jobs that such a call may name: more than the coordinators remember, and half a message at most.
+pub const MAX_NAMED_JOBS: usize = 16_000;
+
 /// Checkpoints that `checkpoints.keep_last` and `checkpoints.keep_best` may ask for, each: the coordinators hold all that are kept.
 pub const MAX_KEPT_CHECKPOINTS: u32 = 16;
 

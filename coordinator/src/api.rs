@@ -12,6 +12,7 @@ mod first_version;
 mod http;
 mod networks;
 mod nodes;
+mod removals;
 mod session;
 pub mod simulation;
 mod tunnels;
@@ -35,6 +36,7 @@ use convoy_proto::v1::coordinators_server::CoordinatorsServer;
 use convoy_proto::v1::jobs_server::{Jobs, JobsServer};
 use convoy_proto::v1::networks_server::NetworksServer;
 use convoy_proto::v1::nodes_server::NodesServer;
+use convoy_proto::v1::removals_server::RemovalsServer;
 use convoy_proto::v1::tunnels_server::TunnelsServer;
 use convoy_proto::v1::workers_server::WorkersServer;
 use convoy_wire::redirect::Redirect;
@@ -122,6 +124,7 @@ pub(crate) async fn serve(
         .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(BackupsServer::new(api.clone()))
         .add_service(TunnelsServer::new(TunnelService::new(api.clone())))
+        .add_service(RemovalsServer::new(api.clone()))
         .add_service(ChaosServer::new(api.clone()))
         .add_service(CoordinatorsServer::new(api.clone()))
         .add_service(RaftServer::new(raft).max_decoding_message_size(MAX_DELIVERY_BYTES))

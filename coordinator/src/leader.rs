@@ -46,8 +46,9 @@ use crate::replication::{Directory, Failure};
 
 use clients::Clients;
 pub(crate) use clients::{
-    EventPage, EventsWanted, JobsWanted, ListedNode, LogFrom, LogPart, LogWanted, Page, Selection,
-    SliceFile, SliceWanted, SubmittedSpec, WireFault,
+    Clean, CleanOptions, CleanWanted, EventPage, EventsWanted, JobsWanted, ListedNode, LogFrom,
+    LogPart, LogWanted, Page, RemovedJob, Selection, SliceFile, SliceWanted, SubmittedSpec,
+    WireFault,
 };
 use clock::{PatientClock, Reading};
 use coordinators::Coordinators;

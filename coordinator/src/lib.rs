@@ -23,7 +23,7 @@ mod traces;
 pub use api::simulation;
 pub use config::{Begin, CoordinatorSettings, ReplicaSettings, Timings};
 pub use convoy_consensus::{ReplicaId, ReplicaLimits};
-pub use convoy_journal::{JOURNAL_VERSION, SNAPSHOT_VERSION};
+pub use convoy_journal::{JOURNAL_VERSION, LOCK_FILE, SNAPSHOT_VERSION};
 pub use convoy_state_machine::version::ClusterVersion;
 pub use coordinator::{Coordinator, StartError};
 pub use replication::ReplicationError;

@@ -23,6 +23,7 @@ mod machine;
 mod memory;
 mod numerics;
 mod recovery;
+mod removal;
 mod repeated_ids;
 mod replaced_coordinators;
 mod scenarios;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Every crate of the workspace and the ones of the workspace it may name in its manifest.
-const ALLOWED: [(&str, &[&str]); 39] = [
+const ALLOWED: [(&str, &[&str]); 40] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -101,6 +101,15 @@ const ALLOWED: [(&str, &[&str]); 39] = [
         &["convoy-checkpoint", "convoy-common", "convoy-metrics"],
     ),
     ("convoy-tensorboard", &["convoy-files"]),
+    (
+        "convoy-cleanup",
+        &[
+            "convoy-checkpoint",
+            "convoy-common",
+            "convoy-files",
+            "convoy-proto",
+        ],
+    ),
     ("convoy-torch", &["convoy-network"]),
     (
         "convoy-training",
@@ -119,6 +128,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
             "convoy-access",
             // Chaos tests damage them.
             "convoy-checkpoint",
+            "convoy-cleanup",
             "convoy-client",
             "convoy-common",
             "convoy-data",
@@ -206,6 +216,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
         &[
             "convoy-access",
             "convoy-checkpoint",
+            "convoy-cleanup",
             "convoy-cli",
             "convoy-client",
             "convoy-common",
@@ -214,6 +225,7 @@ const ALLOWED: [(&str, &[&str]); 39] = [
             "convoy-documents",
             "convoy-files",
             "convoy-hub",
+            "convoy-inputs",
             "convoy-network",
             "convoy-output",
             "convoy-process",

@@ -101,7 +101,9 @@ fn chosen(
 ) -> anyhow::Result<&v1::Manifest> {
     let (job, checkpoints) = (&view.job_id, view.checkpoints.iter());
     let Some(newest) = view.checkpoints.last() else {
-        bail!("job {job} has no checkpoint yet: {}", view.reason);
+        let is_over = convoy_status::JobState::from(view.state()).is_over();
+        let yet = if is_over { "" } else { " yet" };
+        bail!("job {job} has no checkpoint{yet}: {}", view.reason);
     };
     if wants_best {
         let best = checkpoints.clone().find(|checkpoint| checkpoint.best);

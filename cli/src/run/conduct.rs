@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use convoy_cleanup::names::{AGENT_LOG, LOGS_FOLDER};
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
 use convoy_cli::spec_file::{self, NetworkToSend};
@@ -140,7 +141,7 @@ async fn with_coordinator(
         (job, v1::JobView::default())
     };
     let watch = jobs.watch(&job).await?;
-    let logs = checked.work_dir.join(job.as_str()).join("logs");
+    let logs = checked.work_dir.join(job.as_str()).join(LOGS_FOLDER);
     convoy_files::ensure_folder(&logs)?;
     show_dashboard(&coordinator.to_string(), checked, screen);
     let mut agent = LocalAgent::start(AgentCommand {
@@ -152,7 +153,7 @@ async fn with_coordinator(
         work_dir: &checked.work_dir,
         specs_from: &checked.specs_from,
         input_dir: spec_file::download_store(&checked.spec),
-        log: logs.join("agent.log"),
+        log: logs.join(AGENT_LOG),
     })
     .context("cannot start the agent")?;
     screen.say(&format!(

@@ -5,8 +5,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf, absolute};
 
 use anyhow::{Context, ensure};
+use convoy_cleanup::names::FINISHED_FILE;
 use convoy_cli::{result_file, spec_file};
-use convoy_common::ids::JobId;
+use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_common::summary::RunSummary;
 use convoy_files::FileError;
@@ -58,8 +59,15 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
     Ok(None)
 }
 
+/// The step of the best checkpoint of the run with this work folder, if it finished and has one.
+pub(crate) fn best_step(work_folder: &Path) -> Option<StepIndex> {
+    let finished = read(&work_folder.join(FINISHED_FILE)).ok()??;
+    let manifest = convoy_checkpoint::read_manifest(&finished.summary.best_checkpoint?);
+    Some(manifest.ok()?.step)
+}
+
 fn file(work_dir: &Path, job: &JobId) -> PathBuf {
-    work_dir.join(job.as_str()).join("finished.json")
+    work_dir.join(job.as_str()).join(FINISHED_FILE)
 }
 
 fn read(file: &Path) -> anyhow::Result<Option<Finished>> {

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use convoy_cleanup::names::COORDINATOR_FOLDER;
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
 
@@ -107,7 +108,7 @@ fn runs(name: &str, work_dir: &Path) -> Result<Vec<(u64, JobId)>, FileError> {
 
 /// Where a run's coordinator keeps what it knows of the job, as long as that is not over.
 pub(crate) fn coordinator_data(work_dir: &Path, job: &JobId) -> PathBuf {
-    work_dir.join(job.as_str()).join("coordinator")
+    work_dir.join(job.as_str()).join(COORDINATOR_FOLDER)
 }
 
 /// The roots under their own names, once where both are the same folder.

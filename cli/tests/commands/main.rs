@@ -8,6 +8,7 @@ mod images;
 mod job_spec_page;
 mod jobs;
 mod refusals;
+mod removal;
 mod spec;
 mod top;
 mod ways_in;

@@ -29,6 +29,7 @@ mod nodes;
 mod own_host;
 mod random;
 mod relay;
+mod removals;
 mod search;
 mod session;
 mod side;
@@ -54,6 +55,7 @@ pub use logs::LogFrom;
 pub use networks::{NetworkTransferError, fetch_network, keep_network};
 pub use nodes::NodesClient;
 pub use random::random_u64;
+pub use removals::RemovalsClient;
 pub use session::{
     AgentSession, HEARTBEAT_PERIOD, Reporter, Session, SessionClosed, WorkerSession,
 };

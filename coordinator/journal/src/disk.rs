@@ -6,7 +6,7 @@ mod simulated;
 
 use std::io;
 
-pub use real::{RealDisk, RealFile};
+pub use real::{LOCK_FILE, RealDisk, RealFile};
 #[cfg(feature = "simulation")]
 pub use simulated::{SimulatedDisk, SimulatedFile};
 

@@ -15,7 +15,7 @@ mod limits;
 mod snapshots;
 mod types;
 
-pub use disk::{Disk, DiskFile, RealDisk, RealFile};
+pub use disk::{Disk, DiskFile, LOCK_FILE, RealDisk, RealFile};
 #[cfg(feature = "simulation")]
 pub use disk::{SimulatedDisk, SimulatedFile};
 pub use error::JournalError;

@@ -8,6 +8,7 @@ mod lists;
 mod logs;
 mod questions;
 mod reads;
+mod removals;
 mod slices;
 
 use convoy_common::ids::JobId;
@@ -23,11 +24,13 @@ use crate::command_log::Log;
 use chaos::Disturbances;
 use logs::FileReads;
 use reads::Reads;
+use removals::Cleanings;
 
 pub(crate) use chaos::WireFault;
 pub(crate) use events::{EventPage, EventsWanted};
 pub(crate) use lists::{JobsWanted, ListedNode, Page, Selection, SubmittedSpec};
 pub(crate) use logs::{LogFrom, LogPart, LogWanted};
+pub(crate) use removals::{Clean, CleanOptions, CleanWanted, RemovedJob};
 pub(crate) use slices::{SliceFile, SliceWanted};
 
 /// What clients wait for.
@@ -36,11 +39,13 @@ pub(super) struct Clients {
     reads: Reads,
     pub(super) files: FileReads,
     pub(super) disturbances: Disturbances,
+    pub(super) cleanings: Cleanings,
 }
 
 impl Clients {
     pub(super) fn begin_term(&mut self, term: u64) {
         self.files.begin_term(term);
+        self.cleanings.begin_term(term);
         self.disturbances.begin_term(term);
     }
 
@@ -48,12 +53,14 @@ impl Clients {
     pub(super) fn end_term(&mut self, refused: &Refused, undecided: &Refused) {
         self.reads.refuse_all(refused);
         self.files.end_term(refused);
+        self.cleanings.end_term(refused);
         self.disturbances.end_term(undecided);
     }
 
     /// Waits no longer for agents that went away or take too long.
     pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
         self.files.give_up(cluster, sessions, now);
+        self.cleanings.give_up(cluster, sessions, now);
         self.disturbances.give_up(cluster, sessions, now);
     }
 }
@@ -112,6 +119,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Curve { .. }
             | ClientRequest::ReadLog { .. }
             | ClientRequest::ReadSlice { .. }
+            | ClientRequest::Clean { .. }
             | ClientRequest::Disturb { .. }
             | ClientRequest::ListJobs { .. }
             | ClientRequest::State { .. }
@@ -123,6 +131,7 @@ impl<L: Log> Leader<L> {
     fn ordered(&mut self, job: JobId, order: JobOrder) -> Command {
         match order {
             JobOrder::Cancel { reason } => Command::CancelJob { job, reason },
+            JobOrder::Remove { models } => Command::RemoveJob { job, models },
             JobOrder::Pause { reason } => Command::PauseJob { job, reason },
             JobOrder::Resume { from_start } => {
                 let anew = from_start.then(|| self.leadership.next_attempt());
@@ -162,6 +171,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Watch { .. }
             | ClientRequest::ReadLog { .. }
             | ClientRequest::ReadSlice { .. }
+            | ClientRequest::Clean { .. }
             | ClientRequest::Disturb { .. }) => other.refuse(Refused::not_leader(&self.directory)),
         }
     }
@@ -191,6 +201,10 @@ impl<L: Log> Leader<L> {
             ClientRequest::Disturb { node, fault, reply } => {
                 let disturbances = &mut self.clients.disturbances;
                 disturbances.disturb(node, fault, reply, &self.cluster, &self.sessions, now);
+            }
+            ClientRequest::Clean { wanted, reply } => {
+                let cleanings = &mut self.clients.cleanings;
+                cleanings.clean(wanted, reply, &self.cluster, &self.sessions, now);
             }
             ClientRequest::ListJobs { wanted, reply } => reply.give(Ok(self.list_jobs(wanted))),
             ClientRequest::State { reply } => reply.give(Ok(self.cluster.clone())),

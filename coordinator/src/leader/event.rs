@@ -136,6 +136,8 @@ pub(crate) struct AgentHello {
     pub(crate) allows_chaos: bool,
     /// The highest that it has met; none from an older build.
     pub(crate) epoch: Option<ClusterEpoch>,
+    /// Whether it knows [`AgentDirective::Clean`].
+    pub(crate) cleans: bool,
 }
 
 /// How busy a node is, as it came over the wire: only shown.
@@ -178,6 +180,11 @@ pub(crate) enum AgentReport {
         newest: Option<Box<Checkpoint>>,
     },
     Inputs(InputReport),
+    Cleaned {
+        request: u64,
+        /// An encoded `CleanNodeReply`, or why there is none.
+        reply: Result<Vec<u8>, String>,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -218,6 +225,7 @@ pub(crate) enum AgentDirective {
     },
     DeleteCopy(KeptCheckpoint),
     Inputs(InputOrders),
+    Clean(super::Clean),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

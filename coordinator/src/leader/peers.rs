@@ -80,6 +80,7 @@ impl<L: Log> Leader<L> {
             outbound,
             allows_chaos: hello.allows_chaos,
             finds_checkpoints: hello.epoch.is_some(),
+            cleans: hello.cleans,
             offer,
             load: None,
             leaves: None,
@@ -126,6 +127,10 @@ impl<L: Log> Leader<L> {
             AgentReport::Disturbed { request, done } => {
                 let disturbances = &mut self.clients.disturbances;
                 disturbances.answered(node, session, request, done);
+            }
+            AgentReport::Cleaned { request, reply } => {
+                let cleanings = &mut self.clients.cleanings;
+                cleanings.answered(node, session, request, reply);
             }
             AgentReport::Copied(copied) => {
                 if let Some(command) = self.copies.copied(agent, session, copied, now) {

@@ -66,6 +66,8 @@ pub(crate) enum Refused {
         step: StepIndex,
         why: String,
     },
+    #[error("{0}")]
+    NotCleaned(String),
     #[error("node {node} was not disturbed: {why}")]
     Undisturbed { node: NodeId, why: String },
     #[error("node {node} was not told to disturb anything: {why}")]

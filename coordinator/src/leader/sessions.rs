@@ -52,6 +52,7 @@ pub(super) struct AgentSession {
     pub(super) allows_chaos: bool,
     /// Whether its build knows [`AgentDirective::FindCheckpoint`].
     pub(super) finds_checkpoints: bool,
+    pub(super) cleans: bool,
     /// What it offers, of which clusters of an older version don't keep all.
     pub(super) offer: NodeOffer,
     /// How busy its node is, as it said last.

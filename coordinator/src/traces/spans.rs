@@ -16,7 +16,7 @@ use convoy_state_machine::event::Event;
 use convoy_state_machine::event::EventKind::{
     AttemptFailed, CheckpointSaved, ClusterRecovered, CoordinatorChanged, CoordinatorRemoved,
     Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobFailed,
-    JobFinished, JobMoved, JobPaused, JobPlaced, JobRestored, JobResumed, JobSubmitted,
+    JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved, JobRestored, JobResumed, JobSubmitted,
     LeaderElected, NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
     VersionChanged, WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
 };
@@ -137,7 +137,7 @@ impl Trace {
             | WorkerEnded | AttemptFailed | GenerationPlanned | Evaluated | CheckpointSaved
             | NodeBarred | NodeJoined | NodeLost | NodeDrains | NodeReturned | NodeRemoved
             | LeaderElected | CoordinatorChanged | CoordinatorRemoved | VersionChanged
-            | JobPaused | JobResumed | JobMoved | ClusterRecovered => {}
+            | JobPaused | JobResumed | JobRemoved | JobMoved | ClusterRecovered => {}
         }
         None
     }

@@ -131,14 +131,11 @@ pub fn outcome(job: &Job) -> String {
                 let (correct, samples) = (last.correct, last.samples);
                 format!("; test accuracy {percent:.2} % ({correct} of {samples})")
             });
-            let saved = job
-                .last_checkpoint()
-                .map_or_else(String::new, Checkpoint::places);
+            let saved = job.last_checkpoint().map(Checkpoint::places);
+            let saved = saved.map_or_else(String::new, |at| format!("; final checkpoint in {at}"));
             let moved = job.comparable_until().map(comparability);
             let moved = moved.map_or_else(String::new, |moved| format!("; {moved}"));
-            format!(
-                "trained {epochs} in {checkpoint} steps{tested}{moved}; final checkpoint in {saved}"
-            )
+            format!("trained {epochs} in {checkpoint} steps{tested}{moved}{saved}")
         }
     }
 }

@@ -18,6 +18,7 @@ mod owners;
 mod pauses;
 mod planned;
 mod recovery;
+pub(crate) mod removals;
 mod results;
 mod upgrades;
 mod workers;
@@ -116,6 +117,7 @@ impl Cluster {
                 anew,
                 may_move,
             } => self.resume_job(&job, anew, may_move),
+            Command::RemoveJob { job, models } => self.remove_job(&job, models),
             Command::AnnotateJob { job, key, value } => self.annotate_job(&job, key, value),
             Command::PinInputs { job, pins } => self.pin_inputs(&job, pins),
             Command::RegisterNode { agent, offer } => self.register_node(agent, offer),

@@ -66,6 +66,13 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_move: bool,
     },
+    /// Gives up the files of a job that is over, for agents to delete.
+    RemoveJob {
+        /// Which.
+        job: JobId,
+        /// Whether its final models go too.
+        models: bool,
+    },
     /// Notes something about a job, also one that is over.
     AnnotateJob {
         /// Which.

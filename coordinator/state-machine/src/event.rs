@@ -213,6 +213,10 @@ pub enum Fact {
     JobMoved {
         to: String,
     },
+    /// Its files were given up; with `models`, its final models too.
+    JobRemoved {
+        models: bool,
+    },
 }
 
 /// The newest events by their numbers, at most [`MAX_EVENTS`].

@@ -100,6 +100,7 @@ impl Job {
             self.newest_generation().map(|newest| newest.start),
             self.evaluations.last().map(|last| last.step),
             self.checkpoints.last().map(|last| last.key.step),
+            self.removed.as_ref().map(|removed| removed.reached),
         ];
         known.into_iter().flatten().max().unwrap_or_default()
     }

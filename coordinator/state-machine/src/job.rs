@@ -26,6 +26,7 @@ use crate::records::{
 use crate::spec::StoredSpec;
 use crate::suspicion::Suspicion;
 
+pub use crate::cluster::removals::Removed;
 pub use endings::Endings;
 pub use obituary::Obituary;
 pub use phase::{JobPhase, PhaseName};
@@ -49,6 +50,9 @@ pub struct Job {
     /// Why it rests, if someone paused it: its workers save the state and leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
+    /// Set once its files were given up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed: Option<Removed>,
     /// Its workers, each in its newest life, also those that ended.
     pub workers: BTreeMap<WorkerId, AssignedWorker>,
     /// Lives that were replaced before their end was reported: they hold their slots until then.
@@ -367,7 +371,8 @@ impl Job {
     #[must_use]
     pub fn epochs(&self) -> u32 {
         let last = self.last_checkpoint().map(|last| last.key.epoch.0);
-        last.unwrap_or(self.spec.epochs())
+        let removed = self.removed.as_ref().map(|removed| removed.epochs);
+        last.or(removed).unwrap_or(self.spec.epochs())
     }
 
     /// The checkpoint the job ends with, if it is committed.

@@ -49,6 +49,10 @@ pub enum Refusal {
     TooManyOpenJobs { open: usize },
     #[error("job {job} is over: it is {phase}")]
     JobOver { job: JobId, phase: PhaseName },
+    #[error("job {job} is {phase}: wait for its end, or end it with `convoy cancel {job}`")]
+    JobNotOver { job: JobId, phase: PhaseName },
+    #[error("job {job} was removed: `convoy resubmit {job}` trains it again from the start")]
+    JobRemoved { job: JobId },
     #[error("job {job} is {phase}, not {wanted}")]
     WrongPhase {
         job: JobId,

@@ -23,6 +23,7 @@ mod planned;
 mod properties;
 mod recovery;
 mod refusals;
+mod removals;
 mod sharing;
 mod stories;
 mod suspicion;

@@ -200,7 +200,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
             }
         }
         JobPhase::Finished { .. } | JobPhase::Failed { .. } | JobPhase::Cancelled { .. } => {
-            outcome(job)
+            outcome(job) + job.removal_note()
         }
     }
 }

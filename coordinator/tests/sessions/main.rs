@@ -42,6 +42,7 @@ fn agent_hello(protocol_version: u32) -> v1::AgentHello {
         slots: 2,
         advertised_host: "127.0.0.1".to_owned(),
         allows_chaos: true,
+        cleans: true,
         ..Default::default()
     }
 }

@@ -7,14 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_checkpoint::FolderClaim;
+use convoy_cleanup::names::{LOGS_FOLDER, SPEC_FILE};
 use convoy_common::ids::JobId;
 use convoy_common::owner::{Adoption, JobOwner};
 use convoy_common::spec::JobSpec;
 use convoy_files::FileError;
 use tokio::task::spawn_blocking;
-
-const SPEC_FILE: &str = "spec.json";
-const LOGS_FOLDER: &str = "logs";
 
 /// Where this agent keeps the files of jobs. Clones share what was claimed.
 #[derive(Clone, Debug)]
@@ -53,6 +51,11 @@ impl Folders {
             is_prepared: false,
             moved: Arc::default(),
         }
+    }
+
+    /// The `work_dir` and the `log_dir`.
+    pub(crate) fn roots(&self) -> (&Path, Option<&Path>) {
+        (&self.work_dir, self.log_dir.as_deref())
     }
 
     /// Claims all folders that the job's workers write to, on a thread that may block.

@@ -12,6 +12,7 @@
 mod agent;
 mod arguments;
 mod chaos;
+mod cleaning;
 mod copies;
 mod environment;
 mod exit_cause;

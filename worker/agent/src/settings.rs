@@ -84,6 +84,7 @@ fn hello(config: &AgentConfig, slots: u32, advertised: IpAddr) -> v1::AgentHello
         labels: config.labels.clone(),
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
         allows_chaos: config.allow_chaos,
+        cleans: true,
         // Once it listens.
         copies_address: String::new(),
         withheld: None,
@@ -108,7 +109,8 @@ fn workplace(
     let input_dir = config.input_dir.as_deref().map(absolute).transpose()?;
     let input_dir = input_dir.or_else(Store::folder_from_env);
     // Hidden, since the relative paths of users start in the same folder.
-    let input_dir = input_dir.unwrap_or_else(|| work_dir.join(".inputs"));
+    let input_dir =
+        input_dir.unwrap_or_else(|| work_dir.join(convoy_cleanup::names::INPUTS_FOLDER));
     Ok(Workplace {
         store: Store::new(input_dir, config.input_limit_mb),
         spawner,

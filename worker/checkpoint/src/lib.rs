@@ -41,7 +41,7 @@ pub use export::{ExportReport, Overwrite, export, export_fetched};
 pub use fit::{Anew, Fit, Misfit, Source};
 pub use layout::{MANIFEST_FILE, checkpoint_folder, find_manifest, latest};
 pub use manifest::{FORMAT_VERSION, Holder, Manifest, read_manifest, write_manifest};
-pub use owner::{FolderClaim, OWNER_FILE};
+pub use owner::{FolderClaim, OWNER_FILE, owner_of, repeated_name, repeated_token, usual_root};
 pub use part::read_part;
 pub use placement::assign_to_ranks;
 pub use slice::{SliceIdentity, SliceRecord, write_slice};

@@ -23,6 +23,8 @@ use crate::probe::open;
 /// Name of the file in a job's folder that holds its token.
 pub const OWNER_FILE: &str = "convoy-owner";
 
+const REPEATED_PREFIX: &str = "repeated.";
+
 /// An owner file has 17 bytes; a longer one is foreign whatever follows.
 const MAX_OWNER_BYTES: u64 = 64;
 
@@ -94,7 +96,7 @@ impl FolderClaim<'_> {
 
     /// No job id looks like this name, as ids end with a hyphen and a number.
     fn separate_root(&self) -> PathBuf {
-        self.root.join(format!("repeated.{}", self.token))
+        self.root.join(repeated_name(self.token))
     }
 
     fn usual_folder(&self) -> PathBuf {
@@ -147,6 +149,49 @@ impl FolderClaim<'_> {
             Adoption::Always => true,
         }
     }
+}
+
+/// The name of the separate root of the job with this token.
+#[must_use]
+pub fn repeated_name(token: OwnerToken) -> String {
+    format!("{REPEATED_PREFIX}{token}")
+}
+
+/// The token of the job whose separate root has this name.
+#[must_use]
+pub fn repeated_token(name: &str) -> Option<OwnerToken> {
+    parse_token(name.strip_prefix(REPEATED_PREFIX)?)
+}
+
+/// The root that a job was given, from the one that it has claimed.
+#[must_use]
+pub fn usual_root(claimed: &Path) -> &Path {
+    let above = separate_token(claimed).and(claimed.parent());
+    above.unwrap_or(claimed)
+}
+
+/// The token of the job that has claimed `folder`; none for a folder of an older build.
+///
+/// # Errors
+/// If its owner file can't be read or is damaged.
+pub fn owner_of(folder: &Path) -> Result<Option<OwnerToken>, FileError> {
+    let failed = |error| FileError::new("read", &folder.join(OWNER_FILE), error);
+    let Some(text) = read_owner(folder).map_err(failed)? else {
+        return Ok(folder.parent().and_then(separate_token));
+    };
+    let token = parse_token(String::from_utf8_lossy(&text).trim_end());
+    let damaged =
+        || io::Error::other("it is damaged; delete the folder by hand if it is this job's");
+    token.map(Some).ok_or_else(|| failed(damaged()))
+}
+
+fn separate_token(root: &Path) -> Option<OwnerToken> {
+    repeated_token(root.file_name()?.to_str()?)
+}
+
+fn parse_token(text: &str) -> Option<OwnerToken> {
+    let token = OwnerToken(u64::from_str_radix(text, 16).ok()?);
+    (token.to_string() == text).then_some(token)
 }
 
 /// Hidden names do not count: on some file systems the owner file has one while it is written.

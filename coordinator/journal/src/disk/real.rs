@@ -14,8 +14,9 @@ use super::{Disk, DiskFile};
 use crate::error::JournalError;
 use spare::Spare;
 
-/// Hidden from [`Disk::list`], as every name with a dot in front.
-const LOCK: &str = ".lock";
+/// Locked while a process has the folder open. Hidden from [`Disk::list`], as every name with a dot
+/// in front.
+pub const LOCK_FILE: &str = ".lock";
 /// Zeroes are written this many at a time, and synced, so that a sync of the log beside it never waits for many.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
@@ -57,7 +58,7 @@ impl RealDisk {
 
 /// Takes the lock of `folder` for this process and writes its id into it.
 fn lock(folder: &Path) -> Result<File, JournalError> {
-    let path = folder.join(LOCK);
+    let path = folder.join(LOCK_FILE);
     let failed = |operation| {
         let path = path.display().to_string();
         move |source: io::Error| JournalError::io(operation, &path, source)

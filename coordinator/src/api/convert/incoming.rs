@@ -107,6 +107,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),
+        cleans: hello.cleans,
     })
 }
 
@@ -145,6 +146,10 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
             },
             FromAgent::CheckpointFound(found) => recovery::found(found)?,
             FromAgent::Inputs(report) => inputs::report(report)?,
+            FromAgent::Cleaned(cleaned) => AgentReport::Cleaned {
+                request: cleaned.request,
+                reply: cleaned.failure.map_or(Ok(cleaned.reply), Err),
+            },
             FromAgent::Copied(copied) => AgentReport::Copied(copies::copied(copied)?),
             FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
                 request,

@@ -18,6 +18,7 @@ use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
+use crate::api::removals;
 use crate::leader::{AgentDirective, DesiredWorker, NumberedView, Refused, WorkerDirective};
 
 pub(in crate::api) fn status(refused: &Refused) -> Status {
@@ -53,6 +54,7 @@ pub(in crate::api) fn status(refused: &Refused) -> Status {
         | Refused::Change(_)
         | Refused::NodeAway { .. }
         | Refused::Undisturbed { .. }
+        | Refused::NotCleaned(_)
         | Refused::NoLog { .. }
         | Refused::NoSlice { .. } => Status::failed_precondition(text),
     }
@@ -99,6 +101,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         }),
         AgentDirective::KeepCopy { which, from } => ToAgent::KeepCopy(copies::keep(&which, from)),
         AgentDirective::Inputs(orders) => ToAgent::Inputs(words::inputs::orders(&orders)),
+        AgentDirective::Clean(clean) => ToAgent::Clean(removals::directive(clean)),
         AgentDirective::DeleteCopy(which) => ToAgent::DeleteCopy(copies::which(&which)),
     };
     v1::AgentDirective {

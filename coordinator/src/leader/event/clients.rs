@@ -10,8 +10,8 @@ use convoy_state_machine::view::JobSummary;
 use tokio::sync::watch;
 
 use super::super::{
-    EventPage, EventsWanted, JobsWanted, ListedNode, LogPart, LogWanted, NumberedView, Page,
-    Refused, SliceWanted, SubmittedSpec, WireFault,
+    CleanWanted, EventPage, EventsWanted, JobsWanted, ListedNode, LogPart, LogWanted, NumberedView,
+    Page, Refused, SliceWanted, SubmittedSpec, WireFault,
 };
 use super::Reply;
 
@@ -90,6 +90,11 @@ pub(crate) enum ClientRequest {
     State {
         reply: Reply<Cluster>,
     },
+    /// Has an agent delete files of removed jobs; answered with an encoded `CleanNodeReply`.
+    Clean {
+        wanted: CleanWanted,
+        reply: Reply<Vec<u8>>,
+    },
     ListJobs {
         wanted: JobsWanted,
         reply: Reply<Page<JobSummary>>,
@@ -120,6 +125,7 @@ impl ClientRequest {
             Self::ReadLog { reply, .. } | Self::ReadSlice { reply, .. } => reply.give(Err(why)),
             Self::Disturb { reply, .. } => reply.give(Err(why)),
             Self::State { reply } => reply.give(Err(why)),
+            Self::Clean { reply, .. } => reply.give(Err(why)),
             Self::ListJobs { reply, .. } => reply.give(Err(why)),
             Self::ListNodes { reply, .. } => reply.give(Err(why)),
         }
@@ -130,6 +136,7 @@ impl ClientRequest {
 #[derive(Debug)]
 pub(crate) enum JobOrder {
     Cancel { reason: String },
+    Remove { models: bool },
     Pause { reason: String },
     Resume { from_start: bool },
 }

@@ -33,6 +33,7 @@ fn requests<L: Log>(scene: &mut Scene<L>) -> Vec<u64> {
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadSlice { .. }
         | AgentDirective::Disturb { .. }
+        | AgentDirective::Clean(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
         | AgentDirective::Inputs(_)

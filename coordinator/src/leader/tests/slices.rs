@@ -38,6 +38,7 @@ fn asked(scene: &mut Scene<InMemoryLog>) -> Option<(u64, SliceFile)> {
         | AgentDirective::Desired { .. }
         | AgentDirective::ReadLog { .. }
         | AgentDirective::Disturb { .. }
+        | AgentDirective::Clean(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
         | AgentDirective::Inputs(_)

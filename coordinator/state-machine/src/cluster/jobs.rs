@@ -138,6 +138,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         wanted,
         phase: JobPhase::Waiting,
         paused: None,
+        removed: None,
         workers: BTreeMap::new(),
         departing: Vec::new(),
         generations: Vec::new(),

@@ -32,6 +32,9 @@ impl Cluster {
     ) -> Answer {
         let job = self.known_job(id)?;
         let is_over = job.phase.is_over();
+        if job.removed.is_some() {
+            return Err(Refusal::JobRemoved { job: id.clone() });
+        }
         if let JobPhase::Finished { .. } = job.phase {
             let (job, phase) = (id.clone(), job.phase.name());
             return Err(Refusal::JobOver { job, phase });

@@ -19,6 +19,7 @@ impl Command {
     pub fn reach(&self) -> Reach {
         match self {
             Self::AnnotateJob { .. }
+            | Self::RemoveJob { .. }
             | Self::RecordProgress { .. }
             | Self::RecordVerified { .. }
             | Self::RecordClasses { .. }

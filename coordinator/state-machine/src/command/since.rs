@@ -14,6 +14,7 @@ impl Command {
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
+            Self::RemoveJob { .. } => ClusterVersion::PORTABLE,
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
             Self::MoveJob { .. }
             | Self::ResumeJob { may_move: true, .. }

@@ -22,6 +22,7 @@ impl Command {
             Self::CancelJob { job, .. }
             | Self::PauseJob { job, .. }
             | Self::ResumeJob { job, .. }
+            | Self::RemoveJob { job, .. }
             | Self::CopyKept { job, .. }
             | Self::CopyDeleted { job, .. }
             | Self::AnnotateJob { job, .. }

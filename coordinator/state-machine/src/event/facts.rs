@@ -57,6 +57,9 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             let from_start = anew.is_some();
             (Fact::JobResumed { from_start }, About::job(job))
         }
+        Command::RemoveJob { job, models } => {
+            (Fact::JobRemoved { models: *models }, About::job(job))
+        }
         Command::PlaceWorkers { job, slots } => {
             let slots = short(slots.len());
             (Fact::JobPlaced { slots }, About::job(job))

@@ -35,6 +35,8 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::JobFailed { reason } => format!("job {job} failed: {reason}"),
         Fact::JobCancelled { reason } => format!("job {job} was cancelled: {reason}"),
         Fact::JobPaused { reason } => format!("job {job} was paused: {reason}"),
+        Fact::JobRemoved { models: false } => format!("job {job} was removed"),
+        Fact::JobRemoved { models: true } => format!("job {job} was removed with its models"),
         Fact::JobResumed { from_start: false } => format!("job {job} was resumed"),
         Fact::JobResumed { from_start: true } => format!("job {job} was resumed from step 0"),
         Fact::JobMoved { to } => {

@@ -198,6 +198,7 @@ fn golden_commands() {
         portable::commands(),
         vec![super::recovery::found("a", 7, 20)],
         vec![inputs::pin()],
+        vec![super::removals::remove(true)],
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {
@@ -242,6 +243,7 @@ fn golden_snapshots() {
         ("counted", samples::counted_state()),
         ("moved", portable::moved_state()),
         ("pinned", inputs::pinned_state()),
+        ("removed", super::removals::state()),
     ];
     let goldens = states.map(|(name, state)| {
         let mut bytes = Vec::new();

@@ -224,6 +224,7 @@ impl World {
             Directive::Inputs(_) => panic!("no agent reports on inputs"),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
+            Directive::Clean(_) => panic!("nobody removes jobs"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),
             Directive::KeepCopy(order) => self.order_copy(process, Order::Keep(order)),
             Directive::DeleteCopy(which) => self.order_copy(process, Order::Delete(which)),

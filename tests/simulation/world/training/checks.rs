@@ -312,6 +312,7 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::CancelJob { .. }
         | Command::PauseJob { .. }
         | Command::ResumeJob { .. }
+        | Command::RemoveJob { .. }
         | Command::CopyKept { .. }
         | Command::CopyDeleted { .. }
         | Command::AnnotateJob { .. }

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 
 use super::{Agent, Event};
 use crate::chaos::ChaosError;
-use crate::copies;
 use crate::life::Workplace;
 use crate::load::NodeLoad;
 use crate::log_part::{self, LogPart};
 use crate::slice_part;
 use crate::wire;
+use crate::{cleaning, copies};
 
 /// A coordinator that reads nothing must not keep the agent from its signals; a new session reports all again.
 const REPORT_LIMIT: Duration = Duration::from_secs(1);
@@ -64,6 +64,20 @@ impl Agent {
         let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
         tokio::task::spawn_blocking(move || {
             let _ = events.send(Event::Copied(copies::drop_copy(&workplace, which)));
+        });
+    }
+
+    /// Deletes on a thread of its own. Only this session is answered: the next leader did not ask.
+    pub(super) fn clean(&self, directive: v1::Clean) {
+        let (workplace, reporter) = (Arc::clone(&self.workplace), self.reporter.clone());
+        tokio::spawn(async move {
+            let clean = move || cleaning::clean(&workplace, &directive);
+            if let (Ok(report), Some(reporter)) =
+                (tokio::task::spawn_blocking(clean).await, reporter)
+                && let Err(error) = reporter.send(report).await
+            {
+                tracing::debug!(%error, "not reported");
+            }
         });
     }
 

@@ -21,24 +21,7 @@ impl Agent {
                 self.welcome_inputs(orders_inputs).await
             }
             Directive::Inputs(orders) => self.order_inputs(orders),
-            Directive::Desired(desired) => match parse_desired(desired) {
-                Ok((desired, departing, may_go)) => {
-                    self.drain.told(may_go);
-                    let ended = self.roster.depart(departing);
-                    ended
-                        .into_iter()
-                        .chain(self.roster.desire(desired))
-                        .collect()
-                }
-                Err(error) => {
-                    let reason = format!("the coordinator's directive makes no sense: {error}");
-                    self.leave(Departure {
-                        reason,
-                        failed: true,
-                    })
-                    .await
-                }
-            },
+            Directive::Desired(desired) => self.desire(desired).await,
             Directive::FindCheckpoint(query) => {
                 self.find_checkpoint(query);
                 Vec::new()
@@ -49,6 +32,10 @@ impl Agent {
             }
             Directive::DeleteCopy(which) => {
                 self.delete_copy(which);
+                Vec::new()
+            }
+            Directive::Clean(directive) => {
+                self.clean(directive);
                 Vec::new()
             }
             Directive::ReadLog(read) => {
@@ -63,6 +50,27 @@ impl Agent {
                 self.leave(Departure {
                     reason,
                     failed: false,
+                })
+                .await
+            }
+        }
+    }
+
+    async fn desire(&mut self, desired: v1::DesiredWorkers) -> Vec<Action> {
+        match parse_desired(desired) {
+            Ok((desired, departing, may_go)) => {
+                self.drain.told(may_go);
+                let ended = self.roster.depart(departing);
+                ended
+                    .into_iter()
+                    .chain(self.roster.desire(desired))
+                    .collect()
+            }
+            Err(error) => {
+                let reason = format!("the coordinator's directive makes no sense: {error}");
+                self.leave(Departure {
+                    reason,
+                    failed: true,
                 })
                 .await
             }

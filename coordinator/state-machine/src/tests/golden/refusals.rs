@@ -20,6 +20,7 @@ pub(super) fn all() -> Vec<Refusal> {
         of_replacements(),
         of_generations(),
         of_results(),
+        super::super::removals::refusals(),
     ]
     .concat()
 }

@@ -1,0 +1,49 @@
+//! Arguments of `convoy rm` and `convoy prune`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_common::ids::JobId;
+
+#[derive(Debug, Args)]
+pub(crate) struct RmArguments {
+    /// Jobs that have finished, failed or were cancelled.
+    #[arg(value_name = "JOB", required = true, value_parser = job_id)]
+    pub(crate) jobs: Vec<JobId>,
+    #[command(flatten)]
+    pub(crate) options: RemovalOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PruneArguments {
+    /// Only jobs that ended at least so long ago, such as 30d or 12h.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub(crate) older_than: Duration,
+    #[command(flatten)]
+    pub(crate) options: RemovalOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemovalOptions {
+    /// List what would be deleted, and delete nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Delete final models too.
+    #[arg(long)]
+    pub(crate) models: bool,
+    /// Also take jobs that the coordinators have forgotten, by their folders in each agent's work_dir.
+    ///
+    /// Don't use it if agents of another cluster have the same work_dir: their jobs look forgotten too.
+    #[arg(long, conflicts_with = "work_dir")]
+    pub(crate) forgotten: bool,
+    /// Take jobs of `convoy run` from this folder, usually .convoy, instead of those of a cluster.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["lists", "cluster-name"])]
+    pub(crate) work_dir: Option<PathBuf>,
+    /// With --work-dir, also take runs that were interrupted or failed and could be resumed.
+    #[arg(long, requires = "work_dir")]
+    pub(crate) unfinished: bool,
+    #[command(flatten)]
+    pub(crate) coordinators: Coordinators,
+}

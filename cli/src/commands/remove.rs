@@ -1,0 +1,45 @@
+//! `convoy rm` and `convoy prune`.
+
+mod cluster;
+mod report;
+mod runs;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use convoy_common::ids::JobId;
+
+use self::report::Report;
+use super::block_on;
+use crate::arguments::{PruneArguments, RemovalOptions, RmArguments};
+
+/// Which jobs are meant.
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    /// If one of them can't be removed, none is.
+    Named(&'a [JobId]),
+    OlderThan(Duration),
+}
+
+/// Frees the files of the named jobs.
+pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
+    remove(Selection::Named(&arguments.jobs), &arguments.options)
+}
+
+/// Frees the files of all jobs that ended long enough ago.
+pub(crate) fn prune(arguments: &PruneArguments) -> anyhow::Result<ExitCode> {
+    remove(
+        Selection::OlderThan(arguments.older_than),
+        &arguments.options,
+    )
+}
+
+fn remove(selection: Selection<'_>, options: &RemovalOptions) -> anyhow::Result<ExitCode> {
+    let mut report = Report::new(options.dry_run);
+    match &options.work_dir {
+        Some(work_dir) => runs::remove(work_dir, selection, options, &mut report)?,
+        None => block_on(cluster::remove(selection, options, &mut report))?,
+    }
+    report.close()?;
+    Ok(ExitCode::SUCCESS)
+}

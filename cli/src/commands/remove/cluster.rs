@@ -1,0 +1,225 @@
+//! Removes jobs of a cluster: first in the coordinators' state, then from one node after the other.
+//!
+//! Every node is asked about every job, because the state does not list all nodes that a job has
+//! used. So the same command completes what a node has missed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use convoy_cli::moment::now_unix_ms;
+use convoy_cli::words::count;
+use convoy_client::{ClientError, JobsClient, RemovalsClient};
+use convoy_common::ids::JobId;
+use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_NAMED_JOBS};
+use convoy_common::nearest;
+use convoy_output::notice;
+use convoy_proto::v1;
+use convoy_status::JobState;
+
+use super::{Report, Selection};
+use crate::arguments::RemovalOptions;
+
+/// Jobs that a message names before it only counts them.
+const MAX_SHOWN_JOBS: usize = 5;
+
+/// All jobs that the coordinators know, by id.
+type Known = BTreeMap<String, v1::JobSummary>;
+
+pub(super) async fn remove(
+    selection: Selection<'_>,
+    options: &RemovalOptions,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let caller = options.coordinators.caller()?;
+    let (jobs, removals) = (JobsClient::of(caller.clone()), RemovalsClient::new(caller));
+    let known = jobs.list_jobs(false).await;
+    let known = known.context(
+        "no jobs of a cluster are listed; for those of `convoy run`, add --work-dir .convoy",
+    )?;
+    let known: Known = known
+        .into_iter()
+        .map(|job| (job.job_id.clone(), job))
+        .collect();
+    let (selected, idle) = match selection {
+        Selection::Named(named) => (
+            check_named(named, &known, options.forgotten)?,
+            Duration::ZERO,
+        ),
+        Selection::OlderThan(age) => (older_than(age, &known, now_unix_ms()), age),
+    };
+    let nodes = jobs.list_nodes().await?;
+    if selected.len() > MAX_CLEANED_JOBS {
+        let (jobs, nodes) = (
+            count(selected.len() as u64, "job"),
+            count(nodes.len() as u64, "node"),
+        );
+        notice(format_args!("going through {jobs} on {nodes}"));
+    }
+    if !options.dry_run {
+        for id in selected.iter().filter(|id| known.contains_key(*id)) {
+            removals
+                .remove(&JobId::try_from(id.clone())?, options.models)
+                .await?;
+        }
+    }
+    let lists_forgotten = options.forgotten && matches!(selection, Selection::OlderThan(_));
+    for node in nodes {
+        let mut cleaning = NodeCleaning {
+            removals: &removals,
+            node: node.node_id,
+            left: selected.clone(),
+            options: v1::CleanOptions {
+                dry_run: options.dry_run,
+                models: options.models,
+                forgotten_idle_s: options.forgotten.then_some(idle.as_secs()),
+                list_after: String::new(),
+            },
+        };
+        if let Err(error) = cleaning
+            .run(lists_forgotten.then_some(&known), report)
+            .await
+        {
+            report.fail(&cleaning.failure(&error));
+        }
+    }
+    Ok(())
+}
+
+/// Their ids, each once, if all of them can be removed.
+fn check_named(named: &[JobId], known: &Known, forgotten: bool) -> anyhow::Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for job in named {
+        match known
+            .get(job.as_str())
+            .map(|job| JobState::from(job.state()))
+        {
+            Some(state) => ensure!(
+                state.is_over(),
+                "job {job} is {state}, so nothing was removed: wait for its end, or end it with `convoy cancel {job}`"
+            ),
+            None if forgotten => {}
+            None => {
+                let meant = nearest(job.as_str(), known.keys().map(String::as_str));
+                let meant =
+                    meant.map_or_else(String::new, |meant| format!(" (did you mean {meant}?)"));
+                bail!(
+                    "there is no job {job}{meant}, so nothing was removed: add --work-dir .convoy for a job of `convoy run`, \
+                     or --forgotten for one that the coordinators have forgotten"
+                );
+            }
+        }
+        if !ids.contains(&job.to_string()) {
+            ids.push(job.to_string());
+        }
+    }
+    Ok(ids)
+}
+
+/// A job whose end has no recorded time is never old enough.
+fn older_than(age: Duration, known: &Known, now_unix_ms: u64) -> Vec<String> {
+    let is_old = |job: &&v1::JobSummary| {
+        let ended = job.times.and_then(|times| times.ended_unix_ms);
+        let since = ended.map(|ended| Duration::from_millis(now_unix_ms.saturating_sub(ended)));
+        JobState::from(job.state()).is_over() && since.is_some_and(|since| since >= age)
+    };
+    known
+        .values()
+        .filter(is_old)
+        .map(|job| job.job_id.clone())
+        .collect()
+}
+
+struct NodeCleaning<'a> {
+    removals: &'a RemovalsClient,
+    node: String,
+    /// The jobs that the node has not answered for yet.
+    left: Vec<String>,
+    options: v1::CleanOptions,
+}
+
+impl NodeCleaning<'_> {
+    /// With `known`, also cleans the idle jobs that are not among them.
+    async fn run(&mut self, known: Option<&Known>, report: &mut Report) -> anyhow::Result<()> {
+        while let Some(known) = known {
+            let idle = self.ask(&[]).await?.idle_job_ids;
+            let Some(last) = idle.last().filter(|last| **last > self.options.list_after) else {
+                break;
+            };
+            self.options.list_after.clone_from(last);
+            self.left
+                .extend(idle.into_iter().filter(|id| !known.contains_key(id)));
+        }
+        while !self.left.is_empty() {
+            let limit = if self.options.dry_run {
+                MAX_NAMED_JOBS
+            } else {
+                MAX_CLEANED_JOBS
+            };
+            let batch = &self.left[..self.left.len().min(limit)];
+            let cleaned = self.ask(batch).await?.jobs;
+            ensure!(
+                (1..=batch.len()).contains(&cleaned.len()),
+                "its agent answered for other jobs"
+            );
+            for files in &cleaned {
+                report.add(Some(&self.node), files);
+            }
+            self.left.drain(..cleaned.len());
+        }
+        Ok(())
+    }
+
+    async fn ask(&self, jobs: &[String]) -> Result<v1::CleanNodeReply, ClientError> {
+        let request = v1::CleanNodeRequest {
+            node_id: self.node.clone(),
+            job_ids: jobs.to_vec(),
+            options: Some(self.options.clone()),
+        };
+        self.removals.clean(&request).await
+    }
+
+    fn failure(&self, error: &anyhow::Error) -> String {
+        let why = match error.downcast_ref() {
+            Some(ClientError::Refused { message, .. }) => message.clone(),
+            Some(_) | None => format!("{error:#}").replace('\n', " "),
+        };
+        let jobs = match self.left.len() {
+            0 => "forgotten jobs".to_owned(),
+            1..=MAX_SHOWN_JOBS => self.left.join(", "),
+            many => count(many as u64, "job"),
+        };
+        let node = &self.node;
+        format!("node {node} keeps whatever it has of {jobs}: {why}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn age_counts_from_the_end_of_a_job_and_open_jobs_have_none() {
+        let job = |id: &str, state: v1::JobState, ended_unix_ms| {
+            let summary = v1::JobSummary {
+                job_id: id.to_owned(),
+                state: state.into(),
+                times: Some(v1::JobTimes {
+                    submitted_unix_ms: Some(0),
+                    started_unix_ms: None,
+                    ended_unix_ms,
+                }),
+                ..v1::JobSummary::default()
+            };
+            (id.to_owned(), summary)
+        };
+        let known = Known::from([
+            job("old-1", v1::JobState::Failed, Some(1_000)),
+            job("young-2", v1::JobState::Finished, Some(1_001)),
+            job("paused-3", v1::JobState::Paused, None),
+            job("undated-4", v1::JobState::Finished, None),
+            job("ahead-5", v1::JobState::Finished, Some(9_000)),
+        ]);
+        assert_eq!(older_than(Duration::from_secs(2), &known, 3_000), ["old-1"]);
+    }
+}

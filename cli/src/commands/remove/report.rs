@@ -1,0 +1,140 @@
+//! What a removal prints: a line for each group of files as soon as it is known, then the sums.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use convoy_cli::words::{count, one_line, size};
+use convoy_output::{answer, notice};
+use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
+
+#[derive(Default)]
+pub(super) struct Report {
+    dry_run: bool,
+    freed_bytes: u64,
+    kept_bytes: u64,
+    /// Jobs of which something was freed.
+    jobs: BTreeSet<String>,
+    /// Groups that are still there, so that all nodes which share their folder report them.
+    seen: BTreeSet<(String, i32, bool, String, u64)>,
+    failures: u64,
+}
+
+impl Report {
+    pub(super) fn new(dry_run: bool) -> Self {
+        Self {
+            dry_run,
+            ..Self::default()
+        }
+    }
+
+    /// Adds what became of a job's files, on `node` or on this machine.
+    pub(super) fn add(&mut self, node: Option<&str>, files: &JobFiles) {
+        let job = one_line(&files.job_id);
+        let on = node.map_or_else(String::new, |node| format!(" on node {node}"));
+        for group in &files.groups {
+            if self.is_repeated(&job, group) {
+                continue;
+            }
+            let (verb, sum) = match (group.is_kept, self.dry_run) {
+                (true, _) => ("keeps", &mut self.kept_bytes),
+                (false, true) => ("would free", &mut self.freed_bytes),
+                (false, false) => ("freed", &mut self.freed_bytes),
+            };
+            *sum = sum.saturating_add(group.bytes);
+            if !group.is_kept {
+                self.jobs.insert(job.clone());
+            }
+            let (bytes, kind, folder) = (
+                size(group.bytes),
+                name(group.kind()),
+                one_line(&group.folder),
+            );
+            answer(format_args!(
+                "{job}: {verb} {bytes} of {kind} in {folder}{on}"
+            ));
+        }
+        for note in &files.notes {
+            notice(format_args!("{job}{on}: {}", one_line(note)));
+        }
+        for error in &files.errors {
+            self.fail(&format!("{job}{on}: {error}"));
+        }
+    }
+
+    fn is_repeated(&mut self, job: &str, group: &FileGroup) -> bool {
+        let is_still_there = self.dry_run || group.is_kept;
+        let folder = group.folder.clone();
+        let key = (
+            job.to_owned(),
+            group.kind,
+            group.is_kept,
+            folder,
+            group.folder_id,
+        );
+        is_still_there && group.folder_id != 0 && !self.seen.insert(key)
+    }
+
+    /// Records that something stays which should go.
+    pub(super) fn fail(&mut self, why: &str) {
+        self.failures += 1;
+        notice(one_line(why));
+    }
+
+    /// Prints the sums; fails if anything did.
+    pub(super) fn close(self) -> anyhow::Result<()> {
+        let verb = if self.dry_run { "would free" } else { "freed" };
+        let jobs = count(self.jobs.len() as u64, "job");
+        match self.jobs.is_empty() {
+            true => answer(format_args!("{verb} nothing")),
+            false => answer(format_args!("{verb} {} of {jobs}", size(self.freed_bytes))),
+        }
+        if self.kept_bytes > 0 {
+            let kept = size(self.kept_bytes);
+            answer(format_args!(
+                "{kept} of final models stay; --models deletes them"
+            ));
+        }
+        ensure!(
+            self.failures == 0,
+            "{} above kept files from being {}: run the same command again when that is mended",
+            count(self.failures, "problem"),
+            if self.dry_run { "listed" } else { "deleted" }
+        );
+        Ok(())
+    }
+}
+
+fn name(kind: FileKind) -> &'static str {
+    match kind {
+        FileKind::Logs => "logs",
+        FileKind::Curves => "TensorBoard curves",
+        FileKind::Checkpoints => "checkpoints",
+        FileKind::Model => "the final model",
+        FileKind::Inputs => "inputs",
+        FileKind::Records => "records",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dry_run_counts_a_shared_folder_once_and_own_folders_of_one_name_each() {
+        let files = |folder_id| JobFiles {
+            job_id: "a-1".to_owned(),
+            groups: vec![FileGroup {
+                folder: "/c/a-1".to_owned(),
+                bytes: 10,
+                folder_id,
+                ..FileGroup::default()
+            }],
+            ..JobFiles::default()
+        };
+        let mut report = Report::new(true);
+        for (node, folder_id) in [("n1", 7), ("n2", 7), ("n3", 8)] {
+            report.add(Some(node), &files(folder_id));
+        }
+        assert_eq!(report.freed_bytes, 20);
+    }
+}

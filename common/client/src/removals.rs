@@ -1,0 +1,63 @@
+//! Calls that free the disks from jobs that have ended.
+
+use std::time::Duration;
+
+use convoy_common::ids::JobId;
+use convoy_proto::v1;
+use convoy_proto::v1::removals_client::RemovalsClient as Stub;
+
+use crate::caller::{Caller, Origin};
+use crate::error::ClientError;
+use crate::jobs::CALL_LIMIT;
+
+/// Longer than the leader waits for an agent.
+const CLEAN_LIMIT: Duration = Duration::from_secs(60);
+
+/// Calls whoever leads. Clones are one client.
+#[derive(Clone, Debug)]
+pub struct RemovalsClient {
+    caller: Caller,
+}
+
+impl RemovalsClient {
+    /// Calls by `caller`.
+    #[must_use]
+    pub fn new(caller: Caller) -> Self {
+        Self { caller }
+    }
+
+    /// Records that the job's files are to go; with `models`, its final models too.
+    ///
+    /// # Errors
+    /// If there is no such job, it has not ended, or the leader can't be found.
+    pub async fn remove(&self, job: &JobId, models: bool) -> Result<(), ClientError> {
+        let remove = |connection, origin: Origin| {
+            let request = v1::RemoveJobRequest {
+                job_id: job.to_string(),
+                models,
+                client_id: origin.client_id,
+                sequence: origin.sequence,
+            };
+            async move { Stub::new(connection).remove_job(request).await }
+        };
+        self.caller
+            .command("remove the job", CALL_LIMIT, remove)
+            .await?;
+        Ok(())
+    }
+
+    /// Has a node delete the files of removed jobs. The reply may cover only the first few.
+    ///
+    /// # Errors
+    /// If the node is down, the first job can't be cleaned, or the leader can't be found.
+    pub async fn clean(
+        &self,
+        request: &v1::CleanNodeRequest,
+    ) -> Result<v1::CleanNodeReply, ClientError> {
+        let clean = |connection| {
+            let request = request.clone();
+            async move { Stub::new(connection).clean_node(request).await }
+        };
+        self.caller.ask("clean the node", CLEAN_LIMIT, clean).await
+    }
+}

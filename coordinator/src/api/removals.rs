@@ -1,0 +1,97 @@
+//! Frees the disks from jobs that have ended.
+
+use convoy_common::limits::MAX_NAMED_JOBS;
+use convoy_proto::v1;
+use convoy_proto::v1::removals_server::Removals;
+use prost::Message;
+use tonic::{Request, Response, Status};
+
+use super::{Api, convert};
+use crate::leader::{Clean, CleanOptions, CleanWanted, ClientRequest, Event, JobOrder, RemovedJob};
+
+#[tonic::async_trait]
+impl Removals for Api {
+    async fn remove_job(
+        &self,
+        request: Request<v1::RemoveJobRequest>,
+    ) -> Result<Response<v1::RemoveJobReply>, Status> {
+        let request = request.into_inner();
+        let origin = convert::origin(request.client_id, request.sequence);
+        let models = request.models;
+        self.order(&request.job_id, JobOrder::Remove { models }, origin)
+            .await?;
+        Ok(Response::new(v1::RemoveJobReply {}))
+    }
+
+    async fn clean_node(
+        &self,
+        request: Request<v1::CleanNodeRequest>,
+    ) -> Result<Response<v1::CleanNodeReply>, Status> {
+        let request = request.into_inner();
+        let options = request.options.unwrap_or_default();
+        if !options.list_after.is_empty() {
+            convert::job_id(&options.list_after)?;
+        }
+        let jobs = request.job_ids.iter().take(MAX_NAMED_JOBS);
+        let wanted = CleanWanted {
+            node: convert::node_id(request.node_id)?,
+            jobs: jobs
+                .map(|job| convert::job_id(job))
+                .collect::<Result<_, _>>()?,
+            options: CleanOptions {
+                dry_run: options.dry_run,
+                models: options.models,
+                forgotten_idle_s: options.forgotten_idle_s,
+                list_after: options.list_after,
+            },
+        };
+        let clean = |reply| Event::Client(ClientRequest::Clean { wanted, reply });
+        let reply = v1::CleanNodeReply::decode(self.ask(clean).await?.as_slice());
+        let malformed = |error| format!("the agent's answer is malformed: {error}");
+        let reply = reply.map_err(|error| Status::failed_precondition(malformed(error)))?;
+        Ok(Response::new(reply))
+    }
+}
+
+pub(super) fn directive(
+    Clean {
+        request,
+        jobs,
+        options,
+    }: Clean,
+) -> v1::Clean {
+    let removed_job = |job: RemovedJob| v1::RemovedJob {
+        spec_json: job.spec_json.to_string(),
+        owner_token: job.token.0,
+        inputs: job.inputs.iter().map(|id| id.0.to_vec()).collect(),
+        adopts_logs: job.adopts_logs,
+        keeps_models: job.removed.keeps_models,
+        kept_steps: job.kept_steps.iter().map(|step| step.0).collect(),
+        weights_sha256: job
+            .removed
+            .weights_sha256
+            .into_iter()
+            .map(|digest| digest.0)
+            .collect(),
+        checkpoint_folders: job
+            .removed
+            .folders
+            .into_iter()
+            .map(|(_, folder)| folder)
+            .collect(),
+    };
+    let jobs = jobs.into_iter().map(|(id, known)| v1::JobToClean {
+        job_id: id.to_string(),
+        known: known.map(removed_job),
+    });
+    v1::Clean {
+        request,
+        jobs: jobs.collect(),
+        options: Some(v1::CleanOptions {
+            dry_run: options.dry_run,
+            models: options.models,
+            forgotten_idle_s: options.forgotten_idle_s,
+            list_after: options.list_after,
+        }),
+    }
+}

@@ -1,0 +1,163 @@
+//! Deletes this node's files of jobs that were removed, or that the coordinators have forgotten.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use convoy_checkpoint::Digest;
+use convoy_cleanup::{Evidence, Keep, Plan, WorkFolder};
+use convoy_common::ids::{JobId, StepIndex};
+use convoy_common::owner::OwnerToken;
+use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report;
+use convoy_wire::parse_job_id;
+use prost::Message;
+
+use crate::life::Workplace;
+
+/// No further job is begun after this time, so that the client has an answer before it asks again.
+const TIME_SLICE: Duration = Duration::from_secs(1);
+
+/// No further job is begun once the answer has this size: heartbeats wait behind it.
+const MAX_REPLY_BYTES: usize = 64 << 10;
+
+/// Job ids in one page of the list of work folders.
+const MAX_LISTED_JOBS: usize = 500;
+
+/// One directive at a time, so that no file is counted twice.
+static TURN: Mutex<()> = Mutex::new(());
+
+/// Carries out a directive, on a thread that may block; what the coordinator is told.
+pub(crate) fn clean(workplace: &Workplace, directive: &v1::Clean) -> Report {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let reply = reply(workplace, directive);
+    Report::Cleaned(v1::Cleaned {
+        request: directive.request,
+        failure: reply.as_ref().err().map(|error| format!("{error:#}")),
+        reply: reply.unwrap_or_default().encode_to_vec(),
+    })
+}
+
+fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
+    let options = directive.options.clone().unwrap_or_default();
+    let mut reply = v1::CleanNodeReply::default();
+    if directive.jobs.is_empty() {
+        let is_next = |job: &JobId| job.as_str() > options.list_after.as_str();
+        let folders = idle_folders(workplace, &options, is_next)?.into_iter();
+        let ids: BTreeSet<String> = folders.map(|folder| folder.job.to_string()).collect();
+        reply.idle_job_ids = ids.into_iter().take(MAX_LISTED_JOBS).collect();
+        return Ok(reply);
+    }
+    let mut forgotten = Vec::new();
+    if directive.jobs.iter().any(|job| job.known.is_none()) {
+        let is_named = |id: &JobId| directive.jobs.iter().any(|job| job.job_id == id.as_str());
+        forgotten = idle_folders(workplace, &options, is_named)?;
+    }
+    let begun = Instant::now();
+    for job in &directive.jobs {
+        let mut files = v1::JobFiles {
+            job_id: job.job_id.clone(),
+            ..v1::JobFiles::default()
+        };
+        let plans = plans(workplace, job, &forgotten, options.models);
+        for plan in plans.unwrap_or_else(|error| {
+            files.errors.push(format!("{error:#}"));
+            Vec::new()
+        }) {
+            clean_folders(&plan, options.dry_run, &mut files);
+        }
+        if let Some(known) = &job.known {
+            match free_inputs(workplace, &known.inputs, options.dry_run) {
+                Ok(group) => files.groups.extend(group),
+                Err(error) => files.errors.push(format!("{error:#}")),
+            }
+        }
+        reply.jobs.push(files);
+        if begun.elapsed() >= TIME_SLICE || reply.encoded_len() >= MAX_REPLY_BYTES {
+            break;
+        }
+    }
+    Ok(reply)
+}
+
+/// The store keeps those that are pinned or in use.
+fn free_inputs(
+    workplace: &Workplace,
+    inputs: &[Vec<u8>],
+    dry_run: bool,
+) -> anyhow::Result<Option<v1::FileGroup>> {
+    let ids = inputs
+        .iter()
+        .map(|id| convoy_common::inputs::Digest::try_from(id.as_slice()));
+    let bytes = workplace
+        .store
+        .free(&ids.collect::<Result<Vec<_>, _>>()?, dry_run)?;
+    Ok((bytes > 0).then(|| v1::FileGroup {
+        kind: v1::FileKind::Inputs.into(),
+        folder: workplace.store.folder().display().to_string(),
+        bytes,
+        ..v1::FileGroup::default()
+    }))
+}
+
+fn clean_folders(plan: &Plan, dry_run: bool, files: &mut v1::JobFiles) {
+    let cleaned = convoy_cleanup::clean(plan, dry_run);
+    if !dry_run && cleaned.groups.iter().any(|group| !group.is_kept) {
+        tracing::info!(job = %plan.job, "deleted the files of a removed job");
+    }
+    files.groups.extend(cleaned.groups);
+    files.errors.extend(cleaned.errors);
+    files.notes.extend(cleaned.notes);
+}
+
+/// Work folders that may be those of forgotten jobs. `convoy run` looks after its own.
+fn idle_folders(
+    workplace: &Workplace,
+    options: &v1::CleanOptions,
+    wanted: impl Fn(&JobId) -> bool,
+) -> anyhow::Result<Vec<WorkFolder>> {
+    let Some(idle) = options.forgotten_idle_s.map(Duration::from_secs) else {
+        return Ok(Vec::new());
+    };
+    let (work_dir, log_dir) = workplace.folders.roots();
+    let mut folders = WorkFolder::list(work_dir, log_dir, wanted)?;
+    folders.retain(|folder| !folder.is_run && folder.is_idle_for(idle));
+    Ok(folders)
+}
+
+/// One for a job that the coordinators know; for another, one for each work folder with its id.
+fn plans(
+    workplace: &Workplace,
+    job: &v1::JobToClean,
+    forgotten: &[WorkFolder],
+    models: bool,
+) -> anyhow::Result<Vec<Plan>> {
+    let id = parse_job_id(&job.job_id)?;
+    let Some(known) = &job.known else {
+        let own = forgotten.iter().filter(|folder| folder.job == id);
+        return own.map(|folder| Ok(folder.plan(models, None)?)).collect();
+    };
+    let spec = workplace.spec(&known.spec_json)?;
+    let digests = known
+        .weights_sha256
+        .iter()
+        .map(|bytes| Digest::try_from(bytes.as_slice()));
+    let (work_dir, log_dir) = workplace.folders.roots();
+    Ok(vec![Plan {
+        job: id,
+        token: Some(OwnerToken(known.owner_token)),
+        work_dir: work_dir.to_owned(),
+        log_dir: log_dir.map(ToOwned::to_owned),
+        curves: spec.logging.tensorboard,
+        checkpoints: Some(spec.checkpoints.folder),
+        keep: match known.keeps_models {
+            true => Keep::FinalAnd(known.kept_steps.iter().copied().map(StepIndex).collect()),
+            false => Keep::Nothing,
+        },
+        adopts_logs: known.adopts_logs,
+        adopts_checkpoints: Evidence::Recorded {
+            folders: known.checkpoint_folders.iter().map(Into::into).collect(),
+            weights: digests.collect::<Result<_, _>>()?,
+        },
+    }])
+}
