@@ -93,8 +93,9 @@ impl Cluster {
     /// Submits a job of one worker; its id.
     fn submit(&self, epochs: u32) -> String {
         let spec = self.bench.spec(epochs, unchanged);
-        let id = self.says(&["submit", spec.to_str().unwrap(), "--workers", "1"]);
-        id.trim_end().to_owned()
+        let printed = self.says(&["submit", spec.to_str().unwrap(), "--workers", "1"]);
+        // Standard output comes first; standard error says whose files the job uses.
+        printed.lines().next().unwrap().to_owned()
     }
 
     /// The lines of `convoy nodes` or `convoy ps --all`; none while nobody leads.

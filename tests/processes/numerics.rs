@@ -1,7 +1,7 @@
 //! Nodes that compute other bits than the others: found, named and left out, and nothing of them stays in the weights.
 
-use std::fs;
-use std::os::unix::fs::FileExt;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::Path;
 
 use convoy_checkpoint::{StoredCheckpoint, find_manifest, read_manifest};
@@ -10,7 +10,7 @@ use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_status::JobState;
-use harness::{Bench, IMAGES, Run, SIDE, dataset, signal};
+use harness::{Bench, IMAGES, Run, SIDE, binary, dataset, signal};
 
 use crate::ENDLESS;
 use crate::cluster::Cluster;
@@ -48,10 +48,9 @@ impl Nodes {
     /// One node more; the process of its agent.
     fn add(&mut self, name: &str, environment: &[(&str, &str)], spoil: impl Fn(&Path)) -> u32 {
         let folder = self.bench.folder.path().join(name);
-        let data = folder.join("work/data");
-        dataset(&data, IMAGES);
-        spoil(&data);
+        dataset(&folder.join("work/data"), IMAGES);
         let mut command = node_command(name, &self.cluster, &folder, 1);
+        spoil(&folder);
         command.envs(environment.iter().copied());
         let agent = Run::start(command, &folder);
         let pid = agent.pid();
@@ -128,16 +127,26 @@ impl Nodes {
 
 fn whole(_: &Path) {}
 
-/// Changes one pixel of each training image, which no fingerprint of the dataset shows.
-fn one_pixel_each(data: &Path) {
-    let file = data.join("train-images-idx3-ubyte");
+/// Changes one pixel of each training image as a worker starts, after the node verified the file.
+fn one_pixel_each(node: &Path) {
+    let file = node.join("work/data/train-images-idx3-ubyte");
     let mut bytes = fs::read(&file).unwrap();
     let values = (SIDE * SIDE) as usize;
     // Behind a header of 16 bytes.
     for image in bytes[16..].chunks_mut(values) {
         image[values / 2] ^= 1;
     }
-    fs::write(file, bytes).unwrap();
+    let (rotten, worker) = (node.join("rotten"), node.join("worker"));
+    fs::write(&rotten, bytes).unwrap();
+    let script = format!(
+        "#!/bin/sh\ncase \"$*\" in *--job*) cp {rotten:?} {file:?};; esac\nexec {:?} \"$@\"\n",
+        binary("convoy-worker")
+    );
+    fs::write(&worker, script).unwrap();
+    fs::set_permissions(&worker, Permissions::from_mode(0o755)).unwrap();
+    let config = node.join("agent.toml");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(config, format!("{text}worker_binary = {worker:?}\n")).unwrap();
 }
 
 fn weights(view: &v1::JobView) -> Vec<u8> {
