@@ -204,28 +204,45 @@ impl Shipment<'_> {
         let Some((node, answer)) = answers.iter().find(has_it) else {
             return Ok(self.nobody_has(kind, answers.first(), missing_here));
         };
+        let is_same = |(_, answer): &(RemoteStore, v1::FindReply)| answer.identity == identity;
+        let is_here = missing_here.is_none();
+        let warning = match is_here && !answers.iter().any(is_same) {
+            true => self.difference_from(kind, node).await,
+            false => None,
+        };
+        // Nodes find the data of other nodes by themselves, but not their weights.
+        let is_on_all = answers.iter().all(|answer| has_it(&answer));
+        if kind == InputKind::Weights
+            && is_here
+            && warning.is_none()
+            && !is_on_all
+            && self.nodes.all_take_uploads()
+        {
+            return Ok(true);
+        }
         self.say(&format!(
             "{kind}: uses the files of the nodes, {} on node {}",
             answer.found,
             node.node()
         ));
-        let is_same = |(_, answer): &(RemoteStore, v1::FindReply)| answer.identity == identity;
-        if missing_here.is_none() && !answers.iter().any(is_same) {
-            let warning = match self.compare(kind, node).await {
-                Ok(difference) if difference.is_empty() => return Ok(false),
-                Ok(difference) => {
-                    format!("differ from those of node {}: {difference}", node.node())
-                }
-                Err(error) => format!(
-                    "could not be compared with those of node {}: {error}",
-                    node.node()
-                ),
-            };
+        if let Some(warning) = warning {
             self.say(&format!(
                 "warning: the {kind} on this machine {warning}; --upload trains on those of this machine"
             ));
         }
         Ok(false)
+    }
+
+    /// What to say of the files of this machine, unless they equal those of `node`.
+    async fn difference_from(&self, kind: InputKind, node: &RemoteStore) -> Option<String> {
+        let name = node.node();
+        match self.compare(kind, node).await {
+            Ok(difference) if difference.is_empty() => None,
+            Ok(difference) => Some(format!("differ from those of node {name}: {difference}")),
+            Err(error) => Some(format!(
+                "could not be compared with those of node {name}: {error}"
+            )),
+        }
     }
 
     /// Whether to upload what no node was found to have. Where that can't be, the job is submitted

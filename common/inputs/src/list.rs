@@ -39,7 +39,7 @@ pub struct FileList {
 /// The paths of a spec, as they were meant where an input was pinned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// Where relative paths started.
+    /// Where relative paths started; empty if there are none.
     pub base: PathBuf,
     /// In the order of the spec.
     pub roots: Vec<Root>,

@@ -160,6 +160,7 @@ impl PinnedFiles {
     pub fn needed(&self, stamps: &Stamps, progress: &Progress) -> Result<Vec<u32>, InputError> {
         let (mut needed, mut in_place) = (Vec::new(), Vec::new());
         for (index, entry) in self.list.entries() {
+            progress.advance(0)?;
             match entry.kind {
                 EntryKind::InPlace(content) if !self.store.has(&content.digest) => {
                     in_place.push((index, entry.name, content));

@@ -9,6 +9,7 @@ mod origins;
 mod repairing;
 mod serving;
 mod staging;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 
 use crate::life::Workplace;
 use repairing::Repairing;
+use turns::Turns;
 
 pub(crate) use serving::StoreService;
 pub(crate) use staging::Staged;
@@ -50,6 +52,7 @@ pub(crate) struct Inputs {
     /// Networks that came from the coordinators, by SHA-256.
     networks: Mutex<BTreeMap<String, Digest>>,
     repairing: Mutex<Option<Repairing>>,
+    turns: Turns,
     /// The report is out of date.
     changed: Notify,
 }
@@ -89,6 +92,7 @@ impl Inputs {
             leases: Mutex::default(),
             networks: Mutex::default(),
             repairing: Mutex::default(),
+            turns: Turns::default(),
             changed: Notify::new(),
         })
     }
@@ -100,7 +104,10 @@ impl Inputs {
 
     /// A session begins, with a leader that gives orders about inputs or with an older one.
     pub(crate) fn welcomed(&self, orders_inputs: bool) {
-        if !orders_inputs {
+        if orders_inputs {
+            // The old ones may be of a lost cluster, whose jobs had the same ids.
+            self.orders.send_replace(Orders::Awaited);
+        } else {
             self.store().set_pinned(BTreeSet::new());
             self.orders.send_replace(Orders::Never);
         }

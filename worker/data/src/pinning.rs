@@ -68,11 +68,14 @@ impl DataSource {
         };
         let locations = spec.data.files.locations().into_iter();
         let roots = locations.zip(resolved.data.files.locations()).map(root);
+        let roots = Vec::from_iter(roots);
+        // Where it means nothing, the same files have the same list on every node.
+        let base = match roots.iter().any(|root| root.is_relative) {
+            true => base.to_path_buf(),
+            false => PathBuf::new(),
+        };
         Self {
-            origin: Origin {
-                base: base.to_path_buf(),
-                roots: roots.collect(),
-            },
+            origin: Origin { base, roots },
             data: resolved.data,
             classes: spec.model.classes,
             env: resolved.env,

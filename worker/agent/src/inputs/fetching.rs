@@ -72,6 +72,11 @@ impl<'a> Fetch<'a> {
         }
     }
 
+    /// Has the next round ask again those who had nothing more.
+    pub(super) fn forget_answers(&mut self) {
+        self.answers.clear();
+    }
+
     /// Asks each source that may have more, until nothing is lacking.
     ///
     /// # Errors
@@ -80,6 +85,11 @@ impl<'a> Fetch<'a> {
         &mut self,
         sources: &[Source],
     ) -> Result<Result<Fetched, Lack>, InputError> {
+        let _turn = self
+            .inputs
+            .turns
+            .take(self.claim.id(), self.progress)
+            .await?;
         let mut sources = Vec::from_iter(
             sources
                 .iter()

@@ -12,7 +12,7 @@ use convoy_common::inputs::InputKind;
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_data::{DataSource, Delivery, identity_of};
 use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
-use convoy_inputs::{Claim, Progress};
+use convoy_inputs::{Claim, Progress, digest_of};
 use convoy_proto::v1;
 
 use super::{Inputs, locked};
@@ -27,6 +27,14 @@ impl Inputs {
         network: Option<&Path>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
+        let origin = match (kind, &spec.model.init) {
+            (InputKind::Data, _) => self.data(spec).origin().key(),
+            (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
+            (InputKind::Weights | InputKind::Network, _) => {
+                digest_of(spec.model.kept_network().unwrap_or_default().as_bytes())
+            }
+        };
+        let _turn = self.turns.take(origin, progress).await?;
         let (inputs, spec, progress) = (Arc::clone(self), spec.clone(), Arc::clone(progress));
         let network = network.map(Path::to_path_buf);
         let pin = move || match kind {

@@ -117,8 +117,7 @@ impl Stager<'_> {
 
     /// Data that this node lacks are listed by another one that has them.
     async fn pin(&mut self, kind: InputKind, sources: &[Source]) -> anyhow::Result<Digest> {
-        let data = self.inputs.data(self.spec);
-        if kind == InputKind::Data && on_thread(move || data.missing_path().is_some()).await {
+        if kind == InputKind::Data && self.lacks_data().await {
             for source in sources
                 .iter()
                 .filter(|source| source.node != self.inputs.node)
@@ -129,6 +128,12 @@ impl Stager<'_> {
             }
         }
         self.pin_here(kind).await
+    }
+
+    /// Whether a path of the data names nothing on this node.
+    async fn lacks_data(&self) -> bool {
+        let data = self.inputs.data(self.spec);
+        on_thread(move || data.missing_path().is_some()).await
     }
 
     async fn pin_at(&self, source: &Source) -> anyhow::Result<Option<Digest>> {
@@ -185,7 +190,9 @@ impl Stager<'_> {
                 }
                 continue;
             }
-            if lack.unanswered.is_none() && (lack.is_in_place || order.all_nodes_reported) {
+            // Data that only an absent node has may come back with it.
+            let have_changed = lack.is_in_place && !self.lacks_data().await;
+            if lack.unanswered.is_none() && (have_changed || order.all_nodes_reported) {
                 return Err(gone(kind, &lack));
             }
             let why = lack
@@ -196,7 +203,10 @@ impl Stager<'_> {
                 format!("waiting for a node that has the {kind} ({what}; {why})"),
                 0,
             );
-            let _ = timeout(RETRY_PAUSE, inputs.order(self.job, |new| *new != order)).await;
+            let changed = timeout(RETRY_PAUSE, inputs.order(self.job, |new| *new != order));
+            if changed.await.is_ok() {
+                fetch.forget_answers();
+            }
         }
     }
 
@@ -224,8 +234,8 @@ fn gone(
 ) -> anyhow::Error {
     match is_in_place {
         true => anyhow!(
-            "the {kind} are not as the job pinned them, and no other node has the old files: {what}; \
-             put them back and resume the job, or start a new job with the files as they are"
+            "the {kind} are not as the job pinned them, and no other node has the old files; put \
+             them back and resume the job, or start a new one: {what}"
         ),
         false => anyhow!(
             "no node has the {kind} of the job any more ({what}); submit the same files again from \

@@ -198,3 +198,14 @@ fn pinned_data_ignore_added_files_and_refuse_changed_ones_also_after_a_move() {
     let error = splits.train.get(1, None).unwrap_err().to_string();
     assert!(error.contains("b/2.png\": it has changed since"), "{error}");
 }
+
+#[test]
+fn absolute_paths_have_one_list_whatever_folder_a_node_works_in() {
+    let origin = |train, base| {
+        DataSource::new(&spec(train), Path::new(base))
+            .origin()
+            .clone()
+    };
+    assert_eq!(origin("/shared/set", "/a"), origin("/shared/set", "/b"));
+    assert_eq!(origin("set", "/a").base, Path::new("/a"));
+}
