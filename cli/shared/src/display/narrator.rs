@@ -8,7 +8,7 @@ use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
 use convoy_proto::v1;
 
-use crate::words::{count, grouped, metric, one_line, path_from, percent};
+use crate::words::{count, grouped, metric, one_line, path_from, percent, printable};
 
 /// Remembers what was told.
 #[derive(Debug)]
@@ -119,9 +119,12 @@ impl Narrator {
             if running && state == "exited" && self.ended.insert((*worker_id, *incarnation)) {
                 let how = gone.as_deref().and_then(|how| how.lines().next());
                 let how = how.map_or_else(String::new, |how| format!("{}, ", one_line(how)));
-                lines.push(format!(
-                    "worker {worker_id} ended: {how}pid {pid}, log {log}"
-                ));
+                // One whose inputs could not be staged never had a process.
+                let place = match pid {
+                    0 => format!("on node {}", printable(&worker.node_id)),
+                    _ => format!("pid {pid}, log {log}"),
+                };
+                lines.push(format!("worker {worker_id} ended: {how}{place}"));
             }
         }
         lines

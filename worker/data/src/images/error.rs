@@ -39,6 +39,16 @@ pub enum ImagesError {
         /// The folder.
         path: PathBuf,
     },
+    /// An archive of a format that is not read.
+    #[error(
+        "{key} = {path:?}: unpack this archive and name its folder; only .tar files are read as they are"
+    )]
+    Archive {
+        /// Where the job spec names it.
+        key: &'static str,
+        /// The file.
+        path: PathBuf,
+    },
     /// The folder above the splits.
     #[error("{key} = {path:?}: it holds the splits {splits}, not classes; name one of them")]
     Splits {

@@ -38,10 +38,21 @@ pub(super) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
         let path = path.to_path_buf();
         return Err(ImagesError::Missing { key, path });
     };
-    Ok(match Container::of(first) {
-        Some(container) => container.source(files),
-        None => Source::Manifest(path.to_path_buf()),
-    })
+    match Container::of(first) {
+        Some(container) => Ok(container.source(files)),
+        None if is_other_archive(first) => Err(ImagesError::Archive {
+            key,
+            path: first.clone(),
+        }),
+        None => Ok(Source::Manifest(path.to_path_buf())),
+    }
+}
+
+fn is_other_archive(file: &Path) -> bool {
+    let ending = file.extension().unwrap_or_default();
+    ["zip", "7z", "rar", "xz", "bz2"]
+        .iter()
+        .any(|known| ending.eq_ignore_ascii_case(known))
 }
 
 fn inside(key: &'static str, folder: &Path, level: usize) -> Result<Source, ImagesError> {

@@ -93,6 +93,8 @@ fn archives_that_cannot_be_used_are_told_with_the_cure() {
     refused(path("valid-*.tar"), "there is no such file or folder");
     fs::write(path("packed.tar"), [0x1f, 0x8b, 8, 0]).unwrap();
     refused(path("packed.tar"), "gunzip it first");
+    fs::write(path("photos.ZIP"), b"PK\x03\x04").unwrap();
+    refused(path("photos.ZIP"), "unpack this archive");
     let whole = fs::read(path("train-0000.tar")).unwrap();
     fs::write(path("cut.tar"), &whole[..600]).unwrap();
     refused(path("cut.tar"), "cut off");
