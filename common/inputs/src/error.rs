@@ -24,8 +24,9 @@ pub enum InputError {
     /// The store's limit leaves too little.
     #[error(
         "{} don't fit into the input store {}: its limit is {}, of which {} are in use; \
-         raise `input_limit_mb` of the agent (elsewhere CONVOY_CACHE_MB), or cancel jobs that keep their inputs",
-        size(*needed_bytes), folder.display(), size(*limit_bytes), size(*kept_bytes)
+         raise `input_limit_mb` of the agent (elsewhere CONVOY_CACHE_MB){}",
+        size(*needed_bytes), folder.display(), size(*limit_bytes), size(*kept_bytes),
+        if needed_bytes > limit_bytes { "" } else { ", or cancel jobs that keep their inputs" }
     )]
     OverLimit {
         /// The store.

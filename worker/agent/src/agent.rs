@@ -265,6 +265,7 @@ impl Agent {
                 self.reporter = Some(reporter);
                 self.drain.session_opened();
                 self.stock.is_asked_for = false;
+                self.stock.inputs.session_opened();
                 self.board.note(|seen| seen.no_session = None);
                 self.report_again().await;
                 self.roster.session_opened()

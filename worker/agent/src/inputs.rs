@@ -102,12 +102,14 @@ impl Inputs {
         address.clone_into(&mut locked(&self.address));
     }
 
-    /// A session begins, with a leader that gives orders about inputs or with an older one.
+    /// The old orders may be of a lost cluster, whose jobs had the same ids.
+    pub(crate) fn session_opened(&self) {
+        self.orders.send_replace(Orders::Awaited);
+    }
+
+    /// The leader has said whether it gives orders about inputs.
     pub(crate) fn welcomed(&self, orders_inputs: bool) {
-        if orders_inputs {
-            // The old ones may be of a lost cluster, whose jobs had the same ids.
-            self.orders.send_replace(Orders::Awaited);
-        } else {
+        if !orders_inputs {
             self.store().set_pinned(BTreeSet::new());
             self.orders.send_replace(Orders::Never);
         }

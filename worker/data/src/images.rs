@@ -179,6 +179,19 @@ pub(crate) fn is_there(path: &Path) -> bool {
     path.exists() || sources::find("data", path).is_ok()
 }
 
+/// Whether a folder is there only by chance: it is empty, or it is where a node works, `base`, or
+/// lies above that, as `.` and `..` do.
+pub(crate) fn is_hollow(folder: &Path, base: &Path) -> bool {
+    let real = |path: &Path| path.canonicalize().ok();
+    let holds_base = real(base)
+        .zip(real(folder))
+        .is_some_and(|(base, folder)| base.starts_with(folder));
+    let is_empty = folder
+        .read_dir()
+        .is_ok_and(|mut entries| entries.next().is_none());
+    is_empty || (holds_base && matches!(sources::find("data", folder), Ok(Source::Folders(_))))
+}
+
 /// The files of a split, with the classes that are known already or their own.
 fn find(key: &'static str, path: &Path, known: Option<&[String]>) -> Result<Found, ImagesError> {
     let source = Files::current();

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use convoy_common::spec::{DataSpec, JobSpec, is_remote};
+use convoy_common::spec::{DataFiles, DataSpec, JobSpec, is_remote};
 use convoy_common::task::Task;
 use convoy_inputs::{
     Claim, Content, EntryKind, FileList, Origin, PinnedFiles, Progress, Root, Stamp, Stamps, Store,
@@ -98,6 +98,24 @@ impl DataSource {
     #[must_use]
     pub fn missing_path(&self) -> Option<&Path> {
         self.local_paths().find(|path| !images::is_there(path))
+    }
+
+    /// As [`DataSource::missing_path`], or else a folder that every node has without having the
+    /// data, such as `.`.
+    #[must_use]
+    pub fn missing_on_node(&self) -> Option<&Path> {
+        let is_hollow =
+            |root: &&Root| root.is_relative && images::is_hollow(&root.path, &self.origin.base);
+        let are_images = matches!(self.data.files, DataFiles::Images(_));
+        let hollow = || {
+            self.origin
+                .roots
+                .iter()
+                .find(is_hollow)
+                .filter(|_| are_images)
+        };
+        self.missing_path()
+            .or_else(|| hollow().map(|root| root.path.as_path()))
     }
 
     /// The same on two machines only if these paths lead to the very same files, as on a shared

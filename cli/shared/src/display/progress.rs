@@ -31,6 +31,10 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
         // As "generation 3 lost worker 0; waits for ...".
         v1::JobState::Waiting if view.generation > 0 => Some(format!("waiting: {}", reason())),
         // The reason goes on: "waits for ...", "forms generation ...".
+        // What a node does to its inputs is a sentence of its own.
+        v1::JobState::Waiting | v1::JobState::Forming if view.reason.starts_with("node ") => {
+            Some(reason().to_owned())
+        }
         v1::JobState::Waiting | v1::JobState::Forming => Some(format!("the job {}", reason())),
         // As "paused after step 600: ...".
         v1::JobState::Paused => Some(format!("the job is {}", reason())),

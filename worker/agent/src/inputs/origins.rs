@@ -82,7 +82,11 @@ impl Inputs {
                 let data = self.data(spec);
                 let first = data.local_paths().next().unwrap_or(Path::new(""));
                 let there = || found(first.display().to_string(), data.identity());
-                data.missing_path().map_or_else(there, absent)
+                let absent = |path: &Path| match path.exists() {
+                    true => missing(format!("{} holds no data set", path.display())),
+                    false => absent(path),
+                };
+                data.missing_on_node().map_or_else(there, absent)
             }
         }
     }

@@ -133,7 +133,7 @@ impl Stager<'_> {
     /// Whether a path of the data names nothing on this node.
     async fn lacks_data(&self) -> bool {
         let data = self.inputs.data(self.spec);
-        on_thread(move || data.missing_path().is_some()).await
+        on_thread(move || data.missing_on_node().is_some()).await
     }
 
     async fn pin_at(&self, source: &Source) -> anyhow::Result<Option<Digest>> {

@@ -1,6 +1,6 @@
 use std::fs;
 
-use convoy_common::spec::{DataFiles, ImagesSpec};
+use convoy_common::spec::ImagesSpec;
 use convoy_inputs::Intake;
 use image::{GrayImage, Luma};
 use serde_json::json;
@@ -208,4 +208,18 @@ fn absolute_paths_have_one_list_whatever_folder_a_node_works_in() {
     };
     assert_eq!(origin("/shared/set", "/a"), origin("/shared/set", "/b"));
     assert_eq!(origin("set", "/a").base, Path::new("/a"));
+}
+
+#[test]
+fn folder_in_which_a_node_works_and_empty_folders_are_not_its_data() {
+    let node = Folder::new(&[("work/set/a/1.png", ""), ("work/other/b/2.png", "")]);
+    let work = node.0.path().join("work");
+    fs::create_dir(work.join("empty")).unwrap();
+    let is_missing = |train| {
+        DataSource::new(&spec(train), &work)
+            .missing_on_node()
+            .is_some()
+    };
+    assert_eq!([".", "..", "empty", "nothing"].map(is_missing), [true; 4]);
+    assert!(!is_missing("set"));
 }
