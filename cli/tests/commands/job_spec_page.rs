@@ -16,8 +16,8 @@ const HEAD: &str = "# Job spec
 A job spec is a TOML file. `deploy/examples/fashion-mnist.toml` is one with a comment for each key, and `convoy validate FILE` checks one: mistakes are reported with line,
 column and the nearest valid name. `convoy schema` prints the JSON schema, from which this page is made.
 
-For `convoy run`, relative paths start from the folder of the spec; for `convoy submit`, from the `work_dir` of each node, except that of `model.file`,
-which `submit` sends along. `~` is your home folder.
+For `convoy run`, relative paths start from the folder of the spec; for `convoy submit`, from the `work_dir` of each node. `submit` uploads
+`model.file`, and the data and weights that no node has: see [Inputs](inputs.md). `~` is your home folder.
 
 Where a value is one of several names, letter case, `-` and `_` don't matter: `\"CIFAR-10\"` is `\"cifar10\"`. The file is UTF-8, or UTF-16 with a byte-order mark. All this holds for
 configuration files too.

@@ -51,7 +51,7 @@ pub enum Refusal {
     JobOver { job: JobId, phase: PhaseName },
     #[error("job {job} is {phase}: wait for its end, or end it with `convoy cancel {job}`")]
     JobNotOver { job: JobId, phase: PhaseName },
-    #[error("job {job} was removed: `convoy resubmit {job}` trains it again from the start")]
+    #[error("job {job} was removed: submit its spec again to train it from the start")]
     JobRemoved { job: JobId },
     #[error("job {job} is {phase}, not {wanted}")]
     WrongPhase {
