@@ -81,6 +81,16 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
         source,
     })?;
     let text = text_of(&bytes, &file.display().to_string())?;
+    // Some web servers answer with a page for every file that they don't have.
+    let first = text
+        .trim_start()
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .to_lowercase();
+    if first.starts_with("<!doctype html") || first.starts_with("<html") {
+        return Ok(Vec::new());
+    }
     let names = text.trim_end().lines();
     Ok(names.map(|name| name.trim().to_owned()).collect())
 }

@@ -61,6 +61,9 @@ fn shards_are_found_by_folder_pattern_and_numbers() {
     fs::write(path("classes.txt"), "\u{feff}red\r\nblue \r\n\r\n").unwrap();
     let splits = opened(path(""), path("train-0001.tar"));
     assert_eq!(splits.train.class_names(), ["red", "blue"]);
+    fs::write(path("classes.txt"), "<!DOCTYPE html>\n<html>\n</html>\n").unwrap();
+    let splits = opened(path(""), path("train-0001.tar"));
+    assert_eq!(splits.train.class_names(), ["0", "1"]);
 }
 
 #[test]
