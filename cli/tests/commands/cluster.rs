@@ -67,8 +67,11 @@ impl Cluster {
     /// Submits `job.toml`; its id.
     #[track_caller]
     pub(crate) fn submit(&self, workers: &str) -> String {
-        let out = self.says(&["submit", "job.toml", "--workers", workers]);
-        out.strip_suffix('\n').unwrap().to_owned()
+        let ran = self.convoy(&["submit", "job.toml", "--workers", workers]);
+        // One line says whose data the job uses.
+        assert_eq!((ran.code, ran.err.lines().count()), (Some(0), 1), "{ran:?}");
+        assert!(ran.err.contains("the nodes"), "{ran:?}");
+        ran.out.strip_suffix('\n').unwrap().to_owned()
     }
 
     /// Submits so many jobs in a row.

@@ -46,7 +46,7 @@ fn prune_takes_jobs_that_ended_long_enough_ago_and_a_dry_run_none() {
     assert_fails(
         &cluster.convoy(&["resume", "shapes-1"]),
         1,
-        "`convoy resubmit shapes-1`",
+        "submit its spec again",
     );
     assert_fails(&cluster.convoy(&["prune", "--older-than", "30"]), 2, "unit");
     assert_fails(&cluster.convoy(&["prune"]), 2, "--older-than");

@@ -174,7 +174,7 @@ fn reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
         None => live.inputs.added_to(phase_reason(cluster, job, live), job),
         Some(why) if job.state() == PhaseName::Paused => rest_reason(job, why),
         Some(why) => {
-            let until_then = phase_reason(cluster, job, live);
+            let until_then = live.inputs.added_to(phase_reason(cluster, job, live), job);
             format!("{until_then}; is being paused: {why}")
         }
     }

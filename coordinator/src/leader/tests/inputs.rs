@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::ids::Phase;
 use convoy_common::inputs::{Digest, InputKind, InputOrders, InputReport, Pins, Staging, Step};
 use convoy_state_machine::job::JobPhase;
 
-use super::scene::{Scene, job_id};
+use super::scene::{Scene, job_id, position, progress};
 use crate::command_log::InMemoryLog;
 use crate::config::{Timings, ms};
 use crate::leader::{AgentDirective, AgentReport, WorkerReport};
@@ -59,7 +60,9 @@ fn transfer_may_take_any_time_while_it_moves_and_fails_the_job_with_its_status_w
 #[test]
 fn replacement_may_load_for_any_time_while_it_moves() {
     let mut scene = Scene::training();
+    scene.report(0, WorkerReport::Progress(progress(3)));
     scene.dies(1, "killed by signal 9 (SIGKILL)");
+    scene.re_form(&[(0, position(1, 5, Phase::Train))]);
     let replacement = scene.next_life(1);
     scene.attach_loading(1);
     let is_live = |scene: &Scene<InMemoryLog>| {
