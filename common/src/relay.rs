@@ -13,7 +13,7 @@ pub const MAX_OPENING_BYTES: usize = 300;
 /// The first line of a connection; its text ends with the end of the line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// All that follows is for the worker that is reached here, and what it says comes back.
+    /// All that follows is for the worker or input store that is reached here, and what it says comes back.
     Worker(SocketAddr),
     /// The same for a coordinator.
     Coordinator(CoordinatorAddress),

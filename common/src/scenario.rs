@@ -102,6 +102,10 @@ pub struct ScenarioJob {
     /// Epochs, instead of those of the spec: the job should outlast the faults.
     #[garde(range(min = 1, max = 1_000_000))]
     pub epochs: Option<u32>,
+    /// Upload the inputs even if the nodes have them, as `convoy submit --upload` does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[garde(skip)]
+    pub upload: bool,
 }
 
 impl Default for ScenarioJob {
@@ -110,6 +114,7 @@ impl Default for ScenarioJob {
             spec: None,
             workers: 3,
             epochs: None,
+            upload: false,
         }
     }
 }
@@ -145,6 +150,10 @@ pub struct ScenarioChecks {
     /// Most seconds for which training may stand still after a fault, a step included.
     #[garde(range(min = 0.001, max = DAY_S))]
     pub longest_recovery_s: Option<f64>,
+    /// Least number of nodes that hold each input of the job when it ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = crate::limits::MAX_INPUT_SOURCES))]
+    pub least_input_copies: Option<usize>,
 }
 
 impl Default for ScenarioChecks {
@@ -154,6 +163,7 @@ impl Default for ScenarioChecks {
             weights_sha256: None,
             least_goodput: None,
             longest_recovery_s: None,
+            least_input_copies: None,
         }
     }
 }

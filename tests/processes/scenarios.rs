@@ -32,7 +32,10 @@ fn start(name: &str, folder: &Path, more: &[&str]) -> Run {
         .arg("--json")
         .arg(folder.join(JSON))
         .arg("--svg")
-        .arg(folder.join(SVG));
+        .arg(folder.join(SVG))
+        // It would be one store for all nodes.
+        .env_remove("CONVOY_CACHE")
+        .env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"));
     Run::start(command, folder)
 }
 
@@ -84,6 +87,17 @@ fn assert_formed_anew(figures: &Value) {
 #[test]
 fn scenario_of_killed_workers_loses_nothing() {
     assert_formed_anew(&play_short("workers-killed", &["kill"]));
+}
+
+#[test]
+fn scenario_of_nodes_killed_during_a_transfer_loses_nothing() {
+    let expected = [&["slow"; 5][..], &["kill", "kill", "resume"]].concat();
+    let figures = play_short("transfer-broken", &expected);
+    let killed = |fault: usize| &figures["faults"][fault]["subjects"];
+    assert_ne!(killed(5), killed(6));
+    let mut checks = figures["checks"].as_array().unwrap().iter();
+    let inputs = checks.find(|check| check["name"] == "inputs").unwrap();
+    assert_eq!(inputs["passed"], true, "{inputs}");
 }
 
 #[test]
@@ -243,6 +257,7 @@ fn long_scenarios_lose_nothing() {
         "slow-link",
         "disk-full",
         "nodes-replaced",
+        "transfer-broken",
     ] {
         play(name, &[]);
     }

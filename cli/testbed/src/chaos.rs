@@ -11,6 +11,7 @@ mod answers;
 mod arguments;
 mod checks;
 mod conductor;
+mod course;
 mod drains;
 mod job;
 mod network;
@@ -24,6 +25,7 @@ mod spans;
 mod standstill;
 mod step_times;
 mod submission;
+mod transfer;
 mod watcher;
 
 use std::env::current_dir;
@@ -44,6 +46,7 @@ use convoy_proto::v1;
 pub use self::arguments::ChaosArguments;
 use self::checks::{Outcome, Reference, check};
 use self::conductor::Conductor;
+use self::course::Course;
 use self::own_cluster::OwnCluster;
 use self::record::Record;
 use self::report::Report;
@@ -114,17 +117,17 @@ impl Stage {
         conductor.mend().await?;
         let folder = current_dir().context("the working directory is gone")?;
         let mut screen = Screen::new(arguments.plain, folder, started);
+        let mut course = Course::new(schedule::schedule(scenario));
         let job = match &arguments.job {
             Some(job) => job.clone(),
             None => {
-                let (spec, workers) = job::submission(scenario, conductor.own.as_ref())?;
-                let jobs = &conductor.jobs;
+                let spec = job::ship(scenario, conductor, arguments.plain, &screen).await?;
+                conductor.before_job(&mut course, &screen).await?;
+                let (jobs, workers) = (&conductor.jobs, scenario.job.workers);
                 self.submission.submit(jobs, spec, workers).await?
             }
         };
-        let (view, mut record) = conductor
-            .follow(&job, schedule::schedule(scenario), &mut screen)
-            .await?;
+        let (view, mut record) = conductor.follow(&job, course, &mut screen).await?;
         self.submission.forget();
         let is_short = arguments.short && scenario.short.is_some();
         if let Some(progress) = view.progress.as_ref().filter(|_| is_short) {
@@ -172,7 +175,9 @@ impl Stage {
         let (jobs, spec) = (&conductor.jobs, submitted.spec_json);
         let again = self.submission.submit(jobs, spec, submitted.workers);
         let again = again.await?;
-        let (view, _) = conductor.follow(&again, Vec::new(), screen).await?;
+        let (view, _) = conductor
+            .follow(&again, Course::new(Vec::new()), screen)
+            .await?;
         self.submission.forget();
         Ok(match job::weights(&view) {
             Some(weights) if view.state() == v1::JobState::Finished => Reference::Weights(weights),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use convoy_access::grpc::Authenticated;
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::VANISHED_COORDINATOR_MS;
+use convoy_common::relay::Opening;
 use convoy_wire::sources::with_sources;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
@@ -58,7 +59,7 @@ pub(crate) async fn dial(
         },
         Some(relay) => {
             let coordinator = address.clone();
-            let connect = move |_| relay::connect(relay, coordinator.clone());
+            let connect = move |_| relay::connect(relay, Opening::Coordinator(coordinator.clone()));
             endpoint.connect_with_connector(service_fn(connect)).await
         }
     };

@@ -6,10 +6,10 @@ mod tunnel;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_access::ClusterKey;
 use convoy_access::grpc::Authenticated;
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{Digest, InputKind, Source};
+use convoy_common::relay::Opening;
 use convoy_inputs::{Claim, FileList, InputError, PinnedFiles, Progress, Wanted};
 use convoy_proto::v1;
 use convoy_proto::v1::inputs_client::InputsClient;
@@ -23,6 +23,8 @@ use tonic::{Code, Status, Streaming};
 
 use crate::caller::Caller;
 use crate::connection::Connection;
+use crate::endpoints::Endpoints;
+use crate::relay;
 
 pub use streams::{WINDOW_BYTES, batches, collect, on_thread, parts, receive, wanted_files};
 
@@ -96,12 +98,21 @@ pub struct RemoteStore {
 }
 
 impl RemoteStore {
-    /// Connects to the agent itself.
+    /// Connects to the agent itself, with the key of `endpoints` and through their relay, if any.
     ///
     /// # Errors
     /// If it can't be reached, or is that of another node.
-    pub async fn connect(source: &Source, key: Option<&ClusterKey>) -> Result<Self, TransferError> {
-        let channel = endpoint(&source.address)?.connect().await;
+    pub async fn connect(source: &Source, endpoints: &Endpoints) -> Result<Self, TransferError> {
+        let (endpoint, key) = (endpoint(&source.address)?, endpoints.key());
+        let channel = match endpoints.relay().zip(source.address.parse().ok()) {
+            None => endpoint.connect().await,
+            Some((relay, node)) => {
+                let connect = move |_| relay::connect(relay, Opening::Worker(node));
+                endpoint
+                    .connect_with_connector(tower::service_fn(connect))
+                    .await
+            }
+        };
         let channel = channel.map_err(|error| {
             let (address, why) = (&source.address, with_sources(&error));
             TransferError::Unreachable(format!("{address} can't be reached: {why}"))
@@ -119,7 +130,7 @@ impl RemoteStore {
             let channel = tunnel::open(&source.node, endpoint(&source.address)?, caller).await?;
             Self::greet(source, Authenticated::new(channel, key.cloned())).await
         };
-        let mut direct = Box::pin(Self::connect(source, key));
+        let mut direct = Box::pin(Self::connect(source, caller.endpoints()));
         match timeout(HEAD_START, &mut direct).await {
             Ok(Ok(store)) => Ok(store),
             Ok(Err(_)) => tunnelled().await,

@@ -25,6 +25,11 @@ pub struct FaultSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub at_epoch: Option<u32>,
+    /// Before the job is submitted, or as soon as its target exists. Such faults happen in the
+    /// order in which they are written.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[garde(skip)]
+    pub at_start: bool,
     /// What happens.
     #[garde(skip)]
     pub action: Action,
@@ -100,6 +105,10 @@ pub enum Target {
     AllWorkers,
     /// A node: its agent and all that runs there.
     Node,
+    /// A node from which another one is fetching an input of the job; it is waited for.
+    Source,
+    /// A node that is fetching an input of the job; it is waited for.
+    Receiver,
     /// The leading coordinator.
     Leader,
     /// Another coordinator.
@@ -141,8 +150,19 @@ impl Target {
     pub fn is_coordinator(self) -> bool {
         match self {
             Self::Leader | Self::Follower => true,
-            Self::Worker | Self::Newcomer | Self::AllWorkers | Self::Node => false,
+            Self::Worker
+            | Self::Newcomer
+            | Self::AllWorkers
+            | Self::Node
+            | Self::Source
+            | Self::Receiver => false,
         }
+    }
+
+    /// Whether it is a whole node.
+    #[must_use]
+    pub fn is_node(self) -> bool {
+        matches!(self, Self::Node | Self::Source | Self::Receiver)
     }
 }
 

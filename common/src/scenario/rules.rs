@@ -65,16 +65,17 @@ fn moment(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
         fault.at_s.is_some(),
         fault.at_step.is_some(),
         fault.at_epoch.is_some(),
+        fault.at_start,
     ];
     match given.iter().filter(|given| **given).count() {
         1 => None,
         0 => Some(
             Finding::value(at.clone(), "it is not said when this happens")
-                .note("set one of at_s, at_step, at_epoch"),
+                .note("set one of at_s, at_step, at_epoch, at_start"),
         ),
         _ => Some(Finding::value(
             at.clone(),
-            "only one of at_s, at_step and at_epoch can say when this happens",
+            "only one of at_s, at_step, at_epoch and at_start can say when this happens",
         )),
     }
 }
@@ -84,6 +85,7 @@ fn no_moment(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
         ("at_s", fault.at_s.is_some()),
         ("at_step", fault.at_step.is_some()),
         ("at_epoch", fault.at_epoch.is_some()),
+        ("at_start", fault.at_start),
     ];
     let (key, _) = given.into_iter().find(|(_, given)| *given)?;
     let reason = "chance decides when this happens";
@@ -97,7 +99,7 @@ fn fits(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Vec<Finding> {
     if fault.target.is_coordinator() {
         findings.extend(fits_coordinator(fault, scenario, at));
     }
-    if fault.action == Action::Pause && fault.target == Target::Node {
+    if fault.action == Action::Pause && fault.target.is_node() {
         let reason = "pause happens to workers and coordinators";
         findings.push(
             Finding::value(at.key("target"), reason)

@@ -104,7 +104,9 @@ fn fault_needs_one_time_and_chance_none() {
     check(
         "at_s = 5\n",
         "at_s = 5\nat_step = 7\n",
-        &["10:1 fault[0]: only one of at_s, at_step and at_epoch can say when this happens"],
+        &[
+            "10:1 fault[0]: only one of at_s, at_step, at_epoch and at_start can say when this happens",
+        ],
     );
     check(
         "{ action = \"kill\" }",

@@ -48,7 +48,7 @@ pub(super) struct Outcome<'a> {
 /// Everything that is looked at, in the order of its weight.
 pub(super) fn check(outcome: &Outcome<'_>, wanted: &ScenarioChecks) -> Vec<Check> {
     let (is_proven, verdict) = outcome.audit.clone();
-    vec![
+    let mut checks = vec![
         job(outcome.view),
         faults(outcome.record),
         Check {
@@ -60,7 +60,26 @@ pub(super) fn check(outcome: &Outcome<'_>, wanted: &ScenarioChecks) -> Vec<Check
         crashes(outcome.crashes),
         goodput(outcome.view, wanted.least_goodput),
         recovery(outcome.recoveries, wanted.longest_recovery_s),
-    ]
+    ];
+    checks.extend(
+        wanted
+            .least_input_copies
+            .map(|least| inputs(outcome.view, least)),
+    );
+    checks
+}
+
+fn inputs(view: &v1::JobView, least: usize) -> Check {
+    let copies = view.inputs.iter().map(|input| input.node_ids.len()).min();
+    let found = match copies {
+        Some(copies) => format!("each on {} or more", count(copies as u64, "node")),
+        None => "the job pinned none".to_owned(),
+    };
+    Check {
+        name: "inputs",
+        passed: Some(copies >= Some(least)),
+        found: format!("{found} (at least {least})"),
+    }
 }
 
 fn job(view: &v1::JobView) -> Check {
@@ -254,6 +273,24 @@ mod tests {
             faults(&missed(true)).found,
             "0 faults caused; 1 by chance did not happen: there is no checkpoint"
         );
+    }
+
+    #[test]
+    fn input_on_too_few_nodes_fails() {
+        let passed = |copies: &[usize]| {
+            let input = |copies: &usize| v1::InputView {
+                node_ids: vec![String::new(); *copies],
+                ..Default::default()
+            };
+            let view = v1::JobView {
+                inputs: copies.iter().map(input).collect(),
+                ..Default::default()
+            };
+            inputs(&view, 2).passed
+        };
+        assert_eq!(passed(&[2, 3]), Some(true));
+        assert_eq!(passed(&[3, 1]), Some(false));
+        assert_eq!(passed(&[]), Some(false));
     }
 
     #[test]

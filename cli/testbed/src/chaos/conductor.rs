@@ -8,7 +8,7 @@ use convoy_cli::failure;
 use convoy_cli::summary::completed_epochs;
 use convoy_client::{Caller, ChaosClient, ClientError, CoordinatorsClient, JobsClient};
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::scenario::Scenario;
+use convoy_common::scenario::{Action, Scenario};
 use convoy_output::notice;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
@@ -18,12 +18,12 @@ use futures::future::{join, join_all};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::answers::{Answer, ask};
+use super::course::{Course, Waiting};
 use super::drains::Drains;
 use super::orders::{Hit, Known, Order, Subject, orders};
 use super::own_cluster::{OwnCluster, tending};
-use super::record::{Caused, Missed, Record};
+use super::record::{BEGINS_WITHIN_S, Caused, Record};
 use super::schedule::{Planned, Progress};
-use super::standstill::Standstill;
 use super::step_times::StepTimes;
 use super::watcher::Watcher;
 use crate::timeline::Completion;
@@ -43,7 +43,7 @@ pub(super) struct Conductor {
     pub(super) jobs: JobsClient,
     chaos: ChaosClient,
     coordinators: CoordinatorsClient,
-    caller: Caller,
+    pub(super) caller: Caller,
     pub(super) own: Option<OwnCluster>,
     drains: Drains,
 }
@@ -53,13 +53,6 @@ struct Tried {
     caused: Option<Caused>,
     /// Why it did not happen to everyone who was meant, as far as is known.
     failed: Option<String>,
-}
-
-/// A fault that is due and could not be caused yet.
-struct Waiting {
-    planned: Planned,
-    reason: String,
-    next_try: Instant,
 }
 
 impl Conductor {
@@ -81,7 +74,8 @@ impl Conductor {
         };
         eventually("the cluster's nodes", NODES_LIMIT, async || {
             let nodes = self.jobs.list_nodes().await?;
-            Ok((nodes.len() >= size.nodes as usize).then_some(()))
+            let ready = nodes.iter().filter(|node| node.takes_uploads);
+            Ok((ready.count() >= size.nodes as usize).then_some(()))
         })
         .await
     }
@@ -129,24 +123,37 @@ impl Conductor {
         }
     }
 
+    /// Causes the faults `at_start` that need no job.
+    pub(super) async fn before_job(
+        &mut self,
+        course: &mut Course,
+        screen: &Screen,
+    ) -> anyhow::Result<()> {
+        let Course {
+            waiting, record, ..
+        } = course;
+        self.cause_due(waiting, Progress::default(), None, record, screen)
+            .await
+    }
+
     /// Follows a job to its end, and causes these faults meanwhile.
     pub(super) async fn follow(
         &mut self,
         job: &JobId,
-        schedule: Vec<Planned>,
+        course: Course,
         screen: &mut Screen,
     ) -> anyhow::Result<(v1::JobView, Record)> {
         let mut steps = StepTimes::of(self.own.as_ref(), job);
-        let mut record = Record {
-            late_s: steps.late_s(),
-            ..Record::default()
-        };
-        let mut standstill = Standstill::of(&schedule, Instant::now());
+        let Course {
+            mut waiting,
+            mut record,
+            mut standstill,
+        } = course;
+        record.late_s = steps.late_s();
         let mut watch = self.jobs.watch(job).await?;
         let mut watcher = Watcher::start(&self.caller);
         let mut ticks = interval(LOOK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut waiting: Vec<Waiting> = schedule.into_iter().map(Waiting::new).collect();
         let mut view = v1::JobView::default();
         while !JobState::from(view.state()).is_over() {
             tokio::select! {
@@ -168,7 +175,7 @@ impl Conductor {
                     let completions = steps.look()?;
                     standstill.check(completions.len(), Instant::now(), &view)?;
                     let progress = progress(completions, &view);
-                    self.cause_due(&mut waiting, progress, job, &mut record, screen).await?;
+                    self.cause_due(&mut waiting, progress, Some(job), &mut record, screen).await?;
                 }
             }
         }
@@ -184,19 +191,26 @@ impl Conductor {
         &mut self,
         waiting: &mut Vec<Waiting>,
         progress: Progress,
-        job: &JobId,
+        job: Option<&JobId>,
         record: &mut Record,
         screen: &Screen,
     ) -> anyhow::Result<()> {
         let mut place = 0;
-        while let Some(next) = waiting.get_mut(place) {
-            if !next.planned.is_due(progress) || Instant::now() < next.next_try {
+        while let Some((before, [next, ..])) = waiting.split_at_mut_checked(place) {
+            let is_queued = next.is_at_start() && before.iter().any(Waiting::is_at_start);
+            if is_queued || !next.planned.is_due(progress) || Instant::now() < next.next_try {
                 place += 1;
                 continue;
             }
             match self.cause(&next.planned, job).await? {
                 Ok(tried) => {
                     let planned = waiting.remove(place).planned;
+                    if planned.fault.at_start && planned.fault.action == Action::Kill {
+                        // An agent answers before it dies.
+                        let dead = Instant::now() + Duration::from_secs_f64(BEGINS_WITHIN_S);
+                        let queued = waiting.iter_mut().filter(|other| other.is_at_start());
+                        queued.for_each(|other| other.next_try = dead);
+                    }
                     if let Some(caused) = tried.caused {
                         let seconds = progress.seconds.unwrap_or(0.0);
                         screen.say(&format!("{seconds:.1} s: {}", caused.done.join("; ")));
@@ -227,7 +241,7 @@ impl Conductor {
     async fn cause(
         &mut self,
         planned: &Planned,
-        job: &JobId,
+        job: Option<&JobId>,
     ) -> anyhow::Result<Result<Tried, String>> {
         let known = self.known(job).await?;
         let hits = known.and_then(|known| orders(&planned.fault, planned.draw, &known));
@@ -282,7 +296,7 @@ impl Conductor {
     }
 
     /// The cluster as it is now, or why nobody tells.
-    async fn known(&mut self, job: &JobId) -> anyhow::Result<Result<Known, String>> {
+    async fn known(&mut self, job: Option<&JobId>) -> anyhow::Result<Result<Known, String>> {
         let is_own = self.own.is_some();
         let linked = self
             .own
@@ -291,7 +305,10 @@ impl Conductor {
             .unwrap_or_default();
         let asked = async {
             Ok::<_, ClientError>(Known {
-                job: self.jobs.describe(job).await?,
+                job: match job {
+                    Some(job) => self.jobs.describe(job).await?,
+                    None => v1::JobView::default(),
+                },
                 nodes: self.jobs.list_nodes().await?,
                 coordinators: self.coordinators.status().await?,
                 drained: self.drains.nodes(),
@@ -346,33 +363,6 @@ impl Conductor {
         }
         if let (Some(own), Some(subject)) = (&mut self.own, hit.killed()) {
             own.expect_no_end(subject);
-        }
-    }
-}
-
-impl Waiting {
-    fn new(planned: Planned) -> Self {
-        Self {
-            planned,
-            reason: "the job was over before its time came; job.epochs makes the job longer"
-                .to_owned(),
-            next_try: Instant::now(),
-        }
-    }
-
-    /// It waited until the job was over.
-    fn missed(self) -> Missed {
-        self.planned.missed(self.reason)
-    }
-}
-
-impl Planned {
-    fn missed(&self, reason: String) -> Missed {
-        Missed {
-            action: self.fault.action,
-            reason,
-            at_step: self.fault.at_step,
-            is_random: self.is_random,
         }
     }
 }

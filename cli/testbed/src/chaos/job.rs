@@ -1,13 +1,18 @@
 //! The scenario as it is written, and the job that trains in it.
 
+use std::env::current_dir;
+
 use anyhow::Context;
 use convoy_checkpoint::Digest;
+use convoy_cli::display::Screen;
 use convoy_cli::failure::Misuse;
+use convoy_cli::inputs::Shipping;
 use convoy_common::scenario::Scenario;
 use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_proto::v1;
 
 use super::arguments::ChaosArguments;
+use super::conductor::Conductor;
 use super::own_cluster::OwnCluster;
 use crate::small_job::{Dataset, SmallJob};
 
@@ -48,11 +53,30 @@ fn no_job() -> anyhow::Error {
     Misuse(reason.to_owned()).into()
 }
 
-/// What is to be submitted: the spec as JSON, and how many workers.
-pub(super) fn submission(
+/// Brings the job's inputs to the cluster as `convoy submit` does, and returns its spec as JSON.
+pub(super) async fn ship(
     scenario: &Scenario,
-    own: Option<&OwnCluster>,
-) -> anyhow::Result<(String, u32)> {
+    conductor: &Conductor,
+    plain: bool,
+    screen: &Screen,
+) -> anyhow::Result<String> {
+    let mut spec = spec(scenario, conductor.own.as_ref())?;
+    let folder = match &scenario.job.spec {
+        Some(path) => convoy_documents::folder_of(path)?,
+        None => current_dir().context("the working directory is gone")?,
+    };
+    let shipping = Shipping {
+        caller: &conductor.caller,
+        folder: &folder,
+        always_uploads: scenario.job.upload,
+        plain,
+        say: &|line| screen.say(line),
+    };
+    shipping.ship(&mut spec).await?;
+    Ok(spec.to_json()?)
+}
+
+fn spec(scenario: &Scenario, own: Option<&OwnCluster>) -> anyhow::Result<JobSpec> {
     let job = &scenario.job;
     let mut spec = match (&job.spec, own) {
         (Some(path), Some(own)) => {
@@ -69,7 +93,7 @@ pub(super) fn submission(
         spec.training.epochs = epochs;
     }
     spec.check_workers(job.workers)?;
-    Ok((spec.to_json()?, job.workers))
+    Ok(spec)
 }
 
 fn made_up(scenario: &Scenario, own: &OwnCluster) -> anyhow::Result<JobSpec> {

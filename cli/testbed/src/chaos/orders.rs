@@ -12,6 +12,8 @@ use convoy_proto::v1::links::Condition;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use serde::Serialize;
 
+use super::transfer::Transfer;
+
 /// The cluster when a fault is due.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
@@ -76,7 +78,7 @@ pub(super) fn orders(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<
     match fault.action {
         Action::Add => add(known).map(|hit| vec![hit]),
         Action::Resume => Ok(mended(fault, known)),
-        Action::Kill | Action::Pause if fault.target != Target::Node => {
+        Action::Kill | Action::Pause if !fault.target.is_node() => {
             let workers = workers(fault, draw, known)?;
             let hits = workers.into_iter();
             hits.map(|worker| to_worker(fault, worker, known)).collect()
@@ -163,13 +165,27 @@ fn workers<'a>(
             };
             pick(joining, draw, "worker that gets ready to join").map(|one| vec![one])
         }
-        (Target::Worker | Target::Node | Target::Leader | Target::Follower, Some(rank)) => {
+        (
+            Target::Worker
+            | Target::Node
+            | Target::Source
+            | Target::Receiver
+            | Target::Leader
+            | Target::Follower,
+            Some(rank),
+        ) => {
             let of_rank = training.into_iter().filter(|worker| worker.rank == rank);
             pick(of_rank.collect(), 0, &format!("worker of rank {rank}")).map(|one| vec![one])
         }
-        (Target::Worker | Target::Node | Target::Leader | Target::Follower, None) => {
-            pick(training, draw, "worker that trains").map(|one| vec![one])
-        }
+        (
+            Target::Worker
+            | Target::Node
+            | Target::Source
+            | Target::Receiver
+            | Target::Leader
+            | Target::Follower,
+            None,
+        ) => pick(training, draw, "worker that trains").map(|one| vec![one]),
     }
 }
 
@@ -211,6 +227,8 @@ fn nodes(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<NodeId>, Str
                     .clone(),
             ]
         }
+        Target::Source => vec![Transfer::observed(&known.job)?.source.to_owned()],
+        Target::Receiver => vec![Transfer::observed(&known.job)?.receiver.to_owned()],
         Target::Worker
         | Target::Newcomer
         | Target::AllWorkers
@@ -288,7 +306,9 @@ fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String
 fn mended(fault: &FaultSpec, known: &Known) -> Vec<Hit> {
     let is_meant = |node: &&v1::NodeView| {
         let named = fault.node.as_ref();
-        node.lost.is_none() && named.is_none_or(|name| name.as_str() == node.node_id)
+        // The fault before may have killed it, and its faults with it.
+        let is_gone = node.lost.is_some() || (fault.at_start && node.silent_ms.is_none());
+        !is_gone && named.is_none_or(|name| name.as_str() == node.node_id)
     };
     let nodes = known.nodes.iter().filter(is_meant);
     let ids = nodes.filter_map(|node| node_id(&node.node_id).ok());

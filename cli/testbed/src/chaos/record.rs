@@ -10,7 +10,7 @@ use crate::statistics::quantile;
 use crate::timeline::{Completion, GroupStep, Timeline, UnixMicros};
 
 /// Agents and coordinators answer before they do what would keep them from it, and do it within this time.
-const BEGINS_WITHIN_S: f64 = 0.3;
+pub(super) const BEGINS_WITHIN_S: f64 = 0.3;
 
 /// A fault that was caused.
 #[derive(Clone, Debug, Serialize)]

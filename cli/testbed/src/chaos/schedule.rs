@@ -79,7 +79,7 @@ impl Planned {
     /// Whether its time has come.
     pub(super) fn is_due(&self, progress: Progress) -> bool {
         let Some(seconds) = progress.seconds else {
-            return false;
+            return self.fault.at_start;
         };
         let fault = &self.fault;
         fault.at_s.is_none_or(|at| seconds >= at)

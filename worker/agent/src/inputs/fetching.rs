@@ -155,7 +155,7 @@ impl<'a> Fetch<'a> {
 
     /// Gets the list from `source` if that is lacking, and else the files.
     async fn ask(&mut self, source: &Source, wanted: Option<Wanted>) -> Result<(), TransferError> {
-        let remote = RemoteStore::connect(source, self.inputs.workplace.endpoints.key()).await?;
+        let remote = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await?;
         let what = format!("fetching {} from node {}", self.name, source.node);
         let (Some((files, _)), Some(wanted)) = (&self.files, wanted) else {
             self.progress.begin(what, 0);
@@ -224,8 +224,7 @@ impl<'a> Fetch<'a> {
             if !stamps.is_empty() {
                 break;
             }
-            if let Ok(remote) =
-                RemoteStore::connect(source, self.inputs.workplace.endpoints.key()).await
+            if let Ok(remote) = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await
             {
                 stamps.extend(&remote.read_stamps(key, self.progress).await);
             }

@@ -141,7 +141,7 @@ impl Stager<'_> {
         let order = self.inputs.order(self.job, |_| true).await;
         spec.inputs = order.pins;
         let (json, kind) = (spec.to_json()?, InputKind::Data);
-        let Ok(remote) = RemoteStore::connect(source, self.inputs.workplace.endpoints.key()).await
+        let Ok(remote) = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await
         else {
             return Ok(None);
         };
