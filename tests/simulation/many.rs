@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use harness::random::{Random, number_from};
 
-/// Among so many schedules everything happens that should.
+/// Among so many schedules, or as many as are usual, everything happens that should.
 const ENOUGH_TO_SEE_ALL: u64 = 2_000;
 /// Simpler schedules that are tried where one failed.
 const MOST_TRIES: usize = 500;
@@ -88,7 +88,7 @@ pub(crate) fn keep_every_promise<P: Clone + Debug>(kind: &Kind<P>, usual: u64) {
         .filter(|what| total.seen.get(*what).is_none_or(|times| *times == 0))
         .collect();
     assert!(
-        count < ENOUGH_TO_SEE_ALL || missed.is_empty(),
+        count < ENOUGH_TO_SEE_ALL.min(usual) || missed.is_empty(),
         "the schedules never came to {missed:?}"
     );
 }

@@ -153,3 +153,27 @@ fn copy_that_is_reported_before_it_is_there_is_found() {
 fn leader_that_gives_nobody_time_to_come_to_it_is_found() {
     is_found(Mutation::NoGrace, 12);
 }
+
+fn is_found_in_transfers(mutation: Mutation, base: u64) {
+    is_found_in_jobs(mutation, base, |plan| Plan::of_transfers(plan.seed));
+}
+
+#[test]
+fn worker_on_an_unpinned_input_is_found() {
+    is_found_in_transfers(Mutation::PinsAreNotAwaited, 14);
+}
+
+#[test]
+fn timeout_of_an_input_that_moves_is_found() {
+    is_found_in_transfers(Mutation::MovesAreNotReported, 15);
+}
+
+#[test]
+fn stalled_input_that_is_never_given_up_is_found() {
+    is_found_in_transfers(Mutation::StalledTransfersReportMoves, 16);
+}
+
+#[test]
+fn eviction_of_a_pinned_input_is_found() {
+    is_found_in_transfers(Mutation::PinnedInputsAreEvicted, 17);
+}

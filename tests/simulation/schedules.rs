@@ -14,6 +14,8 @@ const USUAL_OF_JOBS: u64 = 3_000;
 const USUAL_OF_KILLS: u64 = 100;
 /// And of a job whose nodes change their kind.
 const USUAL_OF_HARDWARE: u64 = 200;
+/// And of a job whose data are transferred.
+const USUAL_OF_TRANSFERS: u64 = 200;
 /// In the long run of the tests: a million in all.
 const LONG_OF_THREE: u64 = 600_000;
 /// See [`LONG_OF_THREE`].
@@ -22,6 +24,8 @@ const LONG_OF_FIVE: u64 = 50_000;
 const LONG_OF_JOBS: u64 = 350_000;
 /// Beside these.
 const LONG_OF_HARDWARE: u64 = 20_000;
+/// See [`LONG_OF_HARDWARE`].
+const LONG_OF_TRANSFERS: u64 = 10_000;
 
 /// Jobs that the long run found errors with.
 const ONCE_FAILED: [u64; 6] = [
@@ -170,6 +174,37 @@ const HARDWARE: Kind<Plan> = Kind {
     simpler: Plan::simpler,
 };
 
+const TRANSFERS: Kind<Plan> = Kind {
+    what: "a job whose data are transferred",
+    test: "transfers_keep",
+    base: 0x7472_616e_7366_6572,
+    has_to_be_seen: &[
+        "agents killed during a transfer",
+        "agents that left their inputs to others",
+        "connections lost during a transfer",
+        "inputs evicted",
+        "inputs fetched",
+        "inputs repaired",
+        "leaders lost during a transfer",
+        "nodes drained during a transfer",
+        "pins proposed",
+        "repairs that failed",
+        "stagings that outlasted the timeout",
+        "stalled transfers given up",
+        "stores lost",
+        "ticks of transfers without a source",
+        "workers given up for a timeout",
+    ],
+    draw: Plan::of_transfers,
+    run,
+    simpler: Plan::simpler,
+};
+
+#[test]
+fn transfers_keep_every_promise() {
+    keep_every_promise(&TRANSFERS, USUAL_OF_TRANSFERS);
+}
+
 #[test]
 fn job_that_moves_to_other_hardware_keeps_every_promise() {
     keep_every_promise(&HARDWARE, USUAL_OF_HARDWARE);
@@ -207,6 +242,7 @@ fn long_three_and_five_coordinators_keep_every_promise() {
 fn long_training_keeps_every_promise() {
     keep_every_promise(&JOBS, LONG_OF_JOBS);
     keep_every_promise(&HARDWARE, LONG_OF_HARDWARE);
+    keep_every_promise(&TRANSFERS, LONG_OF_TRANSFERS);
 }
 
 #[test]
@@ -219,8 +255,14 @@ fn jobs_that_once_failed_keep_every_promise() {
 }
 
 #[test]
+fn stalled_pinner_is_given_up_and_not_those_who_wait_for_it() {
+    let ran = run(Plan::of_transfers(5_474_995_669_239_049_114), false);
+    assert!(ran.is_ok(), "{:?}", ran.map_err(|failure| failure.what));
+}
+
+#[test]
 fn a_seed_replays_exactly() {
-    for draw in [OF_THREE.draw, JOBS.draw] {
+    for draw in [OF_THREE.draw, JOBS.draw, TRANSFERS.draw] {
         for seed in 0..20 {
             let first = run(draw(seed), false).expect("promises are kept");
             let second = run(draw(seed), true).expect("promises are kept");

@@ -23,8 +23,8 @@ use crate::record::{Checked, Record, caught, violated};
 use coordinators::{Coordinators, Step};
 use plan::{Mutation, Plan};
 use training::{
-    Agent, Checks, Committed, Kinds, Local, Loss, Mending, Process, Ring, Session, Storage, Toy,
-    Up, Worker,
+    Agent, Checks, Committed, Kinds, Local, Loss, Mending, Process, Ring, Session, Storage, Stores,
+    Toy, Up, Worker,
 };
 
 /// Once faults are over, the job has so long to be finished and its workers to end: the longest patience of a leader, a few times.
@@ -79,6 +79,7 @@ pub(crate) struct World {
     workers: BTreeMap<u64, Worker>,
     rings: BTreeMap<Attempt, Ring>,
     storage: Storage,
+    stores: Stores,
     /// Nodes that can't reach each other.
     cut_nodes: BTreeSet<(u64, u64)>,
     /// Nodes and coordinators that can't.
@@ -117,6 +118,7 @@ impl World {
             workers: BTreeMap::new(),
             rings: BTreeMap::new(),
             storage: Storage::new(&plan),
+            stores: Stores::new(&plan),
             cut_nodes: BTreeSet::new(),
             cut_coordinators: BTreeSet::new(),
             checks: Checks::new(toy.clone()),
@@ -174,6 +176,7 @@ impl World {
         if self.is_calm()
             && self.coordinators.are_clients_content()
             && self.coordinators.are_level()
+            && self.are_inputs_safe()?
         {
             return self.check_end().map(|()| true);
         }
@@ -186,6 +189,10 @@ impl World {
         }
         if let JobPhase::Cancelled { .. } = self.job().phase {
             self.see("jobs cancelled while they ran");
+            return Ok(());
+        }
+        if self.has_failed_to_start() {
+            self.see("jobs that faults kept from starting");
             return Ok(());
         }
         if self.is_given_up() {

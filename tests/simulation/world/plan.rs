@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use convoy_common::inputs::Digest;
 use convoy_coordinator::Timings;
 use harness::random::Random;
 
@@ -40,6 +41,14 @@ pub(crate) enum Mutation {
     CopiesAreReportedEarly,
     /// A new leader bears no more silence than the one before, whom it takes time to leave.
     NoGrace,
+    /// A node that is to await a pin starts on what it finds.
+    PinsAreNotAwaited,
+    /// An agent does not report that its transfer moves.
+    MovesAreNotReported,
+    /// An agent reports moves of a transfer that stalls.
+    StalledTransfersReportMoves,
+    /// A store evicts what its orders pin.
+    PinnedInputsAreEvicted,
 }
 
 impl Mutation {
@@ -106,6 +115,26 @@ const FAULTS: [Fault; 16] = [
     Fault::Hang,
 ];
 
+/// The data of the job, where they are uploaded.
+pub(crate) const UPLOAD: Digest = Digest([0xaa; 32]);
+/// The data of the job that waits.
+pub(crate) const WAITING_UPLOAD: Digest = Digest([0xbb; 32]);
+
+/// How the job's data get to its nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct InputsPlan {
+    /// Otherwise a node pins what it finds.
+    pub(crate) is_uploaded: bool,
+    /// Half seconds that an input takes to be read or fetched.
+    pub(crate) ticks: u64,
+    /// Of the ticks, after which staging hangs.
+    pub(crate) stall_permille: u64,
+    /// For how long after the submission faults come although the job does not train yet.
+    pub(crate) exposed_us: u64,
+    /// A second job with an upload waits for ever.
+    pub(crate) has_waiting_job: bool,
+}
+
 /// Everything about a schedule that does not depend on its course.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
@@ -122,6 +151,8 @@ pub(crate) struct Plan {
     pub(crate) has_own_disks: bool,
     /// A node whose agent ends may come back as a machine that computes other bits.
     pub(crate) has_kinds: bool,
+    /// None: agents have no input store, as those of earlier releases.
+    pub(crate) inputs: Option<InputsPlan>,
     pub(crate) data_shards: u32,
     /// Of the training split.
     pub(crate) samples: u64,
@@ -188,6 +219,7 @@ impl Plan {
             has_own_disks: may_have_own_disks
                 && Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
             has_kinds: false,
+            inputs: None,
             data_shards,
             samples: steps * global_batch - random.below(steps),
             global_batch,
@@ -256,6 +288,28 @@ impl Plan {
             // Else no kind may have enough slots, or not the one that keeps the checkpoint.
             plan.min_workers = plan.min_workers.min(plan.slots);
         }
+        plan
+    }
+
+    /// About a job whose data go from node to node, beside all other faults.
+    pub(crate) fn of_transfers(seed: u64) -> Self {
+        let mut plan = Self::draw(seed);
+        let mut random = Random::new(seed ^ 0x696e_7075);
+        // Either keeps the cluster's version below the one that pins inputs.
+        plan.coordinators.upgrade_every_us = None;
+        plan.coordinators.members_every_us = None;
+        plan.nodes += 1;
+        let more = [Fault::KillAgent, Fault::EndAgent, Fault::ReplaceLeader];
+        plan.faults
+            .extend(more.into_iter().filter(|_| random.chance(600)).map(Some));
+        plan.fault_every_us = random.pick(&[300_000, 1_500_000]);
+        plan.inputs = Some(InputsPlan {
+            is_uploaded: random.chance(500),
+            ticks: random.pick(&[1, 1, 3, 3, 8, 36]),
+            stall_permille: random.pick(&[0, 0, 0, 100]),
+            exposed_us: random.pick(&[0, 0, 3_000_000, 12_000_000]),
+            has_waiting_job: random.chance(500),
+        });
         plan
     }
 
@@ -337,13 +391,22 @@ impl Plan {
             self.global_batch,
             self.data_shards
         );
-        spec(
+        let json = spec(
             "toy",
             &training,
             self.min_workers,
             self.workers,
             &checkpoints,
-        )
+        );
+        match self.inputs.is_some_and(|inputs| inputs.is_uploaded) {
+            true => with_upload(&json, UPLOAD),
+            false => json,
+        }
+    }
+
+    /// A job with uploaded data that never gets its workers.
+    pub(crate) fn waiting_spec_json() -> String {
+        with_upload(&Self::large_spec_json(), WAITING_UPLOAD)
     }
 
     /// A job that never gets its workers.
@@ -358,6 +421,10 @@ impl Plan {
 
 /// Of a job that no schedule has room for.
 pub(crate) const LARGE_WORKERS: u32 = 64;
+
+fn with_upload(spec_json: &str, data: Digest) -> String {
+    spec_json.replacen('{', &format!(r#"{{"inputs": {{"data": "{data}"}},"#), 1)
+}
 
 fn spec(name: &str, training: &str, least: u32, most: u32, checkpoints: &str) -> String {
     format!(

@@ -15,7 +15,9 @@ mod rings;
 mod saving;
 mod sessions;
 mod storage;
+mod stores;
 mod toy;
+mod transfers;
 mod workers;
 
 use convoy_common::ids::WorkerRef;
@@ -29,6 +31,7 @@ pub(crate) use losses::Loss;
 pub(crate) use rings::Ring;
 pub(crate) use sessions::{Process, Session, Up};
 pub(crate) use storage::Storage;
+pub(crate) use stores::Stores;
 pub(crate) use toy::Toy;
 pub(crate) use workers::Worker;
 
@@ -65,6 +68,8 @@ pub(crate) enum Local {
     Wakes(Wake),
     /// An agent has made a copy, or deleted one.
     Copies,
+    /// Time has passed for the transfers of an agent.
+    Transfers,
     /// The thread that writes a slice has done so.
     Wrote(Box<Writing>),
     Terminates,
@@ -92,6 +97,7 @@ impl World {
             Local::Told(told) => return self.replica_told(process, told),
             Local::Wakes(wake) => return self.replica_wakes(process, wake),
             Local::Copies => self.order_done(process),
+            Local::Transfers => return self.store_ticks(process),
             Local::Wrote(writing) => return self.slice_written(process, *writing),
             Local::LosesPatience => self.patience_may_end(process),
             Local::Terminates => self.process_ends(process, Fate::Exit),

@@ -211,7 +211,7 @@ impl World {
     /// A client begins a command, or repeats the one it has.
     pub(crate) fn ask(&mut self, id: u64) -> Checked {
         let is_too_old = self.coordinators.state().version() < ClusterVersion::RESUMABLE;
-        let is_early = self.plan.has_own_disks && is_too_old;
+        let is_early = (self.plan.has_own_disks && is_too_old) || !self.prepare_submission();
         if is_early || (self.job.is_none() && id != OWNER) {
             // There is nothing to write about yet.
             self.step_after(BACKOFF_US, Step::Ask { client: id });
@@ -300,6 +300,24 @@ impl World {
             call,
         });
         self.after_turn(id)
+    }
+
+    /// Submits a job that nobody has room for, which happens once however often it is asked for.
+    pub(crate) fn submit_large_job(&mut self, spec_json: String) -> Checked {
+        let Some(leader) = self.coordinators.leader() else {
+            return Ok(());
+        };
+        let request = v1::SubmitRequest {
+            client_id: "uploader".to_owned(),
+            sequence: 1,
+            spec_json,
+            workers: LARGE_WORKERS,
+        };
+        if let Some((running, now)) = self.coordinators.process(leader, self.now_us) {
+            let call = running.coordinator.submit(request, now);
+            running.open.push(call.into());
+        }
+        self.after_turn(leader)
     }
 
     pub(crate) fn watch(&mut self) -> Checked {

@@ -16,6 +16,7 @@ use super::copies::{Order, node_id};
 use super::faults::Fate;
 use super::sessions::Up;
 use super::{Event, Local, World};
+use crate::record::Checked;
 
 /// Most time until a worker's process runs.
 const START_US: u64 = 60_000;
@@ -73,6 +74,10 @@ impl Agent {
         self.drain.reason().is_some()
     }
 
+    pub(super) fn has_workers(&self) -> bool {
+        !self.lives.is_empty()
+    }
+
     fn leaving(&self) -> Option<Report> {
         let reason = self.drain.reason()?.to_owned();
         Some(Report::Leaving(v1::AgentLeaving { reason }))
@@ -98,6 +103,7 @@ impl World {
         };
         self.agents.insert(process, agent);
         self.draw_kind(process);
+        self.open_store(process, node);
     }
 
     /// Workers end with their agent, and another one takes its place.
@@ -106,6 +112,7 @@ impl World {
             return;
         };
         self.forget_process(process, fate);
+        self.close_store(process, fate);
         for worker in agent.lives.values().filter_map(|life| life.process) {
             self.process_ends(worker, fate);
         }
@@ -147,6 +154,9 @@ impl World {
         if !agent.drain.begin("it was told to end", now) {
             // A second time, it does not wait any longer.
             return self.agent_departs(process);
+        }
+        if let Some(store) = self.stores.agents.get_mut(&process) {
+            store.leaves_since_us = Some(self.now_us);
         }
         if let Some(leaving) = agent.leaving() {
             self.say(process, Up::Agent(leaving));
@@ -200,14 +210,15 @@ impl World {
         }
         if agent.drain.goes_now(!agent.roster.is_empty()).is_some() {
             self.check_departure(agent.node);
+            self.check_last_copies(process);
             self.see("agents that ended when nobody worked there");
             self.agent_departs(process);
         }
     }
 
-    pub(crate) fn agent_hears(&mut self, process: u64, message: v1::AgentDirective) {
+    pub(crate) fn agent_hears(&mut self, process: u64, message: v1::AgentDirective) -> Checked {
         let Some(agent) = self.agents.get_mut(&process) else {
-            return;
+            return Ok(());
         };
         match message.directive.expect("directives say something") {
             Directive::Desired(desired) => {
@@ -219,9 +230,12 @@ impl World {
                 self.act(process, actions);
                 self.go_if_drained(process);
             }
-            Directive::Welcome(welcome) => agent.drain.welcomed(welcome.lets_go),
+            Directive::Welcome(welcome) => {
+                agent.drain.welcomed(welcome.lets_go);
+                self.report_inputs(process, true);
+            }
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
-            Directive::Inputs(_) => panic!("no agent reports on inputs"),
+            Directive::Inputs(orders) => return self.obey_input_orders(process, orders),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
             Directive::Clean(_) => panic!("nobody removes jobs"),
@@ -229,6 +243,7 @@ impl World {
             Directive::KeepCopy(order) => self.order_copy(process, Order::Keep(order)),
             Directive::DeleteCopy(which) => self.order_copy(process, Order::Delete(which)),
         }
+        Ok(())
     }
 
     fn act(&mut self, process: u64, actions: Vec<Action>) {
@@ -238,15 +253,19 @@ impl World {
                     if let Some(agent) = self.agents.get_mut(&process) {
                         let worker = assignment.worker;
                         agent.lives.insert(worker.clone(), Life::default());
-                        self.soon_in(START_US, process, Local::Started(worker));
+                        match self.plan.inputs {
+                            Some(_) => self.stage(process, worker),
+                            None => self.start_soon(process, worker),
+                        }
                     }
                 }
                 Action::Stop(worker) => {
                     let agent = self.agents.get_mut(&process);
                     if let Some(life) = agent.and_then(|agent| agent.lives.get_mut(&worker)) {
                         life.is_stopped = true;
-                        if let Some(worker) = life.process {
-                            self.terminate(worker);
+                        match life.process {
+                            Some(worker) => self.terminate(worker),
+                            None => self.unstage(process, &worker),
                         }
                     }
                 }
@@ -265,17 +284,25 @@ impl World {
         self.soon_in(STOP_US, process, Local::Terminates);
     }
 
+    pub(super) fn start_soon(&mut self, process: u64, worker: WorkerRef) {
+        self.soon_in(START_US, process, Local::Started(worker));
+    }
+
+    pub(super) fn fail_to_start(&mut self, process: u64, worker: &WorkerRef, why: &str) {
+        let how = format!("could not be started: {why}");
+        self.buried(
+            process,
+            obituary(worker, None, (&how, ExitCause::NotStarted)),
+        );
+    }
+
     pub(crate) fn worker_started(&mut self, process: u64, worker: &WorkerRef) {
         let Some(agent) = self.agents.get(&process) else {
             return;
         };
         let node = agent.node;
         if agent.lives.get(worker).is_none_or(|life| life.is_stopped) {
-            let how = "could not be started: it was stopped before it ran";
-            return self.buried(
-                process,
-                obituary(worker, None, (how, ExitCause::NotStarted)),
-            );
+            return self.fail_to_start(process, worker, "it was stopped before it ran");
         }
         let begun = self.worker_begins(process, node, worker);
         let Some(agent) = self.agents.get_mut(&process) else {

@@ -69,6 +69,7 @@ impl World {
         let every_us = self.plan.fault_every_us;
         let after_us = self.random.between(every_us / 4, every_us * 7 / 4);
         self.after(after_us, Event::Fault);
+        self.submit_waiting_job()?;
         self.strike()
     }
 
@@ -84,10 +85,12 @@ impl World {
     /// so it does until the cluster has the version that brings more.
     pub(crate) fn strike(&mut self) -> Checked {
         let bears_losses = self.coordinators.state().version() >= ClusterVersion::ELASTIC;
-        if self.is_calm() || !self.is_training() || !bears_losses || self.plan.faults.is_empty() {
+        let is_exposed = self.is_training() || self.is_staging_exposed();
+        if self.is_calm() || !is_exposed || !bears_losses || self.plan.faults.is_empty() {
             return Ok(());
         }
-        let Some(fault) = self.random.pick(&self.plan.faults) else {
+        let fault = self.random.pick(&self.plan.faults);
+        let Some(fault) = fault.filter(|fault| self.admit_fault(*fault)) else {
             return Ok(());
         };
         self.tell(|| format!("fault: {fault:?}"));
@@ -365,6 +368,7 @@ impl World {
     pub(crate) fn job_command(&mut self, command: &Command, answer: &Answer) -> Checked {
         self.note_command(command, answer);
         self.check_kinds(command, answer)?;
+        self.check_transfers(command, answer)?;
         if let (Command::NodeLost { agent, reason }, Ok(_)) = (command, answer) {
             self.check_lost_node(agent, reason)?;
         }

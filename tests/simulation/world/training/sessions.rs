@@ -147,8 +147,9 @@ impl World {
         if let Some(known) = self.processes.get_mut(&process) {
             (known.session, known.is_open) = (Some(id), false);
         }
+        let copies = self.plan.has_own_disks || self.plan.inputs.is_some();
         let hello = match self.agents.get(&process) {
-            Some(agent) => Up::Agent(agent.hello(self.plan.slots, self.plan.has_own_disks)),
+            Some(agent) => Up::Agent(agent.hello(self.plan.slots, copies)),
             None => match self.workers.get(&process) {
                 Some(worker) => Up::Worker(worker.hello(process)),
                 None => return,
@@ -177,6 +178,11 @@ impl World {
     fn is_open(&self, process: u64, session: u64) -> bool {
         let known = self.processes.get(&process);
         known.is_some_and(|known| known.session == Some(session) && known.is_open)
+    }
+
+    pub(super) fn has_session(&self, process: u64) -> bool {
+        let known = self.processes.get(&process);
+        known.is_some_and(|known| known.is_open)
     }
 
     /// Reports something, if there is a session; what has to be said again is for the next one.
@@ -312,7 +318,7 @@ impl World {
             self.session_opened(process);
         }
         match down {
-            Down::Agent(directive) => self.agent_hears(process, directive),
+            Down::Agent(directive) => return self.agent_hears(process, directive),
             Down::Worker(directive) => return self.worker_hears(process, *directive),
             Down::Ended(ending) => self.session_ended(process, id, &ending),
         }
