@@ -18,7 +18,7 @@ use super::Leader;
 use super::proposals::Waiting;
 use super::sessions::{SessionId, Sessions};
 use crate::command_log::Log;
-use repair::Repairs;
+use repair::{Repairs, Unreported};
 
 /// What a leader knows about inputs.
 #[derive(Debug, Default)]
@@ -32,6 +32,7 @@ pub(super) struct Inputs {
     /// When a node last got on with staging or loading a job; without a node, its pinner did.
     moved: BTreeMap<JobId, BTreeMap<Option<NodeId>, Moment>>,
     repairs: Repairs,
+    unreported: Unreported,
 }
 
 #[derive(Debug)]
@@ -50,9 +51,14 @@ impl Inputs {
         &self.holders
     }
 
-    /// Whether a node that is to leave has the last copy of an input, which another is about to get.
+    /// Whether a node that is to leave has the last copy of an input, which another is about to get,
+    /// or whether that is not known yet.
     pub(super) fn needs(&self, node: &NodeId) -> bool {
-        self.repairs.needs(node)
+        let may_hold = self
+            .stores
+            .get(node)
+            .is_none_or(|store| !store.report.held.is_empty());
+        self.repairs.needs(node) || (self.unreported.is_awaited && may_hold)
     }
 
     /// A worker of `job` on `node` got on with loading it.
@@ -138,7 +144,7 @@ impl Inputs {
         self.holders.get(id).into_iter().flatten()
     }
 
-    fn is_pinner(&self, node: &NodeId, job: &JobId) -> bool {
+    pub(super) fn is_pinner(&self, node: &NodeId, job: &JobId) -> bool {
         let told = self.told.get(node).and_then(Option::as_ref);
         told.is_some_and(|told| told.jobs.get(job).is_some_and(|order| order.is_pinner))
     }

@@ -23,6 +23,7 @@ impl Inputs {
         now: Moment,
     ) {
         self.forget_gone(cluster, sessions);
+        self.note_unreported(cluster, sessions, now);
         self.plan_repairs(cluster, sessions, now);
         if self.stores.is_empty() {
             return;

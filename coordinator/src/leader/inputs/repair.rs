@@ -16,6 +16,17 @@ use crate::leader::sessions::Sessions;
 
 /// Before a node is given a repair again that it failed at.
 const RETRY_MS: u64 = 30_000;
+/// For an agent to find the leader and report on its store. One of an earlier release never does.
+const REPORT_MS: u64 = 10_000;
+
+/// The nodes whose stores may decide whether an input is safe, and that have not reported on them,
+/// as after a change of leader.
+#[derive(Debug, Default)]
+pub(super) struct Unreported {
+    since: BTreeMap<NodeId, Moment>,
+    /// Whether one of them is still expected to.
+    pub(super) is_awaited: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
@@ -72,6 +83,32 @@ impl Repairs {
 }
 
 impl Inputs {
+    /// Looks for them while an input of an open job is on no node that is known to stay.
+    pub(super) fn note_unreported(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+        let before = std::mem::take(&mut self.unreported.since);
+        let is_safe = |id| {
+            self.holders_of(&id)
+                .any(|node| self.stays(node, cluster, sessions))
+        };
+        let mut pins = cluster.open_jobs().flat_map(|job| job.pins().into_values());
+        if !pins.all(is_safe) {
+            let nodes = cluster
+                .nodes()
+                .filter(|(id, node)| node.is_alive() && !self.has_store(id));
+            let since = nodes.map(|(id, _)| (id.clone(), before.get(id).copied().unwrap_or(now)));
+            self.unreported.since = since.collect();
+        }
+        let mut since = self.unreported.since.values();
+        self.unreported.is_awaited = since.any(|since| now.ms_since(*since) < REPORT_MS);
+    }
+
+    fn stays(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
+        let is_leaving = sessions
+            .agent(node)
+            .is_none_or(|agent| agent.leaves.is_some());
+        self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::stays)
+    }
+
     pub(super) fn plan_repairs(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
         let mut repairs = std::mem::take(&mut self.repairs);
         if self.stores.is_empty() {
@@ -81,12 +118,7 @@ impl Inputs {
         repairs
             .networks
             .retain(|job, _| cluster.job(job).is_some_and(|job| !job.phase.is_over()));
-        let stays = |node: &NodeId| {
-            let is_leaving = sessions
-                .agent(node)
-                .is_none_or(|agent| agent.leaves.is_some());
-            self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::stays)
-        };
+        let stays = |node: &NodeId| self.stays(node, cluster, sessions);
         let mut lacking = BTreeSet::new();
         for job in cluster.open_jobs() {
             let pins = job.pins().into_values();

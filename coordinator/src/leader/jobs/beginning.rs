@@ -117,12 +117,14 @@ impl LiveJob {
         let job = cx.job;
         // Those that were attached before are judged by their silence.
         let since = self.attempts.awaits_workers_since()?;
-        let mut workers = job.workers.iter();
-        let (worker, assigned) = workers.find(|(id, assigned)| {
+        let late = job.workers.iter().filter(|(id, assigned)| {
             let name = job.worker_ref(**id);
             name.is_none_or(|name| !cx.sessions.is_present(&name))
                 && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach)
-        })?;
+        });
+        // The others may only be waiting for the node that pins the inputs.
+        let (worker, assigned) =
+            late.min_by_key(|(_, assigned)| !cx.inputs.is_pinner(&assigned.node, &job.id))?;
         let node = &assigned.node;
         let waited = Seconds {
             ms: cx.stalled_ms(node, since),
