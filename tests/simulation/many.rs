@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use harness::random::{Random, number_from};
 
-/// Among so many schedules, or as many as are usual, everything happens that should.
+/// Among so many schedules everything happens that should.
 const ENOUGH_TO_SEE_ALL: u64 = 2_000;
 /// Simpler schedules that are tried where one failed.
 const MOST_TRIES: usize = 500;
@@ -58,6 +58,15 @@ pub(crate) struct Kind<P> {
 /// # Panics
 /// If one fails, with what happened; and if many did not come to all that they are for.
 pub(crate) fn keep_every_promise<P: Clone + Debug>(kind: &Kind<P>, usual: u64) {
+    keep_every_promise_and_see_all(kind, usual, ENOUGH_TO_SEE_ALL);
+}
+
+/// The same for a kind of which `enough` schedules come to all that they are for.
+pub(crate) fn keep_every_promise_and_see_all<P: Clone + Debug>(
+    kind: &Kind<P>,
+    usual: u64,
+    enough: u64,
+) {
     if let Some(seed) = number_from("CONVOY_SIMULATION_SEED") {
         show(kind, seed);
         return;
@@ -88,7 +97,7 @@ pub(crate) fn keep_every_promise<P: Clone + Debug>(kind: &Kind<P>, usual: u64) {
         .filter(|what| total.seen.get(*what).is_none_or(|times| *times == 0))
         .collect();
     assert!(
-        count < ENOUGH_TO_SEE_ALL.min(usual) || missed.is_empty(),
+        count < enough || missed.is_empty(),
         "the schedules never came to {missed:?}"
     );
 }

@@ -1,6 +1,6 @@
 //! Schedules that every change has to pass.
 
-use crate::many::{Kind, keep_every_promise, simplest};
+use crate::many::{Kind, keep_every_promise, keep_every_promise_and_see_all, simplest};
 use crate::world::plan::{Mutation, Plan};
 use crate::world::run;
 
@@ -202,7 +202,7 @@ const TRANSFERS: Kind<Plan> = Kind {
 
 #[test]
 fn transfers_keep_every_promise() {
-    keep_every_promise(&TRANSFERS, USUAL_OF_TRANSFERS);
+    keep_every_promise_and_see_all(&TRANSFERS, USUAL_OF_TRANSFERS, USUAL_OF_TRANSFERS);
 }
 
 #[test]
