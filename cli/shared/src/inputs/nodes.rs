@@ -1,6 +1,6 @@
 //! The nodes that a submission talks to.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use convoy_client::inputs::RemoteStore;
 use convoy_client::{Caller, JobsClient};
@@ -9,6 +9,12 @@ use convoy_common::limits::MAX_INPUT_SOURCES;
 use convoy_inputs::digest_of;
 use convoy_proto::v1;
 use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::upload::SETTLE_TIMEOUT;
+
+/// Between two looks at nodes that have only just joined.
+const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Some nodes of a cluster, always in the same order for one data set: an upload then resumes
 /// where it was, and a new version meets the files of the old one.
@@ -25,8 +31,24 @@ pub(super) struct Nodes<'a> {
 }
 
 impl<'a> Nodes<'a> {
-    /// `key` names the data set.
+    /// `key` names the data set. Waits a moment for a node that has only just joined, or just found
+    /// a new leader: until it has reported on its store, it looks like one that takes no uploads.
     pub(super) async fn connect(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
+        let began = Instant::now();
+        let mut nodes = Self::as_they_are(caller, key).await?;
+        while nodes.may_settle() && began.elapsed() < SETTLE_TIMEOUT {
+            sleep(SETTLE_PAUSE).await;
+            nodes.reconnect().await?;
+        }
+        Ok(nodes)
+    }
+
+    fn may_settle(&self) -> bool {
+        let has_nodes = self.outdated.is_some() || !self.unreached.is_empty();
+        has_nodes && !self.has_old_agent && !self.all_take_uploads()
+    }
+
+    async fn as_they_are(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
         let mut nodes = JobsClient::of(caller.clone()).list_nodes().await?;
         nodes.retain(|node| node.lost.is_none());
         // One without a session has just been killed, or looks for a new leader.
@@ -62,7 +84,7 @@ impl<'a> Nodes<'a> {
 
     /// Lists and connects anew.
     pub(super) async fn reconnect(&mut self) -> anyhow::Result<()> {
-        *self = Self::connect(self.caller, self.key).await?;
+        *self = Self::as_they_are(self.caller, self.key).await?;
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use super::nodes::Nodes;
 /// Between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// For a cluster that has just started or elected a leader; an outdated one stays so.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An input that is on the nodes.
 pub(super) struct Uploaded {
