@@ -80,7 +80,7 @@ impl Nodes {
 
 fn wait_for_node(cluster: &Cluster, name: &str, is_up: bool) {
     cluster.eventually("the state of a node", || {
-        let nodes = cluster.wait_on(cluster.client().list_nodes()).unwrap();
+        let nodes = cluster.wait_on(cluster.client().list_nodes()).ok()?;
         let is_so = |node: &v1::NodeView| node.node_id == name && node.lost.is_none() == is_up;
         nodes.iter().any(is_so).then_some(())
     });

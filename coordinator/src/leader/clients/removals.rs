@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use convoy_common::ids::{JobId, NodeId, StepIndex};
+use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_common::inputs::Digest;
 use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_SPEC_BYTES};
 use convoy_common::owner::{Adoption, OwnerToken};
@@ -205,13 +205,11 @@ fn removed_job(job: &Job, wanted: &CleanWanted, cluster: &Cluster) -> Result<Rem
         let why = format!("job {id} was not removed: call RemoveJob first");
         return Err(Refused::Invalid(why));
     }
-    // Such a process may still write. One on a lost node must not hold up the other nodes.
-    let running = job.workers.values().filter(|worker| worker.holds_slot());
-    let departing = job.departing.iter().map(|departing| &departing.node);
-    let mut busy = running.map(|worker| &worker.node).chain(departing);
-    if !dry_run && let Some(node) = busy.find(|node| cluster.node(node).is_some_and(Node::is_alive))
-    {
-        let why = format!("a worker of job {id} has not ended yet on node {node}");
+    if let Some((node, worker)) = ending_worker(job, cluster) {
+        let why = format!(
+            "a worker of job {} has not ended yet on node {node}",
+            worker.job
+        );
         return Err(Refused::NotNow(why));
     }
     let owner = job.owner_on(&wanted.node);
@@ -226,5 +224,22 @@ fn removed_job(job: &Job, wanted: &CleanWanted, cluster: &Cluster) -> Result<Rem
         removed,
         kept_steps,
         inputs: job.pins().into_values().collect(),
+    })
+}
+
+/// A process that is about to end and may still write the files of `job` or hold one of its inputs.
+/// One on a lost node does not count: it must not hold up the other nodes.
+fn ending_worker<'a>(job: &Job, cluster: &'a Cluster) -> Option<(&'a NodeId, &'a WorkerRef)> {
+    let inputs: BTreeSet<Digest> = job.pins().into_values().collect();
+    let is_related = |other: &Job| {
+        let shares_input = || other.pins().values().any(|input| inputs.contains(input));
+        other.phase.is_over() && (other.id == job.id || shares_input())
+    };
+    let mut holders = cluster
+        .slot_holders()
+        .map(|(node, _, worker)| (node, worker));
+    holders.find(|(node, worker)| {
+        cluster.job(&worker.job).is_some_and(is_related)
+            && cluster.node(node).is_some_and(Node::is_alive)
     })
 }
