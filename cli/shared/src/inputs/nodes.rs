@@ -28,6 +28,8 @@ pub(super) struct Nodes<'a> {
     outdated: Option<String>,
     /// Whether a node answered that it has no store.
     has_old_agent: bool,
+    /// Whether a node has no address for its store: it is old, or the cluster has only just begun.
+    lacks_address: bool,
 }
 
 impl<'a> Nodes<'a> {
@@ -69,12 +71,14 @@ impl<'a> Nodes<'a> {
             unreached: Vec::new(),
             outdated,
             has_old_agent: false,
+            lacks_address: false,
         };
-        for (store, Source { node, .. }) in join_all(sources.map(connect)).await {
+        for (store, Source { node, address }) in join_all(sources.map(connect)).await {
             match store {
                 Ok(store) => nodes.stores.push(store),
                 Err(error) => {
-                    nodes.has_old_agent |= !error.is_transient();
+                    nodes.lacks_address |= address.is_empty();
+                    nodes.has_old_agent |= !address.is_empty() && !error.is_transient();
                     nodes.unreached.push(format!("node {node}: {error}"));
                 }
             }
@@ -95,12 +99,12 @@ impl<'a> Nodes<'a> {
 
     /// Whether no node is too old to be asked what it has.
     pub(super) fn all_answer(&self) -> bool {
-        !self.has_old_agent
+        !self.has_old_agent && !self.lacks_address
     }
 
     /// Whether there are nodes to upload to, and a job with uploads can run on all.
     pub(super) fn all_take_uploads(&self) -> bool {
-        !self.stores.is_empty() && self.outdated.is_none() && !self.has_old_agent
+        !self.stores.is_empty() && self.outdated.is_none() && self.all_answer()
     }
 
     /// Why not all take uploads, or answer.
