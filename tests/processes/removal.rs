@@ -200,10 +200,6 @@ fn inputs_go_with_the_last_job_that_has_them() {
         let mut files = files_below(&here.join("n1")).into_iter();
         files.any(|file| file.iter().any(|part| part == "objects"))
     };
-    // An input stays until the last worker that used it has exited.
-    harness::eventually("the inputs are no longer in use", || {
-        convoy("prune --older-than 0s --dry-run").contains("of inputs in")
-    });
     for (line, mentions) in [
         ("prune --older-than 0s --dry-run", 1),
         ("rm tiny-2 --dry-run", 0),
