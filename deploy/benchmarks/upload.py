@@ -1,6 +1,6 @@
 """Times `convoy submit` of many small files to one node, in turns with `rsync --fsync` to a daemon.
 
-    python3 deploy/benchmarks/upload.py target/release /scratch
+    python3 deploy/benchmarks/upload.py PROGRAMS SCRATCH
 
 Everything runs on loopback, in a temporary folder that needs room for the files twice.
 """
