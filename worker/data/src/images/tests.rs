@@ -1,6 +1,6 @@
 //! Folders and files as people have them.
 
-mod changes;
+mod augmentation;
 mod found;
 mod manifests;
 mod operations;

@@ -6,7 +6,7 @@ use tar::{Builder, Header};
 
 use super::*;
 
-fn pack(path: &Path, files: &[(&str, Vec<u8>)]) {
+pub(super) fn pack(path: &Path, files: &[(&str, Vec<u8>)]) {
     let mut archive = Builder::new(fs::File::create(path).unwrap());
     for (name, bytes) in files {
         let mut header = Header::new_gnu();

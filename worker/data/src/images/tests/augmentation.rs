@@ -1,0 +1,185 @@
+//! Every augmentation with every format.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+
+use convoy_common::ids::{EpochIndex, ShardIndex};
+use convoy_common::task::Task;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::batch::Buffers;
+use crate::images::colours::{jitter, make_grey};
+use crate::synthetic::{write_cifar10_dataset, write_idx_dataset};
+use crate::{BatchMaker, BatchRequest, SampleOrdering, Split, Transform, open_for};
+
+fn draws(position: u64) -> Draws {
+    Draws::of(1, 2, StepIndex(3), position)
+}
+
+/// Every key that works on single images.
+fn all_keys() -> Value {
+    json!({
+        "crop_padding": 2, "flip": true, "random_resized_crop": [0.3, 1.0], "vertical_flip": true,
+        "color_jitter": [0.4, 0.4, 0.4, 0.1], "grayscale": 0.5, "rotation": 30.0,
+        "gaussian_blur": 0.5, "autocontrast": 0.5, "equalize": 0.5, "rand_augment": [2, 9],
+        "trivial_augment_wide": true,
+    })
+}
+
+/// A small dataset in each format: IDX, CIFAR, class folders, an archive, a table, and a task.
+fn formats(root: &Path) -> [(DataSpec, Option<Task>); 6] {
+    let slope = image::RgbImage::from_fn(60, 40, |x, y| {
+        Rgb([4 * x as u8, 6 * y as u8, (x + y) as u8])
+    });
+    let png = encoded(&slope.into(), ImageFormat::Png);
+    let mask = image::GrayImage::from_fn(60, 40, |x, y| [u8::from(x > y)].into());
+    let mask = encoded(&mask.into(), ImageFormat::Png);
+    let classes = ["folders/a/0.png", "folders/b/0.png"];
+    for name in [classes, ["task/images/0.png", "task/clean/0.png"]].concat() {
+        write(root, name, &png);
+    }
+    write(root, "task/masks/0.png", &mask);
+    write(root, "task/labels/0.txt", b"0 0.4 0.5 0.3 0.4");
+    write(root, "a.parquet", &packed::bytes(packed::TABLE));
+    let archive = classes.map(|name| (name, png.clone()));
+    packed::pack(&root.join("a.tar"), &archive);
+    let task = json!({"inputs": [{"name": "again", "kind": "view"}], "targets": [
+        {"name": "mask", "kind": "mask"},
+        {"name": "boxes", "kind": "boxes", "length": 1, "nms_iou": 0.5},
+        {"name": "clean", "kind": "image"},
+    ]});
+    let task = Task {
+        images: [3, 20, 30],
+        classes: 2,
+        ..serde_json::from_value(task).unwrap()
+    };
+    let at = |name| {
+        let mut spec = spec(root.join(name), Some(root.join(name)));
+        images(&mut spec).image_size = Some(24);
+        spec
+    };
+    let idx = write_idx_dataset(&root.join("idx"), 4, 4, 28, 2, 1).unwrap();
+    let cifar = write_cifar10_dataset(&root.join("cifar"), 10, 4, 2, 1).unwrap();
+    [
+        (idx.data_spec(), None),
+        (cifar, None),
+        (at("folders"), None),
+        (at("a.tar"), None),
+        (at("a.parquet"), None),
+        (at("task"), Some(task)),
+    ]
+}
+
+/// For each of 16 steps, the digest of the images and targets of a training batch of one sample.
+fn digests((spec, task): &(DataSpec, Option<Task>), keys: &Value) -> Vec<[u8; 32]> {
+    let spec = DataSpec {
+        augment: serde_json::from_value(keys.clone()).unwrap(),
+        ..spec.clone()
+    };
+    let train = open_for(&spec, None, task.as_ref()).unwrap().train;
+    let transform = match task {
+        Some(_) => Transform::evaluation(train.shape(), &spec.mean, &spec.std),
+        None => Transform::training(train.shape(), &spec.mean, &spec.std, &spec.augment, 7),
+    };
+    let ordering = SampleOrdering::Shuffled { seed: 7 };
+    let maker = BatchMaker::new(train, transform.unwrap(), ordering).unwrap();
+    let digest = |step| {
+        let request = BatchRequest {
+            split: Split::Train,
+            epoch: EpochIndex(0),
+            step: StepIndex(step),
+            shard: ShardIndex(0),
+            positions: 0..1,
+        };
+        let batch = maker.make(request, Buffers::default(), &AtomicBool::new(false));
+        let batch = batch.unwrap();
+        let values = batch.images.iter().chain(batch.fields.iter().flatten());
+        let bytes: Vec<u8> = values.flat_map(|value| value.to_le_bytes()).collect();
+        blake3::hash(&bytes).into()
+    };
+    (0..16).map(digest).collect()
+}
+
+/// Other bits need a new `NUMERICS_VERSION`: jobs that are resumed would differ.
+#[test]
+fn batches_keep_the_bits_of_earlier_releases() {
+    let root = TempDir::new().unwrap();
+    let formats = formats(root.path());
+    let short = |formats: &[(DataSpec, Option<Task>)], keys: Value| {
+        let hashes = formats
+            .iter()
+            .map(|format| blake3::hash(digests(format, &keys).as_flattened()));
+        Vec::from_iter(hashes.map(|hash| hash.to_hex()[..8].to_owned())).join(" ")
+    };
+    let found = [
+        short(&formats, json!({})),
+        short(&formats, json!({"crop_padding": 2, "flip": true})),
+        short(&formats[2..], all_keys()),
+    ];
+    let recorded = [
+        "ed8f57f9 41067cf1 1aac4f98 1aac4f98 a10fcd33 8d1fdbd6",
+        "17e33094 fc19e7ed 340324f4 340324f4 9c545731 c213ea5a",
+        "1a00775e 1a00775e 244b305a 57b08aa9",
+    ];
+    assert_eq!(found, recorded);
+}
+
+#[test]
+fn every_key_changes_training_images_by_its_draws() {
+    let root = TempDir::new().unwrap();
+    let [_, _, folders, archive, _of_one_colour, task] = formats(root.path());
+    for format in [folders, archive, task] {
+        let plain = digests(&format, &json!({}));
+        assert!(plain.iter().all(|digest| *digest == plain[0]));
+        for (key, value) in all_keys().as_object().unwrap() {
+            let keys = json!({key: value});
+            let changed = digests(&format, &keys);
+            assert_eq!(changed, digests(&format, &keys));
+            let varies = changed.iter().any(|digest| *digest != changed[0]);
+            let is_grey_already = key == "grayscale" && format.0.mean.len() == 1;
+            assert_eq!(varies, !is_grey_already, "{key}, {:?}", format.0.files);
+        }
+    }
+}
+
+#[test]
+fn flipped_image_has_its_rows_the_other_way_round() {
+    let root = TempDir::new().unwrap();
+    for (mut spec, task) in formats(root.path()).into_iter().skip(2) {
+        spec.augment.vertical_flip = true;
+        let train = open_for(&spec, None, task.as_ref()).unwrap().train;
+        let ImageShape { height, width, .. } = train.shape();
+        let seen = |draws| train.get(0, draws).unwrap().pixels.into_owned();
+        let plain = seen(None);
+        let planes = plain.chunks(height * width);
+        let rows: Vec<_> = planes.flat_map(|plane| plane.chunks(width).rev()).collect();
+        let seen: BTreeSet<_> = (0..20).map(|at| seen(Some(draws(at)))).collect();
+        assert!(seen == [rows.concat(), plain].into(), "{:?}", spec.files);
+    }
+}
+
+#[test]
+fn colours_change_as_torchvisions_do() {
+    let pixels = [[200_u8, 40, 20], [10, 30, 220], [128, 128, 128]].concat();
+    let jittered = |strengths| {
+        let mut changed = pixels.clone();
+        jitter(&mut changed, strengths, &mut draws(5));
+        changed
+    };
+    assert_eq!(jittered([0.0; 4]), pixels);
+    let hue = jittered([0.0, 0.0, 0.0, 0.5]);
+    assert_ne!(hue, pixels);
+    for (before, after) in pixels.chunks(3).zip(hue.chunks(3)) {
+        let ends = |pixel: &[u8]| (pixel.iter().max().copied(), pixel.iter().min().copied());
+        assert_eq!(
+            ends(before),
+            ends(after),
+            "a turn of the hue keeps the brightest and the darkest value"
+        );
+    }
+    let mut grey = pixels;
+    make_grey(&mut grey);
+    // PIL.Image.new("RGB", (1, 1), (200, 40, 20)).convert("L").getpixel((0, 0)), and so on.
+    assert_eq!(grey, [[86; 3], [46; 3], [128; 3]].concat());
+}
