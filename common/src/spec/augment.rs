@@ -13,7 +13,7 @@ use super::is_usual;
 #[serde(deny_unknown_fields, default)]
 pub struct AugmentSpec {
     // Workers get the keys that it stands for.
-    /// A usual set of changes; the other keys here change what it says. With `format = "images"` only.
+    /// A usual set of changes; the other keys here change what it says.
     #[serde(skip_serializing_if = "is_usual")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -25,48 +25,48 @@ pub struct AugmentSpec {
     #[garde(skip)]
     pub flip: bool,
     // Left out where nothing is said, so that agents and workers of older builds take the spec.
-    /// Take a random part of each image, scaled to `image_size`, as torchvision's `RandomResizedCrop`: the least and the largest share of its area,
-    /// such as `[0.08, 1.0]`. With `format = "images"` only.
+    /// Take a random part of each image, scaled to the input size, as torchvision's `RandomResizedCrop`: the least and the largest share of its area,
+    /// such as `[0.08, 1.0]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 0.01, max = 1.0)))]
     #[garde(inner(custom(area_shares)))]
     pub random_resized_crop: Option<[f64; 2]>,
-    /// Mirror half of the images top to bottom. With `format = "images"` only.
+    /// Mirror half of the images top to bottom.
     #[serde(skip_serializing_if = "is_usual")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub vertical_flip: bool,
-    /// Change brightness, contrast, saturation and hue by up to so much, as torchvision's `ColorJitter`: `[0.4, 0.4, 0.4, 0.1]`, each 0 for none. With `format = "images"` only.
+    /// Change brightness, contrast, saturation and hue by up to so much, as torchvision's `ColorJitter`: `[0.4, 0.4, 0.4, 0.1]`, each 0 for none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 0.0, max = 1.0)))]
     #[garde(inner(custom(jitter)))]
     pub color_jitter: Option<[f64; 4]>,
-    /// Turn this share of the images grey. With `format = "images"` only.
+    /// Turn this share of the images grey.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub grayscale: f64,
-    /// Turn each image by up to so many degrees to either side, as torchvision's `RandomRotation`. Corners become black. With `format = "images"` only.
+    /// Turn each image by up to so many degrees to either side, as torchvision's `RandomRotation`. Corners become black.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 180.0))]
     pub rotation: f64,
-    /// Blur this share of the images, as torchvision's `GaussianBlur` with a kernel of a tenth of their side. With `format = "images"` only.
+    /// Blur this share of the images, as torchvision's `GaussianBlur` with a kernel of a tenth of their side.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub gaussian_blur: f64,
-    /// Stretch the colours of this share of the images to the whole range, as torchvision's `RandomAutocontrast`. With `format = "images"` only.
+    /// Stretch the colours of this share of the images to the whole range, as torchvision's `RandomAutocontrast`.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub autocontrast: f64,
-    /// Spread the colours of this share of the images evenly, as torchvision's `RandomEqualize`. With `format = "images"` only.
+    /// Spread the colours of this share of the images evenly, as torchvision's `RandomEqualize`.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub equalize: f64,
-    /// torchvision's `RandAugment`: how many changes to each image, and how strong, from 0 to 30. Its default is `[2, 9]`. With `format = "images"` only.
+    /// torchvision's `RandAugment`: how many changes to each image, and how strong, from 0 to 30. Its default is `[2, 9]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 0, max = 30)))]
     #[garde(inner(custom(changes)))]
     pub rand_augment: Option<[u32; 2]>,
-    /// torchvision's `TrivialAugmentWide`: one change to each image, of any strength. With `format = "images"` only.
+    /// torchvision's `TrivialAugmentWide`: one change to each image, of any strength.
     #[serde(skip_serializing_if = "is_usual")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -84,6 +84,23 @@ pub struct AugmentSpec {
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(custom(mixing))]
     pub cutmix: f64,
+}
+
+impl AugmentSpec {
+    /// Whether any key asks for work on single images beyond `crop_padding` and `flip`. Those two
+    /// are folded into normalisation; erasing and mixing work on whole micro-batches.
+    #[must_use]
+    pub fn needs_pipeline(&self) -> bool {
+        *self
+            != Self {
+                crop_padding: self.crop_padding,
+                flip: self.flip,
+                erase: self.erase,
+                mixup: self.mixup,
+                cutmix: self.cutmix,
+                ..Self::default()
+            }
+    }
 }
 
 /// A set of changes to training images.

@@ -27,4 +27,9 @@ impl Draws {
         let share = (self.0.draw() >> 11) as f64 / (1_u64 << 53) as f64;
         least + share * (most - least)
     }
+
+    /// True with this probability. Draws nothing if it is 0.
+    pub(crate) fn chance(&mut self, probability: f64) -> bool {
+        probability > 0.0 && probability > self.between(0.0, 1.0)
+    }
 }

@@ -3,22 +3,17 @@
 //! Images are listed once, when a split is opened, and decoded whenever a sample is wanted. What is done to an image up to the size that
 //! the network gets happens here ([`view`]); the rest is done by [`Transform`](crate::Transform), as for every other dataset.
 
-mod changes;
 mod classes;
-mod colours;
 mod decode;
 pub(crate) mod download;
 mod drawing;
 mod error;
-mod filters;
 mod folders;
-mod geometry;
-mod levels;
 mod listing;
 mod manifest;
 mod pack;
-mod policies;
 mod probe;
+mod raw;
 mod reader;
 mod remote;
 mod rows;
@@ -53,6 +48,7 @@ pub use error::ImagesError;
 pub use folders::{FoundSplits, find_splits};
 pub use pack::{PackedSplit, Packing, pack, spec_lines};
 pub use probe::decoding_digest;
+pub(crate) use raw::augmented;
 pub use reader::{ImageReader, image_files, image_input, labelled_images};
 pub use remote::{RemoteFiles, remote_files, remote_files_with};
 

@@ -12,6 +12,7 @@
 //! length while a job runs: a mapped file that is cut short ends the process with SIGBUS.
 
 mod aligned;
+mod augment;
 mod balance;
 mod batch;
 mod cifar;

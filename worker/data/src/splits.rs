@@ -77,12 +77,15 @@ impl Splits {
 /// If a file is missing, damaged or of another format, if files that belong together differ, if a label has no class, or
 /// if `mean` and `std` don't fit the images. The error names the file, the numbers and what to do.
 pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> {
-    let splits = match &spec.files {
+    let mut splits = match &spec.files {
         DataFiles::Idx(paths) => open_idx(paths, classes)?,
         DataFiles::Cifar10 { folder } => open_cifar(CifarVersion::Cifar10, folder, classes)?,
         DataFiles::Cifar100 { folder } => open_cifar(CifarVersion::Cifar100, folder, classes)?,
         DataFiles::Images(images) => images::open(images, spec, classes)?,
     };
+    if !matches!(spec.files, DataFiles::Images(_)) {
+        splits.train = images::augmented(splits.train, &spec.augment);
+    }
     normalisation::tables(splits.train.shape(), &spec.mean, &spec.std)?;
     Ok(splits)
 }

@@ -1,4 +1,5 @@
-//! From stored bytes to normalised floats; training images are cropped and mirrored at random.
+//! From bytes to normalised floats by lookup tables, with `crop_padding` and `flip` in the same
+//! pass. For small images that need no other augmentation, this pass is all the work there is.
 
 #[cfg(test)]
 mod tests;
@@ -48,21 +49,13 @@ struct Augmentation {
 }
 
 /// Where an image ends up. The crop is shifted first, then mirrored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Placement {
     /// Rows by which the crop lies below the image, negative for above.
     down: isize,
     /// Columns by which the crop lies to the right of the image.
     right: isize,
     mirrored: bool,
-}
-
-impl Placement {
-    const CENTRED: Self = Self {
-        down: 0,
-        right: 0,
-        mirrored: false,
-    };
 }
 
 impl Transform {
@@ -199,6 +192,13 @@ impl Transform {
         }
     }
 
+    /// One image, normalised and not augmented, for a transform made by [`Transform::evaluation`].
+    pub(crate) fn normalised(&self, pixels: &[u8]) -> Vec<f32> {
+        let mut values = vec![0.0; pixels.len()];
+        self.apply(pixels, StepIndex(0), 0, &mut values);
+        values
+    }
+
     fn placement(&self, step: StepIndex, position: u64) -> Placement {
         let Some(Augmentation {
             seed,
@@ -206,7 +206,7 @@ impl Transform {
             flip,
         }) = self.augmentation
         else {
-            return Placement::CENTRED;
+            return Placement::default();
         };
         // All three are always drawn, so that one setting never changes what another draws.
         let mut draws = Draws::of(PLACEMENT, seed, step, position);
@@ -228,7 +228,7 @@ impl Transform {
         to: &mut [f32],
         pixels: Pixels,
     ) {
-        if placement == Placement::CENTRED {
+        if placement == Placement::default() {
             return pixels.look_up(table, from, to);
         }
         let ImageShape { height, width, .. } = self.shape;

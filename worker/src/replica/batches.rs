@@ -74,10 +74,12 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
 
 fn data_threads(loaded: &Loaded) -> usize {
     let spec = &loaded.spec;
-    match (spec.training.data_threads, &spec.data.files) {
-        (Some(threads), _) => threads as usize,
-        (None, DataFiles::Images(_)) if loaded.trainer.processor().is_gpu() => DECODING_THREADS,
-        (None, _) => DATA_THREADS,
+    let is_costly =
+        matches!(spec.data.files, DataFiles::Images(_)) || spec.data.augment.needs_pipeline();
+    match spec.training.data_threads {
+        Some(threads) => threads as usize,
+        None if is_costly && loaded.trainer.processor().is_gpu() => DECODING_THREADS,
+        None => DATA_THREADS,
     }
 }
 

@@ -109,10 +109,8 @@ fn keys_of_images_that_contradict_each_other_are_told() {
         &format!("{IMAGES}\nresize = 200"),
         &["8:10 data.resize: images of 200 pixels have no middle of 224 (data.image_size)"],
     );
-    check(
-        &format!("{CIFAR10}\naugment = {{ grayscale = 0.1 }}"),
-        &["10:13 data.augment.grayscale: goes with data.format = \"images\" only"],
-    );
+    let cifar = read(&format!("{CIFAR10}\naugment = {{ grayscale = 0.1 }}"));
+    assert!(cifar.data.augment.needs_pipeline());
     check(
         &format!("{IMAGES}\naugment = {{ random_resized_crop = [0.5, 0.1] }}"),
         &[

@@ -2,26 +2,22 @@
 
 use super::path;
 use crate::document::Finding;
-use crate::spec::{AugmentSpec, DataFiles, DataSpec, HeldOut, ImagesSpec};
+use crate::spec::{DataFiles, DataSpec, HeldOut, ImagesSpec};
 
 /// Of the images in one folder.
 const MOST_HELD_OUT: f64 = 0.9;
 
 pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
-    match &data.files {
-        DataFiles::Images(images) => {
-            let found = [
-                two_test_splits(images),
-                two_validation_splits(images),
-                nothing_left(images),
-                crop_beyond_image(images),
-            ];
-            found.into_iter().flatten().collect()
-        }
-        DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
-            changes_of_images(&data.augment)
-        }
-    }
+    let DataFiles::Images(images) = &data.files else {
+        return Vec::new();
+    };
+    let found = [
+        two_test_splits(images),
+        two_validation_splits(images),
+        nothing_left(images),
+        crop_beyond_image(images),
+    ];
+    found.into_iter().flatten().collect()
 }
 
 fn two_test_splits(images: &ImagesSpec) -> Option<Finding> {
@@ -65,28 +61,4 @@ fn crop_beyond_image(images: &ImagesSpec) -> Option<Finding> {
             .or_at(path("data.image_size"))
             .note(format!("set data.resize to {size} or more"))
     })
-}
-
-/// The images of other formats have one size already.
-fn changes_of_images(augment: &AugmentSpec) -> Vec<Finding> {
-    let changes = [
-        ("random_resized_crop", augment.random_resized_crop.is_some()),
-        ("vertical_flip", augment.vertical_flip),
-        ("color_jitter", augment.color_jitter.is_some()),
-        ("grayscale", augment.grayscale > 0.0),
-        ("rotation", augment.rotation > 0.0),
-        ("gaussian_blur", augment.gaussian_blur > 0.0),
-        ("autocontrast", augment.autocontrast > 0.0),
-        ("equalize", augment.equalize > 0.0),
-        ("rand_augment", augment.rand_augment.is_some()),
-        ("trivial_augment_wide", augment.trivial_augment_wide),
-    ];
-    let asked = changes.into_iter().filter(|(_, is_asked)| *is_asked);
-    let finding = |(key, _)| {
-        let at = path("data.augment").key(key);
-        // A preset may stand for it.
-        let preset = path("data.augment.preset");
-        Finding::key(at, "goes with data.format = \"images\" only").or_at(preset)
-    };
-    asked.map(finding).collect()
 }

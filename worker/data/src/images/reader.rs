@@ -5,7 +5,6 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use convoy_common::ids::StepIndex;
 use convoy_common::spec::{DataFiles, DataSpec, Interpolation};
 use convoy_common::trained::ImageInput;
 
@@ -75,9 +74,7 @@ impl ImageReader {
     pub fn read(&self, path: &Path) -> Result<Vec<f32>, String> {
         let bytes = self.bytes(path)?;
         let pixels = self.view.of_file(&bytes, None)?;
-        let mut values = vec![0.0; pixels.len()];
-        self.transform.apply(&pixels, StepIndex(0), 0, &mut values);
-        Ok(values)
+        Ok(self.transform.normalised(&pixels))
     }
 
     /// Of a file, or of an image in an archive, as if that were a folder.

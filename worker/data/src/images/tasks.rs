@@ -15,7 +15,6 @@ use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use convoy_common::ids::StepIndex;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, OnBroken};
 use convoy_common::task::{Kind, Task};
 use convoy_common::trained::TrainedModel;
@@ -105,10 +104,7 @@ impl TaskDataset {
     /// Pixels of a sample as the network takes them.
     #[must_use]
     pub fn normalised(&self, pixels: &[u8]) -> Vec<f32> {
-        let mut values = vec![0.0; pixels.len()];
-        self.normalisation
-            .apply(pixels, StepIndex(0), 0, &mut values);
-        values
+        self.normalisation.normalised(pixels)
     }
 
     pub(super) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {

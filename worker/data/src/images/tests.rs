@@ -3,7 +3,6 @@
 mod augmentation;
 mod found;
 mod manifests;
-mod operations;
 mod packed;
 mod remote;
 mod rows;

@@ -15,9 +15,8 @@ use fast_image_resize::{FilterType, ResizeAlg, ResizeOptions, Resizer};
 use image::RgbImage;
 
 use super::decode::decode;
-use super::geometry::Frame;
 use super::rows::Rows;
-use super::{changes, colours};
+use crate::augment::{self, Canvas};
 use crate::dataset::ImageShape;
 use crate::draws::Draws;
 
@@ -38,7 +37,7 @@ pub(super) struct View {
     /// Without it the whole image is seen, stretched.
     resize: Option<u32>,
     filter: FilterType,
-    changes: AugmentSpec,
+    augment: AugmentSpec,
 }
 
 /// A part of an image, in its pixels.
@@ -57,7 +56,7 @@ impl View {
             size: (spec.image_size(), spec.image_size()),
             resize: Some(spec.resize()),
             filter: filter(spec.interpolation),
-            changes: data.augment.clone(),
+            augment: data.augment.clone(),
         }
     }
 
@@ -68,7 +67,7 @@ impl View {
             size: (input.size, input.size),
             resize: Some(input.resize),
             filter: filter(input.interpolation),
-            changes: AugmentSpec::default(),
+            augment: AugmentSpec::default(),
         }
     }
 
@@ -76,7 +75,7 @@ impl View {
     pub(super) fn whole(
         [channels, height, width]: [usize; 3],
         interpolation: Interpolation,
-        changes: AugmentSpec,
+        augment: AugmentSpec,
     ) -> Self {
         Self {
             channels,
@@ -84,12 +83,15 @@ impl View {
             size: (width as u32, height as u32),
             resize: None,
             filter: filter(interpolation),
-            changes,
+            augment,
         }
     }
 
-    fn frame(&self) -> Frame {
-        Frame::new(self.size.0 as usize, self.size.1 as usize)
+    /// For IDX and CIFAR images, which have the input size already.
+    pub(super) fn raw(shape: ImageShape, augment: AugmentSpec) -> Self {
+        let channels = if shape.channels == 3 { 3 } else { 1 };
+        let sides = [channels, shape.height, shape.width];
+        Self::whole(sides, Interpolation::default(), augment)
     }
 
     pub(super) fn shape(&self) -> ImageShape {
@@ -112,7 +114,7 @@ impl View {
         let mut part = self.part(rows.size(), draws.as_mut());
         let (cut, above) = rows.cut(part.rows(self.size.1));
         part.top -= f64::from(above);
-        self.of_part(&decode(&cut)?, part, draws)
+        Ok(self.planes(&self.render(&decode(&cut)?, part, draws.as_mut())?))
     }
 
     /// The same of an image that is decoded already.
@@ -122,14 +124,36 @@ impl View {
         mut draws: Option<Draws>,
     ) -> Result<Vec<u8>, String> {
         let part = self.part(image.dimensions(), draws.as_mut());
-        self.of_part(image, part, draws)
+        Ok(self.planes(&self.render(image, part, draws.as_mut())?))
+    }
+
+    /// The same of the planes of a [`View::raw`] image. Unless they are RGB, each is augmented as a
+    /// grey image, all with the same draws.
+    pub(super) fn of_planes(&self, planes: &[u8], draws: &Draws) -> Vec<u8> {
+        let (width, height) = self.size;
+        let augmented = |planes: &[u8]| {
+            let plane = planes.len() / self.channels;
+            let starts = [0, 1, 2].map(|colour| colour % self.channels * plane);
+            let pixel = |x: u32, y: u32| {
+                starts
+                    .map(|start| planes[start + (y * width + x) as usize])
+                    .into()
+            };
+            self.of_image(
+                &RgbImage::from_fn(width, height, pixel),
+                Some(draws.clone()),
+            )
+            .expect("a crop lies inside its image")
+        };
+        let images = planes.chunks(self.shape().values());
+        images.flat_map(augmented).collect()
     }
 
     /// Which part is seen of an image of this size.
     fn part(&self, (width, height): (u32, u32), draws: Option<&mut Draws>) -> Part {
         let (width, height) = (f64::from(width), f64::from(height));
         let (across, down) = (f64::from(self.size.0), f64::from(self.size.1));
-        match (draws.zip(self.changes.random_resized_crop), self.resize) {
+        match (draws.zip(self.augment.random_resized_crop), self.resize) {
             (Some((draws, shares)), _) => Part::random(width, height, across / down, shares, draws),
             (None, Some(resize)) => Part::middle(width, height, across, f64::from(resize)),
             (None, None) => Part {
@@ -141,30 +165,27 @@ impl View {
         }
     }
 
-    fn of_part(
+    /// Scales a part of an image to the input size and, given `draws`, augments it. Images of all
+    /// formats come through here.
+    fn render(
         &self,
         image: &RgbImage,
         part: Part,
-        draws: Option<Draws>,
-    ) -> Result<Vec<u8>, String> {
-        let mut pixels = self.scaled(image, part)?;
-        if let Some(mut draws) = draws {
-            changes::apply(&mut pixels, &mut self.frame(), &self.changes, &mut draws);
-        }
-        Ok(self.planes(&pixels))
-    }
-
-    /// A part of an image at the size that the network gets, pixel by pixel.
-    fn scaled(&self, image: &RgbImage, part: Part) -> Result<Vec<u8>, String> {
+        draws: Option<&mut Draws>,
+    ) -> Result<Canvas, String> {
         let options = ResizeOptions::new()
             .resize_alg(ResizeAlg::Convolution(self.filter))
             .crop(part.left, part.top, part.width, part.height);
-        scaled(image, self.size, &options)
+        let mut canvas = Canvas::new(scaled(image, self.size, &options)?, self.size.0 as usize);
+        if let Some(draws) = draws {
+            augment::apply(&mut canvas, &self.augment, draws);
+        }
+        Ok(canvas)
     }
 
-    fn planes(&self, pixels: &[u8]) -> Vec<u8> {
+    fn planes(&self, Canvas { pixels, .. }: &Canvas) -> Vec<u8> {
         if self.channels == 1 {
-            return pixels.as_chunks().0.iter().map(colours::grey).collect();
+            return pixels.as_chunks().0.iter().map(augment::grey).collect();
         }
         let pixels = pixels.as_chunks().0;
         let mut planes = vec![0; 3 * pixels.len()];

@@ -1,5 +1,6 @@
 use std::fs;
 
+use convoy_common::ids::StepIndex;
 use convoy_common::spec::ImagesSpec;
 use convoy_common::task::MISSING;
 use image::{GrayImage, Luma, Rgb};

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::batch::Buffers;
-use crate::images::colours::{jitter, make_grey};
 use crate::synthetic::{write_cifar10_dataset, write_idx_dataset};
 use crate::{BatchMaker, BatchRequest, SampleOrdering, Split, Transform, open_for};
 
@@ -126,10 +125,10 @@ fn batches_keep_the_bits_of_earlier_releases() {
 }
 
 #[test]
-fn every_key_changes_training_images_by_its_draws() {
+fn every_key_changes_training_images_of_every_format_by_its_draws() {
     let root = TempDir::new().unwrap();
-    let [_, _, folders, archive, _of_one_colour, task] = formats(root.path());
-    for format in [folders, archive, task] {
+    let [idx, cifar, folders, archive, _of_one_colour, task] = formats(root.path());
+    for format in [idx, cifar, folders, archive, task] {
         let plain = digests(&format, &json!({}));
         assert!(plain.iter().all(|digest| *digest == plain[0]));
         for (key, value) in all_keys().as_object().unwrap() {
@@ -146,7 +145,7 @@ fn every_key_changes_training_images_by_its_draws() {
 #[test]
 fn flipped_image_has_its_rows_the_other_way_round() {
     let root = TempDir::new().unwrap();
-    for (mut spec, task) in formats(root.path()).into_iter().skip(2) {
+    for (mut spec, task) in formats(root.path()) {
         spec.augment.vertical_flip = true;
         let train = open_for(&spec, None, task.as_ref()).unwrap().train;
         let ImageShape { height, width, .. } = train.shape();
@@ -160,26 +159,19 @@ fn flipped_image_has_its_rows_the_other_way_round() {
 }
 
 #[test]
-fn colours_change_as_torchvisions_do() {
-    let pixels = [[200_u8, 40, 20], [10, 30, 220], [128, 128, 128]].concat();
-    let jittered = |strengths| {
-        let mut changed = pixels.clone();
-        jitter(&mut changed, strengths, &mut draws(5));
-        changed
-    };
-    assert_eq!(jittered([0.0; 4]), pixels);
-    let hue = jittered([0.0, 0.0, 0.0, 0.5]);
-    assert_ne!(hue, pixels);
-    for (before, after) in pixels.chunks(3).zip(hue.chunks(3)) {
-        let ends = |pixel: &[u8]| (pixel.iter().max().copied(), pixel.iter().min().copied());
-        assert_eq!(
-            ends(before),
-            ends(after),
-            "a turn of the hue keeps the brightest and the darkest value"
-        );
+fn raw_images_of_any_shape_are_augmented_with_their_channels_aligned() {
+    let augment: AugmentSpec = serde_json::from_value(all_keys()).unwrap();
+    for (channels, height, width) in [(1, 1, 1), (2, 1, 9), (3, 9, 2), (4, 5, 7)] {
+        let shape = ImageShape {
+            channels,
+            height,
+            width,
+        };
+        let view = View::raw(shape, augment.clone());
+        let plane: Vec<u8> = (0..height * width).map(|at| 7 * at as u8).collect();
+        for position in 0..50 {
+            let seen = view.of_planes(&plane.repeat(channels), &draws(position));
+            assert_eq!(seen, seen[..plane.len()].repeat(channels));
+        }
     }
-    let mut grey = pixels;
-    make_grey(&mut grey);
-    // PIL.Image.new("RGB", (1, 1), (200, 40, 20)).convert("L").getpixel((0, 0)), and so on.
-    assert_eq!(grey, [[86; 3], [46; 3], [128; 3]].concat());
 }

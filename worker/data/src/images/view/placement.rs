@@ -4,16 +4,15 @@ use convoy_common::task::MISSING;
 use image::RgbImage;
 
 use super::{Part, View};
+use crate::augment::{Canvas, crop_and_flip};
 use crate::draws::Draws;
-use crate::images::changes;
-use crate::images::geometry::Frame;
 
 /// Where the pixels of an image went.
 pub(in crate::images) struct Placement {
     /// Width and height of the image in its file.
     pub(in crate::images) source: (u32, u32),
     part: Part,
-    frame: Frame,
+    canvas: Canvas,
 }
 
 impl View {
@@ -23,19 +22,19 @@ impl View {
         image: &RgbImage,
         mut draws: Option<&mut Draws>,
     ) -> Result<(Vec<u8>, Placement), String> {
-        let (source, mut frame) = (image.dimensions(), self.frame());
+        let source = image.dimensions();
         let part = self.part(source, draws.as_deref_mut());
-        let mut pixels = self.scaled(image, part)?;
+        let mut canvas = self.render(image, part, draws.as_deref_mut())?;
         if let Some(draws) = draws {
-            changes::apply(&mut pixels, &mut frame, &self.changes, draws);
-            changes::place(&mut pixels, &mut frame, &self.changes, draws);
+            crop_and_flip(&mut canvas, &self.augment, draws);
         }
+        let planes = self.planes(&canvas);
         Ok((
-            self.planes(&pixels),
+            planes,
             Placement {
                 source,
                 part,
-                frame,
+                canvas,
             },
         ))
     }
@@ -51,29 +50,12 @@ impl View {
             let start = (start * factor).floor().min(side - 1.0);
             (start, (length * factor).round().clamp(1.0, side - start))
         };
-        let (left, width) = span(
-            first.part.left,
-            first.part.width,
-            first.source.0,
-            image.width(),
-        );
-        let (top, height) = span(
-            first.part.top,
-            first.part.height,
-            first.source.1,
-            image.height(),
-        );
-        let mut pixels = self.scaled(
-            image,
-            Part {
-                left,
-                top,
-                width,
-                height,
-            },
-        )?;
-        first.frame.repeat(pixels.as_chunks_mut().0, [0; 3]);
-        Ok(self.planes(&pixels))
+        let (mut part, (across, down)) = (first.part, first.source);
+        (part.left, part.width) = span(part.left, part.width, across, image.width());
+        (part.top, part.height) = span(part.top, part.height, down, image.height());
+        let mut second = self.render(image, part, None)?;
+        first.canvas.repeat(second.pixels.as_chunks_mut().0, [0; 3]);
+        Ok(self.planes(&second))
     }
 }
 
@@ -84,21 +66,14 @@ impl Placement {
             let middle = move |place| start + (place as f64 + 0.5) * length / count as f64;
             (0..count).map(move |place| (middle(place) as usize).min(side as usize - 1))
         };
-        let (
-            Part {
-                left,
-                top,
-                width,
-                height,
-            },
-            (across, down),
-        ) = (self.part, self.source);
-        let columns: Vec<usize> = nearest(left, width, self.frame.width, across).collect();
-        let mut values = Vec::with_capacity(self.frame.width * self.frame.height);
-        for y in nearest(top, height, self.frame.height, down) {
+        let (part, (across, down)) = (self.part, self.source);
+        let columns: Vec<usize> =
+            nearest(part.left, part.width, self.canvas.width, across).collect();
+        let mut values = Vec::with_capacity(self.canvas.width * self.canvas.height);
+        for y in nearest(part.top, part.height, self.canvas.height, down) {
             values.extend(columns.iter().map(|x| mask[y * across as usize + x]));
         }
-        self.frame.repeat(&mut values, MISSING);
+        self.canvas.repeat(&mut values, MISSING);
         values
     }
 
@@ -107,8 +82,8 @@ impl Placement {
         &self,
         [left, top, right, bottom]: [f64; 4],
     ) -> Option<[f64; 4]> {
-        let x = |x: f64| (x - self.part.left) * self.frame.width as f64 / self.part.width;
-        let y = |y: f64| (y - self.part.top) * self.frame.height as f64 / self.part.height;
-        self.frame.follow([x(left), y(top), x(right), y(bottom)])
+        let x = |x: f64| (x - self.part.left) * self.canvas.width as f64 / self.part.width;
+        let y = |y: f64| (y - self.part.top) * self.canvas.height as f64 / self.part.height;
+        self.canvas.follow([x(left), y(top), x(right), y(bottom)])
     }
 }

@@ -1,5 +1,8 @@
 //! Changes of colours, as torchvision makes them to images of 8 bits, pixel by pixel.
 
+use convoy_common::spec::AugmentSpec;
+
+use super::Canvas;
 use crate::draws::Draws;
 
 /// Parts of a change, by the place of their strength.
@@ -9,21 +12,27 @@ const SATURATION: usize = 2;
 const HUE: usize = 3;
 
 /// Brightness as Pillow has it: ITU-R 601-2, in 16 bits.
-pub(super) fn grey([red, green, blue]: &[u8; 3]) -> u8 {
+pub(crate) fn grey([red, green, blue]: &[u8; 3]) -> u8 {
     let sum = 19_595 * u32::from(*red) + 38_470 * u32::from(*green) + 7_471 * u32::from(*blue);
     // At most 255.
     ((sum + 0x8000) >> 16) as u8
 }
 
-pub(super) fn make_grey(pixels: &mut [u8]) {
-    for pixel in pixels.as_chunks_mut().0 {
-        *pixel = [grey(pixel); 3];
+/// `RandomGrayscale`.
+pub(super) fn grayscale(image: &mut Canvas, spec: &AugmentSpec, draws: &mut Draws) {
+    if draws.chance(spec.grayscale) {
+        for pixel in image.pixels.as_chunks_mut().0 {
+            *pixel = [grey(pixel); 3];
+        }
     }
 }
 
 /// `ColorJitter`: brightness, contrast, saturation and hue, each changed by a factor around 1 (hue: by a turn) of up to its strength, in an
 /// order that is drawn too.
-pub(super) fn jitter(pixels: &mut [u8], strengths: [f64; 4], draws: &mut Draws) {
+pub(super) fn color_jitter(image: &mut Canvas, spec: &AugmentSpec, draws: &mut Draws) {
+    let (Some(strengths), pixels) = (spec.color_jitter, &mut image.pixels) else {
+        return;
+    };
     let mut order = [BRIGHTNESS, CONTRAST, SATURATION, HUE];
     for last in (1..order.len()).rev() {
         order.swap(last, draws.below(last as u64 + 1) as usize);

@@ -1,7 +1,26 @@
 //! Changes that give each value of a channel another one, as Pillow's `ImageOps` makes them.
 
+use convoy_common::spec::AugmentSpec;
+
+use super::Canvas;
+use crate::draws::Draws;
+
 /// How often each value occurs in a channel.
 type Counts = [u32; 256];
+
+/// `RandomAutocontrast`.
+pub(super) fn random_autocontrast(image: &mut Canvas, spec: &AugmentSpec, draws: &mut Draws) {
+    if draws.chance(spec.autocontrast) {
+        autocontrast(&mut image.pixels);
+    }
+}
+
+/// `RandomEqualize`.
+pub(super) fn random_equalize(image: &mut Canvas, spec: &AugmentSpec, draws: &mut Draws) {
+    if draws.chance(spec.equalize) {
+        equalize(&mut image.pixels);
+    }
+}
 
 /// Stretches each channel to the whole range.
 pub(super) fn autocontrast(pixels: &mut [u8]) {

@@ -1,10 +1,21 @@
 //! Blurred and sharpened images.
 
+use convoy_common::spec::AugmentSpec;
+
+use super::Canvas;
 use super::colours::blend;
+use crate::draws::Draws;
 
 /// Pillow's `SMOOTH`: the middle counts five times.
 const SMOOTH_MIDDLE: f32 = 5.0;
 const SMOOTH_SUM: f32 = 13.0;
+
+/// `GaussianBlur`, with its default range of deviations.
+pub(super) fn gaussian_blur(image: &mut Canvas, spec: &AugmentSpec, draws: &mut Draws) {
+    if draws.chance(spec.gaussian_blur) {
+        blur(&mut image.pixels, image.width, draws.between(0.1, 2.0));
+    }
+}
 
 /// Moves an image away from a smoother one (factor above 1) or towards it.
 pub(super) fn sharpen(pixels: &mut [u8], width: usize, factor: f32) {
