@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use convoy_cli::words::{count, printable};
-use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
+use convoy_cli::words::count;
+use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec, OnBroken};
 use convoy_data::{Packing, Splits, find_splits, pack, spec_lines};
 use convoy_output::{answer, notice};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
-use super::broken_images::broken_in_all;
+use super::broken_images::BrokenSamples;
 use super::spec::class_list;
 use crate::arguments::{CheckArguments, PackArguments};
 
@@ -38,19 +38,18 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     let test = has_test.then_some(test);
     let splits: Vec<_> = [train].into_iter().chain(test).chain(validation).collect();
     let images: u64 = splits.iter().map(|split| split.len() as u64).sum();
-    let broken = broken_in_all(&splits);
-    for reason in &broken {
-        notice(printable(reason));
-    }
+    let broken = BrokenSamples::find(&splits);
+    broken.list(usize::MAX);
+    broken.causes(OnBroken::Fail).iter().for_each(notice);
     answer(class_list(&names));
     answer(format_args!(
         "{} can be decoded, {} can't",
         count(images - broken.len() as u64, "image"),
         broken.len()
     ));
-    Ok(match broken.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(match broken.len() {
+        0 => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
     })
 }
 

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::{count, grouped, printable};
-use convoy_common::spec::{DataFiles, JobSpec, OnBroken, check_message, json_schema};
+use convoy_common::spec::{JobSpec, check_message, json_schema};
 use convoy_output::{answer, notice};
 
-use super::broken_images::broken_images;
+use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
 use crate::starting_weights;
 
@@ -41,25 +41,6 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         answer(line);
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Names every image that can't be decoded; they are an error where training would end with them.
-fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
-    const MOST: usize = 20;
-    let broken = broken_images(&spec.data, &spec.model)?;
-    for reason in broken.iter().take(MOST) {
-        notice(printable(reason));
-    }
-    let is_skipped = matches!(
-        &spec.data.files,
-        DataFiles::Images(images) if images.on_broken == OnBroken::Skip
-    );
-    anyhow::ensure!(
-        broken.is_empty() || is_skipped,
-        "{} can't be decoded",
-        count(broken.len() as u64, "image")
-    );
-    Ok(())
 }
 
 /// Names of classes, as far as one reads them.

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use image::{Rgb, RgbImage};
+use convoy_network::example;
+use image::{GrayImage, Luma, Rgb, RgbImage};
+use serde_json::json;
 
 use crate::fixture::Place;
 
@@ -77,4 +79,46 @@ fn validation_names_every_image_that_training_would_end_with() {
     let ran = place.convoy(&["validate", "job.toml"]);
     assert_eq!(ran.code, Some(0), "{}", ran.err);
     assert!(ran.err.contains("ants/3.png"), "{}", ran.err);
+    assert!(!ran.err.contains("on_broken"), "it is set: {}", ran.err);
+    let ran = place.convoy(&["data", "check", "photos"]);
+    assert_eq!(ran.err.matches("on_broken").count(), 1, "{}", ran.err);
+}
+
+#[test]
+fn masks_with_unknown_classes_get_their_cause_and_its_cure_once() {
+    let place = with_photos();
+    let path = |name: &str| place.path().join(name);
+    fs::rename(path("photos/ants"), path("photos/images")).unwrap();
+    fs::create_dir(path("photos/masks")).unwrap();
+    for number in 0..30 {
+        let mask = GrayImage::from_pixel(20, 16, Luma([10 + number % 2]));
+        let name = format!("photos/masks/{number}.png");
+        mask.save(path(&name)).unwrap();
+    }
+    let mut network = example::description([3, 8, 8], 4);
+    network["task"] = json!({"targets": [{"name": "mask", "kind": "mask", "ignore": 255}]});
+    network["loss"] = json!({"inputs": [null, null], "calls": [], "output": 0});
+    example::write_described(&path("net.graph"), &network.to_string(), 3, 4).unwrap();
+    // Skipping cures nothing where no sample would be left.
+    for on_broken in ["fail", "skip"] {
+        let spec = format!(
+            "name = 'masks'\nmodel.file = 'net.graph'\ncheckpoints.folder = 'c'\n\
+             data = {{ format = 'images', train = 'photos', on_broken = '{on_broken}' }}\n\
+             training = {{ epochs = 1, global_batch = 16 }}\n\
+             optimizer = {{ name = 'sgd', learning_rate = 0.1 }}"
+        );
+        fs::write(path("job.toml"), spec).unwrap();
+        let ran = place.convoy(&["validate", "job.toml"]);
+        let cause = "30 masks can't be used with the network's classes";
+        for (words, times) in [
+            (cause, 1),
+            ("\"ignore\": 11", 1),
+            ("--classes", 1),
+            ("decoded", 0),
+            ("replace", 0),
+        ] {
+            assert_eq!(ran.err.matches(words).count(), times, "{}", ran.err);
+        }
+        assert_eq!(ran.code, Some(1), "{}", ran.err);
+    }
 }

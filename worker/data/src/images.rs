@@ -44,7 +44,7 @@ use sources::Source;
 use view::View;
 
 pub use drawing::Drawing;
-pub use error::ImagesError;
+pub use error::{Defect, ImagesError};
 pub use folders::{FoundSplits, find_splits};
 pub use pack::{PackedSplit, Packing, pack, spec_lines};
 pub use probe::decoding_digest;
@@ -206,20 +206,17 @@ fn find(key: &'static str, path: &Path, known: Option<&[String]>) -> Result<Foun
     }
 }
 
-impl ImagesDataset {
-    fn pixels(&self, index: usize, draws: Option<Draws>) -> Result<Vec<u8>, ImagesError> {
-        let path = self.files.path(index);
-        let broken = |reason| ImagesError::Broken {
-            path: path.clone(),
-            reason,
-        };
-        let bytes = self.source.scope(|| self.files.read(index));
-        let bytes = bytes.map_err(|source| ImagesError::Io {
-            path: path.clone(),
-            source,
-        })?;
-        self.view.of_file(&bytes, draws).map_err(broken)
-    }
+/// Decodes what was read from `path`, and tells a failed read from a defect of the content.
+fn decoded<T, E: Into<Defect>>(
+    path: &Path,
+    bytes: std::io::Result<Vec<u8>>,
+    decode: impl FnOnce(&[u8]) -> Result<T, E>,
+) -> Result<T, ImagesError> {
+    let bytes = bytes.map_err(|source| ImagesError::Io {
+        path: path.to_path_buf(),
+        source,
+    })?;
+    decode(&bytes).map_err(|defect| defect.into().at(path))
 }
 
 impl Dataset for ImagesDataset {
@@ -244,7 +241,10 @@ impl Dataset for ImagesDataset {
             let samples = self.files.len();
             return Err(DataError::NoSuchSample { index, samples });
         }
-        let (pixels, label) = match (self.pixels(index, draws), self.on_broken) {
+        let bytes = self.source.scope(|| self.files.read(index));
+        let see = |bytes: &[u8]| self.view.of_file(bytes, draws);
+        let pixels = decoded(&self.files.path(index), bytes, see);
+        let (pixels, label) = match (pixels, self.on_broken) {
             (Ok(pixels), _) => (pixels, Some(self.files.label(index))),
             (Err(error @ ImagesError::Broken { .. }), OnBroken::Skip) => {
                 tracing::warn!(%error, "left out");

@@ -43,7 +43,7 @@ pub use files::Files;
 pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::{TaskDataset, find_task_splits};
 pub use images::{
-    Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, RemoteFiles,
+    Defect, Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, RemoteFiles,
     decoding_digest, find_splits, image_files, image_input, labelled_images, pack, remote_files,
     remote_files_with, spec_lines,
 };

@@ -1,7 +1,7 @@
 //! What can be wrong with images that are files of their own.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use convoy_common::document::DocumentErrors;
 use convoy_common::redaction::redacted_path;
@@ -168,16 +168,63 @@ pub enum ImagesError {
     /// Their list or a download can't be kept.
     #[error(transparent)]
     Input(#[from] InputError),
-    /// An image that can't be decoded.
-    #[error(
-        "{path:?} can't be used: {reason}; replace the file, or leave it out with data.on_broken = \"skip\""
-    )]
+    /// A file of a sample that `data.on_broken` decides about.
+    #[error("{path:?} can't be used: {defect}; {}", .defect.cure())]
     Broken {
         /// The file.
         path: PathBuf,
         /// Why not.
-        reason: String,
+        defect: Defect,
     },
+}
+
+/// What is wrong with the content of one file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Defect {
+    /// An image that can't be decoded.
+    #[error("{0}")]
+    Image(String),
+    /// A mask that can't be decoded into numbers.
+    #[error("{0}")]
+    Mask(String),
+    /// A mask or boxes that were made for an image of another size.
+    #[error("{0}")]
+    Size(String),
+    /// A sound mask with a value that is neither a class nor ignored.
+    #[error("it has pixels of {value}, and the network has the classes 0 to {}", .classes - 1)]
+    UnknownClass {
+        /// The largest such value.
+        value: u16,
+        /// How many classes the network has.
+        classes: u32,
+    },
+}
+
+impl Defect {
+    /// What the user can do about it.
+    #[must_use]
+    pub fn cure(&self) -> String {
+        match self {
+            Self::Image(_) | Self::Mask(_) | Self::Size(_) => {
+                "replace each such file, or leave it out with data.on_broken = \"skip\"".to_owned()
+            }
+            Self::UnknownClass { value, .. } => format!(
+                "export the network with --classes {}, or, if {value} marks unlabelled pixels, declare the mask with \"ignore\": {value}",
+                u32::from(*value) + 1
+            ),
+        }
+    }
+
+    pub(super) fn at(self, path: &Path) -> ImagesError {
+        let path = path.to_path_buf();
+        ImagesError::Broken { path, defect: self }
+    }
+}
+
+impl From<String> for Defect {
+    fn from(reason: String) -> Self {
+        Self::Image(reason)
+    }
 }
 
 /// The first of `names` as a list in a sentence.
@@ -191,7 +238,7 @@ pub(super) fn listed(names: &[String]) -> String {
     text
 }
 
-pub(super) fn unusable(path: &std::path::Path, reason: impl ToString) -> ImagesError {
+pub(super) fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
     ImagesError::Unusable {
         path: path.to_path_buf(),
         reason: reason.to_string(),

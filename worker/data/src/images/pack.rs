@@ -13,7 +13,7 @@ use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use serde_json::{Map, Value, json};
 use tar::Builder;
 
-use super::error::ImagesError;
+use super::error::{Defect, ImagesError};
 use super::folders::{FoundSplits, find_splits};
 use super::listing::{Found, Listing};
 use super::{decode, find, folders, shards, view};
@@ -254,7 +254,7 @@ fn image(files: &Listing, sample: usize, packing: Packing) -> Result<Prepared, I
             ending: ending.to_lowercase(),
             bytes,
         }),
-        Err(reason) => Err(ImagesError::Broken { path, reason }),
+        Err(reason) => Err(Defect::Image(reason).at(&path)),
     }
 }
 

@@ -20,9 +20,9 @@ use convoy_common::task::{Kind, Task};
 use convoy_common::trained::TrainedModel;
 use image::RgbImage;
 
-use super::error::ImagesError;
+use super::error::{Defect, ImagesError};
 use super::view::{Placement, View};
-use super::{all_names, decode, split};
+use super::{all_names, decode, decoded, split};
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
@@ -122,10 +122,7 @@ impl TaskDataset {
         let image = self.image(index)?;
         let mut see = || {
             let seen = self.view.placed(&image, draws.as_mut());
-            seen.map_err(|reason| ImagesError::Broken {
-                path: self.path(index),
-                reason,
-            })
+            seen.map_err(|reason| Defect::Image(reason).at(&self.path(index)))
         };
         let (pixels, placement) = see()?;
         let cells = self.task.fields().zip(self.samples.cells(index));
@@ -164,28 +161,19 @@ impl TaskDataset {
                 .chain(std::iter::repeat(*padding))
                 .take(count)
                 .collect(),
-            Cell::Boxes(objects) => {
-                boxes::values(objects, placement, count).map_err(|reason| ImagesError::Broken {
-                    path: self.path(index),
-                    reason,
-                })?
-            }
+            Cell::Boxes(objects) => boxes::values(objects, placement, count)
+                .map_err(|reason| Defect::Size(reason).at(&self.path(index)))?,
             Cell::File(name) => {
                 let path = self.samples.folder.join(name);
-                decoded(&path, decode::read(&path), |bytes| {
-                    match *kind == Kind::Image {
-                        true => {
-                            Ok(self
-                                .normalised(&self.view.beside(&decode::decode(bytes)?, placement)?))
-                        }
-                        false => Ok(placement.mask(&masks::values(
-                            bytes,
-                            placement.source,
-                            kind,
-                            self.task.classes,
-                        )?)),
-                    }
-                })?
+                let bytes = decode::read(&path);
+                if *kind == Kind::Image {
+                    let see = |bytes: &[u8]| self.view.beside(&decode::decode(bytes)?, placement);
+                    self.normalised(&decoded(&path, bytes, see)?)
+                } else {
+                    let (size, classes) = (placement.source, self.task.classes);
+                    let read = |bytes: &[u8]| masks::values(bytes, size, kind, classes);
+                    placement.mask(&decoded(&path, bytes, read)?)
+                }
             }
         })
     }
@@ -216,18 +204,6 @@ impl TaskDataset {
             label: None,
             fields: inputs.chain(targets).collect(),
         }
-    }
-}
-
-fn decoded<T>(
-    path: &Path,
-    bytes: std::io::Result<Vec<u8>>,
-    decode: impl FnOnce(&[u8]) -> Result<T, String>,
-) -> Result<T, ImagesError> {
-    let path = path.to_path_buf();
-    match bytes {
-        Ok(bytes) => decode(&bytes).map_err(|reason| ImagesError::Broken { path, reason }),
-        Err(source) => Err(ImagesError::Io { path, source }),
     }
 }
 

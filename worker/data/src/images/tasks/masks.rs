@@ -6,6 +6,7 @@ use convoy_common::task::{Kind, MISSING};
 use png::{ColorType, Decoder};
 
 use crate::images::decode::most_decoded;
+use crate::images::error::Defect;
 
 /// Each takes six bytes on its way.
 const MOST_PIXELS: u64 = 1 << 27;
@@ -19,13 +20,13 @@ pub(super) fn values(
     image: (u32, u32),
     kind: &Kind,
     classes: u32,
-) -> Result<Vec<f32>, String> {
-    let (size, numbers) = decode(bytes)?;
+) -> Result<Vec<f32>, Defect> {
+    let (size, numbers) = decode(bytes).map_err(Defect::Mask)?;
     if size != image {
-        return Err(format!(
+        return Err(Defect::Size(format!(
             "it has {}x{} pixels, its image {}x{}",
             size.0, size.1, image.0, image.1
-        ));
+        )));
     }
     let (ignore, classes) = if let Kind::Mask { ignore } = kind {
         (*ignore, classes)
@@ -34,16 +35,20 @@ pub(super) fn values(
     } else {
         unreachable!("only masks and instances are read as masks")
     };
+    let mut unknown = None;
     let value = |number: u16| match number {
-        _ if Some(number) == ignore => Ok(MISSING),
-        _ if u32::from(number) < classes => Ok(f32::from(number)),
-        WHITE if classes == 2 => Ok(1.0),
-        _ => Err(format!(
-            "it has pixels of {number}, and the network has the classes 0 to {} (export it with more --classes, or declare the mask with \"ignore\": {number})",
-            classes - 1
-        )),
+        _ if Some(number) == ignore => MISSING,
+        _ if u32::from(number) < classes => f32::from(number),
+        WHITE if classes == 2 => 1.0,
+        _ => {
+            unknown = unknown.max(Some(number));
+            MISSING
+        }
     };
-    numbers.into_iter().map(value).collect()
+    let values = numbers.into_iter().map(value).collect();
+    unknown.map_or(Ok(values), |value| {
+        Err(Defect::UnknownClass { value, classes })
+    })
 }
 
 /// Width and height, and the numbers row by row.
