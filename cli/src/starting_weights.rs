@@ -5,7 +5,8 @@ use std::path::Path;
 use anyhow::Context;
 use convoy_checkpoint::{Fit, Misfit, WeightsFile};
 use convoy_cli::spec_file::Workload;
-use convoy_common::best::Best;
+use convoy_common::best::{Best, is_taken};
+use convoy_common::metrics;
 use convoy_common::spec::{Freeze, JobSpec, ModelSpec, NetworkSource, Reproducibility};
 use convoy_network::{NetworkError, NetworkFile};
 
@@ -24,11 +25,8 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     }
     let file = own_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
-    let best = Best::of(
-        &spec.training,
-        &file.network.metric_names(),
-        file.network.task.as_ref(),
-    )?;
+    let names = metrics::names(file.network.task.is_none(), file.network.metric_names());
+    let Best { metric, is } = Best::of(&spec.training, &names)?;
     let mut told = format!("network: {}", file.summary());
     let keeps = spec.model.freeze == Freeze::Backbone && model.init.is_none();
     if keeps && !file.network.is_trained {
@@ -41,12 +39,8 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
             "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" for them"
         );
     }
-    if let Best::Own { is, .. } = best {
-        let (name, is) = (spec.training.best_by.as_deref(), is.name());
-        told += &format!(
-            "; the epoch with the {is} {} is the best",
-            name.unwrap_or_default()
-        );
+    if !is_taken(&metric) {
+        told += &format!("; the epoch with the {} {metric} is the best", is.name());
     }
     let head = file.network.head.as_deref();
     let weights = start(model, |weights| {

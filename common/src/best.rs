@@ -1,23 +1,17 @@
 //! Which of a job's evaluations is the best.
 
-use crate::spec::{BestIs, TrainingSpec};
-use crate::task::Task;
+use serde::{Deserialize, Serialize};
 
-/// What evaluations are compared by.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Best {
-    /// The most right answers.
-    #[default]
-    Accuracy,
-    /// The lowest loss.
-    Loss,
-    /// A metric that the network has of its own.
-    Own {
-        /// Its place among them.
-        metric: usize,
-        /// Which of its values are good.
-        is: BestIs,
-    },
+use crate::metrics::{ACCURACY, LOSS, Metric};
+use crate::spec::{BestIs, TrainingSpec};
+
+/// The metric that ranks evaluations. The field names are part of the log format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Best {
+    /// Its name.
+    pub metric: String,
+    /// Which of its values are good.
+    pub is: BestIs,
 }
 
 /// `training.best_by` names a metric that the network does not have.
@@ -28,11 +22,6 @@ pub struct UnknownMetric {
     known: Vec<String>,
 }
 
-/// Metrics of every network.
-pub(crate) const ACCURACY: &str = "accuracy";
-/// See [`ACCURACY`].
-pub(crate) const LOSS: &str = "loss";
-
 /// Whether every network has a metric of this name, so that none of its own may have it.
 #[must_use]
 pub fn is_taken(name: &str) -> bool {
@@ -42,59 +31,40 @@ pub fn is_taken(name: &str) -> bool {
 }
 
 impl Best {
-    /// As a job spec says it, where the network has these metrics of its own. One with a task has no accuracy.
+    /// As a job spec says it, for a network that measures these [`names`](crate::metrics::names).
     ///
     /// # Errors
-    /// If it has none of this name.
-    pub fn of(
-        spec: &TrainingSpec,
-        metrics: &[String],
-        task: Option<&Task>,
-    ) -> Result<Self, UnknownMetric> {
-        let usual: &[&str] = if task.is_some() {
-            &[LOSS]
-        } else {
-            &[ACCURACY, LOSS]
-        };
-        let name = spec.best_by.as_deref().unwrap_or(usual[0]);
-        if name == ACCURACY && task.is_none() {
-            return Ok(Self::Accuracy);
+    /// If it has no metric of that name.
+    pub fn of(spec: &TrainingSpec, names: &[String]) -> Result<Self, UnknownMetric> {
+        let name = spec.best_by.as_ref().or(names.first());
+        let metric = name.cloned().unwrap_or_default();
+        if !names.contains(&metric) {
+            let known = names.to_vec();
+            return Err(UnknownMetric {
+                name: metric,
+                known,
+            });
         }
-        if name == LOSS {
-            return Ok(Self::Loss);
-        }
-        let metric = metrics.iter().position(|metric| metric == name);
-        let is_error = task.is_some() && matches!(name.rsplit('.').next(), Some("cer" | "mae"));
-        let is = if is_error {
-            BestIs::Lowest
-        } else {
-            spec.best_is
+        // Beside accuracy these are custom metrics, whose direction only the spec knows.
+        let is_error = matches!(metric.rsplit('.').next(), Some("cer" | "mae"))
+            && !names.iter().any(|name| name == ACCURACY);
+        let is = match is_error || metric == LOSS {
+            true => BestIs::Lowest,
+            false => spec.best_is,
         };
-        let own = metric.map(|metric| Self::Own { metric, is });
-        own.ok_or_else(|| UnknownMetric {
-            name: name.to_owned(),
-            known: usual
-                .iter()
-                .map(|name| (*name).to_owned())
-                .chain(metrics.iter().cloned())
-                .collect(),
-        })
+        Ok(Self { metric, is })
     }
 
-    /// The higher, the better. None where right answers say it.
+    /// The higher, the better; from the validation split where there is one. None for accuracy,
+    /// whose score in logs and checkpoints is the count of correct predictions.
     #[must_use]
-    pub fn score(self, loss: f64, metrics: &[f64]) -> Option<u64> {
-        match self {
-            Self::Accuracy => None,
-            Self::Loss => Some(in_order(-loss)),
-            Self::Own { metric, is } => {
-                let value = metrics.get(metric).copied().unwrap_or(f64::NAN);
-                Some(in_order(match is {
-                    BestIs::Highest => value,
-                    BestIs::Lowest => -value,
-                }))
-            }
-        }
+    pub fn score(&self, metrics: &[Metric]) -> Option<u64> {
+        let found = metrics.iter().find(|one| one.name == self.metric);
+        let value = found.map_or(f64::NAN, |one| one.validation.unwrap_or(one.value));
+        (self.metric != ACCURACY).then_some(in_order(match self.is {
+            BestIs::Highest => value,
+            BestIs::Lowest => -value,
+        }))
     }
 }
 
@@ -126,18 +96,25 @@ mod tests {
             3.0,
             f64::INFINITY,
         ];
-        let own = |is| Best::Own { metric: 1, is };
-        let score = |best: Best, value| best.score(7.0, &[5.0, value]).unwrap();
-        let scores = |best| values.map(|value| score(best, value));
-        assert!(scores(own(BestIs::Highest)).is_sorted_by(|one, other| one < other));
-        let lowest = scores(own(BestIs::Lowest));
+        let score = |name: &str, is, value| {
+            let metric = |name: &str, value| Metric {
+                name: name.to_owned(),
+                value: 7.0,
+                validation: Some(value),
+            };
+            let best = Best {
+                metric: name.to_owned(),
+                is,
+            };
+            best.score(&[metric("other", 5.0), metric(name, value)])
+        };
+        let scores = |is| values.map(|value| score("f1", is, value).unwrap());
+        let (highest, lowest) = (scores(BestIs::Highest), scores(BestIs::Lowest));
+        assert!(highest.is_sorted_by(|one, other| one < other));
         assert!(lowest[1..].is_sorted_by(|one, other| one > other));
         assert_eq!(lowest[0], 0, "what is no number is never the best");
-        assert_eq!(
-            score(own(BestIs::Highest), -0.0),
-            score(own(BestIs::Lowest), 0.0)
-        );
-        assert!(Best::Loss.score(0.1, &[]) > Best::Loss.score(0.2, &[]));
-        assert_eq!(Best::Accuracy.score(0.1, &[]), None);
+        assert_eq!(score("f1", BestIs::Highest, -0.0), Some(lowest[4]));
+        assert!(score(LOSS, BestIs::Lowest, 0.1) > score(LOSS, BestIs::Lowest, 0.2));
+        assert_eq!(score(ACCURACY, BestIs::Highest, 0.1), None);
     }
 }

@@ -1,6 +1,7 @@
 //! How a job names what it reads: its network, its starting weights and its data.
 
 mod orders;
+mod status;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,6 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use orders::{InputOrders, InputReport, JobOrder, Repair, Source, Staging, Step, Subject};
+pub use status::{StagingView, Status};
 
 /// One of a job's inputs, in the order in which a node stages them: how data are read depends on
 /// the network.

@@ -17,6 +17,7 @@ pub mod inputs;
 pub mod ledger;
 pub mod limits;
 pub mod listen;
+pub mod metrics;
 mod nearest;
 pub mod network;
 pub mod order;

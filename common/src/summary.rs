@@ -64,6 +64,9 @@ pub struct RunSummary {
     /// Manifest of the best checkpoint of all that are kept (`training.best_by`).
     #[serde(default)]
     pub best_checkpoint: Option<PathBuf>,
+    /// One sentence, where a better evaluation than that of `best_checkpoint` has no checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub best_not_kept: Option<String>,
     /// Logs of the workers, ordered by worker id.
     pub logs: Vec<PathBuf>,
 }
@@ -127,6 +130,7 @@ mod tests {
             weights_sha256: None,
             checkpoint: Some(PathBuf::from("/runs/fashion-1/step-00001404/manifest.json")),
             best_checkpoint: None,
+            best_not_kept: None,
             logs: vec![PathBuf::from("/runs/fashion-1/logs/worker-0.log")],
         }
     }

@@ -35,6 +35,3 @@ pub mod raft {
         tonic::include_proto!("convoy.raft.v1");
     }
 }
-
-/// The training accuracy of a network that declares inputs or targets, and so has none. Not NaN, which would differ from itself.
-pub const NO_ACCURACY: f64 = -1.0;

@@ -22,7 +22,7 @@ fn start(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Run {
 }
 
 /// The same for one that ends by itself; what it printed.
-fn says(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> String {
+pub(crate) fn says(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> String {
     let ended = start(cluster, folder, arguments).wait();
     assert_eq!(ended.code, Some(0), "{}", ended.text);
     ended.text

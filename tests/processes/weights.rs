@@ -10,6 +10,7 @@ use harness::{Bench, convoy, dataset, signal};
 use crate::cluster::Cluster;
 use crate::disturbed_job::is_gone;
 use crate::leaders::start_node;
+use crate::watching::says;
 
 /// Two steps of a ResNet are enough.
 const IMAGES: u32 = 48;
@@ -114,6 +115,25 @@ fn nodes_get_a_network_of_the_users_own_from_coordinators_that_are_left() {
     let error = evaluation.metrics["error"].unwrap();
     assert!((error - (1.0 - evaluation.accuracy().unwrap())).abs() < 1e-6);
     assert!(view.evaluations[0].score.is_some() && job.checkpoints[0].is_best);
+
+    // Ranked by the highest error, the first epoch is the best.
+    convoy_network::example::write(&file, [1, side, side], 4).unwrap();
+    let spec = bench.spec(6, |text| {
+        absolute(text).replace("lowest", "highest") + "keep_last = 1\n"
+    });
+    let says = |arguments: &[&str]| says(&cluster, root, arguments);
+    says(&["submit", spec.to_str().unwrap(), "--workers", "1", "--wait"]);
+    let listed = cluster.eventually("one kept checkpoint", || {
+        Some(says(&["checkpoint", "ls", "tiny-2"]))
+            .filter(|text| text.matches("step-").count() == 1)
+    });
+    assert!(listed.contains("of-kept"), "{listed}");
+    for text in [listed, says(&["fetch", "tiny-2", "--best"])] {
+        assert!(
+            text.contains("was not kept; checkpoints.keep_best"),
+            "{text}"
+        );
+    }
     signal(agent.pid(), "TERM");
     is_gone(agent);
 }

@@ -30,7 +30,10 @@ const ALLOWED: [(&str, &[&str]); 40] = [
     ("convoy-stores", &["convoy-common"]),
     ("convoy-inputs", &["convoy-common", "convoy-files"]),
     ("convoy-wire", &["convoy-common", "convoy-proto"]),
-    ("convoy-status", &["convoy-proto"]),
+    (
+        "convoy-status",
+        &["convoy-common", "convoy-proto", "convoy-wire"],
+    ),
     // Its tests make calls; itself it knows no message.
     ("convoy-access", &["convoy-common", "convoy-proto"]),
     (

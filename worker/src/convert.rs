@@ -7,12 +7,14 @@ use std::path::Path;
 
 use anyhow::Context;
 use convoy_checkpoint::{Digest, FORMAT_VERSION, Holder, Manifest, SliceRecord, checkpoint_folder};
+use convoy_common::best::is_taken;
 use convoy_common::ids::{EpochIndex, Generation, NodeId, Rank, StepIndex};
+use convoy_common::metrics::{ACCURACY, Encoded, EvaluationCounts};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
 use convoy_wire as words;
 
-use crate::replica::{Checkpoint, ClassResult, EpochEnd, Evaluated, WrittenSlice};
+use crate::replica::{Checkpoint, ClassResult, Evaluated, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_computed, state_held};
 pub(crate) use progress::{liveness, loading, progress, unwritten};
@@ -128,37 +130,28 @@ pub(crate) fn evaluated(evaluated: Evaluated) -> WireReport {
 }
 
 fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
-    let EpochEnd {
-        step,
-        counts,
-        validation,
-        sums,
-    } = &evaluated.end;
-    let validated = |metric: usize| validation.as_ref()?.metrics.get(metric).copied();
-    let metrics = evaluated
-        .metric_names
-        .iter()
-        .zip(&counts.metrics)
-        .enumerate();
-    v1::Evaluation {
-        step: step.0,
+    let Evaluated {
+        end,
+        metrics,
+        ranking,
+        ..
+    } = evaluated;
+    let counts = |counts: &convoy_training::EvaluationCounts| EvaluationCounts {
         samples: counts.samples,
         correct: counts.correct,
         loss: counts.loss,
-        epoch: Some(words::epoch(*step, sums)),
-        validation: validation.as_ref().map(|counts| v1::EvaluationCounts {
-            samples: counts.samples,
-            correct: counts.correct,
-            loss: counts.loss,
-        }),
-        metrics: metrics
-            .map(|(metric, (name, value))| v1::Metric {
-                name: name.clone(),
-                value: *value,
-                validation: validated(metric),
-            })
-            .collect(),
-        score: evaluated.score,
-        without_accuracy: evaluated.without_accuracy,
+    };
+    let custom = metrics.iter().filter(|one| !is_taken(&one.name));
+    v1::Evaluation {
+        step: end.step.0,
+        epoch: Some(words::epoch(end.step, &end.sums)),
+        ..words::metrics::evaluation(Encoded {
+            test: counts(&end.counts),
+            validation: end.validation.as_ref().map(counts),
+            without_accuracy: metrics.iter().all(|one| one.name != ACCURACY),
+            metrics: custom.cloned().collect(),
+            score: ranking.score(metrics),
+            ranking: Some(ranking.clone()),
+        })
     }
 }

@@ -225,6 +225,11 @@ impl Worker<'_> {
                 for report in self.sent.again() {
                     self.send(report).await;
                 }
+                // A new leader knows only an old step, and the next one may be long in coming.
+                if self.progress.borrow().total_steps > 0 {
+                    self.progress.mark_changed();
+                    self.report_progress().await;
+                }
             }
             LinkEvent::Lost { reason } => tracing::warn!(reason, "session lost, trying again"),
             LinkEvent::Gone { reason } => {

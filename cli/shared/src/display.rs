@@ -13,5 +13,6 @@ mod screen;
 mod transfer;
 
 pub use closing::{closing_rows, plain_table, table};
+pub use progress::step_results;
 pub use screen::Screen;
 pub use transfer::TransferBar;

@@ -8,6 +8,7 @@ use convoy_common::ids::JobId;
 use convoy_common::summary::{Outcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
 use convoy_files::FileError;
 use convoy_proto::v1;
+use convoy_status::Job;
 
 use crate::goodput::goodput;
 
@@ -24,7 +25,8 @@ pub fn summarise(
 ) -> RunSummary {
     let progress = view.progress.clone().unwrap_or_default();
     let checkpoint = view.checkpoints.last();
-    let evaluation = view.evaluations.last();
+    let shown = Job::from(view.clone());
+    let evaluation = shown.evaluations.last();
     // A checkpoint can be newer than the progress, which is reported now and then.
     let (reached, epochs) =
         checkpoint.map_or((0, 0), |checkpoint| (checkpoint.step, checkpoint.epoch));
@@ -49,18 +51,11 @@ pub fn summarise(
             first: progress.skipped_steps,
         },
         coordinator_waits: progress.coordinator_waits,
-        test_accuracy: evaluation
-            .filter(|e| e.samples > 0 && !e.without_accuracy)
-            .map(|e| e.correct as f64 / e.samples as f64),
+        test_accuracy: shown.test_accuracy,
         test_loss: evaluation.map(|evaluation| evaluation.loss),
         metrics: evaluation
-            .into_iter()
-            .flat_map(|evaluation| &evaluation.metrics)
-            .map(|metric| {
-                let value = Some(metric.value).filter(|value| value.is_finite());
-                (metric.name.clone(), value)
-            })
-            .collect(),
+            .map(|one| one.metrics.clone())
+            .unwrap_or_default(),
         wall_seconds: wall.as_secs_f64(),
         images_per_second: Some(progress.images_per_second).filter(|rate| *rate > 0.0),
         goodput: goodput(view),
@@ -72,6 +67,7 @@ pub fn summarise(
             .map(|d| d.to_string()),
         checkpoint: checkpoint.map(manifest),
         best_checkpoint: view.checkpoints.iter().find(|one| one.best).map(manifest),
+        best_not_kept: shown.best_not_kept,
         logs: workers
             .iter()
             .filter(|w| !w.log_path.is_empty())

@@ -33,15 +33,6 @@ pub fn percent_roughly(share: f64) -> String {
     format!("{:.1} %", 100.0 * share)
 }
 
-/// A metric that a network has of its own.
-pub fn metric(name: &str, value: Option<f64>) -> String {
-    let name = one_line(name);
-    value.map_or_else(
-        || format!("{name} no number"),
-        |value| format!("{name} {value:.4}"),
-    )
-}
-
 /// Images per second, without decimals that no one believes.
 pub fn rate(images_per_second: f64) -> String {
     // Casts saturate, and a rate that is not a number becomes 0.

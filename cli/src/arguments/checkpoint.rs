@@ -64,6 +64,7 @@ pub(crate) struct FetchArguments {
     #[arg(long)]
     pub(crate) step: Option<u64>,
     /// Fetch the best checkpoint instead: that with the highest accuracy, unless `training.best_by` names something else.
+    /// If that was not kept (`checkpoints.keep_best`), the best of the kept ones, with a warning.
     #[arg(long, conflicts_with = "step")]
     pub(crate) best: bool,
     /// Overwrite an existing file.

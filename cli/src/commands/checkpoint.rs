@@ -8,9 +8,9 @@ use convoy_checkpoint::{ExportReport, Manifest, Overwrite, find_manifest, read_m
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::display::table;
 use convoy_cli::result_file;
-use convoy_cli::words::{count, grouped, percent, size};
+use convoy_cli::words::{count, grouped, size};
 use convoy_client::JobsClient;
-use convoy_output::answer;
+use convoy_output::{answer, notice};
 use convoy_status::{Checkpoint, Job};
 use serde::Serialize;
 
@@ -19,18 +19,23 @@ use super::describe::places;
 use super::unknown::explained;
 use crate::arguments::{ExportArguments, LsArguments, OutputForm, ShowArguments};
 
-const COLUMNS: [Column<Checkpoint>; 7] = [
-    Column::always("STEP", |one| Cell::new(grouped(one.step))),
-    Column::always("EPOCH", |one| Cell::new(one.epoch)),
-    Column::always("SIZE", |one| Cell::new(size(one.bytes))),
-    Column::always("TEST ACC", |one| known(one.test_accuracy.map(percent))),
-    Column::always("BEST", |one| {
-        Cell::new(if one.is_best { "yes" } else { "-" })
-    }),
+/// A checkpoint, with what its job says about it.
+struct Line {
+    checkpoint: Checkpoint,
+    metrics: Option<String>,
+    best: Option<&'static str>,
+}
+
+const COLUMNS: [Column<Line>; 7] = [
+    Column::always("STEP", |one| Cell::new(grouped(one.checkpoint.step))),
+    Column::always("EPOCH", |one| Cell::new(one.checkpoint.epoch)),
+    Column::always("SIZE", |one| Cell::new(size(one.checkpoint.bytes))),
+    Column::always("TEST METRICS", |one| known(one.metrics.as_ref())),
+    Column::always("BEST", |one| known(one.best)),
     Column::always("FINAL", |one| {
-        Cell::new(if one.is_final { "yes" } else { "-" })
+        known(one.checkpoint.is_final.then_some("yes"))
     }),
-    Column::always("WHERE", |one| Cell::new(places(one))),
+    Column::always("WHERE", |one| Cell::new(places(&one.checkpoint))),
 ];
 
 /// As the status API has it.
@@ -43,15 +48,34 @@ struct Checkpoints {
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
     let id = &arguments.job;
-    let checkpoints = block_on(async {
+    let job = block_on(async {
         match jobs.describe(id).await {
-            Ok(view) => Ok(Job::from(view).checkpoints),
+            Ok(view) => Ok(Job::from(view)),
             Err(error) => Err(explained(&jobs, id, error).await),
         }
     })?;
+    let best = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
+    let line = |checkpoint: Checkpoint| {
+        let evaluation = job
+            .evaluations
+            .iter()
+            .find(|one| one.step == checkpoint.step);
+        Line {
+            metrics: evaluation.map(|one| one.test_text(2)),
+            best: checkpoint.is_best.then_some(best),
+            checkpoint,
+        }
+    };
+    let checkpoints = job.checkpoints;
     match arguments.output {
-        OutputForm::Table => answer(list(&COLUMNS, false, &checkpoints)),
+        OutputForm::Table => {
+            let lines = Vec::from_iter(checkpoints.into_iter().map(line));
+            answer(list(&COLUMNS, false, &lines));
+        }
         OutputForm::Json => answer(serde_json::to_string_pretty(&Checkpoints { checkpoints })?),
+    }
+    if let Some(note) = job.best_not_kept {
+        notice(format_args!("note: {note}"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,22 +1,19 @@
 //! `convoy describe`.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
-use convoy_cli::display::table;
+use convoy_cli::display::{step_results, table};
 use convoy_cli::goodput;
 use convoy_cli::moment::{age, now_unix_ms, utc};
-use convoy_cli::words::{
-    duration_ms, grouped, metric, one_line, percent, percent_roughly, printable, rate,
-};
+use convoy_cli::words::{duration_ms, grouped, one_line, printable};
 use convoy_client::JobsClient;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
 use convoy_output::answer;
-use convoy_status::{Checkpoint, Evaluation, Job, Progress, StepTimes, Straggler, Worker};
+use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
 
 use super::block_on;
 use super::unknown::explained;
@@ -96,13 +93,17 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
     let newest = |count: usize| count.saturating_sub(SHOWN);
     let evaluations = &job.evaluations;
     for one in &evaluations[newest(evaluations.len())..] {
-        rows.push(("evaluation", evaluation(one)));
+        rows.push((
+            "evaluation",
+            format!("after step {}: {one}", grouped(one.step)),
+        ));
     }
     let checkpoints = &job.checkpoints;
     for checkpoint in &checkpoints[newest(checkpoints.len())..] {
         let (step, places) = (grouped(checkpoint.step), places(checkpoint));
         rows.push(("checkpoint", format!("after step {step}: {places}")));
     }
+    rows.extend(job.best_not_kept.iter().map(|note| ("note", note.clone())));
     rows.extend(job.inputs.iter().map(|one| ("input", input(one))));
     rows.extend(job.straggler.iter().map(|slow| ("slow", straggler(slow))));
     for barred in &job.barred_nodes {
@@ -169,41 +170,12 @@ pub(crate) fn progress(progress: &Progress) -> String {
         progress.epochs
     );
     if progress.step > 0 {
-        // One that is not finite is told by the steps that are skipped.
-        let loss = progress.loss.map_or(f64::NAN, |loss| loss);
-        let _ = write!(line, ", loss {loss:.3}");
-        if let Some(share) = progress.accuracy {
-            let _ = write!(line, ", accuracy {}", percent_roughly(share));
-        }
-        let _ = write!(line, ", {}", rate(progress.images_per_second));
+        line.extend(step_results(progress).map(|one| format!(", {one}")));
     }
     if progress.skipped > 0 {
         let _ = write!(line, ", {} steps skipped", grouped(progress.skipped));
     }
     line
-}
-
-fn evaluation(evaluation: &Evaluation) -> String {
-    let own = |metrics: &BTreeMap<String, Option<f64>>| -> String {
-        let each = metrics.iter();
-        each.map(|(name, value)| format!(", {}", metric(name, *value)))
-            .collect()
-    };
-    let validation = match (evaluation.validation_accuracy, evaluation.validation_loss) {
-        (Some(share), _) => format!("; validation accuracy {}", percent(share)),
-        (None, Some(loss)) => format!("; validation loss {loss:.3}"),
-        (None, None) => String::new(),
-    } + &own(&evaluation.validation_metrics);
-    let accuracy = evaluation
-        .accuracy()
-        .map(|share| format!("accuracy {}, ", percent(share)));
-    format!(
-        "after step {}: {}loss {:.3}{}{validation}",
-        grouped(evaluation.step),
-        accuracy.unwrap_or_default(),
-        evaluation.loss,
-        own(&evaluation.metrics)
-    )
 }
 
 fn straggler(slow: &Straggler) -> String {

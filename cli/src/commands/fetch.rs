@@ -15,7 +15,7 @@ use convoy_cli::result_file;
 use convoy_cli::words::grouped;
 use convoy_client::JobsClient;
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
-use convoy_output::answer;
+use convoy_output::{answer, notice};
 use convoy_proto::v1;
 
 use super::block_on;
@@ -79,6 +79,12 @@ async fn fetched(jobs: &JobsClient, arguments: &FetchArguments) -> anyhow::Resul
         match download(jobs, &manifest(checkpoint)?, &places).await {
             Ok(slices) => {
                 let checkpoint = checkpoint.clone();
+                let note = convoy_status::Job::from(view.clone()).best_not_kept;
+                if let Some(note) = note.filter(|_| arguments.best) {
+                    notice(format_args!(
+                        "warning: this is only the best kept checkpoint: {note}"
+                    ));
+                }
                 return Ok(Fetched {
                     checkpoint,
                     slices,

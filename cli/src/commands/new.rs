@@ -270,6 +270,7 @@ momentum = 0.9
 
 [checkpoints]
 folder = "checkpoints"
+keep_best = 1   # the best epoch stays, beside the newest ones
 "#
     ))
 }

@@ -36,8 +36,10 @@ const COLUMNS: [Column<Line>; 12] = [
     Column::wide("LOSS", |line| {
         known(line.job.loss.map(|loss| format!("{loss:.3}")))
     }),
-    Column::wide("TEST ACC", |line| {
-        known(line.job.test_accuracy.map(percent))
+    Column::wide("TEST METRICS", |Line { job, .. }| {
+        let all = job.evaluation.as_ref().map(|one| one.test_text(usize::MAX));
+        // All that an older coordinator lists.
+        known(all.or(job.test_accuracy.map(percent)))
     }),
     Column::always("SPEED", |line| {
         let speed = line.job.images_per_second;
@@ -117,7 +119,12 @@ mod tests {
             epochs: Some(5),
             images_per_second: Some(2_104.4),
             loss: Some(0.41234),
-            test_accuracy: Some(0.9134),
+            evaluation: Some(v1::Evaluation {
+                samples: 10_000,
+                correct: 9_134,
+                loss: 0.25,
+                ..Default::default()
+            }),
             times: Some(v1::JobTimes {
                 submitted_unix_ms: Some(60_000),
                 started_unix_ms: Some(3_570_000),
@@ -150,7 +157,13 @@ mod tests {
     #[test]
     fn wide_line_tells_how_well_it_learns_and_for_how_long() {
         let lines = lines(vec![training()], true);
-        let words = ["2/5", "0.412", "91.34 %", "59 min", "30 s"];
+        let words = [
+            "2/5",
+            "0.412",
+            "accuracy 91.34 %, loss 0.2500",
+            "59 min",
+            "30 s",
+        ];
         for word in words {
             assert!(lines[1].contains(word), "{word} is not in {lines:#?}");
         }

@@ -25,7 +25,6 @@ mod spans;
 mod standstill;
 mod step_times;
 mod submission;
-mod transfer;
 mod watcher;
 
 use std::env::current_dir;

@@ -30,6 +30,7 @@ fn spec_is_written_for_a_folder_of_images_and_never_over_another() {
     assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
     assert!(ran.out.contains("2 classes: ants, bees"), "{}", ran.out);
     let written = fs::read(place.path().join("photos.toml")).unwrap();
+    assert!(String::from_utf8_lossy(&written).contains("\nkeep_best = 1 "));
     let ran = place.convoy(&["validate", "photos.toml", "--no-data"]);
     assert_eq!(ran.code, Some(0), "{}", ran.err);
     let ran = place.convoy(&["new", "photos"]);

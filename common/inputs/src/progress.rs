@@ -1,11 +1,11 @@
 //! How far long work on an input is, shared between the threads that do it and those that show it.
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use convoy_common::units::{duration, size};
+use convoy_common::ids::NodeId;
+pub use convoy_common::inputs::Status;
 
 use crate::InputError;
 
@@ -26,19 +26,7 @@ struct Stage {
     what: String,
     total_bytes: u64,
     began: Instant,
-}
-
-/// [`Progress`] at one moment. Displayed as `fetching the data: 1.2 GB of 4.0 GB, 25 s left`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    /// The stage, as a participle: "fetching the data".
-    pub what: String,
-    /// Within the stage.
-    pub done_bytes: u64,
-    /// 0 where that is not known.
-    pub total_bytes: u64,
-    /// At the mean rate of the stage.
-    pub left: Option<Duration>,
+    source: Option<NodeId>,
 }
 
 impl Progress {
@@ -48,8 +36,16 @@ impl Progress {
             what: what.into(),
             total_bytes,
             began: Instant::now(),
+            source: None,
         });
         self.done_bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// Names the node that the bytes of the current stage come from.
+    pub fn set_source(&self, source: Option<NodeId>) {
+        if let Some(stage) = &mut *self.stage() {
+            stage.source = source;
+        }
     }
 
     /// Ends the stage: there is nothing to show until the next.
@@ -118,23 +114,11 @@ impl Progress {
             done_bytes,
             total_bytes: stage.total_bytes,
             left,
+            source: stage.source.clone(),
         })
     }
 
     fn stage(&self) -> MutexGuard<'_, Option<Stage>> {
         self.stage.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)?;
-        match (self.done_bytes, self.total_bytes) {
-            (0, 0) => Ok(()),
-            (done, total) if done > total => write!(f, ": {}", size(done)),
-            (done, total) => write!(f, ": {} of {}", size(done), size(total)),
-        }?;
-        self.left
-            .map_or(Ok(()), |left| write!(f, ", {} left", duration(left)))
     }
 }

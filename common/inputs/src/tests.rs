@@ -258,6 +258,7 @@ fn status_shows_bytes_and_time_left() {
         done_bytes: 1_200_000_000,
         total_bytes: 4_000_000_000,
         left: Some(std::time::Duration::from_secs(25)),
+        source: None,
     };
     assert_eq!(
         status.to_string(),

@@ -106,8 +106,8 @@ pub struct InputReport {
 /// How far a node is with the inputs of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Staging {
-    /// For people: "fetching the data: 1.2 GB of 4.0 GB, 25 s left". Empty while it awaits a pin.
-    pub status: String,
+    /// None while it awaits a pin.
+    pub status: Option<super::Status>,
     /// Changes while the work gets on.
     pub moves: u64,
     /// What it asks to be committed.

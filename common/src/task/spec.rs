@@ -104,17 +104,10 @@ mod tests {
 
     #[test]
     fn lowest_error_rate_is_the_best() {
-        let best = Best::of(
-            &spec("best_by = 'age.mae'").training,
-            &["age.mae".to_owned()],
-            Some(&Task::default()),
-        );
-        assert_eq!(
-            best,
-            Ok(Best::Own {
-                metric: 0,
-                is: BestIs::Lowest
-            })
-        );
+        let names = crate::metrics::names(false, vec!["age.mae".to_owned()]);
+        for (key, name) in [("best_by = 'age.mae'", "age.mae"), ("seed = 1", "loss")] {
+            let best = Best::of(&spec(key).training, &names).unwrap();
+            assert_eq!((best.metric.as_str(), best.is), (name, BestIs::Lowest));
+        }
     }
 }

@@ -28,7 +28,12 @@ pub struct CurvePoint {
 
 impl From<v1::CurveReply> for Curve {
     fn from(curve: v1::CurveReply) -> Self {
-        let points = curve.points.into_iter().map(|point| CurvePoint {
+        // Without a rate, the worker had measured no step yet.
+        let points = curve
+            .points
+            .into_iter()
+            .filter(|point| point.images_per_second > 0.0);
+        let points = points.map(|point| CurvePoint {
             step: point.step,
             unix_ms: point.unix_ms,
             loss: Some(point.loss).filter(|loss| loss.is_finite()),

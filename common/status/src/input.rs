@@ -25,3 +25,38 @@ impl From<v1::InputView> for Input {
         }
     }
 }
+
+/// How far a node is with staging a job's inputs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Staging {
+    /// The first of the nodes that stage them.
+    pub node: String,
+    /// How many do.
+    pub nodes: u32,
+    /// The stage, as a participle.
+    #[schema(example = "fetching the data from node gpu-01")]
+    pub what: String,
+    /// The node that the bytes come from; null if they come from elsewhere.
+    pub source: Option<String>,
+    /// Within the stage.
+    pub done_bytes: u64,
+    /// Of the stage; null where that is not known.
+    pub total_bytes: Option<u64>,
+    /// At the mean rate of the stage; null until that is known.
+    pub left_ms: Option<u64>,
+}
+
+impl From<v1::StagingView> for Staging {
+    fn from(view: v1::StagingView) -> Self {
+        let status = view.status.unwrap_or_default();
+        Self {
+            node: view.node_id,
+            nodes: view.nodes,
+            what: status.what,
+            source: status.source_node_id,
+            done_bytes: status.done_bytes,
+            total_bytes: crate::unless_default(status.total_bytes),
+            left_ms: status.left_ms,
+        }
+    }
+}

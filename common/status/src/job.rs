@@ -6,7 +6,8 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::input::Input;
+use crate::evaluation::Evaluation;
+use crate::input::{Input, Staging};
 use crate::state::JobState;
 use crate::worker::{Straggler, Worker, straggler, workers};
 
@@ -42,6 +43,10 @@ pub struct Job {
     pub test_accuracy: Option<f64>,
     /// Newest last.
     pub evaluations: Vec<Evaluation>,
+    /// The step of the best of them, by `training.best_by` of the job's spec.
+    pub best_step: Option<u64>,
+    /// One sentence with the cure, where no checkpoint of that step is kept; null otherwise.
+    pub best_not_kept: Option<String>,
     /// What the newest evaluation made of single classes: the 100 with the lowest accuracy, the lowest first.
     pub classes: Vec<ClassResult>,
     /// Newest last.
@@ -51,6 +56,8 @@ pub struct Job {
     /// What it is bound to, once that is pinned.
     #[serde(default)]
     pub inputs: Vec<Input>,
+    /// Null unless a node stages its inputs.
+    pub staging: Option<Staging>,
     /// Nodes that the job does without, oldest first.
     pub barred_nodes: Vec<BarredNode>,
     /// Completed steps when it moved to other hardware: its bits are comparable only up to there. Null if it did not.
@@ -77,7 +84,7 @@ pub struct Progress {
     pub epoch: u32,
     /// Epochs of the whole job.
     pub epochs: u32,
-    /// Of the newest step that is known, over all workers; null where it is not finite.
+    /// Of the newest step that is known, over all workers; null where it is not finite or was not measured.
     pub loss: Option<f64>,
     /// Share of right answers in that step, from 0 to 1; null for a network that declares inputs or targets.
     pub accuracy: Option<f64>,
@@ -118,35 +125,6 @@ pub struct Goodput {
     pub rework_seconds: f64,
 }
 
-/// One evaluation over the whole test split.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct Evaluation {
-    /// Completed steps before it.
-    pub step: u64,
-    /// Samples looked at.
-    pub samples: u64,
-    /// Right answers; null for a network that declares inputs or targets.
-    pub correct: Option<u64>,
-    /// Mean per sample: cross-entropy, or the loss of such a network.
-    pub loss: f64,
-    /// Share of right answers over the validation split, from 0 to 1; null without one.
-    pub validation_accuracy: Option<f64>,
-    /// Mean cross-entropy per sample of the validation split; null without one.
-    pub validation_loss: Option<f64>,
-    /// Metrics that the network has of its own, by name; null where one is no number.
-    pub metrics: BTreeMap<String, Option<f64>>,
-    /// The same of the validation split; empty without one.
-    pub validation_metrics: BTreeMap<String, Option<f64>>,
-}
-
-impl Evaluation {
-    /// Share of right answers, from 0 to 1.
-    #[must_use]
-    pub fn accuracy(&self) -> Option<f64> {
-        Some(self.correct? as f64 / self.samples.max(1) as f64)
-    }
-}
-
 /// A checkpoint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Checkpoint {
@@ -168,7 +146,8 @@ pub struct Checkpoint {
     pub copies: Vec<Copy>,
     /// Whether the job ends with it.
     pub is_final: bool,
-    /// Whether it is the best of all that are kept, by `training.best_by` of the job's spec.
+    /// Whether it is the best of all that are kept, by `training.best_by` of the job's spec. The
+    /// job's `best_not_kept` says if there was a better one.
     pub is_best: bool,
 }
 
@@ -221,7 +200,10 @@ impl From<v1::JobView> for Job {
                 .and_then(Evaluation::accuracy),
             ..Checkpoint::from(manifest)
         });
-        let checkpoints = checkpoints.collect();
+        let checkpoints: Vec<Checkpoint> = checkpoints.collect();
+        let best = evaluations
+            .iter()
+            .find(|one| Some(one.step) == view.best_step);
         Self {
             job: view.job_id,
             name: view.name,
@@ -236,6 +218,9 @@ impl From<v1::JobView> for Job {
             progress: view.progress.map(Progress::from),
             goodput: view.goodput.map(Goodput::from),
             test_accuracy: evaluations.last().and_then(Evaluation::accuracy),
+            best_step: view.best_step,
+            best_not_kept: best.and_then(|best| not_kept(best, &checkpoints, state)),
+            staging: view.staging.map(Staging::from),
             evaluations,
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
             checkpoints,
@@ -253,6 +238,22 @@ impl From<v1::JobView> for Job {
             ended_unix_ms: times.ended_unix_ms,
         }
     }
+}
+
+/// Says so if the best evaluation has no checkpoint among those that there are.
+fn not_kept(best: &Evaluation, checkpoints: &[Checkpoint], state: JobState) -> Option<String> {
+    let (step, newest) = (best.step, checkpoints.last()?.step);
+    if checkpoints.iter().any(|one| one.step == step) {
+        return None;
+    }
+    let why = match step > newest && !state.is_over() {
+        true => "has no checkpoint yet",
+        false => "was not kept; checkpoints.keep_best = 1 with every_epochs = 1 keeps it",
+    };
+    let results = best.test_text(1);
+    Some(format!(
+        "the best model, after step {step} (test {results}), {why}"
+    ))
 }
 
 impl From<v1::ClassResult> for ClassResult {
@@ -298,33 +299,6 @@ impl From<v1::Goodput> for Goodput {
             recovery_seconds: goodput.recovery_seconds,
             waiting_seconds: goodput.waiting_seconds,
             rework_seconds: goodput.rework_seconds,
-        }
-    }
-}
-
-impl From<v1::Evaluation> for Evaluation {
-    fn from(evaluation: v1::Evaluation) -> Self {
-        let finite = |value: f64| Some(value).filter(|value| value.is_finite());
-        let metrics = evaluation.metrics;
-        let validated = metrics.iter().filter_map(|metric| {
-            let value = metric.validation?;
-            Some((metric.name.clone(), finite(value)))
-        });
-        Self {
-            validation_metrics: validated.collect(),
-            step: evaluation.step,
-            samples: evaluation.samples,
-            correct: (!evaluation.without_accuracy).then_some(evaluation.correct),
-            loss: evaluation.loss,
-            validation_accuracy: evaluation
-                .validation
-                .filter(|_| !evaluation.without_accuracy)
-                .map(|counts| counts.correct as f64 / counts.samples.max(1) as f64),
-            validation_loss: evaluation.validation.map(|counts| counts.loss),
-            metrics: metrics
-                .into_iter()
-                .map(|metric| (metric.name, finite(metric.value)))
-                .collect(),
         }
     }
 }
@@ -419,5 +393,43 @@ mod tests {
         });
         assert_eq!(checkpoint.bytes, 120);
         assert_eq!(checkpoint.weights_sha256, "0aff");
+    }
+
+    #[test]
+    fn detector_has_named_metrics_and_says_when_its_best_model_was_not_kept() {
+        let evaluation = |step, value| v1::Evaluation {
+            step,
+            loss: 0.5,
+            without_accuracy: true,
+            metrics: vec![v1::Metric {
+                name: "map".to_owned(),
+                value,
+                validation: None,
+            }],
+            ranking: Some(v1::Ranking {
+                metric: "map".to_owned(),
+                lowest_is_best: false,
+            }),
+            ..Default::default()
+        };
+        let job = |step| {
+            Job::from(v1::JobView {
+                evaluations: vec![evaluation(10, 0.294), evaluation(20, 0.235)],
+                checkpoints: vec![v1::Manifest {
+                    step,
+                    ..Default::default()
+                }],
+                best_step: Some(10),
+                ..Default::default()
+            })
+        };
+        assert_eq!(
+            job(10).evaluations[1].to_string(),
+            "map 0.2350, loss 0.5000"
+        );
+        assert_eq!((job(10).test_accuracy, job(10).best_not_kept), (None, None));
+        let note = job(20).best_not_kept.unwrap();
+        assert!(note.contains("step 10 (test map 0.2940), was not kept; checkpoints.keep_best"));
+        assert!(job(5).best_not_kept.unwrap().ends_with("no checkpoint yet"));
     }
 }

@@ -4,6 +4,8 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::evaluation::Evaluation;
+use crate::input::Staging;
 use crate::state::JobState;
 
 /// Some jobs, in the order of their submission.
@@ -52,6 +54,10 @@ pub struct JobSummary {
     pub loss: Option<f64>,
     /// Share of right answers in the newest evaluation, from 0 to 1.
     pub test_accuracy: Option<f64>,
+    /// The newest one; null also where a coordinator of an older build leads.
+    pub evaluation: Option<Evaluation>,
+    /// Null unless a node stages its inputs.
+    pub staging: Option<Staging>,
     /// When it was submitted.
     pub submitted_unix_ms: Option<u64>,
     /// When its first generation was formed.
@@ -91,6 +97,8 @@ impl From<v1::JobSummary> for JobSummary {
             images_per_second: job.images_per_second,
             loss: job.loss.filter(|loss| loss.is_finite()),
             test_accuracy: job.test_accuracy,
+            evaluation: job.evaluation.map(Evaluation::from),
+            staging: job.staging.map(Staging::from),
             submitted_unix_ms: times.submitted_unix_ms,
             started_unix_ms: times.started_unix_ms,
             ended_unix_ms: times.ended_unix_ms,

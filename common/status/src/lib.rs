@@ -7,6 +7,7 @@
 
 mod coordinators;
 mod curve;
+mod evaluation;
 mod event;
 mod history;
 mod input;
@@ -20,10 +21,11 @@ mod worker;
 
 pub use coordinators::{Cluster, Coordinator, Role, Standing};
 pub use curve::{Curve, CurvePoint};
+pub use evaluation::{Evaluation, Metric};
 pub use event::{Event, EventPage};
 pub use history::{Epoch, Generation, History};
-pub use input::Input;
-pub use job::{BarredNode, Checkpoint, Copy, Evaluation, Goodput, Job, Progress};
+pub use input::{Input, Staging};
+pub use job::{BarredNode, Checkpoint, Copy, Goodput, Job, Progress};
 pub use job_list::{JobPage, JobSummary};
 pub use log::LogPart;
 pub use node::{Device, Node, NodeLoad, NodePage, NodeState, Slot, WorkerLoad};

@@ -1,8 +1,11 @@
 //! Orders and reports about inputs, to and from the wire.
 
+use std::time::Duration;
+
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{
-    Digest, InputKind, InputOrders, InputReport, JobOrder, Pins, Repair, Source, Staging, Subject,
+    Digest, InputKind, InputOrders, InputReport, JobOrder, Pins, Repair, Source, Staging,
+    StagingView, Status, Subject,
 };
 use convoy_common::limits::{MAX_REPORTED_INPUTS, MAX_SLOTS};
 use convoy_common::spec::is_sha256;
@@ -106,7 +109,7 @@ pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMes
 pub fn report(report: &InputReport) -> v1::InputReport {
     let staging = report.staging.iter().map(|(job, staging)| v1::JobStaging {
         job_id: job.to_string(),
-        status: cut(staging.status.clone()),
+        status: staging.status.as_ref().map(status),
         moves: staging.moves,
         proposed: pins(&staging.proposed),
     });
@@ -119,6 +122,37 @@ pub fn report(report: &InputReport) -> v1::InputReport {
     }
 }
 
+fn status(status: &Status) -> v1::StagingStatus {
+    let ms = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    v1::StagingStatus {
+        what: cut(status.what.clone()),
+        done_bytes: status.done_bytes,
+        total_bytes: status.total_bytes,
+        left_ms: status.left.map(ms),
+        source_node_id: status.source.as_ref().map(ToString::to_string),
+    }
+}
+
+fn parse_status(wire: v1::StagingStatus) -> Status {
+    Status {
+        what: cut(wire.what),
+        done_bytes: wire.done_bytes,
+        total_bytes: wire.total_bytes,
+        left: wire.left_ms.map(Duration::from_millis),
+        source: wire.source_node_id.and_then(|id| id.try_into().ok()),
+    }
+}
+
+/// The wire form of a job's staging.
+#[must_use]
+pub fn staging(view: &StagingView) -> v1::StagingView {
+    v1::StagingView {
+        node_id: view.node.to_string(),
+        nodes: view.nodes,
+        status: Some(status(&view.status)),
+    }
+}
+
 /// Takes what is within the limits.
 ///
 /// # Errors
@@ -128,7 +162,7 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
     let jobs = report.staging.into_iter().take(MAX_SLOTS as usize + 1);
     let jobs = jobs.map(|job| {
         let staging = Staging {
-            status: cut(job.status),
+            status: job.status.map(parse_status),
             moves: job.moves,
             proposed: parse_pins(&job.proposed)?,
         };

@@ -6,6 +6,7 @@
 pub mod epoch;
 pub mod exit;
 pub mod inputs;
+pub mod metrics;
 pub mod owner;
 pub mod redirect;
 pub mod sources;

@@ -9,7 +9,7 @@ mod repair;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::inputs::{Digest, InputOrders, InputReport, Source};
+use convoy_common::inputs::{Digest, InputOrders, InputReport, Source, StagingView, Status};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::Moment;
 use convoy_state_machine::{Cluster, Command};
@@ -75,19 +75,25 @@ impl Inputs {
     }
 
     /// What `node` does for `job`, if it says so.
-    pub(super) fn status_on(&self, job: &JobId, node: &NodeId) -> Option<&str> {
-        let staging = self.stores.get(node)?.report.staging.get(job)?;
-        Some(staging.status.as_str()).filter(|status| !status.is_empty())
+    pub(super) fn status_on(&self, job: &JobId, node: &NodeId) -> Option<&Status> {
+        self.stores
+            .get(node)?
+            .report
+            .staging
+            .get(job)?
+            .status
+            .as_ref()
     }
 
-    /// What the nodes of `job` do for it, as part of a sentence.
-    pub(super) fn status(&self, job: &Job) -> Option<String> {
+    /// What the nodes of `job` do for it.
+    pub(super) fn status(&self, job: &Job) -> Option<StagingView> {
         let status = |node| Some((node, self.status_on(&job.id, node)?));
         let mut busy = nodes_of(job).into_iter().filter_map(status);
         let (node, status) = busy.next()?;
-        Some(match busy.count() {
-            0 => format!("node {node} is {status}"),
-            others => format!("node {node} is {status} (1 of {} such nodes)", others + 1),
+        Some(StagingView {
+            node: node.clone(),
+            status: status.clone(),
+            nodes: u32::try_from(busy.count() + 1).unwrap_or(u32::MAX),
         })
     }
 

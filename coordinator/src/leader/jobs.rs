@@ -242,7 +242,7 @@ impl LiveJob {
             evidence: &self.evidence,
             inputs: LiveInputs {
                 holders: Some(inputs.holders()),
-                staging: inputs.status(job).as_deref(),
+                staging: inputs.status(job).as_ref(),
             },
         })
     }

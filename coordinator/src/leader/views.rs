@@ -185,6 +185,11 @@ impl<L: Log> Leader<L> {
     pub(super) fn look_at<T>(&self, job: &Job, look: impl FnOnce(Live<'_>) -> T) -> T {
         let nothing = LiveJob::default();
         let live = self.jobs.get(&job.id).unwrap_or(&nothing);
-        live.look_at(job, &self.sessions, &self.inputs, look)
+        // No worker reports to a follower, and whoever asks one accepts an old step.
+        let logged = job.progress.as_ref().filter(|_| !self.leadership.leads());
+        live.look_at(job, &self.sessions, &self.inputs, |live| {
+            let progress = live.progress.or(logged);
+            look(Live { progress, ..live })
+        })
     }
 }

@@ -3,6 +3,7 @@
 
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
 use convoy_common::ledger::comparability;
+use convoy_common::metrics;
 use convoy_common::owner::JobOwner;
 
 use crate::cluster::Cluster;
@@ -125,11 +126,7 @@ pub fn outcome(job: &Job) -> String {
                 .last()
                 .filter(|last| last.step >= *checkpoint);
             let tested = last.map_or_else(String::new, |last| {
-                let Some(percent) = last.accuracy_percent() else {
-                    return format!("; test loss {:.4}", last.loss);
-                };
-                let (correct, samples) = (last.correct, last.samples);
-                format!("; test accuracy {percent:.2} % ({correct} of {samples})")
+                format!("; test {}", metrics::text(last.measured().test()))
             });
             let saved = job.last_checkpoint().map(Checkpoint::places);
             let saved = saved.map_or_else(String::new, |at| format!("; final checkpoint in {at}"));

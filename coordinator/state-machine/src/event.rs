@@ -122,6 +122,9 @@ pub enum Fact {
         epochs: u32,
         /// Right answers and samples of its last evaluation.
         tested: Option<(u64, u64)>,
+        /// Of that evaluation, as in [`Fact::Evaluated`].
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        metrics: Vec<(String, u64)>,
     },
     JobFailed {
         reason: String,
@@ -163,6 +166,10 @@ pub enum Fact {
         /// None for a network without an accuracy.
         correct: Option<u64>,
         samples: u64,
+        /// Its first metrics on the test split, with the bits of their values; from
+        /// [`ClusterVersion::PORTABLE`] on.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        metrics: Vec<(String, u64)>,
     },
     CheckpointSaved,
     NodeBarred {

@@ -103,6 +103,8 @@ pub const MAX_EVIDENCE: usize = 1_000;
 pub const MAX_EVENTS: usize = 10_000;
 /// The sentence of an event. Longer ones are cut.
 pub const MAX_EVENT_BYTES: usize = 300;
+/// Metrics of an evaluation that its event keeps: its sentence has no room for more long names.
+pub const MAX_EVENT_METRICS: usize = 4;
 
 /// Points of a job's curve: more than a picture shows.
 pub const MAX_CURVE_POINTS: usize = 240;

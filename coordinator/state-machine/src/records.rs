@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use convoy_common::best::Best;
 use convoy_common::goodput::Account;
 use convoy_common::ids::{
     Attempt, EpochIndex, Generation, NodeId, Position, Rank, ShardIndex, StepIndex, WorkerRef,
@@ -10,6 +11,8 @@ use convoy_common::ledger::EpochSums;
 use convoy_common::limits::{
     MAX_CLASS_NAME_BYTES, MAX_LISTED_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS,
 };
+use convoy_common::metrics::{Encoded, Metrics};
+pub use convoy_common::metrics::{EvaluationCounts, Metric};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -138,7 +141,7 @@ pub struct Progress {
     pub epochs: u32,
     /// Steps of the whole job.
     pub steps: u64,
-    /// Mean loss of the most recent reported step.
+    /// Mean loss of the most recent reported step, or [`convoy_common::metrics::NO_LOSS`].
     pub loss: f64,
     /// Training accuracy of the most recent reported step, 0 to 1; negative for a network that has none.
     pub accuracy: f64,
@@ -162,7 +165,7 @@ pub struct Progress {
     pub time: Option<Box<Account>>,
 }
 
-/// Exact counts of one evaluation over the whole test split.
+/// One evaluation over the whole test split, as it is logged. Views read [`Evaluation::measured`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Evaluation {
     /// Completed steps of the evaluated state.
@@ -188,18 +191,9 @@ pub struct Evaluation {
     /// The network declares inputs or targets: `correct` says nothing, and `loss` is its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_accuracy: bool,
-}
-
-/// A metric that a network has of its own.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Metric {
-    /// Its name.
-    pub name: String,
-    /// Of the test split.
-    pub value: f64,
-    /// Of the validation split, where there is one.
+    /// The metric that `score` is made of; none from older workers and below cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub validation: Option<f64>,
+    pub ranking: Option<Best>,
 }
 
 /// What an evaluation made of single classes.
@@ -238,17 +232,6 @@ pub struct ClassResult {
     pub confused: Option<(String, u64)>,
 }
 
-/// Exact counts over a split.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct EvaluationCounts {
-    /// Samples looked at.
-    pub samples: u64,
-    /// Samples that were classified correctly.
-    pub correct: u64,
-    /// Mean cross-entropy per sample.
-    pub loss: f64,
-}
-
 impl Evaluation {
     /// What the best state is chosen by: the higher, the better.
     #[must_use]
@@ -262,15 +245,33 @@ impl Evaluation {
     /// Cuts what is over the limits: the number of metrics, and the length of their names.
     pub(crate) fn cut(&mut self) {
         self.metrics.truncate(MAX_METRICS);
-        for metric in &mut self.metrics {
-            metric.name = cut(std::mem::take(&mut metric.name), MAX_METRIC_NAME_BYTES);
+        let names = self.metrics.iter_mut().map(|metric| &mut metric.name);
+        for name in names.chain(self.ranking.as_mut().map(|best| &mut best.metric)) {
+            *name = cut(std::mem::take(name), MAX_METRIC_NAME_BYTES);
         }
     }
 
-    /// Percentage of samples that were classified correctly; 0 without samples.
+    /// Without its step and epoch.
     #[must_use]
-    pub fn accuracy_percent(&self) -> Option<f64> {
-        (!self.without_accuracy).then(|| 100.0 * self.correct as f64 / self.samples.max(1) as f64)
+    pub fn encoded(&self) -> Encoded {
+        Encoded {
+            test: EvaluationCounts {
+                samples: self.samples,
+                correct: self.correct,
+                loss: self.loss,
+            },
+            validation: self.validation,
+            without_accuracy: self.without_accuracy,
+            metrics: self.metrics.clone(),
+            score: self.score,
+            ranking: self.ranking.clone(),
+        }
+    }
+
+    /// All of its metrics by name.
+    #[must_use]
+    pub fn measured(&self) -> Metrics {
+        self.encoded().into()
     }
 }
 

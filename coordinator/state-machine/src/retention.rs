@@ -74,6 +74,22 @@ pub fn best_checkpoint(
     best(&keys, evaluations, 1).next()
 }
 
+/// The step of the best evaluation, with or without a checkpoint. Of equally good ones it is that
+/// of [`best_checkpoint`].
+#[must_use]
+pub fn best_step(checkpoints: &[Checkpoint], evaluations: &[Evaluation]) -> Option<StepIndex> {
+    let kept = best_checkpoint(checkpoints, evaluations);
+    let best = evaluations
+        .iter()
+        .max_by_key(|one| (rank(one), Some(one.step) == kept));
+    best.map(|one| one.step)
+}
+
+/// Evaluations from before an upgrade of the cluster lack the validation split, and rank lowest.
+fn rank(evaluation: &Evaluation) -> (bool, u64) {
+    (evaluation.validation.is_some(), evaluation.decisive())
+}
+
 fn newest(complete: &[&CheckpointKey], count: u32) -> BTreeSet<StepIndex> {
     let steps = complete.iter().rev().map(|key| key.step);
     steps.take(count.max(1) as usize).collect()
@@ -99,9 +115,7 @@ fn best(
 ) -> impl Iterator<Item = StepIndex> {
     let evaluated = complete.iter().filter_map(|key| {
         let evaluation = evaluations.iter().find(|found| found.step == key.step)?;
-        // Evaluations from before an upgrade of the cluster lack the validation split.
-        let is_validated = evaluation.validation.is_some();
-        Some((is_validated, evaluation.decisive(), key.step))
+        Some((rank(evaluation), key.step))
     });
     let mut ranked: Vec<_> = evaluated.collect();
     ranked.sort_by_key(|rank| Reverse(*rank));

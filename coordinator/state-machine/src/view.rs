@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex, WorkerId};
+use convoy_common::inputs::StagingView;
+use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 
 use crate::actions::outcome;
 use crate::cause::Evidence;
@@ -67,6 +69,8 @@ pub struct JobView {
     pub warnings: Vec<String>,
     /// What it is bound to.
     pub inputs: Vec<InputView>,
+    /// While a node stages its inputs.
+    pub staging: Option<StagingView>,
 }
 
 /// What the leader knows about a job beyond the state.
@@ -99,7 +103,7 @@ pub struct Live<'a> {
 /// What `job` looks like from outside.
 #[must_use]
 pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
-    let progress = live.progress.or(job.progress.as_ref());
+    let progress = progress(job, live);
     let goodput = job.goodput(live.progress);
     let written = job
         .checkpoints
@@ -119,7 +123,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
             .iter()
             .map(|(id, worker)| worker_view(job, *id, worker, live))
             .collect(),
-        progress: progress.map(|progress| of_the_whole_job(job, progress, goodput.as_ref())),
+        progress: progress.map(|progress| of_the_whole_job(progress, goodput.as_ref())),
         goodput,
         evaluations: job.evaluations.clone(),
         classes: job
@@ -132,6 +136,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
         comparable_until: job.comparable_until(),
         warnings: warnings(job, live),
         inputs: live.inputs.views(job),
+        staging: live.inputs.staging_of(job),
     }
 }
 
@@ -149,23 +154,42 @@ fn warnings(job: &Job, live: Live<'_>) -> Vec<String> {
     live.unwritten.iter().flat_map(of_worker).collect()
 }
 
+/// How far the job is, without a value that was not measured at that step. None also while its
+/// members have not reported to this leader: they are past the step in the log.
+fn progress(job: &Job, live: Live<'_>) -> Option<Progress> {
+    let mut progress = live.progress.or(job.progress.as_ref())?.clone();
+    let (step, reached) = (progress.position.step, job.reached());
+    let restored = job.newest_restored();
+    let is_undone = restored.is_some_and(|point| progress.position.generation < point.number);
+    let trains = !job.phase.is_over() && job.members().any(|member| job.is_live(&member.worker));
+    if live.progress.is_none() && trains && !is_undone {
+        return None;
+    }
+    if is_undone {
+        let steps_per_epoch = (progress.steps / u64::from(progress.epochs.max(1))).max(1);
+        let epoch = reached.0.saturating_sub(1) / steps_per_epoch;
+        progress.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
+        progress.samples = (progress.samples / step.0.max(1)).saturating_mul(reached.0);
+        progress.position.step = reached;
+    }
+    // Older workers report zeros until their first step.
+    if is_undone || (progress.images_per_second == 0.0 && progress.loss == 0.0) {
+        (progress.loss, progress.accuracy) = (NO_LOSS, NO_ACCURACY);
+    }
+    // A finished job is behind its last epoch.
+    if job.state() == PhaseName::Finished {
+        progress.epoch = EpochIndex(job.epochs());
+    }
+    Some(progress)
+}
+
 /// Workers know the time since the job last went back to a checkpoint.
-fn of_the_whole_job(job: &Job, progress: &Progress, goodput: Option<&Goodput>) -> Progress {
-    let mut progress = progress.clone();
-    progress.epoch = epoch(job, &progress);
+fn of_the_whole_job(mut progress: Progress, goodput: Option<&Goodput>) -> Progress {
     if let Some(whole) = goodput {
         progress.step_seconds = whole.steps_seconds;
         progress.other_seconds = whole.evaluation_seconds + whole.checkpoints_seconds;
     }
     progress
-}
-
-/// The one that the job is in, from 0. A finished one is behind its last.
-fn epoch(job: &Job, progress: &Progress) -> EpochIndex {
-    match job.state() == PhaseName::Finished {
-        true => EpochIndex(job.epochs()),
-        false => progress.epoch,
-    }
 }
 
 fn reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
@@ -328,7 +352,11 @@ fn training_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
             }
         };
     }
-    match live.progress.or(job.progress.as_ref()) {
+    match &progress(job, live) {
+        None if job.progress.is_some() => format!(
+            "generation {generation} trains with {workers}: waits for a report of its step{}",
+            next_reason(cluster, job, live)
+        ),
         None => format!("generation {generation} begins with {workers}"),
         Some(progress) => {
             let Progress {

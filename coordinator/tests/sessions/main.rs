@@ -313,7 +313,12 @@ async fn a_job_goes_from_submission_to_finish() {
         "{}",
         view.reason
     );
-    assert_eq!(view.evaluations[0].correct, 3);
+    assert_eq!((view.evaluations[0].correct, view.best_step), (3, Some(2)));
+    let listed = support::get(coordinator.address(), "/v1/jobs").await.json();
+    assert_eq!(listed["jobs"][0]["evaluation"]["results"][1]["test"], 0.5);
+    let metrics = support::get(coordinator.address(), "/metrics").await.text;
+    let loss = r#"convoy_job_evaluation{job="talk-1",metric="loss",split="test"} 0.5"#;
+    assert!(metrics.contains(loss), "{metrics}");
     coordinator.shutdown().await;
 }
 

@@ -164,9 +164,8 @@ impl Inputs {
         jobs.retain(|_, work| work.strong_count() > 0);
         let staging = |(job, work): (&JobId, &Weak<JobWork>)| {
             let work = work.upgrade()?;
-            let status = work.progress.status();
             let staging = Staging {
-                status: status.map_or_else(String::new, |status| status.to_string()),
+                status: work.progress.status(),
                 moves: work.progress.moves(),
                 proposed: locked(&work.proposed).clone(),
             };

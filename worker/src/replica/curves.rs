@@ -8,11 +8,10 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use convoy_common::ids::{Generation, Phase, Position, Rank, StepIndex, WorkerRef};
+use convoy_common::metrics::{ACCURACY, Metric};
 use convoy_common::schedule::Schedule;
 use convoy_tensorboard::{Beginning, Scalars, Writer};
-use convoy_training::EvaluationCounts;
 
-use super::epoch_end::EpochEnd;
 use super::load::Loaded;
 use super::progress::Progress;
 
@@ -28,9 +27,6 @@ const OF_STEPS: [&str; 5] = [
     "generation",
 ];
 
-/// What each evaluation of a split gives; metrics of the network's own follow.
-const OF_EVALUATIONS: [&str; 2] = ["loss", "accuracy"];
-
 /// At its end a worker waits so long for the disk, and not for what it does not take until then.
 const FINISH_LIMIT: Duration = Duration::from_secs(1);
 
@@ -40,10 +36,9 @@ pub(super) struct Curves {
     me: WorkerRef,
     schedule: Schedule,
     total_steps: u64,
-    /// That the network has of its own.
+    /// All that an evaluation measures.
     metrics: Vec<String>,
     is_validated: bool,
-    has_accuracy: bool,
     /// Once this worker has come to rank 0.
     writer: Option<Writer>,
     /// What it writes to as long as it stays there.
@@ -63,9 +58,8 @@ impl Curves {
             me: me.clone(),
             schedule: Schedule::of_job(spec, course.steps_per_epoch),
             total_steps: course.total_steps(),
-            metrics: loaded.trainer.metric_names(),
+            metrics: loaded.metric_names.clone(),
             is_validated: loaded.splits.validation.is_some(),
-            has_accuracy: loaded.trainer.task().is_none(),
             writer: None,
             file: None,
             stepped: (0, Duration::ZERO),
@@ -120,14 +114,12 @@ impl Curves {
     }
 
     /// All members evaluated this step.
-    pub(super) fn evaluated(&self, end: &EpochEnd) {
-        let values = |counts: &EvaluationCounts| {
-            let accuracy = counts.correct as f64 / counts.samples.max(1) as f64;
-            [&[counts.loss, accuracy], counts.metrics.as_slice()].concat()
-        };
-        self.add(end.step, self.of_split("test"), &values(&end.counts));
-        if let Some(counts) = &end.validation {
-            self.add(end.step, self.of_split("validation"), &values(counts));
+    pub(super) fn evaluated(&self, step: StepIndex, metrics: &[Metric]) {
+        let test = Vec::from_iter(metrics.iter().map(|one| one.value));
+        self.add(step, self.of_split("test"), &test);
+        if self.is_validated {
+            let validation = Vec::from_iter(metrics.iter().filter_map(|one| one.validation));
+            self.add(step, self.of_split("validation"), &validation);
         }
         // One for a whole epoch: not to be lost with this process.
         self.rest();
@@ -151,13 +143,12 @@ impl Curves {
 
     /// What each evaluation of a split gives.
     fn of_split(&self, split: &str) -> impl Iterator<Item = Cow<'static, str>> {
-        let own = self.metrics.iter().map(String::as_str);
-        let names = OF_EVALUATIONS.into_iter().chain(own);
+        let names = self.metrics.iter();
         names.map(move |name| Cow::Owned(format!("{split}/{name}")))
     }
 
     fn has(&self, curve: &str) -> bool {
-        self.has_accuracy || !curve.ends_with("/accuracy")
+        curve != "train/accuracy" || self.metrics.iter().any(|name| name == ACCURACY)
     }
 
     fn add(
@@ -213,8 +204,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use convoy_common::ids::{EpochIndex, Incarnation, JobId, WorkerId};
-    use convoy_common::ledger::EpochSums;
+    use convoy_common::ids::{Incarnation, JobId, WorkerId};
     use convoy_common::schedule::Curve;
 
     use super::*;
@@ -235,7 +225,6 @@ mod tests {
             total_steps,
             metrics: Vec::new(),
             is_validated: false,
-            has_accuracy: true,
             writer: None,
             file: None,
             stepped: (0, Duration::ZERO),
@@ -309,21 +298,12 @@ mod tests {
         let mut curves = curves(folder.path(), 100);
         curves.metrics = vec!["f1".to_owned()];
         train(&mut curves, 1, 0, 0..1);
-        curves.evaluated(&EpochEnd {
-            step: StepIndex(1),
-            counts: EvaluationCounts {
-                samples: 4,
-                correct: 3,
-                loss: 0.5,
-                metrics: vec![0.25],
-            },
+        let metric = Metric {
+            name: "f1".to_owned(),
+            value: 0.25,
             validation: None,
-            sums: EpochSums {
-                epoch: EpochIndex(0),
-                samples: 4,
-                hash_sum: 0,
-            },
-        });
+        };
+        curves.evaluated(StepIndex(1), &[metric]);
         curves.finish();
         let file = fs::read_dir(folder.path()).unwrap().next().unwrap();
         let bytes = fs::read(file.unwrap().path()).unwrap();

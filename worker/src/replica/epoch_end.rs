@@ -2,6 +2,7 @@
 
 use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
+use convoy_common::metrics::{ACCURACY, LOSS, Metric};
 use convoy_training::EvaluationCounts;
 
 /// The evaluation at an epoch's end, and what the epoch took. Every member knows the newest, also from whom it has the state: whoever
@@ -20,6 +21,26 @@ impl EpochEnd {
     /// Of the split by which the best epoch is chosen.
     pub(crate) fn decisive(&self) -> &EvaluationCounts {
         self.validation.as_ref().unwrap_or(&self.counts)
+    }
+
+    /// Its metrics, for a network that measures these [`names`](convoy_common::metrics::names).
+    pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
+        let values = |counts: &EvaluationCounts| -> Vec<f64> {
+            let mut custom = counts.metrics.iter().copied();
+            let value = |name: &String| match name.as_str() {
+                ACCURACY => counts.correct as f64 / counts.samples.max(1) as f64,
+                LOSS => counts.loss,
+                _ => custom.next().unwrap_or(f64::NAN),
+            };
+            names.iter().map(value).collect()
+        };
+        let mut validation = self.validation.iter().flat_map(values);
+        let metric = |(name, value): (&String, f64)| Metric {
+            name: name.clone(),
+            value,
+            validation: validation.next(),
+        };
+        names.iter().zip(values(&self.counts)).map(metric).collect()
     }
 
     /// As many as [`EpochEnd::numbers`] gives.

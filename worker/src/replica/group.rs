@@ -272,6 +272,7 @@ impl Training {
         restore(checkpoint, trainer)?.map_err(|why| JoinError::Restore { step, why })?;
         let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
         self.agenda.restore(parent, step, samples, best);
+        self.progress.restored();
         self.digest = None;
         // The coordinators have the one until now.
         self.progress.time = Account::default();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use convoy_common::best::{Best, UnknownMetric};
 use convoy_common::course::Course;
 use convoy_common::ids::{StepIndex, WorkerRef};
+use convoy_common::metrics;
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
 use convoy_common::schedule::Schedule;
@@ -49,6 +50,8 @@ pub(crate) struct Loaded {
     pub(crate) course: Course,
     /// What decides which epoch is the best.
     pub(crate) best: Best,
+    /// All that an evaluation measures.
+    pub(crate) metric_names: Vec<String>,
     /// What the accounting of a complete epoch must come to.
     pub(crate) whole_epoch: Accounting,
     pub(crate) trainer: Trainer,
@@ -109,8 +112,10 @@ pub(crate) fn load(
         threads,
         "data and model are loaded"
     );
+    let metric_names = metrics::names(trainer.task().is_none(), trainer.metric_names());
     Ok(Loaded {
-        best: Best::of(&spec.training, &trainer.metric_names(), trainer.task())?,
+        best: Best::of(&spec.training, &metric_names)?,
+        metric_names,
         balanced: balanced(&spec, &splits)?,
         spec,
         me,

@@ -36,7 +36,9 @@ use std::time::Duration;
 
 use convoy_checkpoint::SliceRecord;
 use convoy_collective::{AbortHandle, Limits, RingListener};
+use convoy_common::best::Best;
 use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
+use convoy_common::metrics::Metric;
 use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_data::Fingerprint;
 use convoy_membership::Input;
@@ -49,7 +51,7 @@ pub(crate) use batches::{BATCHES_AHEAD_PER_SHARD, DATA_THREADS};
 pub(crate) use canary::NumericsClass;
 pub(crate) use classes::ClassResult;
 pub(crate) use comparisons::{ShardComputed, StateHeld};
-pub(crate) use epoch_end::EpochEnd;
+use epoch_end::EpochEnd;
 use folders::Folders;
 pub(crate) use group::Group;
 pub(crate) use liveness::{Liveness, LivenessSample};
@@ -122,12 +124,9 @@ pub(crate) struct Evaluated {
     /// That of who tells it.
     pub(crate) generation: Generation,
     pub(crate) end: EpochEnd,
-    /// Of the metrics that the network has of its own.
-    pub(crate) metric_names: Vec<String>,
-    /// Whether the network has a task, so that no right answers were counted.
-    pub(crate) without_accuracy: bool,
-    /// Where something else than right answers decides which epoch is the best: the higher, the better.
-    pub(crate) score: Option<u64>,
+    /// All that `end` measured.
+    pub(crate) metrics: Vec<Metric>,
+    pub(crate) ranking: Best,
     /// What it made of single classes; one member tells.
     pub(crate) classes: Vec<ClassResult>,
 }

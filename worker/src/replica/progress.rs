@@ -6,6 +6,7 @@ use std::time::Duration;
 use convoy_common::goodput::Account;
 use convoy_common::ids::{EpochIndex, Position};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
+use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use convoy_training::StepReport;
 
 use super::epoch_end::EpochEnd;
@@ -56,8 +57,15 @@ impl Progress {
         Self {
             epochs,
             total_steps,
+            loss: NO_LOSS,
+            accuracy: NO_ACCURACY,
             ..Self::default()
         }
+    }
+
+    /// The state comes from a checkpoint, which does not say what its last step measured.
+    pub(crate) fn restored(&mut self) {
+        (self.loss, self.accuracy) = (NO_LOSS, NO_ACCURACY);
     }
 
     /// A generation goes on from here, which may be before what this worker has seen.
@@ -85,7 +93,7 @@ impl Progress {
         self.reached(completed);
         self.epoch = epoch;
         self.loss = report.loss;
-        self.accuracy = report.correct.map_or(convoy_proto::NO_ACCURACY, |correct| {
+        self.accuracy = report.correct.map_or(NO_ACCURACY, |correct| {
             correct as f64 / report.samples.max(1) as f64
         });
         self.stepped_samples += report.samples;
@@ -193,6 +201,23 @@ mod tests {
             progress.begin(completed(step, step));
             assert_eq!(progress.epoch, EpochIndex(epoch), "after step {step}");
         }
+    }
+
+    #[test]
+    fn no_loss_is_reported_before_the_first_step_or_after_a_restore() {
+        let is_measured = |at: &Progress| at.loss.is_finite() || at.accuracy >= 0.0;
+        let mut progress = Progress::new(2, 20);
+        assert!(!is_measured(&progress));
+        progress.step(
+            completed(5, 5),
+            EpochIndex(0),
+            &report(false),
+            2,
+            HALF_A_SECOND,
+        );
+        assert!(is_measured(&progress));
+        progress.restored();
+        assert!(!is_measured(&progress));
     }
 
     #[test]

@@ -287,12 +287,15 @@ impl Training {
                 hash_sum,
             },
         };
-        let score = self.score(&end).unwrap_or(end.decisive().correct);
-        self.loaded.trainer.evaluated(score);
+        let metrics = end.metrics(&self.loaded.metric_names);
+        let score = self.loaded.best.score(&metrics);
+        self.loaded
+            .trainer
+            .evaluated(score.unwrap_or(end.decisive().correct));
         self.digest = None;
         self.agenda.evaluated(self.loaded.trainer.best_evaluation());
         self.progress.position = self.agenda.position();
-        self.curves.evaluated(&end);
+        self.curves.evaluated(end.step, &metrics);
         self.progress.epoch_end = Some(end.clone());
         teller.publish(&self.progress);
         teller.tell(self.told(end, classes));
@@ -302,18 +305,11 @@ impl Training {
     pub(super) fn told(&self, end: EpochEnd, classes: Vec<ClassResult>) -> Event {
         Event::Evaluated(Box::new(Evaluated {
             generation: self.agenda.position().generation,
-            score: self.score(&end),
+            metrics: end.metrics(&self.loaded.metric_names),
+            ranking: self.loaded.best.clone(),
             end,
-            without_accuracy: self.loaded.trainer.task().is_some(),
-            metric_names: self.loaded.trainer.metric_names(),
             classes,
         }))
-    }
-
-    /// See [`Best::score`](convoy_common::best::Best::score).
-    fn score(&self, end: &EpochEnd) -> Option<u64> {
-        let EvaluationCounts { loss, metrics, .. } = end.decisive();
-        self.loaded.best.score(*loss, metrics)
     }
 
     fn save(&mut self, due: Due, joined: &Joined, teller: &Teller) -> Result<(), SavingError> {

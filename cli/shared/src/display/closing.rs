@@ -7,6 +7,7 @@ use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{ContentArrangement, Table};
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
+use convoy_common::metrics::{self, ACCURACY, LOSS};
 use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 
 use crate::{goodput, words};
@@ -57,6 +58,10 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
     let path = |path: &PathBuf| words::path_from(folder, path);
     let best = summary.best_checkpoint.as_ref();
     let best = best.filter(|best| summary.checkpoint.as_ref() != Some(best));
+    let best_name = match summary.best_not_kept {
+        Some(_) => "best kept checkpoint",
+        None => "best checkpoint",
+    };
     // An audit's verdict says it too.
     let moved = summary
         .comparable_until_step
@@ -78,7 +83,6 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
                 .filter(|waits| *waits > 0)
                 .map(words::grouped),
         ),
-        ("test accuracy", summary.test_accuracy.map(words::percent)),
         ("test metrics", metrics(summary)),
         ("wall time", Some(words::duration(wall))),
         ("speed", summary.images_per_second.map(words::rate)),
@@ -91,7 +95,8 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         ("hardware", moved.filter(|_| summary.audit.is_none())),
         ("weights SHA-256", summary.weights_sha256.clone()),
         ("checkpoint", summary.checkpoint.as_ref().map(path)),
-        ("best checkpoint", best.map(path)),
+        (best_name, best.map(path)),
+        ("note", summary.best_not_kept.clone()),
         (
             "logs",
             Some(logs.join("\n")).filter(|logs| !logs.is_empty()),
@@ -102,11 +107,15 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         .collect()
 }
 
-/// `f1 0.8123, top5 0.9910`
+/// `accuracy 87.31 %, loss 0.3491, f1 0.8123`
 fn metrics(summary: &RunSummary) -> Option<String> {
-    let known = summary.metrics.iter();
-    let known = known.map(|(name, value)| words::metric(name, *value));
-    Some(known.collect::<Vec<_>>().join(", ")).filter(|all| !all.is_empty())
+    let counted = [(ACCURACY, summary.test_accuracy), (LOSS, summary.test_loss)];
+    let counted = counted
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)));
+    let custom = summary.metrics.iter();
+    let custom = custom.map(|(name, value)| (name.as_str(), value.unwrap_or(f64::NAN)));
+    Some(metrics::text(counted.chain(custom))).filter(|all| !all.is_empty())
 }
 
 fn epochs(summary: &RunSummary) -> String {
@@ -166,7 +175,7 @@ mod tests {
             },
             coordinator_waits: 0,
             test_accuracy: Some(0.8731),
-            test_loss: None,
+            test_loss: Some(0.25),
             metrics: [("f1".to_owned(), Some(0.81234))].into(),
             wall_seconds: 65.2,
             images_per_second: Some(5119.7),
@@ -182,6 +191,7 @@ mod tests {
             weights_sha256: None,
             checkpoint: None,
             best_checkpoint: None,
+            best_not_kept: None,
             logs: vec![
                 PathBuf::from("/jobs/ada/logs/worker-0.log"),
                 PathBuf::from("/jobs/ada/logs/worker-1.log"),
@@ -195,8 +205,7 @@ mod tests {
 │ epochs        ┆ 1                                            │
 │ steps         ┆ 1,404                                        │
 │ skipped steps ┆ 1,000: 400, 401, 402, 403, 404, ...          │
-│ test accuracy ┆ 87.31 %                                      │
-│ test metrics  ┆ f1 0.8123                                    │
+│ test metrics  ┆ accuracy 87.31 %, loss 0.2500, f1 0.8123     │
 │ wall time     ┆ 1 min 05 s                                   │
 │ speed         ┆ 5,120 images/s                               │
 │ goodput       ┆ 97.5 % of 1 min 00 s: steps 100.0 %          │

@@ -7,8 +7,9 @@ use convoy_checkpoint::MANIFEST_FILE;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
 use convoy_proto::v1;
+use convoy_status::Evaluation;
 
-use crate::words::{count, grouped, metric, one_line, path_from, percent, printable};
+use crate::words::{count, one_line, path_from, printable};
 
 /// Remembers what was told.
 #[derive(Debug)]
@@ -165,51 +166,8 @@ impl Narrator {
 }
 
 fn evaluation_line(evaluation: &v1::Evaluation) -> String {
-    let v1::Evaluation {
-        step,
-        samples,
-        correct,
-        loss,
-        validation,
-        metrics,
-        ..
-    } = evaluation;
-    let share = if *samples == 0 {
-        0.0
-    } else {
-        *correct as f64 / *samples as f64
-    };
-    let own = |value: fn(&v1::Metric) -> Option<f64>| -> String {
-        let known = metrics.iter().filter_map(|one| Some((one, value(one)?)));
-        known
-            .map(|(one, value)| format!(", {}", metric(&one.name, Some(value))))
-            .collect()
-    };
-    if evaluation.without_accuracy {
-        let validation = validation.map_or_else(String::new, |counts| {
-            format!(
-                "; validation loss {:.4}{}",
-                counts.loss,
-                own(|metric| metric.validation)
-            )
-        });
-        return format!(
-            "evaluation after step {step}: loss {loss:.4}{}{validation}",
-            own(|metric| Some(metric.value))
-        );
-    }
-    let validation = validation.map_or_else(String::new, |counts| {
-        let share = counts.correct as f64 / counts.samples.max(1) as f64;
-        let own = own(|metric| metric.validation);
-        format!("; validation accuracy {}{own}", percent(share))
-    });
-    format!(
-        "evaluation after step {step}: accuracy {} ({} of {}), loss {loss:.4}{}{validation}",
-        percent(share),
-        grouped(*correct),
-        grouped(*samples),
-        own(|metric| Some(metric.value)),
-    )
+    let evaluation = Evaluation::from(evaluation.clone());
+    format!("evaluation after step {}: {evaluation}", evaluation.step)
 }
 
 #[cfg(test)]
@@ -275,7 +233,7 @@ mod tests {
         assert_eq!(
             narrator.tell(&training),
             [
-                "evaluation after step 469: accuracy 87.31 % (8,731 of 10,000), loss 0.3491, top5 0.9877; validation accuracy 86.00 %, top5 0.9000",
+                "evaluation after step 469: accuracy 87.31 %, loss 0.3491, top5 0.9877; validation accuracy 86.00 %, loss 0.4000, top5 0.9000",
                 "checkpoint after step 469: /c/step-469/manifest.json",
             ]
         );

@@ -30,15 +30,19 @@ pub(crate) fn status(view: &v1::JobView) -> Option<String> {
     match view.state() {
         // As "generation 3 lost worker 0; waits for ...".
         v1::JobState::Waiting if view.generation > 0 => Some(format!("waiting: {}", reason())),
-        // The reason goes on: "waits for ...", "forms generation ...".
-        // What a node does to its inputs is a sentence of its own.
-        v1::JobState::Waiting | v1::JobState::Forming if view.reason.starts_with("node ") => {
+        // With staging, the reason begins with a sentence of its own.
+        v1::JobState::Waiting | v1::JobState::Forming if view.staging.is_some() => {
             Some(reason().to_owned())
         }
+        // The reason goes on: "waits for ...", "forms generation ...".
         v1::JobState::Waiting | v1::JobState::Forming => Some(format!("the job {}", reason())),
         // As "paused after step 600: ...".
         v1::JobState::Paused => Some(format!("the job is {}", reason())),
-        v1::JobState::Training => view.progress.as_ref().map(line),
+        v1::JobState::Training => Some(
+            view.progress
+                .as_ref()
+                .map_or_else(|| reason().to_owned(), line),
+        ),
         v1::JobState::Unspecified
         | v1::JobState::Finished
         | v1::JobState::Failed
@@ -56,14 +60,7 @@ fn line(progress: &v1::Progress) -> String {
         format!("step {steps}/{of}"),
     ];
     if steps > 0 {
-        parts.push(format!("loss {:.3}", progress.loss));
-        if progress.accuracy >= 0.0 {
-            parts.push(format!(
-                "accuracy {}",
-                words::percent_roughly(progress.accuracy)
-            ));
-        }
-        parts.push(words::rate(progress.images_per_second));
+        parts.extend(step_results(&progress.clone().into()));
     }
     if let Some(left) = time_left(progress) {
         parts.push(format!("{} left", words::duration(left)));
@@ -75,6 +72,18 @@ fn line(progress: &v1::Progress) -> String {
         ));
     }
     parts.join("  ")
+}
+
+/// Loss, accuracy and speed of the newest step, each only if it was measured. A loss that is not
+/// finite shows in the skipped steps.
+pub fn step_results(progress: &convoy_status::Progress) -> impl Iterator<Item = String> + use<> {
+    let loss = progress.loss.map(|loss| format!("loss {loss:.3}"));
+    let accuracy = progress.accuracy.map(words::percent_roughly);
+    let accuracy = accuracy.map(|share| format!("accuracy {share}"));
+    let rate = Some(progress.images_per_second).filter(|rate| *rate > 0.0);
+    [loss, accuracy, rate.map(words::rate)]
+        .into_iter()
+        .flatten()
 }
 
 /// The rest at the pace so far, evaluation and checkpoints included.
@@ -141,6 +150,17 @@ mod tests {
         let text = line(&progress(2345));
         assert!(text.starts_with("epoch 5/5  step 2345/2345"), "{text}");
         assert!(text.ends_with("0.0 s left"), "{text}");
+    }
+
+    #[test]
+    fn what_was_not_measured_is_left_out() {
+        let restored = v1::Progress {
+            loss: convoy_common::metrics::NO_LOSS,
+            accuracy: convoy_common::metrics::NO_ACCURACY,
+            images_per_second: 0.0,
+            ..progress(600)
+        };
+        assert_eq!(line(&restored), "epoch 2/5  step 600/2345  1 min 09 s left");
     }
 
     #[test]

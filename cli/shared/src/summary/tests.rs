@@ -97,6 +97,7 @@ fn finished_run_is_summarised_from_its_last_view() {
             "/checkpoints/fashion-1/step-00000938/manifest.json",
         )),
         best_checkpoint: None,
+        best_not_kept: None,
         logs: vec![
             PathBuf::from("/logs/worker-0.log"),
             PathBuf::from("/logs/worker-1.log"),

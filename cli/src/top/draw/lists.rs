@@ -75,6 +75,7 @@ pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
             format!("{}/{}", job.workers_live, job.workers_wanted),
             known(step),
             known(since.map(|since| age(since, top.now_unix_ms))),
+            known(job.evaluation.as_ref().map(|one| one.test_text(1))),
             one_line(&job.reason),
         ];
         Row::new(cells).style(match job.state {
@@ -88,15 +89,18 @@ pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
     // As wide as the last step will be, so that nothing moves meanwhile.
     let all_steps = top.jobs.all().iter().filter_map(|job| job.steps);
     let step = 2 * grouped(all_steps.max().unwrap_or(10)).len() as u16 + 1;
+    let evaluations = top.jobs.all().iter().flat_map(|job| &job.evaluation);
+    let test = evaluations.map(|one| one.test_text(1).chars().count());
     let widths = [
         name(names),
         length(8),
         length(7),
         length(step),
         length(7),
+        length(test.max().unwrap_or(0).clamp(4, 24) as u16),
         REST,
     ];
-    let header = ["JOB", "STATE", "WORKERS", "STEP", "AGE", "REASON"];
+    let header = ["JOB", "STATE", "WORKERS", "STEP", "AGE", "TEST", "REASON"];
     let table = Table::new(rows.collect::<Vec<_>>(), widths).header(Row::new(header));
     render(
         table,

@@ -12,8 +12,6 @@ use convoy_proto::v1::links::Condition;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use serde::Serialize;
 
-use super::transfer::Transfer;
-
 /// The cluster when a fault is due.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Known {
@@ -227,8 +225,8 @@ fn nodes(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<NodeId>, Str
                     .clone(),
             ]
         }
-        Target::Source => vec![Transfer::observed(&known.job)?.source.to_owned()],
-        Target::Receiver => vec![Transfer::observed(&known.job)?.receiver.to_owned()],
+        Target::Source => vec![transfer(&known.job)?.0],
+        Target::Receiver => vec![transfer(&known.job)?.1],
         Target::Worker
         | Target::Newcomer
         | Target::AllWorkers
@@ -349,6 +347,14 @@ impl fmt::Display for Subject {
             Self::Coordinator(id) => write!(f, "coordinator {id}"),
         }
     }
+}
+
+/// The source and the receiver of an input that one node fetches from another.
+fn transfer(job: &v1::JobView) -> Result<(String, String), String> {
+    let staging = job.staging.clone();
+    let nodes = staging.and_then(|one| Some((one.status?.source_node_id?, one.node_id)));
+    let none = "no node was seen fetching an input; job.upload and slow links make a transfer last";
+    nodes.ok_or_else(|| none.to_owned())
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use super::super::{Balance, BestIs, Freeze, JobSpec, LossName, TrainingSpec};
 use super::path;
-use crate::best;
 use crate::document::Finding;
+use crate::metrics::{ACCURACY, LOSS};
 
 pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
     let spec = &job.training;
@@ -37,7 +37,7 @@ pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
 /// Names of metrics are only known once the file is open.
 fn best_by(job: &JobSpec) -> Option<Finding> {
     let name = job.training.best_by.as_deref()?;
-    (job.model.file.is_none() && name != best::ACCURACY && name != best::LOSS).then(|| {
+    (job.model.file.is_none() && name != ACCURACY && name != LOSS).then(|| {
         let reason = "built-in networks have no such metric";
         Finding::value(path("training.best_by"), reason).note(
             "set \"accuracy\" or \"loss\", or give a network of your own a function metrics()",
@@ -46,8 +46,8 @@ fn best_by(job: &JobSpec) -> Option<Finding> {
 }
 
 fn best_is(spec: &TrainingSpec) -> Option<Finding> {
-    let name = spec.best_by.as_deref().unwrap_or(best::ACCURACY);
-    (spec.best_is == BestIs::Lowest && name == best::ACCURACY).then(|| {
+    let name = spec.best_by.as_deref().unwrap_or(ACCURACY);
+    (spec.best_is == BestIs::Lowest && name == ACCURACY).then(|| {
         let reason = "the highest accuracy is the best";
         Finding::value(path("training.best_is"), reason)
             .note("leave the key out, or name a metric of the network in training.best_by")

@@ -36,14 +36,12 @@ fn metric_is_found_by_its_name_or_the_known_ones_are_named() {
         best_is: BestIs::Lowest,
         ..valid().training
     };
-    let names = ["top5", "error"].map(str::to_owned);
-    let own = Best::Own {
-        metric: 1,
-        is: BestIs::Lowest,
-    };
-    assert_eq!(Best::of(&spec("error"), &names, None), Ok(own));
-    assert_eq!(Best::of(&spec("loss"), &names, None), Ok(Best::Loss));
-    let refused = Best::of(&spec("f1"), &names, None).unwrap_err().to_string();
+    let names = crate::metrics::names(true, vec!["top5".to_owned(), "error".to_owned()]);
+    for name in ["error", "loss"] {
+        let best = Best::of(&spec(name), &names).unwrap();
+        assert_eq!((best.metric.as_str(), best.is), (name, BestIs::Lowest));
+    }
+    let refused = Best::of(&spec("f1"), &names).unwrap_err().to_string();
     let expected = "no metric \"f1\"; set one of [\"accuracy\", \"loss\", \"top5\", \"error\"]";
     assert!(refused.contains(expected), "{refused}");
 }

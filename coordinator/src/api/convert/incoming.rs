@@ -10,8 +10,8 @@ use convoy_state_machine::command::{AgentRef, Origin};
 use convoy_state_machine::membership::WorkerState;
 use convoy_state_machine::node::{NodeOffer, Withheld};
 use convoy_state_machine::records::{
-    CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, EvaluationCounts, Metric,
-    Progress, Slice, SliceReport,
+    CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress, Slice,
+    SliceReport,
 };
 use convoy_state_machine::spec::StoredSpec;
 use convoy_wire::{self as words, MalformedMessage};
@@ -314,28 +314,19 @@ fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
 }
 
 fn evaluation(wire: v1::Evaluation) -> Evaluation {
+    let (step, epoch) = (wire.step, wire.epoch.as_ref().map(words::parse_epoch));
+    let encoded = words::metrics::parse_evaluation(wire);
     Evaluation {
-        step: StepIndex(wire.step),
-        samples: wire.samples,
-        correct: wire.correct,
-        loss: wire.loss,
-        epoch: wire.epoch.as_ref().map(words::parse_epoch),
-        validation: wire.validation.map(|counts| EvaluationCounts {
-            samples: counts.samples,
-            correct: counts.correct,
-            loss: counts.loss,
-        }),
-        metrics: wire.metrics.into_iter().map(metric).collect(),
-        score: wire.score,
-        without_accuracy: wire.without_accuracy,
-    }
-}
-
-fn metric(wire: v1::Metric) -> Metric {
-    Metric {
-        name: wire.name,
-        value: wire.value,
-        validation: wire.validation,
+        step: StepIndex(step),
+        samples: encoded.test.samples,
+        correct: encoded.test.correct,
+        loss: encoded.test.loss,
+        epoch,
+        validation: encoded.validation,
+        metrics: encoded.metrics,
+        score: encoded.score,
+        without_accuracy: encoded.without_accuracy,
+        ranking: encoded.ranking,
     }
 }
 

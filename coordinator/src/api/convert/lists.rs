@@ -1,5 +1,6 @@
 //! Lists of jobs and nodes.
 
+use convoy_common::metrics::ACCURACY;
 use convoy_proto::v1;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::view::{JobSummary, SlotUse};
@@ -72,6 +73,7 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
 }
 
 fn job_summary(job: JobSummary) -> v1::JobSummary {
+    let newest = job.evaluation.as_ref();
     v1::JobSummary {
         job_id: job.id.to_string(),
         number: job.number,
@@ -89,7 +91,9 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         images_per_second: job.images_per_second,
         times: Some(times(job.times)),
         loss: job.loss,
-        test_accuracy: job.test_percent.map(|percent| percent / 100.0),
+        test_accuracy: newest.and_then(|one| one.measured().get(ACCURACY)),
+        evaluation: newest.map(super::outgoing::evaluation),
+        staging: job.staging.as_ref().map(convoy_wire::inputs::staging),
     }
 }
 

@@ -9,9 +9,9 @@ use convoy_state_machine::Refusal;
 use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::membership::{Plan, Start, Succession};
 use convoy_state_machine::records::{
-    Checkpoint, ClassResult, Evaluation, Holder, Member, Metric, Progress, Slice,
+    Checkpoint, ClassResult, Evaluation, Holder, Member, Progress, Slice,
 };
-use convoy_state_machine::retention::best_checkpoint;
+use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{WorkerStage, WorkerView};
 use convoy_wire as words;
 use convoy_wire::redirect::Redirect;
@@ -272,6 +272,8 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         data_shards: view.data_shards,
         warnings: view.warnings.clone(),
         inputs: view.inputs.iter().map(inputs::view).collect(),
+        best_step: best_step(&view.checkpoints, &view.evaluations).map(|step| step.0),
+        staging: view.staging.as_ref().map(words::inputs::staging),
         classes: view.classes.iter().map(class_result).collect(),
     }
 }
@@ -346,32 +348,12 @@ fn worker_view(worker: &WorkerView) -> v1::WorkerView {
     }
 }
 
-fn evaluation(evaluation: &Evaluation) -> v1::Evaluation {
+pub(super) fn evaluation(evaluation: &Evaluation) -> v1::Evaluation {
+    let sums = evaluation.epoch.as_ref();
     v1::Evaluation {
         step: evaluation.step.0,
-        samples: evaluation.samples,
-        correct: evaluation.correct,
-        loss: evaluation.loss,
-        epoch: evaluation
-            .epoch
-            .as_ref()
-            .map(|sums| words::epoch(evaluation.step, sums)),
-        validation: evaluation.validation.map(|counts| v1::EvaluationCounts {
-            samples: counts.samples,
-            correct: counts.correct,
-            loss: counts.loss,
-        }),
-        metrics: evaluation.metrics.iter().map(metric).collect(),
-        score: evaluation.score,
-        without_accuracy: evaluation.without_accuracy,
-    }
-}
-
-fn metric(metric: &Metric) -> v1::Metric {
-    v1::Metric {
-        name: metric.name.clone(),
-        value: metric.value,
-        validation: metric.validation,
+        epoch: sums.map(|sums| words::epoch(evaluation.step, sums)),
+        ..words::metrics::evaluation(evaluation.encoded())
     }
 }
 

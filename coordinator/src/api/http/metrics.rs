@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use convoy_common::metrics::ACCURACY;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_server::Coordinators;
 use convoy_state_machine::job::Endings;
@@ -131,13 +132,13 @@ async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
 
 async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
     let by_state = Family::<Labels, Whole>::default();
-    let (training, accuracy) = (OfJobs::default(), Accuracy::default());
+    let (training, evaluations) = (OfJobs::default(), Evaluations::default());
     let mut after = None;
     loop {
         let page = page(api, Selection::Open, after).await?;
         after = page.lines.last().map(|last| last.number);
         for line in page.lines {
-            accuracy.add(&line);
+            evaluations.add(&line);
             let state = JobState::from(convert::job_state(line.phase));
             by_state
                 .get_or_create(&vec![("state", state.to_string())])
@@ -158,9 +159,9 @@ async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
     let over = page(api, Selection::Over, None).await?.lines;
     over.iter()
         .filter(|job| has_just_ended(job))
-        .for_each(|job| accuracy.add(job));
+        .for_each(|job| evaluations.add(job));
     registry.register("jobs", "Jobs that are not over, by state", by_state);
-    accuracy.register(registry);
+    evaluations.register(registry);
     training.register(registry);
     Ok(())
 }
@@ -212,21 +213,43 @@ async fn endings(registry: &mut Registry, api: &Api) -> Result<(), Status> {
     Ok(())
 }
 
-/// Of each job that was evaluated.
+/// The newest evaluation of each job.
 #[derive(Default)]
-struct Accuracy(Family<Labels, Real>);
+struct Evaluations {
+    metrics: Family<Labels, Real>,
+    accuracy: Family<Labels, Real>,
+}
 
-impl Accuracy {
+impl Evaluations {
     fn add(&self, job: &JobSummary) {
-        if let Some(percent) = job.test_percent {
-            let labels = vec![("job", job.id.to_string())];
-            self.0.get_or_create(&labels).set(percent / 100.0);
+        let id = ("job", job.id.to_string());
+        for metric in job.evaluation.iter().flat_map(|one| one.measured().all) {
+            if metric.name == ACCURACY {
+                self.accuracy
+                    .get_or_create(&vec![id.clone()])
+                    .set(metric.value);
+            }
+            for (split, value) in [
+                ("test", Some(metric.value)),
+                ("validation", metric.validation),
+            ] {
+                if let Some(value) = value {
+                    let labels = vec![
+                        id.clone(),
+                        ("metric", metric.name.clone()),
+                        ("split", split.to_owned()),
+                    ];
+                    self.metrics.get_or_create(&labels).set(value);
+                }
+            }
         }
     }
 
     fn register(self, registry: &mut Registry) {
+        let help = "Each metric of the newest evaluation, by split";
+        registry.register("job_evaluation", help, self.metrics);
         let help = "Share of right answers in the newest evaluation";
-        registry.register("job_test_accuracy_ratio", help, self.0);
+        registry.register("job_test_accuracy_ratio", help, self.accuracy);
     }
 }
 
@@ -265,9 +288,11 @@ impl OfJobs {
             self.loss
                 .get_or_create(&labels)
                 .set(progress.loss.unwrap_or(f64::NAN));
-            self.images
-                .get_or_create(&labels)
-                .set(progress.images_per_second);
+            if progress.images_per_second > 0.0 {
+                self.images
+                    .get_or_create(&labels)
+                    .set(progress.images_per_second);
+            }
         }
         for (worker, shard_ms) in members.filter_map(|one| Some((one.worker, one.shard_ms?))) {
             let labels = vec![("job", job.job.clone()), ("worker", worker.to_string())];

@@ -60,6 +60,9 @@ impl Results {
             evaluation.score = None;
             evaluation.without_accuracy = false;
         }
+        if cx.cluster.version() < ClusterVersion::PORTABLE {
+            evaluation.ranking = None;
+        }
         if cx.job.evaluations.contains(&evaluation) {
             return;
         }

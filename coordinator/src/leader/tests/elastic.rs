@@ -388,6 +388,7 @@ fn evaluation_counts_also_when_whoever_reported_it_first_is_gone() {
         metrics: Vec::new(),
         score: None,
         without_accuracy: false,
+        ranking: None,
     };
     scene.report(
         0,

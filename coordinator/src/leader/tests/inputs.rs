@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::Phase;
-use convoy_common::inputs::{Digest, InputKind, InputOrders, InputReport, Pins, Staging, Step};
+use convoy_common::inputs::{
+    Digest, InputKind, InputOrders, InputReport, Pins, Staging, Status, Step,
+};
 use convoy_state_machine::job::JobPhase;
 
-use super::scene::{Scene, job_id, position, progress};
+use super::scene::{Scene, job_id, node, position, progress};
 use crate::command_log::InMemoryLog;
 use crate::config::{Timings, ms};
 use crate::leader::{AgentDirective, AgentReport, WorkerReport};
@@ -15,7 +17,13 @@ const STATUS: &str = "fetching the data from node n2: 1.2 GB of 4.0 GB, 25 s lef
 
 fn stages(scene: &mut Scene<InMemoryLog>, moves: u64, proposed: Pins) {
     let staging = Staging {
-        status: STATUS.to_owned(),
+        status: Some(Status {
+            what: "fetching the data from node n2".to_owned(),
+            done_bytes: 1_200_000_000,
+            total_bytes: 4_000_000_000,
+            left: Some(std::time::Duration::from_secs(25)),
+            source: Some(node("n2")),
+        }),
         moves,
         proposed,
     };
@@ -51,6 +59,18 @@ fn transfer_may_take_any_time_while_it_moves_and_fails_the_job_with_its_status_w
         scene
             .reason()
             .starts_with(&format!("node n1 is {STATUS}; "))
+    );
+    let staging = scene
+        .watch()
+        .unwrap()
+        .borrow()
+        .view
+        .staging
+        .clone()
+        .unwrap();
+    assert_eq!(
+        (staging.node, staging.status.source),
+        (node("n1"), Some(node("n2")))
     );
     stages(&mut scene, 4, Pins::new());
     scene.pass_ms(attach_ms() / 2 + 5_000, &[]);

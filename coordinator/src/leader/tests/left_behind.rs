@@ -22,6 +22,7 @@ fn evaluated(scene: &mut Scene<InMemoryLog>, generation: u64, step: u64) -> usiz
         metrics: Vec::new(),
         score: None,
         without_accuracy: false,
+        ranking: None,
     };
     let report = WorkerReport::Evaluated {
         generation: Generation(generation),

@@ -536,6 +536,7 @@ impl<L: Log> Scene<L> {
                 metrics: Vec::new(),
                 score: None,
                 without_accuracy: false,
+                ranking: None,
             };
             self.report(
                 rank,

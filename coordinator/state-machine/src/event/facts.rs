@@ -1,13 +1,14 @@
 //! What a command that was carried out amounts to, as an event.
 
 use convoy_common::ids::{Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
+use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
 use super::{About, Fact};
 use crate::Cluster;
 use crate::command::{Command, Fence, Outcome};
 use crate::job::{JobPhase, Obituary};
-use crate::limits::MAX_EVENT_BYTES;
-use crate::records::Checkpoint;
+use crate::limits::{MAX_EVENT_BYTES, MAX_EVENT_METRICS};
+use crate::records::{Checkpoint, Evaluation};
 use crate::text::cut;
 use crate::version::ClusterVersion;
 
@@ -134,6 +135,7 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             let fact = Fact::Evaluated {
                 correct: (!evaluation.without_accuracy).then_some(evaluation.correct),
                 samples: evaluation.samples,
+                metrics: metrics(cluster, Some(evaluation)),
             };
             (fact, About::job(&by.worker.job).at(evaluation.step))
         }
@@ -234,6 +236,15 @@ impl About {
     }
 }
 
+fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {
+    let evaluation = evaluation.filter(|_| cluster.version() >= ClusterVersion::PORTABLE);
+    let all = evaluation.into_iter().flat_map(|one| one.measured().all);
+    let first = all.take(MAX_EVENT_METRICS);
+    first
+        .map(|one| (cut(one.name, MAX_METRIC_NAME_BYTES), one.value.to_bits()))
+        .collect()
+}
+
 fn over(cluster: &Cluster, id: &JobId) -> Option<Found> {
     let job = cluster.job(id)?;
     let fact = match &job.phase {
@@ -245,6 +256,7 @@ fn over(cluster: &Cluster, id: &JobId) -> Option<Found> {
                 .last()
                 .filter(|last| !last.without_accuracy)
                 .map(|last| (last.correct, last.samples)),
+            metrics: metrics(cluster, job.evaluations.last()),
         },
         JobPhase::Failed { reason } => Fact::JobFailed {
             reason: line(reason),

@@ -25,11 +25,14 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::JobRestored { reason } => {
             format!("job {job} goes back to the checkpoint of step {step}: {reason}")
         }
-        Fact::JobFinished { epochs, tested } => {
+        Fact::JobFinished {
+            epochs,
+            tested,
+            metrics,
+        } => {
             let epochs = count(*epochs, "epoch");
-            let tested = tested.map_or_else(String::new, |(correct, samples)| {
-                format!(", test accuracy {}", percent(correct, samples))
-            });
+            let tested =
+                results(metrics, *tested).map_or_else(String::new, |all| format!(", {all}"));
             format!("job {job} finished after {epochs}{tested}")
         }
         Fact::JobFailed { reason } => format!("job {job} failed: {reason}"),
@@ -76,13 +79,16 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::GenerationStarted { .. } => {
             format!("generation {generation} trains from step {step}")
         }
-        Fact::Evaluated { correct: None, .. } => format!("evaluated after step {step}"),
         Fact::Evaluated {
-            correct: Some(correct),
+            correct,
             samples,
+            metrics,
         } => {
-            let accuracy = percent(*correct, *samples);
-            format!("test accuracy {accuracy} after step {step}")
+            let results = results(metrics, correct.zip(Some(*samples)));
+            format!(
+                "{} after step {step}",
+                results.as_deref().unwrap_or("evaluated")
+            )
         }
         Fact::CheckpointSaved => format!("checkpoint of step {step} saved"),
         Fact::NodeBarred { reason } => format!("job {job} avoids node {node}: {reason}"),
@@ -122,6 +128,15 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
     }
 }
 
-fn percent(correct: u64, samples: u64) -> String {
-    format!("{:.2} %", 100.0 * correct as f64 / samples.max(1) as f64)
+/// Events of older cluster versions have no metrics, and at most the counts of an accuracy.
+fn results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Option<String> {
+    if metrics.is_empty() {
+        let (correct, samples) = counts?;
+        let percent = 100.0 * correct as f64 / samples.max(1) as f64;
+        return Some(format!("test accuracy {percent:.2} %"));
+    }
+    let values = metrics
+        .iter()
+        .map(|(name, bits)| (name.as_str(), f64::from_bits(*bits)));
+    Some(format!("test {}", convoy_common::metrics::text(values)))
 }

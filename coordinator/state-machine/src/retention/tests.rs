@@ -89,6 +89,9 @@ fn best_on_the_test_split_are_kept() {
         "of equally good ones the newer"
     );
     assert_eq!(gone(&checkpoints, &evaluations, keep(2)), [10, 40]);
+    for (kept, best) in [(&checkpoints[3..], 30), (&checkpoints[..2], 20)] {
+        assert_eq!(best_step(kept, &evaluations), Some(StepIndex(best)));
+    }
     assert_eq!(gone(&checkpoints, &[], keep(2)), [10, 20, 30, 40]);
 }
 

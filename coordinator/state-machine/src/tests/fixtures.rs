@@ -62,6 +62,12 @@ pub(super) fn with_nobody<T>(look: impl FnOnce(Live<'_>) -> T) -> T {
     })
 }
 
+/// Looks at a job whose members have reported no more than the log holds.
+pub(super) fn with_reports<T>(job: &Job, look: impl FnOnce(Live<'_>) -> T) -> T {
+    let progress = job.progress.as_ref();
+    with_nobody(|live| look(Live { progress, ..live }))
+}
+
 /// What a job that nobody has told anything does, and why.
 pub(super) fn reason(cluster: &Cluster, id: &JobId) -> String {
     with_nobody(|live| job_view(cluster, cluster.job(id).unwrap(), live).reason)
@@ -282,6 +288,7 @@ pub(super) fn evaluation(step: u64, correct: u64) -> Evaluation {
         metrics: Vec::new(),
         score: None,
         without_accuracy: false,
+        ranking: None,
     }
 }
 

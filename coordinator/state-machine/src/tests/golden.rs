@@ -171,7 +171,7 @@ where
     let goldens = named.iter().enumerate().zip(values);
     let goldens = goldens.map(|((place, name), value)| {
         let before = named[..place].iter().filter(|known| *known == name);
-        let later = ["", ", later", ", still later"][before.count()];
+        let later = ["", ", later", ", still later", ", fourth"][before.count()];
         let (whole, bytes) = encode(value);
         Golden::new(&format!("{name}{later}"), bytes, &whole)
     });

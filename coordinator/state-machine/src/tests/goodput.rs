@@ -102,7 +102,10 @@ fn view_says_what_the_time_was_worth() {
     record(&mut story, at(1, 10, 10, 100));
     let goodput = view(&story).goodput.unwrap();
     assert_eq!(goodput.share, Some(1.0));
-    let progress = view(&story).progress.unwrap();
+    let reported = with_reports(story.job(), |live| {
+        job_view(&story.cluster, story.job(), live)
+    });
+    let progress = reported.progress.unwrap();
     assert!((progress.step_seconds - 10.0).abs() < 1e-9);
 }
 
@@ -113,4 +116,21 @@ fn replicas_of_a_cluster_that_is_being_upgraded_keep_no_account() {
     assert_eq!(story.job().time(None), None);
     let reached = story.job().progress.as_ref().map(|at| at.position.step);
     assert_eq!(reached, Some(StepIndex(10)));
+}
+
+#[test]
+fn step_in_the_log_is_not_shown_as_current_by_a_new_leader_or_after_a_restore() {
+    let mut story = elastic();
+    record(&mut story, at(1, 10, 10, 100));
+    assert_eq!(view(&story).progress, None, "its members are further");
+    story.ok(Command::RestoreFrom {
+        job: story.id.clone(),
+        current: story.job().current_generation(),
+        attempt: attempt(2),
+        checkpoint: None,
+        reason: "nobody is left".to_owned(),
+    });
+    let shown = view(&story).progress.unwrap();
+    assert_eq!(shown.position.step, StepIndex(0));
+    assert!(!shown.loss.is_finite() && shown.accuracy < 0.0, "{shown:?}");
 }

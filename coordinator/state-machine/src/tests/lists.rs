@@ -185,7 +185,9 @@ fn list_of_jobs_has_a_line_for_each_in_the_order_of_their_submission() {
         (2..12).collect::<Vec<_>>(),
         "digits-10 comes after digits-9"
     );
-    let running = summary(&story.cluster, &story.id);
+    let running = with_reports(story.job(), |live| {
+        job_summary(&story.cluster, story.job(), live)
+    });
     assert_eq!(
         (running.phase, running.live, running.wanted),
         (PhaseName::Training, 2, 2)

@@ -215,3 +215,27 @@ fn nothing_is_kept_before_its_cluster_version() {
     story.ok(ended(worker(&story.id.clone(), 0, 1)));
     assert_eq!(story.job().times, JobTimes::default());
 }
+
+#[test]
+fn evaluation_is_told_by_its_own_metrics_from_version_5_on() {
+    for (version, expected) in [
+        (ClusterVersion::RESUMABLE, "evaluated after step 10"),
+        (
+            ClusterVersion::PORTABLE,
+            "test loss 0.4000, map 0.2500 after step 10",
+        ),
+    ] {
+        let mut seen = Seen::training();
+        seen.ok(Command::SetClusterVersion { version });
+        let mut evaluation = evaluation(10, 0);
+        evaluation.without_accuracy = true;
+        evaluation.metrics.push(crate::records::Metric {
+            name: "map".to_owned(),
+            value: 0.25,
+            validation: None,
+        });
+        let by = by(&job("digits-1"), 1);
+        seen.ok(Command::RecordEvaluation { by, evaluation });
+        assert_eq!(seen.last().1, expected);
+    }
+}

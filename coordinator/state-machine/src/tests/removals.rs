@@ -135,7 +135,7 @@ fn final_model_stays_until_it_is_asked_for_and_the_record_of_the_job_always() {
     assert_eq!(story.ok(remove(true)), Outcome::Done);
     assert_eq!(story.ok(remove(false)), Outcome::Unchanged);
     assert_eq!((steps(&story), record(&story)), (vec![], before));
-    assert!(reason(&story.cluster, &story.id).ends_with("(80 of 100); removed"));
+    assert!(reason(&story.cluster, &story.id).ends_with("80.00 %, loss 0.4000; removed"));
 }
 
 #[test]

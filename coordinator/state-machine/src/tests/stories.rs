@@ -77,7 +77,7 @@ fn a_job_goes_from_submission_to_its_end() {
     ));
     assert_eq!(
         outcome(story.job()),
-        "trained 3 epochs in 30 steps; test accuracy 91.00 % (91 of 100); final checkpoint in /c/digits-1/step-00000030"
+        "trained 3 epochs in 30 steps; test accuracy 91.00 %, loss 0.4000; final checkpoint in /c/digits-1/step-00000030"
     );
     assert!(desired_workers(&story.cluster, &node("a"), |_| false).is_empty());
     assert_eq!(
@@ -183,8 +183,12 @@ fn finished_job_is_behind_its_last_epoch() {
         progress: last,
     });
     let epochs = |story: &Story| {
-        let view = with_nobody(|live| job_view(&story.cluster, story.job(), live));
-        let line = with_nobody(|live| job_summary(&story.cluster, story.job(), live));
+        let view = with_reports(story.job(), |live| {
+            job_view(&story.cluster, story.job(), live)
+        });
+        let line = with_reports(story.job(), |live| {
+            job_summary(&story.cluster, story.job(), live)
+        });
         [view.progress.unwrap().epoch, line.epoch.unwrap()]
     };
     assert_eq!(epochs(&story), [EpochIndex(2); 2]);

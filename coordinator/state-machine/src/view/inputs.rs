@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::NodeId;
-use convoy_common::inputs::{Digest, InputKind};
+use convoy_common::inputs::{Digest, InputKind, StagingView};
 use convoy_common::limits::MAX_INPUT_SOURCES;
 
 use crate::job::Job;
@@ -25,7 +25,7 @@ pub struct LiveInputs<'a> {
     /// Of all inputs.
     pub holders: Option<&'a BTreeMap<Digest, BTreeSet<NodeId>>>,
     /// What a node of the job does before it can start a worker, with bytes and time left.
-    pub staging: Option<&'a str>,
+    pub staging: Option<&'a StagingView>,
 }
 
 impl LiveInputs<'_> {
@@ -42,9 +42,13 @@ impl LiveInputs<'_> {
         job.pins().into_iter().map(view).collect()
     }
 
+    pub(super) fn staging_of(self, job: &Job) -> Option<StagingView> {
+        self.staging.filter(|_| !job.phase.is_over()).cloned()
+    }
+
     /// Staging comes first, since lists cut long reasons.
     pub(super) fn added_to(self, reason: String, job: &Job) -> String {
-        match self.staging.filter(|_| !job.phase.is_over()) {
+        match self.staging_of(job) {
             Some(staging) => format!("{staging}; {reason}"),
             None => reason,
         }

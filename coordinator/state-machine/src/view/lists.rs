@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerRef};
+use convoy_common::inputs::StagingView;
 
-use super::{Live, epoch, reason};
+use super::{Live, progress, reason};
 use crate::cluster::Cluster;
 use crate::job::{Job, JobTimes, PhaseName};
 use crate::limits::MAX_SUMMARY_REASON_BYTES;
@@ -45,8 +46,10 @@ pub struct JobSummary {
     pub images_per_second: Option<f64>,
     /// Of the newest step that is known.
     pub loss: Option<f64>,
-    /// Percentage of right answers in the newest evaluation.
-    pub test_percent: Option<f64>,
+    /// The newest one.
+    pub evaluation: Option<Evaluation>,
+    /// While a node stages its inputs.
+    pub staging: Option<StagingView>,
     /// When what happened to it.
     pub times: JobTimes,
 }
@@ -94,7 +97,8 @@ pub struct SlotUse {
 /// `job` as one line of a list.
 #[must_use]
 pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
-    let progress = live.progress.or(job.progress.as_ref());
+    let progress = progress(job, live);
+    let (progress, staging) = (progress.as_ref(), live.inputs.staging_of(job));
     let reason = reason(cluster, job, live);
     let sentence = reason.lines().next().unwrap_or_default().to_owned();
     let live = u32::try_from(job.live_workers().count()).unwrap_or(u32::MAX);
@@ -111,17 +115,16 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
         generation: job.current_generation(),
         step: progress.map(|progress| progress.position.step),
         steps: progress.map(|progress| progress.steps),
-        epoch: progress.map(|progress| epoch(job, progress)),
+        epoch: progress.map(|progress| progress.epoch),
         epochs: progress.map(|progress| progress.epochs),
         // Nobody trains without workers, whatever was told last.
         images_per_second: progress
             .filter(|_| live > 0 || job.phase.is_over())
-            .map(|progress| progress.images_per_second),
+            .map(|progress| progress.images_per_second)
+            .filter(|rate| *rate > 0.0),
         loss: progress.map(|progress| progress.loss),
-        test_percent: job
-            .evaluations
-            .last()
-            .and_then(Evaluation::accuracy_percent),
+        evaluation: job.evaluations.last().cloned(),
+        staging,
         times: job.times,
     }
 }

@@ -157,14 +157,18 @@ impl<'a> Fetch<'a> {
     async fn ask(&mut self, source: &Source, wanted: Option<Wanted>) -> Result<(), TransferError> {
         let remote = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await?;
         let what = format!("fetching {} from node {}", self.name, source.node);
+        let begin = |total_bytes| {
+            self.progress.begin(&what, total_bytes);
+            self.progress.set_source(Some(source.node.clone()));
+        };
         let (Some((files, _)), Some(wanted)) = (&self.files, wanted) else {
-            self.progress.begin(what, 0);
+            begin(0);
             let list = remote.read_list(self.claim.id(), self.progress).await?;
             let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
             on_thread(move || claim.reserve(&list, &[], &progress)).await?;
             return Ok(());
         };
-        self.progress.begin(what, wanted.bytes(files.list()));
+        begin(wanted.bytes(files.list()));
         remote.read(&self.claim, files, wanted, self.progress).await
     }
 

@@ -43,6 +43,7 @@ impl Turns {
             sleep(POLL_PERIOD).await;
             if let Some(status) = other.status() {
                 progress.mirror(&status.what, status.done_bytes, status.total_bytes);
+                progress.set_source(status.source);
             }
             if other.moves() != moves && !Arc::ptr_eq(&other, progress) {
                 progress.advance(0)?;

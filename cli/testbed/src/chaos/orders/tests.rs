@@ -208,3 +208,23 @@ fn nodes_that_somebody_else_drains_are_left_alone() {
     let of_rank = "action = \"drain\"\nfor_s = 1\nrank = 1";
     waits(&known, of_rank, "n1 drains already");
 }
+
+#[test]
+fn both_nodes_of_a_transfer_are_taken_from_the_staging() {
+    let job = |source: Option<&str>| v1::JobView {
+        staging: Some(v1::StagingView {
+            node_id: "a".to_owned(),
+            nodes: 1,
+            status: Some(v1::StagingStatus {
+                source_node_id: source.map(str::to_owned),
+                ..Default::default()
+            }),
+        }),
+        ..Default::default()
+    };
+    assert_eq!(
+        transfer(&job(Some("b"))),
+        Ok(("b".to_owned(), "a".to_owned()))
+    );
+    assert!(transfer(&job(None)).is_err());
+}

@@ -1,13 +1,16 @@
-//! Samples of what came with typed exit causes and moves to other hardware.
+//! Samples of what came with ranking metrics, typed exit causes and moves to other hardware.
 
+use convoy_common::best::Best;
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{Generation, SlotIndex, WorkerId};
+use convoy_common::spec::BestIs;
 
 use super::super::fixtures::*;
 use crate::Cluster;
 use crate::command::Command;
 use crate::job::Obituary;
 use crate::numerics::NumericsClass;
+use crate::records::Evaluation;
 use crate::version::ClusterVersion;
 
 fn on_gpu(canary: u8) -> NumericsClass {
@@ -20,6 +23,17 @@ fn on_gpu(canary: u8) -> NumericsClass {
 pub(super) fn commands() -> Vec<Command> {
     let id = job("digits-1");
     vec![
+        Command::RecordEvaluation {
+            by: by(&id, 1),
+            evaluation: Evaluation {
+                score: Some(1 << 62),
+                ranking: Some(Best {
+                    metric: "loss".to_owned(),
+                    is: BestIs::Lowest,
+                }),
+                ..evaluation(10, 91)
+            },
+        },
         Command::WorkerEnded {
             agent: agent("a", 1),
             worker: worker(&id, 0, 1),
@@ -57,7 +71,7 @@ pub(super) fn moved_state() -> Cluster {
         job: story.id.clone(),
         places: vec![(WorkerId(0), node("b"), SlotIndex(0))],
     };
-    commands.insert(2, replacement);
+    commands.insert(3, replacement);
     for command in commands {
         story.ok(command);
     }

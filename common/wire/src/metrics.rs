@@ -1,0 +1,65 @@
+//! The metrics of an evaluation, to and from the wire.
+
+use convoy_common::best::Best;
+use convoy_common::metrics::{Encoded, EvaluationCounts, Metric};
+use convoy_common::spec::BestIs;
+use convoy_proto::v1;
+
+/// The wire form of an evaluation, without its step and epoch.
+#[must_use]
+pub fn evaluation(encoded: Encoded) -> v1::Evaluation {
+    let metrics = encoded.metrics.into_iter().map(|metric| v1::Metric {
+        name: metric.name,
+        value: metric.value,
+        validation: metric.validation,
+    });
+    v1::Evaluation {
+        samples: encoded.test.samples,
+        correct: encoded.test.correct,
+        loss: encoded.test.loss,
+        validation: encoded.validation.map(|counts| v1::EvaluationCounts {
+            samples: counts.samples,
+            correct: counts.correct,
+            loss: counts.loss,
+        }),
+        metrics: metrics.collect(),
+        score: encoded.score,
+        without_accuracy: encoded.without_accuracy,
+        ranking: encoded.ranking.map(|best| v1::Ranking {
+            metric: best.metric,
+            lowest_is_best: best.is == BestIs::Lowest,
+        }),
+        ..Default::default()
+    }
+}
+
+/// What an evaluation measured, from its wire form.
+#[must_use]
+pub fn parse_evaluation(wire: v1::Evaluation) -> Encoded {
+    let counts = |samples, correct, loss| EvaluationCounts {
+        samples,
+        correct,
+        loss,
+    };
+    let metrics = wire.metrics.into_iter().map(|metric| Metric {
+        name: metric.name,
+        value: metric.value,
+        validation: metric.validation,
+    });
+    Encoded {
+        test: counts(wire.samples, wire.correct, wire.loss),
+        validation: wire
+            .validation
+            .map(|of| counts(of.samples, of.correct, of.loss)),
+        without_accuracy: wire.without_accuracy,
+        metrics: metrics.collect(),
+        score: wire.score,
+        ranking: wire.ranking.map(|ranking| Best {
+            metric: ranking.metric,
+            is: match ranking.lowest_is_best {
+                true => BestIs::Lowest,
+                false => BestIs::Highest,
+            },
+        }),
+    }
+}
