@@ -38,6 +38,32 @@ test('a cluster without anything in it says what to do first', async () => {
   await none.close();
 });
 
+test('two detectors are compared by their own metrics and test loss', async () => {
+  const { page, troubles, close } = await openPage(shared.browser, shared.fixture.address);
+  await page.goto('/compare?a=detector-114&b=detector-116');
+  await page.getByRole('row', { name: /Test map 0\.4\d\d 0\.2\d\d/ }).waitFor();
+  const charts = await page.locator('.chart-field').evaluateAll((all) => all.map((one) => one.ariaLabel.split(':')[0]));
+  assert.deepEqual(charts, ['Test map', 'Test loss', 'Test map50', 'Training loss', 'Images/s']);
+  await page.goto('/jobs/detector-116');
+  await page.locator('#checkpoints').getByText('best kept', { exact: true }).waitFor();
+  await page.locator('#checkpoints').getByText('checkpoints.keep_best').waitFor();
+  assert.equal(await page.locator('#curves, .figures').getByText(/accuracy/i).count(), 0);
+  assert.deepEqual(troubles, []);
+  await close();
+});
+
+test('a job whose inputs are staged shows bytes and time left', async (t) => {
+  const fixture = await startFixture();
+  t.after(() => fixture.close());
+  const job = Object.assign(fixture.cluster.jobs.at(-1), { state: 'forming', staging: { done_bytes: 1.2e9, total_bytes: 4e9, left_ms: 25_000 } });
+  const { page, close } = await openPage(shared.browser, fixture.address);
+  for (const path of ['/', '/jobs', `/jobs/${job.id}`]) {
+    await page.goto(path);
+    await page.getByText('1.2 of 4 GB, 25 s left').waitFor();
+  }
+  await close();
+});
+
 test('what comes from jobs stays text', async () => {
   const { page, close } = await openPage(shared.browser, shared.fixture.address);
   await page.goto(`/jobs/${JOB}`);

@@ -38,18 +38,45 @@ export function shownState({ state, workers_training: training }) {
 }
 
 /**
- * Steps with their test accuracy; none of a network that declares inputs or targets.
- * @param {{step: number, correct: ?number, samples: number}[]} evaluations
- * @returns {number[][]}
+ * @typedef {{name: string, test: ?number, validation: ?number}} Metric
+ * @typedef {{step: number, results?: Metric[]}} Evaluation without `results` from a leader of an older build
  */
-export function testAccuracies(evaluations) {
-  return evaluations.flatMap(({ step, correct, samples }) => (correct === null ? [] : [[step, correct / samples]]));
+
+/**
+ * The names of all that these jobs measure, each job's ranking metric before its others.
+ * @param {{evaluations: Evaluation[]}[]} jobs
+ * @returns {string[]}
+ */
+export function metricNames(jobs) {
+  return [...new Set(jobs.flatMap(({ evaluations }) => evaluations.at(-1)?.results?.map(({ name }) => name) ?? []))];
 }
 
-/** The best test accuracy of the evaluations that are kept, and how many these are; null before the first. */
-export function bestAccuracy({ evaluations }) {
-  const shares = testAccuracies(evaluations).map(([, share]) => share);
-  return shares.length === 0 ? null : { share: Math.max(...shares), of: shares.length };
+/**
+ * @param {Evaluation | undefined} evaluation
+ * @param {string} name
+ * @param {'test' | 'validation'} split
+ * @returns {?number} null where it was not measured
+ */
+export function metricOf(evaluation, name, split = 'test') {
+  return evaluation?.results?.find((metric) => metric.name === name)?.[split] ?? null;
+}
+
+/**
+ * @param {Evaluation[]} evaluations
+ * @param {string} name
+ * @param {'test' | 'validation'} split
+ * @returns {(?number)[][]} the steps at which the metric was measured, with its values
+ */
+export function metricPoints(evaluations, name, split = 'test') {
+  return evaluations.map((one) => [one.step, metricOf(one, name, split)]).filter(([, value]) => value !== null);
+}
+
+/**
+ * @param {{evaluations: Evaluation[], best_step: ?number}} job
+ * @returns {Evaluation | undefined}
+ */
+export function bestEvaluation({ evaluations, best_step: best }) {
+  return evaluations.find(({ step }) => step === best);
 }
 
 function has(job, words) {

@@ -1,7 +1,7 @@
 // Two jobs beside each other: their curves, what their specs say differently, and what came of it.
 
 import { Refused, insist } from '../api/ask.js';
-import { bestAccuracy, shownState, testAccuracies } from '../api/jobs.js';
+import { bestEvaluation, metricNames, metricOf, metricPoints, shownState } from '../api/jobs.js';
 import { watch } from '../api/live.js';
 import { chart } from '../parts/chart.js';
 import { jobLink } from '../parts/links.js';
@@ -9,7 +9,7 @@ import { empty, loading, panel, problem, title } from '../parts/panel.js';
 import { isOver, state } from '../parts/state.js';
 import { table } from '../parts/table.js';
 import { h } from '../view/draw.js';
-import { UNKNOWN, count, duration, loss, number, percent, percentTick, short } from '../view/words.js';
+import { UNKNOWN, duration, loss, metric, number, percent, short } from '../view/words.js';
 import { differences, sameKeys } from './compare/difference.js';
 
 const EVERY_MS = 3_000;
@@ -111,11 +111,11 @@ function curves(sides) {
   });
   const ofCurve = (value) => ({ curve }) => curve.points.map((point) => [point.step, point[value]]);
   const common = { group: 'compare', wordsOfX: (step) => `step ${number(step)}` };
-  const share = (value, isTick) => (isTick ? percentTick(value) : percent(value, 2));
+  const metricChart = (title, name, series) => series.some(({ points }) => points.some(([, value]) => value !== null))
+    && chart({ ...common, name: title, series, words: (value, isTick) => metric(name, value, isTick) });
   return h('div', { class: 'charts is-two' },
-    chart({ ...common, name: 'Training loss', series: all('loss', ofCurve('loss')), words: (value, isTick) => (isTick ? short(value) : loss(value)) }),
-    chart({ ...common, name: 'Test accuracy', series: all('test', ({ job }) => testAccuracies(job.evaluations), true), words: share }),
-    chart({ ...common, name: 'Training accuracy', series: all('accuracy', ofCurve('accuracy')), words: share }),
+    metricNames(sides.map(({ job }) => job)).map((name) => metricChart(`Test ${name}`, name, all(`test ${name}`, ({ job }) => metricPoints(job.evaluations, name), true))),
+    ['loss', 'accuracy'].map((name) => metricChart(`Training ${name}`, name, all(name, ofCurve(name)))),
     chart({ ...common, name: 'Images/s', fromZero: true, series: all('speed', ofCurve('images_per_second')), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
 }
 
@@ -124,9 +124,9 @@ function outcomes(sides) {
   const rows = [
     ['State', (job) => state(shownState(job))],
     ['Steps', ({ progress }) => (progress ? `${number(progress.step)} of ${number(progress.steps)}` : UNKNOWN)],
-    ['Training loss', ({ progress }) => loss(progress?.loss)],
-    ['Test accuracy', ({ test_accuracy: accuracy }) => percent(accuracy, 2)],
-    ['Best test accuracy', (job) => best(bestAccuracy(job))],
+    ...metricNames(sides.map(({ job }) => job)).map((name) => [`Test ${name}`, (job) => metric(name, metricOf(job.evaluations.at(-1), name))]),
+    ['Best evaluation', (job) => best(bestEvaluation(job))],
+    ['Training loss, last batch', ({ progress }) => loss(progress?.loss)],
     ['Average images/s', ({ progress }) => number(progress && progress.step_seconds > 0 ? progress.samples / progress.step_seconds : null)],
     ['Wall time', ({ goodput }) => duration(goodput && 1_000 * goodput.wall_seconds)],
     ['Goodput', ({ goodput }) => percent(goodput?.share)],
@@ -145,8 +145,10 @@ function outcomes(sides) {
     table({ caption: 'Results of both jobs', rows, identity: ({ name }) => name, columns }));
 }
 
-function best(known) {
-  return known ? [percent(known.share, 2), h('small', null, ` of ${count(known.of, 'evaluation')}`)] : UNKNOWN;
+function best(evaluation) {
+  if (!evaluation) return UNKNOWN;
+  const [{ name, test }] = evaluation.results;
+  return [`${name} ${metric(name, test)}`, h('small', null, ` after step ${number(evaluation.step)}`)];
 }
 
 function specs([one, other]) {

@@ -2,14 +2,14 @@
 
 import { Refused, insist, order } from '../api/ask.js';
 import { now } from '../api/clock.js';
-import { bestAccuracy, shownState } from '../api/jobs.js';
-import { progress } from '../parts/bar.js';
+import { bestEvaluation, metricOf, shownState } from '../api/jobs.js';
+import { progress, staging } from '../parts/bar.js';
 import { dialog } from '../parts/dialog.js';
 import { eventsPanel, time } from '../parts/events.js';
 import { figures, loading, panel, problem, title } from '../parts/panel.js';
 import { isOver, state } from '../parts/state.js';
 import { h, remembering } from '../view/draw.js';
-import { UNKNOWN, count, duration, loss, number, percent } from '../view/words.js';
+import { UNKNOWN, count, duration, loss, metric, number, percent } from '../view/words.js';
 import { checkpointsPanel } from './job/checkpoints.js';
 import { classesPanel } from './job/classes.js';
 import { ledgerPanel } from './job/ledger.js';
@@ -96,6 +96,7 @@ function heading(job, { cancel, pause, resume }) {
 /** What there is to see of a job that trains, has trained, or is about to. */
 function training({ job, history, curves, interruptions, wentOn }, showLog) {
   return [
+    job.staging && h('div', { class: 'journey' }, staging(job)),
     journey(job),
     figures(summary(job)),
     h('nav', { class: 'sections', 'aria-label': 'Parts of this page' }, SECTIONS.filter(([to]) => to !== 'classes' || job.classes.length > 0).map(([to, name]) => h('a', { href: `#${to}` }, name))),
@@ -122,14 +123,14 @@ function journey(job) {
 }
 
 function summary(job) {
-  const { progress: known, test_accuracy: accuracy, goodput, workers_training: members, workers_wanted: wanted, started_unix_ms: began, ended_unix_ms: ended } = job;
-  const best = bestAccuracy(job);
-  const validation = job.evaluations.at(-1)?.validation_accuracy ?? null;
+  const { progress: known, goodput, workers_training: members, workers_wanted: wanted, started_unix_ms: began, ended_unix_ms: ended } = job;
+  const best = bestEvaluation(job);
+  const results = job.evaluations.at(-1)?.results ?? [];
+  const [first] = results;
   return [
     ['Loss', loss(known?.loss), 'newest step'],
-    ...(known?.accuracy === null ? Object.entries(job.evaluations.at(-1)?.metrics ?? {}) : []).slice(0, 2).map(([name, value]) => [name, loss(value), 'newest evaluation']),
-    known?.accuracy !== null && ['Test accuracy', percent(accuracy, 2), best ? `best of ${count(best.of, 'evaluation')}: ${percent(best.share, 2)}` : 'not evaluated yet'],
-    validation !== null && ['Validation accuracy', percent(validation, 2), 'newest evaluation'],
+    ...results.slice(0, 2).map(({ name, test }) => [`Test ${name}`, metric(name, test), best ? `best epoch: ${metric(name, metricOf(best, name))}` : 'newest evaluation']),
+    Number.isFinite(first?.validation) && [`Validation ${first.name}`, metric(first.name, first.validation), 'newest evaluation'],
     ['Images/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'all workers together'],
     ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],
     ['Workers', isOver(job) ? number(wanted) : `${members} of ${wanted}`, `generation ${number(job.generation)}`],

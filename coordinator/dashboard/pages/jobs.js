@@ -99,7 +99,7 @@ function found({ jobs, next, looked }, { asked, picked, pick }) {
       ? empty(next === null ? 'No job matches.' : `None of these ${number(looked)} jobs matches; older jobs were not searched yet.`, h('a', { href: '/jobs' }, 'Show all jobs'))
       : empty('No jobs yet.', 'Submit one: ', h('code', null, 'convoy submit job.toml --workers 2'));
   }
-  const { job, jobState, done, workers, speed, lossNow, accuracy, ran, submitted, reason } = jobRow;
+  const { job, jobState, done, workers, speed, lossNow, tested, ran, submitted, reason } = jobRow;
   const choice = {
     name: 'Compare',
     class: 'cell-pick',
@@ -107,7 +107,7 @@ function found({ jobs, next, looked }, { asked, picked, pick }) {
       type: 'checkbox', 'aria-label': `Compare ${id}`, checked: picked.has(id), disabled: picked.size === 2 && !picked.has(id), on: { change: () => pick(id) },
     }),
   };
-  const columns = [job, jobState, done, workers, speed, lossNow, accuracy, ran, submitted, reason, choice];
+  const columns = [job, jobState, done, workers, speed, lossNow, tested, ran, submitted, reason, choice];
   return h('div', { class: 'panel is-bare' }, table({ caption: 'Jobs, newest first', rows: jobs, identity: (row) => row.job, columns }));
 }
 

@@ -1,6 +1,7 @@
 // Bars: how full something is, and what a whole is made of.
 
 import { h } from '../view/draw.js';
+import { duration } from '../view/words.js';
 
 const width = (share) => ({ width: `${(100 * Math.min(1, Math.max(0, share))).toFixed(2)}%` });
 
@@ -27,4 +28,18 @@ export function stack(parts, whole, label) {
 /** The colour of a part beside its name. */
 export function swatch(part) {
   return h('span', { class: `swatch part-${part}`, 'aria-hidden': 'true' });
+}
+
+const SIZE = new Intl.NumberFormat('en', { maximumFractionDigits: 1 });
+
+/**
+ * How far a node is with a job's inputs, in the decimal units of the job's reason.
+ * @param {{job: string, staging: {done_bytes: number, total_bytes: ?number, left_ms: ?number}}} job
+ * @returns {unknown[]}
+ */
+export function staging({ job, staging: { done_bytes: done, total_bytes: total, left_ms: left } }) {
+  const [unit, name] = (total ?? done) < 1e9 ? [1e6, 'MB'] : [1e9, 'GB'];
+  const sizes = [done, total].filter((size) => size !== null).map((size) => SIZE.format(size / unit));
+  const words = `${sizes.join(' of ')} ${name}${left === null ? '' : `, ${duration(left)} left`}`;
+  return [total !== null && progress(done, total, `Staging of ${job}`, false), h('span', { class: 'staging soft' }, words)];
 }

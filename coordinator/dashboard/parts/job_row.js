@@ -3,8 +3,8 @@
 import { now } from '../api/clock.js';
 import { shownState } from '../api/jobs.js';
 import { h } from '../view/draw.js';
-import { UNKNOWN, age, duration, exactly, loss, number, percent } from '../view/words.js';
-import { progress } from './bar.js';
+import { UNKNOWN, age, duration, exactly, loss, metric, number, percent } from '../view/words.js';
+import { progress, staging } from './bar.js';
 import { jobLink } from './links.js';
 import { isOver, state } from './state.js';
 
@@ -17,6 +17,7 @@ export const done = {
   class: 'cell-progress',
   cell: (row) => {
     const { job: id, step, steps } = row;
+    if (row.staging && shownState(row) !== 'training') return staging(row);
     if (step === null || !steps) return h('span', { class: 'soft' }, UNKNOWN);
     return [progress(step, steps, `Progress of ${id}`, isOver(row)), h('span', { class: 'use-words' }, percent(step / steps, 0))];
   },
@@ -25,7 +26,12 @@ export const done = {
 export const workers = { name: 'Workers', class: 'cell-number', cell: (row) => (isOver(row) ? number(row.workers_wanted) : `${row.workers_live} of ${row.workers_wanted}`) };
 export const speed = { name: 'Images/s', class: 'cell-number', cell: (row) => number(shownState(row) === 'training' ? row.images_per_second : null) };
 export const lossNow = { name: 'Loss', class: 'cell-number', cell: (row) => loss(row.loss) };
-export const accuracy = { name: 'Test acc.', class: 'cell-number', hint: 'Test accuracy in the newest evaluation', cell: (row) => percent(row.test_accuracy) };
+export const tested = {
+  name: 'Test',
+  class: 'cell-number',
+  hint: 'The newest evaluation on the test split; the metric that ranks it comes first',
+  cell: ({ evaluation }) => evaluation?.results.slice(0, 2).map(({ name, test }) => h('span', { key: name, class: 'metric' }, h('span', { class: 'soft', title: name }, name), ' ', h('span', { class: 'whole' }, metric(name, test)))) ?? UNKNOWN,
+};
 
 /** How long it has run, or ran. */
 export const ran = {

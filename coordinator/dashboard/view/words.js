@@ -33,6 +33,19 @@ export function percentTick(share) {
   return `${Number((100 * share).toFixed(2))} %`;
 }
 
+/**
+ * The value of a metric; beside an axis with fewer digits.
+ * @param {string} name
+ * @param {?number} value
+ * @returns {string}
+ */
+export function metric(name, value, isTick = false) {
+  if (name === 'accuracy') return isTick ? percentTick(value) : percent(value, 2);
+  if (!isTick) return loss(value);
+  // Values may lie close together.
+  return Math.abs(value) < 10 ? String(Number(value.toPrecision(3))) : short(value);
+}
+
 /** 1 worker, 2 workers. */
 export function count(amount, one, several = `${one}s`) {
   return `${number(amount)} ${amount === 1 ? one : several}`;

@@ -5,10 +5,10 @@ import { table } from '../../parts/table.js';
 import { h } from '../../view/draw.js';
 import { bytes, number } from '../../view/words.js';
 
-export function checkpointsPanel({ checkpoints }) {
+export function checkpointsPanel({ checkpoints, best_not_kept: note }) {
   if (checkpoints.length === 0) return panel({ name: 'Checkpoints', id: 'checkpoints' }, empty('No checkpoints.'));
   const columns = [
-    { name: 'After step', class: 'cell-main is-number', cell: ({ step, ...marks }) => [number(step), mark(marks.is_best, 'best'), mark(marks.is_final, 'final')] },
+    { name: 'After step', class: 'cell-main is-number', cell: ({ step, ...marks }) => [number(step), mark(marks.is_best, note ? 'best kept' : 'best'), mark(marks.is_final, 'final')] },
     { name: 'Epochs', class: 'cell-number', cell: ({ epoch }) => number(epoch) },
     { name: 'Generation', class: 'cell-number', cell: ({ generation }) => number(generation) },
     { name: 'Size', class: 'cell-number', cell: ({ bytes: size }) => bytes(size) },
@@ -16,6 +16,7 @@ export function checkpointsPanel({ checkpoints }) {
     { name: 'Location', class: 'cell-text is-named', cell: place },
   ];
   return panel({ name: 'Checkpoints', id: 'checkpoints', beside: `${checkpoints.length} kept` },
+    note && h('p', { class: 'notice' }, note),
     table({ caption: 'Checkpoints, newest first', rows: checkpoints.toReversed(), identity: (row) => row.step, columns }));
 }
 

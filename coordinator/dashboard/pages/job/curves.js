@@ -1,17 +1,16 @@
 // How a job's loss, accuracy and speed go, with what is told between two answers of the coordinators.
 
 import { now } from '../../api/clock.js';
-import { testAccuracies } from '../../api/jobs.js';
+import { metricNames, metricPoints } from '../../api/jobs.js';
 import { chart } from '../../parts/chart.js';
 import { empty, loading } from '../../parts/panel.js';
 import { h } from '../../view/draw.js';
-import { loss, number, percent, percentTick, short } from '../../view/words.js';
+import { metric, number, short } from '../../view/words.js';
 
 /** Points since the last whole curve; about as many as come until the next. */
 const MOST_NEW = 500;
 
-/** Values of metrics may lie close together. */
-const tick = (value) => (Math.abs(value) < 10 ? String(Number(value.toPrecision(3))) : short(value));
+const TITLES = new Map([['loss', 'Loss'], ['accuracy', 'Accuracy']]);
 
 export function makeCurves() {
   /** Null until it is known. */
@@ -25,27 +24,19 @@ export function makeCurves() {
     if (series) return series;
     const points = [...(curve ?? []), ...fresh];
     const of = (value) => points.map((point) => [point.step, point[value]]);
-    const tests = (value) => evaluations.map((evaluation) => [evaluation.step, value(evaluation)]);
+    const trained = new Map([['loss', of('loss')], ['accuracy', of('accuracy')]]);
+    const splits = (name) => [
+      { name: 'training', color: 'series-1', points: trained.get(name) ?? [] },
+      { name: 'test', color: 'series-2', dots: true, points: metricPoints(evaluations, name) },
+      { name: 'validation', color: 'series-3', dots: true, points: metricPoints(evaluations, name, 'validation') },
+    ].filter((split) => split.points.some(([, value]) => value !== null));
+    const names = new Set([...trained.keys(), ...metricNames([{ evaluations }])]);
     series = {
-      loss: [
-        { name: 'training', color: 'series-1', points: of('loss') },
-        { name: 'test', color: 'series-2', dots: true, points: tests((one) => one.loss) },
-      ],
-      accuracy: [
-        { name: 'training', color: 'series-1', points: of('accuracy') },
-        { name: 'test', color: 'series-2', dots: true, points: testAccuracies(evaluations) },
-      ],
+      metrics: [...names].map((name) => ({ name, splits: splits(name) })).filter((one) => one.splits.length > 0),
       speed: [{ name: 'images/s', color: 'series-3', points: of('images_per_second') }],
-      own: Object.keys(evaluations.at(-1)?.metrics ?? {}).map((name) => ({ name, series: metric(name) })),
     };
     return series;
   };
-
-  /** One that the network has of its own. */
-  const metric = (name) => [['test', 'series-2', 'metrics'], ['validation', 'series-3', 'validation_metrics']].flatMap(([split, color, values]) => {
-    const points = evaluations.map((evaluation) => [evaluation.step, evaluation[values][name] ?? null]).filter(([, value]) => value !== null);
-    return points.length === 0 ? [] : [{ name: split, color, dots: true, points }];
-  });
 
   return {
     /** The whole curve. */
@@ -66,21 +57,18 @@ export function makeCurves() {
       curve = curve?.filter((point) => point.step < progress.step) ?? null;
       fresh = fresh.filter((point) => point.step < progress.step).slice(-MOST_NEW);
       const { step, loss: value, accuracy, images_per_second } = progress;
-      fresh.push({ step, unix_ms: now(), loss: value, accuracy, images_per_second });
+      if (images_per_second > 0) fresh.push({ step, unix_ms: now(), loss: value, accuracy, images_per_second });
       series = null;
     },
 
     view(generations) {
-      const { loss: losses, accuracy, speed, own } = drawn();
-      if (losses[0].points.length === 0) return curve ? empty('No steps yet.') : loading();
+      const { metrics, speed } = drawn();
+      if (speed[0].points.length === 0) return curve ? empty('No steps yet.') : loading();
       const marks = generations.filter((one) => one.start_step > 0).map((one) => ({ x: one.start_step }));
       const common = { group: 'job', marks, wordsOfX: (step) => `step ${number(step)}` };
       return [h('div', { class: 'charts' },
-        chart({ ...common, name: 'Loss', series: losses, words: (value, isTick) => (isTick ? short(value) : loss(value)) }),
-        accuracy[0].points.at(-1)[1] !== null && chart({ ...common, name: 'Accuracy', series: accuracy, words: (value, isTick) => (isTick ? percentTick(value) : percent(value)) }),
+        metrics.map(({ name, splits }) => chart({ ...common, name: TITLES.get(name) ?? name, series: splits, words: (value, isTick) => metric(name, value, isTick) })),
         chart({ ...common, name: 'Throughput', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
-      own.length > 0 && h('div', { class: 'charts', 'aria-label': 'Metrics of the network' },
-        own.map(({ name, series: points }) => chart({ ...common, name, series: points, words: (value, isTick) => (isTick ? tick(value) : loss(value)) }))),
       marks.length > 0 && h('p', { class: 'soft' }, 'Dotted lines: a new generation takes over.')];
     },
   };
