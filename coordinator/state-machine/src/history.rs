@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use convoy_common::ids::{Generation, StepIndex};
-use convoy_common::ledger::{EpochSums, LedgerEpoch, LedgerGeneration};
+use convoy_common::ledger::{LedgerEpoch, LedgerGeneration};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 
 use crate::job::{Job, JobPhase};
@@ -105,10 +105,10 @@ impl Job {
         known.into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// The evaluation of an epoch that took this is not kept any more. An audit believes of it what it finds of the next.
-    pub(crate) fn forget_epoch(&mut self, took: Option<EpochSums>) {
-        let next = self.evaluations.first().and_then(|next| next.epoch);
-        let (Some(took), Some(next)) = (took, next) else {
+    /// The evaluation at this index is not among the newest any more. An audit believes of it what it finds of the next.
+    pub(crate) fn forget_epoch(&mut self, index: usize) {
+        let sums = |index: usize| self.evaluations.get(index)?.epoch;
+        let (Some(took), Some(next)) = (sums(index), sums(index + 1)) else {
             return;
         };
         let is_alike = (took.samples, took.hash_sum) == (next.samples, next.hash_sum);
@@ -157,7 +157,9 @@ impl Job {
         let end = |known: &Evaluation| {
             Some(LedgerEpoch {
                 step: known.step,
-                sums: known.epoch?,
+                sums: known
+                    .epoch
+                    .filter(|sums| sums.epoch.0 >= self.forgotten_epochs)?,
             })
         };
         let reached = match self.phase {

@@ -91,7 +91,8 @@ pub struct Job {
     /// Where its time went until it last went back to a checkpoint, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_before: Option<Account>,
-    /// Newest last; only the newest [`crate::limits::MAX_EVALUATIONS`].
+    /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on also
+    /// the best one and those of `checkpoints`.
     pub evaluations: Vec<Evaluation>,
     /// Of the newest evaluation, class by class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,7 +100,7 @@ pub struct Job {
     /// Epochs whose evaluations are not kept any more. They followed on each other, and each took the same as the one after it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub forgotten_epochs: u32,
-    /// Newest last; only the newest [`crate::limits::MAX_CHECKPOINTS`].
+    /// Newest last; at most [`crate::limits::MAX_CHECKPOINTS`].
     pub checkpoints: Vec<Checkpoint>,
     /// Checkpoints that are not kept, and whose files may still be there; at most [`crate::limits::MAX_CHECKPOINTS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -108,7 +108,7 @@ fn of_epochs(complete: &[&CheckpointKey], every: u32) -> impl Iterator<Item = St
 }
 
 /// Those with the best evaluations of the same step; of equally good ones the newer.
-fn best(
+pub(crate) fn best(
     complete: &[&CheckpointKey],
     evaluations: &[Evaluation],
     count: u32,

@@ -14,7 +14,6 @@ use super::generations::{check_attempt, go_back};
 use crate::command::{Answer, FoundCheckpoint, Outcome};
 use crate::event::{About, Event, Fact};
 use crate::job::{Job, JobPhase};
-use crate::limits::MAX_CHECKPOINTS;
 use crate::node::NodeState;
 use crate::records::{Checkpoint, GenerationRecord, Holder};
 use crate::shared_map::SharedMap;
@@ -226,9 +225,6 @@ impl Job {
         }
         self.skip_generations_after(number);
         self.checkpoints.retain(|known| known.key.step != step);
-        self.checkpoints.push(found);
-        self.checkpoints.sort_by_key(|known| known.key.step);
-        let surplus = self.checkpoints.len().saturating_sub(MAX_CHECKPOINTS);
-        self.checkpoints.drain(..surplus);
+        self.list_checkpoint(found, true);
     }
 }

@@ -11,6 +11,8 @@ use crate::records::{
     SliceReport,
 };
 use crate::refusal::Refusal;
+use crate::retention::{best, best_step};
+use crate::version::ClusterVersion;
 
 impl Cluster {
     pub(super) fn record_progress(&mut self, by: &Fence, mut progress: Progress) -> Answer {
@@ -39,15 +41,23 @@ impl Cluster {
             return Ok(Outcome::Unchanged);
         }
         let is_elastic = self.is_elastic();
+        let keeps_best = self.version() >= ClusterVersion::PORTABLE;
         let job = self.changed_job(&by.worker.job)?;
         let evaluations = &mut job.evaluations;
         let place = evaluations.partition_point(|known| known.step < evaluation.step);
         evaluations.insert(place, evaluation);
-        if evaluations.len() > MAX_EVALUATIONS {
-            let oldest = evaluations.remove(0);
+        if let Some(last_old) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
             if is_elastic {
-                job.forget_epoch(oldest.epoch);
+                job.forget_epoch(last_old);
             }
+            // Without its evaluation a checkpoint has no rank, and `keep_best` would delete it.
+            let best = best_step(&job.checkpoints, &job.evaluations);
+            let saved = |step| job.checkpoints.iter().any(|known| known.key.step == step);
+            let is_needed = |step| keeps_best && (Some(step) == best || saved(step));
+            let old = job
+                .evaluations
+                .extract_if(..=last_old, |old| !is_needed(old.step));
+            old.for_each(drop);
         }
         Ok(Outcome::Done)
     }
@@ -107,12 +117,8 @@ impl Cluster {
             // Said again, of one that was not kept: its files may be gone.
             return Ok(Outcome::Unchanged);
         }
-        let checkpoints = &mut self.changed_job(id)?.checkpoints;
-        checkpoints.push(new);
-        checkpoints.sort_by_key(|checkpoint| checkpoint.key.step);
-        if checkpoints.len() > MAX_CHECKPOINTS {
-            checkpoints.remove(0);
-        }
+        let keeps_best = self.version() >= ClusterVersion::PORTABLE;
+        self.changed_job(id)?.list_checkpoint(new, keeps_best);
         Ok(Outcome::Done)
     }
 
@@ -155,6 +161,23 @@ impl Cluster {
             }
         }
         Ok(Outcome::Done)
+    }
+}
+
+impl Job {
+    /// Beyond [`MAX_CHECKPOINTS`] the oldest is forgotten; with `keeps_best`, the oldest that is not
+    /// among the best. Its files stay.
+    pub(super) fn list_checkpoint(&mut self, new: Checkpoint, keeps_best: bool) {
+        self.checkpoints.push(new);
+        self.checkpoints.sort_by_key(|known| known.key.step);
+        if self.checkpoints.len() > MAX_CHECKPOINTS {
+            let count = self.spec.retention().and_then(|rule| rule.best);
+            let count = if keeps_best { count.unwrap_or(1) } else { 0 };
+            let keys = Vec::from_iter(self.checkpoints.iter().map(|known| &known.key));
+            let best = Vec::from_iter(best(&keys, &self.evaluations, count));
+            let oldest = keys.iter().position(|key| !best.contains(&key.step));
+            self.checkpoints.remove(oldest.unwrap_or(0));
+        }
     }
 }
 
