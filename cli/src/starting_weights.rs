@@ -3,21 +3,19 @@
 use std::path::Path;
 
 use anyhow::Context;
-use convoy_checkpoint::{Fit, Misfit, WeightsFile};
+use convoy_checkpoint::WeightsFile;
 use convoy_cli::spec_file::Workload;
 use convoy_common::best::{Best, is_taken};
 use convoy_common::metrics;
 use convoy_common::spec::{Freeze, JobSpec, ModelSpec, NetworkSource, Reproducibility};
-use convoy_network::{NetworkError, NetworkFile};
+use convoy_network::{Fit, NetworkError, NetworkFile};
 
 /// Opens the files, if the spec names any, and says in one line what will be taken from them.
 pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
     let path = match model.network() {
-        NetworkSource::BuiltIn(name) => {
-            return start(model, |weights| Fit::of(name, model, shape, weights));
-        }
+        NetworkSource::BuiltIn(_) => return start(model, shape),
         NetworkSource::File(path) => path,
     };
     if let Some(task) = convoy_network::task_of(model)? {
@@ -42,11 +40,7 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     if !is_taken(&metric) {
         told += &format!("; the epoch with the {} {metric} is the best", is.name());
     }
-    let head = file.network.head.as_deref();
-    let weights = start(model, |weights| {
-        Fit::of_own(path, (&file.state(), head), weights)
-    })?;
-    if let Some(weights) = weights {
+    if let Some(weights) = start(model, shape)? {
         told += &format!("; {weights}");
     }
     Ok(Some(told))
@@ -65,16 +59,13 @@ fn own_network(
 }
 
 /// What is taken from the weights of `model.init`, if it is said.
-fn start(
-    model: &ModelSpec,
-    fit: impl FnOnce(&WeightsFile) -> Result<Fit, Misfit>,
-) -> anyhow::Result<Option<String>> {
+fn start(model: &ModelSpec, images: [usize; 3]) -> anyhow::Result<Option<String>> {
     let Some(source) = &model.init else {
         return Ok(None);
     };
     let unusable = "model.init can't be used";
     let path = convoy_hub::local_file(source).context(unusable)?;
     let file = WeightsFile::open(&path).context(unusable)?;
-    let fit = fit(&file).context(unusable)?;
+    let fit = Fit::new(model, images, &file).context(unusable)?;
     Ok(Some(format!("weights: start from {source}, {fit}")))
 }

@@ -19,7 +19,6 @@ pub mod limits;
 pub mod listen;
 pub mod metrics;
 mod nearest;
-pub mod network;
 pub mod order;
 pub mod owner;
 pub mod partition;

@@ -1,7 +1,8 @@
-//! What a network takes and learns, where that is more than the class of an image: its named inputs and targets.
+//! What a network takes and learns: its named inputs and targets. A classifier is the task with one
+//! target of the kind `class`.
 //!
-//! **Invariant:** the user's module is the only place that declares them. The network file carries the declaration, and datasets, the training step,
-//! metrics and predictions follow it.
+//! **Invariant:** only the network declares them. Datasets, the training step, metrics and
+//! predictions follow its declaration.
 
 mod spec;
 
@@ -28,6 +29,9 @@ pub const BOX_VALUES: usize = 6;
 /// The prediction that belongs to no target: a vector by which samples are compared.
 pub const EMBEDDING: &str = "embedding";
 
+/// The one target of a classifier.
+pub const LABEL: &str = "label";
+
 /// The declaration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -38,6 +42,10 @@ pub struct Task {
     /// Those of the network; all fields share them.
     #[serde(skip)]
     pub classes: u32,
+    /// Whether it is [`Task::classifier`]. The spec then chooses its loss and image size, its
+    /// target is the label of any data format, and every step counts its accuracy.
+    #[serde(skip)]
+    pub is_classifier: bool,
     /// Their names, if the network says them; else the data do.
     pub class_names: Vec<String>,
     /// Whether samples have no image, as texts. The network is then given one black pixel.
@@ -144,6 +152,25 @@ impl Kind {
 }
 
 impl Task {
+    /// The task of a network that declares none: its outputs are the scores of the classes.
+    #[must_use]
+    pub fn classifier(images: [usize; 3], classes: u32) -> Self {
+        Self {
+            images,
+            classes,
+            is_classifier: true,
+            targets: vec![Field {
+                name: LABEL.to_owned(),
+                kind: Kind::Class,
+            }],
+            predictions: vec![Prediction {
+                name: LABEL.to_owned(),
+                values: classes as usize,
+            }],
+            ..Self::default()
+        }
+    }
+
     /// Inputs, then targets: the order of their values in samples and batches.
     pub fn fields(&self) -> impl Iterator<Item = &Field> + Clone {
         self.inputs.iter().chain(&self.targets)

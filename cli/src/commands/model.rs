@@ -37,7 +37,7 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
     }
     let file = NetworkFile::open(&written).map_err(|error| match error {
         NetworkError::Unusable { reason, .. } => anyhow::anyhow!("{} {reason}", arguments.source),
-        NetworkError::File(error) => error.into(),
+        error @ (NetworkError::File(_) | NetworkError::Misfit(_)) => error.into(),
     })?;
     convoy_files::replace(out, |writer| {
         io::copy(&mut File::open(&written)?, writer).map(drop)

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use convoy_common::network::Network;
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::synthetic::write_idx_dataset;
+use convoy_network::BuiltIn;
 
 use crate::fixture::{Place, Ran};
 
@@ -276,7 +276,7 @@ fn images_that_are_too_small_for_the_network_are_found_before_anything_starts() 
 fn weights_for_7_classes() -> Vec<u8> {
     let network = {
         let name = ModelName::SmallCnn;
-        Network::new(name, &ModelSpec::new(name, 7), [1, 12, 12])
+        BuiltIn::new(name, &ModelSpec::new(name, 7), [1, 12, 12])
     };
     let state = network.state().into_iter();
     let tensors = state.filter_map(|entry| Some((format!("model.{}", entry.name), entry.shape?)));

@@ -233,19 +233,6 @@ impl ModelName {
             | Self::Resnet152 => 1,
         }
     }
-
-    /// The name of the last linear layer, whose outputs are the classes.
-    #[must_use]
-    pub fn head(self) -> &'static str {
-        match self {
-            Self::SmallCnn => "fc2",
-            Self::Resnet18
-            | Self::Resnet34
-            | Self::Resnet50
-            | Self::Resnet101
-            | Self::Resnet152 => "fc",
-        }
-    }
 }
 
 impl fmt::Display for ModelName {

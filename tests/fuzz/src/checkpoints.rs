@@ -5,12 +5,13 @@ use std::fs;
 use std::path::Path;
 
 use convoy_checkpoint::{
-    Digest, Dtype, FORMAT_VERSION, Fit, MANIFEST_FILE, Manifest, SliceIdentity, SliceRecord,
+    Digest, Dtype, FORMAT_VERSION, MANIFEST_FILE, Manifest, SliceIdentity, SliceRecord,
     StoredCheckpoint, TensorView, WeightsFile, read_manifest, weights_sha256, write_manifest,
     write_slice,
 };
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_common::spec::{ModelName, ModelSpec};
+use convoy_network::Fit;
 
 pub(crate) fn manifest(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -67,7 +68,7 @@ pub(crate) fn safetensors(bytes: &[u8]) {
 
 fn fits_or_says_why_not(weights: &WeightsFile) {
     for name in [ModelName::SmallCnn, ModelName::Resnet18] {
-        match Fit::of(name, &ModelSpec::new(name, 4), [1, 8, 8], weights) {
+        match Fit::new(&ModelSpec::new(name, 4), [1, 8, 8], weights) {
             Ok(fit) => {
                 let mut sources = fit.sources.values();
                 assert!(sources.all(|source| weights.tensor(&source.name).is_some()));

@@ -53,7 +53,8 @@ impl Dtype {
     }
 
     /// Whether weights can be of this type.
-    pub(crate) fn is_float(self) -> bool {
+    #[must_use]
+    pub fn is_float(self) -> bool {
         match self {
             Self::F16 | Self::Bf16 | Self::F32 | Self::F64 => true,
             Self::Bool | Self::U8 | Self::I32 | Self::I64 => false,

@@ -38,7 +38,7 @@ pub struct Description {
     /// What evaluations tell of it besides accuracy and loss.
     #[serde(default)]
     pub metrics: Option<Metrics>,
-    /// Its named inputs and targets; none for a classifier of images.
+    /// The inputs and targets that its module declares, if any; see [`Description::task`].
     #[serde(default)]
     pub task: Option<Task>,
     /// From its outputs to a row of [`Task::predictions`] for each sample.
@@ -47,6 +47,13 @@ pub struct Description {
 }
 
 impl Description {
+    /// What it takes and learns: a network that declares nothing is a classifier of images.
+    #[must_use]
+    pub fn task(&self) -> Task {
+        let classifier = || Task::classifier(self.images, self.classes);
+        self.task.clone().unwrap_or_else(classifier)
+    }
+
     /// Of its custom metrics, then of the standard ones of its predictions.
     #[must_use]
     pub fn metric_names(&self) -> Vec<String> {
@@ -103,6 +110,15 @@ pub struct StateTensor {
     pub name: String,
     /// What it is for.
     pub role: Role,
+}
+
+/// An entry of a network's `state_dict()`, as a file of weights should have it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StateEntry {
+    /// As PyTorch names it.
+    pub name: String,
+    /// `None` for what is not loaded from weights: step counters and constants.
+    pub shape: Option<Vec<usize>>,
 }
 
 /// What training does with a tensor.

@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{CheckpointError, NETWORK_KEY, OwnedTensor, WeightsFile};
-use convoy_common::network::StateEntry;
 use convoy_common::spec::ModelSpec;
 use convoy_common::task::Task;
 use serde::Deserialize;
 
 use crate::check::check;
-use crate::description::{Description, Role, StateTensor};
+use crate::description::{Description, Role, StateEntry, StateTensor};
+use crate::fit::Misfit;
 
 /// The version of the format that is read.
 pub const VERSION: u32 = 1;
@@ -20,6 +20,9 @@ pub enum NetworkError {
     /// The file can't be read, or is no safetensors file.
     #[error(transparent)]
     File(#[from] Box<CheckpointError>),
+    /// The weights of `model.init` are of another network.
+    #[error(transparent)]
+    Misfit(Box<Misfit>),
     /// It holds no network, or not one that fits.
     #[error("{} {reason}", path.display())]
     Unusable {

@@ -1,4 +1,5 @@
-//! Networks of the user's own, as `convoy model export` writes them (`exporter/convoy_export`).
+//! Networks as graphs: the built-in ones ([`BuiltIn`]), and files that `convoy model export` writes
+//! (`exporter/convoy_export`).
 //!
 //! A network file is a safetensors file: the weights under their names in the module's `state_dict()`, and in the metadata, as `convoy_network`, the
 //! computation as JSON ([`Description`]). It holds no code: a computation is a list of ATen calls, once for training and once for evaluation.
@@ -19,11 +20,13 @@
 //!
 //! **Invariant:** nothing in a file is believed before it is checked, and what [`NetworkFile::open`] returns refers to nothing that is not there.
 
+mod built_in;
 mod check;
 mod description;
 pub mod example;
 mod exporter;
 mod file;
+mod fit;
 mod split;
 #[cfg(test)]
 mod tests;
@@ -31,12 +34,15 @@ mod varying;
 
 use convoy_common::spec::ModelName;
 
+pub use built_in::{BuiltIn, Init, NewTensor};
 pub use convoy_common::task::MAX_FIELDS;
 pub use description::{
-    Call, Computation, Description, Metric, Metrics, Preparation, Role, StateTensor, Value,
+    Call, Computation, Description, Metric, Metrics, Preparation, Role, StateEntry, StateTensor,
+    Value,
 };
 pub use exporter::{EXPORTER, write_exporter};
 pub use file::{NetworkError, NetworkFile, VERSION, task_of, two_losses};
+pub use fit::{Anew, Fit, Misfit, Source};
 pub use split::{Split, poolings};
 
 /// The Python of a built-in network, for people who want to change it.

@@ -35,10 +35,10 @@ pub(super) fn evaluation(loaded: &Loaded) -> Evaluation {
             .validation
             .as_ref()
             .map_or(0, |split| split.len() as u64),
-        micro_batch: match loaded.trainer.task() {
+        micro_batch: match loaded.trainer.task().is_classifier {
             // Some losses depend on the batch.
-            Some(_) => shard,
-            None => shard.min(MAX_EVALUATION_BATCH),
+            false => shard,
+            true => shard.min(MAX_EVALUATION_BATCH),
         },
     }
 }
@@ -50,10 +50,10 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
     let layout = convoy_training::layout(spec.training.memory_format);
     let shape = splits.train.shape();
     let mut plain = Transform::evaluation(shape, &data.mean, &data.std)?;
-    let mut changed = match loaded.trainer.task() {
+    let mut changed = match loaded.trainer.task().is_classifier {
         // Its dataset moves images, since targets have to follow.
-        Some(_) => plain.clone(),
-        None => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
+        false => plain.clone(),
+        true => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };
     if loaded.trainer.processor().is_gpu() {
         (changed, plain) = (changed.left_to_a_gpu(), plain.left_to_a_gpu());

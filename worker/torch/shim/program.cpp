@@ -107,11 +107,12 @@ IValue typed(IValue value, const c10::TypePtr& type) {
   }
 }
 
-enum class Own { Nothing, NormRelu, Convolve3x3, Enable, Item, Add, Sub, Mul, FloorDiv, TrueDiv, Mod, Neg, Pow, Max, Min, Float, Int };
+enum class Own { Nothing, NormRelu, NormPoolRelu, Convolve3x3, Enable, Item, Add, Sub, Mul, FloorDiv, TrueDiv, Mod, Neg, Pow, Max, Min, Float, Int };
 
 constexpr std::pair<const char*, Own> OWN[] = {
     {"convoy::nothing", Own::Nothing},
     {"convoy::norm_relu", Own::NormRelu},
+    {"convoy::norm_pool_relu", Own::NormPoolRelu},
     {"convoy::convolve_3x3", Own::Convolve3x3},
     {"grad::enable", Own::Enable},  {"number::getitem", Own::Item},      {"number::add", Own::Add},         {"number::sub", Own::Sub},
     {"number::mul", Own::Mul},      {"number::floordiv", Own::FloorDiv}, {"number::truediv", Own::TrueDiv}, {"number::mod", Own::Mod},
@@ -171,17 +172,20 @@ std::optional<Tensor> taken_over(char* message, Tensor* out) {
   return *made;
 }
 
-// As aten::batch_norm in training, with what is added to it or nothing, and a ReLU.
-Tensor norm_relu(std::vector<IValue>& taken) {
+// As aten::batch_norm in training, then a sum, a max-pool of 2x2 or neither, then a ReLU.
+Tensor norm_relu(std::vector<IValue>& taken, bool pools) {
   Tensor x = taken.at(0).toTensor(), weight = taken.at(1).toTensor(), bias = taken.at(2).toTensor();
   Tensor mean = taken.at(3).toTensor(), var = taken.at(4).toTensor();
-  Tensor added = taken.at(9).isNone() ? Tensor() : taken.at(9).toTensor();
+  Tensor added = pools || taken.at(9).isNone() ? Tensor() : taken.at(9).toTensor();
   const convoy_batch_norm norm{&weight, &bias, &mean, &var, number(taken.at(6)), number(taken.at(7))};
   Tensor* out = nullptr;
-  char* message = convoy_norm_relu(&x, norm, added.defined() ? &added : nullptr, &out);
+  char* message = pools ? convoy_norm_pool_relu(&x, norm, &out) : convoy_norm_relu(&x, norm, added.defined() ? &added : nullptr, &out);
   if (const auto made = taken_over(message, out)) return *made;
-  const Tensor plain = at::batch_norm(x, weight, bias, mean, var, true, norm.momentum, norm.epsilon, taken.at(8).toBool());
-  return at::relu(added.defined() ? plain.add(added) : plain);
+  // In place from here on: the backward passes of BatchNorm and pooling don't read their outputs.
+  Tensor y = at::batch_norm(x, weight, bias, mean, var, true, norm.momentum, norm.epsilon, taken.at(8).toBool());
+  if (pools) y = at::max_pool2d(y, {2, 2}, {2, 2});
+  if (added.defined()) y = added.sizes() == y.sizes() && added.dtype() == y.dtype() ? y.add_(added) : y.add(added);
+  return y.relu_();
 }
 
 Tensor convolve_3x3(std::vector<IValue>& taken) {
@@ -278,7 +282,8 @@ struct convoy_program {
         case Own::Nothing: break;
         // What runs without gradients as a whole stays so.
         case Own::Enable: c10::GradMode::set_enabled(stack.at(0).toBool() && learns); break;
-        case Own::NormRelu: at[call.place] = norm_relu(stack); break;
+        case Own::NormRelu: at[call.place] = norm_relu(stack, false); break;
+        case Own::NormPoolRelu: at[call.place] = norm_relu(stack, true); break;
         case Own::Convolve3x3: at[call.place] = convolve_3x3(stack); break;
         default: at[call.place] = compute(call.own, stack);
       }

@@ -4,6 +4,8 @@
 //! For f32 images that lie channels last, on processors with AVX-512, of enough pixels and channels; `None` for all else, having
 //! done nothing, and for a thread under [`Autocast`](crate::Autocast). Values and gradients are those of the plain sums up to the
 //! rounding of f32. Their bits do not depend on the number of threads.
+//!
+//! Networks reach these kernels through [`Program`](crate::Program); this binding is for their tests.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::Tensor;
@@ -15,7 +17,7 @@ use crate::{TorchError, sys};
 ///
 /// # Errors
 /// If libtorch fails.
-pub fn convolve_3x3(images: &Tensor, weight: &Tensor) -> Result<Option<Tensor>, TorchError> {
+fn convolve_3x3(images: &Tensor, weight: &Tensor) -> Result<Option<Tensor>, TorchError> {
     let mut out = std::ptr::null_mut();
     // SAFETY: both tensors live through the call, which writes a handle of ours or null to `out`.
     let status = unsafe {

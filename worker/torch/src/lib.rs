@@ -12,12 +12,14 @@ use libmimalloc_sys as _;
 
 mod autocast;
 mod clock;
+#[cfg(test)]
 mod convolve;
 mod device_sums;
 mod fixed_point;
 mod flat;
 mod gradient;
 mod library;
+#[cfg(test)]
 mod normalise;
 mod processor;
 mod program;
@@ -27,13 +29,11 @@ mod update;
 
 pub use autocast::{Autocast, CastTo, forget_casts};
 pub use clock::GpuClock;
-pub use convolve::convolve_3x3;
 pub use device_sums::{DeviceSums, SumBucket};
 pub use fixed_point::FixedSums;
 pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};
-pub use normalise::{BatchNorm, norm_add_relu, norm_pool_relu, norm_relu};
 pub use processor::{Processor, load_cuda, upload, use_deterministic_kernels};
 pub use program::Program;
 pub use region::{Elements, Number, Region, Value};

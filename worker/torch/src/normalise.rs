@@ -5,6 +5,8 @@
 //! nothing, and for a thread under [`Autocast`](crate::Autocast). Statistics and gradients are those of libtorch's own operations
 //! up to the rounding of f32, with sums that are f32 only within small blocks. Their bits depend on the instruction set that libtorch
 //! chose, not on the number of threads.
+//!
+//! Networks reach these kernels through [`Program`](crate::Program); this binding is for their tests.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::Tensor;
@@ -16,19 +18,19 @@ const OPERATION: &str = "run a fused layer";
 
 /// A layer of BatchNorm: f32 tensors with one value for each channel, and the numbers of `torch.nn.BatchNorm2d`.
 #[derive(Clone, Copy, Debug)]
-pub struct BatchNorm<'a> {
+struct BatchNorm<'a> {
     /// What normalised values are multiplied by.
-    pub weight: &'a Tensor,
+    weight: &'a Tensor,
     /// What is added to them then.
-    pub bias: &'a Tensor,
+    bias: &'a Tensor,
     /// Moves towards the batch's mean.
-    pub running_mean: &'a Tensor,
+    running_mean: &'a Tensor,
     /// Moves towards the batch's unbiased variance.
-    pub running_var: &'a Tensor,
+    running_var: &'a Tensor,
     /// By which share the running statistics move.
-    pub momentum: f64,
+    momentum: f64,
     /// Added to the variance.
-    pub epsilon: f64,
+    epsilon: f64,
 }
 
 impl BatchNorm<'_> {
@@ -49,7 +51,7 @@ impl BatchNorm<'_> {
 ///
 /// # Errors
 /// If libtorch fails.
-pub fn norm_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, TorchError> {
+fn norm_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, TorchError> {
     let mut out = std::ptr::null_mut();
     // SAFETY: all tensors live through the call; a null residual stands for none.
     let status = unsafe {
@@ -63,7 +65,7 @@ pub fn norm_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, Torc
 ///
 /// # Errors
 /// If libtorch fails.
-pub fn norm_add_relu(
+fn norm_add_relu(
     x: &Tensor,
     norm: BatchNorm<'_>,
     residual: &Tensor,
@@ -80,7 +82,7 @@ pub fn norm_add_relu(
 ///
 /// # Errors
 /// If libtorch fails.
-pub fn norm_pool_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, TorchError> {
+fn norm_pool_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, TorchError> {
     let mut out = std::ptr::null_mut();
     // SAFETY: all tensors live through the call.
     let status = unsafe { sys::convoy_norm_pool_relu(pointer(x), norm.raw(), &raw mut out) };

@@ -51,6 +51,7 @@ pub(crate) struct Value {
 }
 
 /// A layer of BatchNorm, as the shim has it.
+#[cfg(test)]
 #[repr(C)]
 pub(crate) struct BatchNorm {
     pub(crate) weight: *mut C_tensor,
@@ -116,17 +117,20 @@ unsafe extern "C" {
     );
     pub(crate) fn convoy_device_sums_take(sums: *mut DeviceSums, bucket: usize) -> *mut c_char;
     pub(crate) fn convoy_device_sums_to_floats(sums: *mut DeviceSums) -> *mut c_char;
+    #[cfg(test)]
     pub(crate) fn convoy_norm_relu(
         x: *mut C_tensor,
         norm: BatchNorm,
         residual: *mut C_tensor,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
+    #[cfg(test)]
     pub(crate) fn convoy_norm_pool_relu(
         x: *mut C_tensor,
         norm: BatchNorm,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
+    #[cfg(test)]
     pub(crate) fn convoy_convolve_3x3(
         x: *mut C_tensor,
         weight: *mut C_tensor,

@@ -5,7 +5,7 @@ use tch::{TchError, Tensor};
 /// Counts without a tensor of its own; its memory is used again.
 #[derive(Debug)]
 pub(crate) struct Accuracy {
-    pub(crate) classes: usize,
+    classes: usize,
     scores: Vec<f32>,
 }
 

@@ -23,17 +23,18 @@ pub(crate) struct EvaluationSums {
 }
 
 impl EvaluationSums {
-    pub(crate) fn of(model: &Model, classes: u32, processor: Processor) -> Self {
+    pub(crate) fn new(model: &Model, processor: Processor) -> Self {
+        let confusions = || Confusions::new(model.task.classes, processor.device());
         Self {
-            confusions: Confusions::new(classes, processor.device())
-                .filter(|_| model.task().is_none()),
+            confusions: model.task.is_classifier.then(confusions).flatten(),
             tally: None,
             metrics: MetricSums::of(model, processor),
         }
     }
 
     fn clear(&mut self, model: &Model) -> Result<(), TchError> {
-        self.tally = model.task().map(Tally::new);
+        // A classifier is counted on the device, which a tally on the host would wait for.
+        self.tally = (!model.task.is_classifier).then(|| Tally::new(&model.task));
         self.confusions.as_mut().map_or(Ok(()), Confusions::clear)?;
         self.metrics.as_mut().map_or(Ok(()), MetricSums::clear)
     }
@@ -56,14 +57,12 @@ impl EvaluationSums {
         let Some(metrics) = &mut self.metrics else {
             return Ok(());
         };
-        let own = if model.task().is_some() {
-            model.metrics(scores, &given.fields.targets)
-        } else if batch.labels.contains(&NO_LABEL) {
+        let own = if model.task.is_classifier && batch.labels.contains(&NO_LABEL) {
             let labelled = labels.f_ge(0)?.f_nonzero()?.f_squeeze_dim(1)?;
             let [scores, labels] = [scores, labels].map(|all| all.f_index_select(0, &labelled));
-            model.metrics(&scores?, &[labels?])
+            model.metric_sums(&scores?, &[labels?])
         } else {
-            model.metrics(scores, std::slice::from_ref(labels))
+            model.metric_sums(scores, given.targets())
         };
         own.map_or(Ok(()), |own| metrics.add(&own?))
     }
@@ -122,10 +121,7 @@ impl Trainer {
     /// Of the network's custom metrics, then of those in its tally.
     #[must_use]
     pub fn metric_names(&self) -> Vec<String> {
-        self.model
-            .own
-            .as_ref()
-            .map_or(Vec::new(), |own| own.metric_names.clone())
+        self.model.metric_names.clone()
     }
 
     /// What this member counted of the predictions in the newest evaluation.

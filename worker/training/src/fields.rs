@@ -3,8 +3,7 @@
 use convoy_common::task::{BOX_VALUES, Field, Kind, Task};
 use tch::{Device, TchError, Tensor};
 
-/// Those of a micro-batch; none for a classifier of images.
-#[derive(Default)]
+/// Those of a micro-batch.
 pub(crate) struct Fields {
     pub(crate) inputs: Vec<Tensor>,
     pub(crate) targets: Vec<Tensor>,
@@ -12,14 +11,7 @@ pub(crate) struct Fields {
 
 impl Fields {
     /// Of [`Batch::fields`](convoy_data::Batch::fields); targets may be left out.
-    pub(crate) fn of(
-        task: Option<&Task>,
-        values: &[Vec<f32>],
-        device: Device,
-    ) -> Result<Self, TchError> {
-        let Some(task) = task else {
-            return Ok(Self::default());
-        };
+    pub(crate) fn of(task: &Task, values: &[Vec<f32>], device: Device) -> Result<Self, TchError> {
         let tensor = |(Field { kind, .. }, values): (&Field, &Vec<f32>)| {
             let sides = task.shape(kind).into_iter().map(|side| side as i64);
             let shape: Vec<i64> = [-1].into_iter().chain(sides).collect();

@@ -17,8 +17,18 @@ use crate::trainer::Trainer;
 pub(crate) struct Given {
     images: Tensor,
     pub(crate) labels: Tensor,
-    pub(crate) fields: Fields,
+    fields: Fields,
     mixed: Option<Mixed>,
+}
+
+impl Given {
+    /// The task's targets. A batch without fields has one: its labels.
+    pub(crate) fn targets(&self) -> &[Tensor] {
+        match self.fields.targets.as_slice() {
+            [] => std::slice::from_ref(&self.labels),
+            targets => targets,
+        }
+    }
 }
 
 /// What became of it.
@@ -48,7 +58,7 @@ impl Trainer {
     /// What a pass is computed from.
     pub(crate) fn given(&mut self, batch: &Batch, pass: Pass) -> Result<Given, TrainingError> {
         let (images, labels) = self.inputs.fill(batch).map_err(failure)?;
-        let fields = Fields::of(self.model.task(), &batch.fields, self.processor.device());
+        let fields = Fields::of(self.task(), &batch.fields, self.processor.device());
         let mut given = Given {
             images,
             labels,
@@ -80,24 +90,22 @@ impl Trainer {
         let model = &self.model;
         let outputs = match &mut self.features {
             Some(known) if model.is_frozen && known.keep(batch) => known
-                .of_batch(batch, &given.images, |image| model.features(image, pass))
-                .and_then(|features| model.scores(features, pass)),
-            Some(_) | None => model.outputs(&given.images, &given.fields.inputs, pass),
+                .of_batch(batch, &given.images, |image| model.backbone(image, pass))
+                .and_then(|features| model.head(features, &[], pass)),
+            Some(_) | None => model.forward(&given.images, &given.fields.inputs, pass),
         };
         drop(autocast);
         let outputs = outputs
             .and_then(|outputs| outputs.f_to_kind(Kind::Float))
             .map_err(failure)?;
-        let of_task = model
-            .task()
-            .and_then(|_| model.loss(&outputs, &given.fields.targets));
-        let loss = of_task.unwrap_or_else(|| match pass {
-            Pass::Training { .. } => {
-                self.loss
-                    .training_sum(Some(model), &outputs, &given.labels, given.mixed)
+        let loss = match pass {
+            // Comparable between jobs, whatever loss they minimise.
+            Pass::Evaluation if model.task.is_classifier => evaluation_sum(&outputs, &given.labels),
+            Pass::Evaluation | Pass::Training { .. } => {
+                let (targets, mixed) = (given.targets(), given.mixed);
+                self.loss.total(Some(model), &outputs, targets, mixed)
             }
-            Pass::Evaluation => evaluation_sum(&outputs, &given.labels),
-        });
+        };
         Ok(Computed {
             loss: loss.map_err(failure)?,
             outputs,

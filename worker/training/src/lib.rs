@@ -45,6 +45,7 @@ pub use error::TrainingError;
 pub use handover::{Staging, StateCounts};
 pub use inputs::layout;
 pub use loss::LossFunction;
+pub use metrics::MetricSums;
 pub use reduce::{Operation, ReduceError, ReduceTag, Reducer, Reduction, alone};
 pub use snapshot::{HostTensor, RestoreError, SliceContent, SliceCopy, Snapshot};
 pub use state::Accounting;

@@ -80,23 +80,24 @@ impl Loss {
         })
     }
 
-    /// What training minimises, which a model may say itself; where images were mixed, the sum of both labels' losses by their shares.
-    pub(crate) fn training_sum(
+    /// The model's own loss, or else the spec's on the first target. Where images were mixed, both
+    /// labels count by their shares.
+    pub(crate) fn total(
         &self,
         model: Option<&Model>,
-        scores: &Tensor,
-        labels: &Tensor,
+        outputs: &Tensor,
+        targets: &[Tensor],
         mixed: Option<Mixed>,
     ) -> Result<Tensor, TchError> {
-        let sum = |labels: &Tensor| {
-            let own = model.and_then(|model| model.loss(scores, std::slice::from_ref(labels)));
-            own.unwrap_or_else(|| self.sum(scores, labels))
+        let sum = |targets: &[Tensor]| {
+            let own = model.and_then(|model| model.loss(outputs, targets));
+            own.unwrap_or_else(|| self.sum(outputs, &targets[0]))
         };
-        let own = sum(labels)?;
+        let own = sum(targets)?;
         let Some(Mixed { own: share }) = mixed else {
             return Ok(own);
         };
-        let others = sum(&labels.f_flip([0])?)?;
+        let others = sum(&[targets[0].f_flip([0])?])?;
         own.f_mul_scalar(share)?
             .f_add(&others.f_mul_scalar(1.0 - share)?)
     }
@@ -178,7 +179,7 @@ mod tests {
                 label_smoothing: smoothing,
             };
             let loss = Loss::new(function, class_weights, Device::Cpu).unwrap();
-            let sum = loss.training_sum(None, &scores(), &labels, None).unwrap();
+            let sum = loss.total(None, &scores(), &[labels.copy()], None).unwrap();
             let found = sum.double_value(&[]);
             assert!(
                 (found - expected).abs() < 1e-6,
@@ -208,7 +209,7 @@ mod tests {
             let loss = Loss::new(function, class_weights, Device::Cpu).unwrap();
             let sum = |labels: &[i64]| {
                 let scores = scores().set_requires_grad(true);
-                let sum = loss.training_sum(None, &scores, &Tensor::from_slice(labels), None);
+                let sum = loss.total(None, &scores, &[Tensor::from_slice(labels)], None);
                 let sum = sum.unwrap();
                 sum.backward();
                 let slope = Vec::<f32>::try_from(scores.grad().flatten(0, -1)).unwrap();

@@ -1,5 +1,6 @@
 //! Sums of the metrics that a network has of its own, over an evaluation.
 
+use convoy_common::trained::Measured;
 use convoy_network::Metric;
 use convoy_torch::{FlatBuffer, Processor};
 use tch::{Kind, TchError, Tensor};
@@ -13,15 +14,16 @@ use crate::reduce::Reduction;
 const NUMBERS: usize = 3;
 
 /// Memory for the rows of all metrics. It lies where the scores are, so that nobody waits for it.
-pub(crate) struct MetricSums {
+pub struct MetricSums {
     metrics: Vec<Metric>,
     memory: FlatBuffer,
 }
 
 impl MetricSums {
-    /// None of a network without any.
-    pub(crate) fn of(model: &Model, processor: Processor) -> Option<Self> {
-        let metrics = &model.own.as_ref()?.metrics;
+    /// For the custom metrics of `model`; none if it has none.
+    #[must_use]
+    pub fn of(model: &Model, processor: Processor) -> Option<Self> {
+        let metrics = &model.metrics;
         (!metrics.is_empty()).then(|| Self::new(metrics.clone(), processor))
     }
 
@@ -41,7 +43,7 @@ impl MetricSums {
         Ok(())
     }
 
-    /// Adds what a network made of a micro-batch: see [`crate::model::Network::metrics`].
+    /// Adds what a network made of a micro-batch: see [`Model::metric_sums`].
     pub(crate) fn add(&mut self, sums: &Tensor) -> Result<(), TchError> {
         let is_good = sums.f_abs()?.f_le(LOSS_LIMIT)?;
         let fixed = sums
@@ -57,6 +59,18 @@ impl MetricSums {
             .f_view(-1)?
             .f_add_(&numbers.f_view(-1)?)?;
         Ok(())
+    }
+
+    /// Each metric by name, as `convoy evaluate` reports it.
+    #[must_use]
+    pub fn results(&self) -> Vec<Measured> {
+        let measured = |(metric, value): (&Metric, f64)| Measured {
+            name: metric.name.clone(),
+            value: value.is_finite().then_some(value),
+            classes: Vec::new(),
+        };
+        let values = self.metrics.iter().zip(self.values());
+        values.map(measured).collect()
     }
 
     /// The value of each metric.

@@ -291,7 +291,7 @@ impl Trainer {
         loss: &Tensor,
         counts: &mut Counts,
     ) -> Result<(), TchError> {
-        let classifies = self.model.task().is_none();
+        let classifies = self.task().is_classifier;
         if let Some(marks) = &mut self.marks {
             counts.samples += batch.len() as u64;
             return if classifies {
@@ -352,7 +352,7 @@ impl Trainer {
         self.accounting.add(counts.samples, counts.hash_sum);
         Ok(StepReport {
             samples: counts.samples,
-            correct: self.task().is_none().then_some(counts.correct),
+            correct: self.task().is_classifier.then_some(counts.correct),
             loss: counts.mean_loss(),
             skipped,
             runs,

@@ -180,7 +180,7 @@ impl Trainer {
         let parameters = FlatParameters::adopt(named, spec.memory_format, processor)?;
         let buffers = FlatBuffers::adopt(&mut model.registry.buffers, processor)?;
         let control = FlatBuffer::zeros_on(processor, CONTROL_ELEMENTS, Kind::Int64);
-        let evaluated = EvaluationSums::of(&model, spec.model.outputs(), processor);
+        let evaluated = EvaluationSums::new(&model, processor);
         let named = &model.registry.parameters;
         let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
         let gradients = GradientSums::new(reproducibility, shards, named, &parameters, processor)?;
@@ -273,13 +273,13 @@ impl Trainer {
     /// What the file of a network of the user's own says of it, to be stored with its weights.
     #[must_use]
     pub fn own_network(&self) -> Option<&str> {
-        self.model.own.as_ref().map(|own| own.json.as_str())
+        self.model.json.as_deref()
     }
 
-    /// The network's named inputs and targets. With them, no right answers are counted.
+    /// What the network takes and learns.
     #[must_use]
-    pub fn task(&self) -> Option<&Task> {
-        self.model.task()
+    pub fn task(&self) -> &Task {
+        &self.model.task
     }
 
     /// Where the time of the newest complete step went.

@@ -60,7 +60,7 @@ impl TrainerSpec {
             label_smoothing: 0.0,
         };
         let says_loss = self.loss != usual || !self.class_weights.is_empty();
-        let has_loss = model.own.as_ref().is_some_and(|own| own.has_loss);
+        let has_loss = model.has_loss();
         if let Some(path) = self.model.file.as_ref().filter(|_| says_loss && has_loss) {
             return Err(convoy_network::two_losses(path).into());
         }

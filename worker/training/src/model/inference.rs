@@ -4,28 +4,41 @@ use tch::{Device, Kind, TchError, Tensor};
 
 use super::{Model, Pass};
 use crate::fields::Fields;
+use crate::metrics::MetricSums;
 
 impl Model {
-    /// A row of [`Task::predictions`](convoy_common::task::Task::predictions) for each sample, from images and the values of named inputs.
+    /// A row of [`Task::predictions`](convoy_common::task::Task::predictions) for each image.
+    /// `fields` holds the named inputs, and then the targets if `metrics` is to count the samples.
     ///
     /// # Errors
     /// If libtorch refuses the shapes.
-    pub fn predict(&self, images: &Tensor, fields: &[Vec<f32>]) -> Result<Vec<f32>, TchError> {
-        let Fields { inputs, .. } = Fields::of(self.task(), fields, images.device())?;
-        tch::no_grad(|| self.predictions(&self.outputs(images, &inputs, Pass::Evaluation)?))
+    pub fn predict(
+        &self,
+        images: &Tensor,
+        fields: &[Vec<f32>],
+        metrics: Option<&mut MetricSums>,
+    ) -> Result<Vec<f32>, TchError> {
+        let _no_grad = tch::no_grad_guard();
+        let Fields { inputs, targets } = Fields::of(&self.task, fields, images.device())?;
+        let outputs = self.forward(images, &inputs, Pass::Evaluation)?;
+        if let Some((metrics, sums)) =
+            metrics.and_then(|metrics| Some((metrics, self.metric_sums(&outputs, &targets)?)))
+        {
+            metrics.add(&sums?)?;
+        }
+        self.predictions(&outputs)
     }
 
     pub(crate) fn predictions(&self, outputs: &Tensor) -> Result<Vec<f32>, TchError> {
-        let Some((task, rows)) = self.task().zip(self.network.predictions(outputs)) else {
-            return Ok(Vec::new());
+        let width: usize = self.task.predictions.iter().map(|one| one.values).sum();
+        let rows = match &self.prediction {
+            _ if width == 0 => return Ok(Vec::new()),
+            Some(prediction) => prediction.run(outputs, &[])?,
+            None => outputs.shallow_clone(),
         };
-        let width: usize = task.predictions.iter().map(|one| one.values).sum();
         let samples = outputs.size().first().copied().unwrap_or_default();
-        Vec::try_from(
-            rows?
-                .f_to_device(Device::Cpu)?
-                .f_reshape([samples * width as i64])?,
-        )
+        let rows = rows.f_to_device(Device::Cpu)?;
+        Vec::try_from(rows.f_reshape([samples * width as i64])?)
     }
 
     /// Grad-CAM (Selvaraju et al., 2017) for the likeliest class of one image: from 0 to 1 for each pixel. None of a network without feature maps.
@@ -33,7 +46,7 @@ impl Model {
     /// # Errors
     /// If libtorch refuses the shapes.
     pub fn explain(&self, image: &Tensor) -> Result<Option<Vec<f32>>, TchError> {
-        let Some((maps, scores)) = self.network.maps(image)? else {
+        let Some((maps, scores)) = self.feature_maps(image)? else {
             return Ok(None);
         };
         let gradients = Tensor::f_run_backward(&[scores.f_max()?], &[&maps], false, false)?;
@@ -47,9 +60,26 @@ impl Model {
         let heat = heat.f_div(&heat.f_max()?.f_clamp_min(f64::from(f32::MIN_POSITIVE))?)?;
         Vec::try_from(heat.f_flatten(0, -1)?).map(Some)
     }
-}
 
-/// Feature maps that autograd follows from here on.
-pub(super) fn watched(maps: impl FnOnce() -> Result<Tensor, TchError>) -> Result<Tensor, TchError> {
-    tch::no_grad(maps)?.f_detach()?.f_set_requires_grad(true)
+    /// The last feature maps of more than one pixel, or else of one, and the scores as a function
+    /// of them.
+    fn feature_maps(&self, image: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError> {
+        let mut found = None;
+        for &split in &self.poolings {
+            let maps = tch::no_grad(|| self.evaluation.before(split, image))?;
+            if let [_, _, rows, columns] = maps.size()[..] {
+                found = Some((split, maps));
+                if rows * columns > 1 {
+                    break;
+                }
+            }
+        }
+        let Some((split, maps)) = found else {
+            return Ok(None);
+        };
+        let maps = maps.f_detach()?.f_set_requires_grad(true)?;
+        // A copy, since calls may change their arguments in place.
+        let scores = self.evaluation.after(split, &maps.f_mul_scalar(1.0)?)?;
+        Ok(Some((maps, scores)))
+    }
 }

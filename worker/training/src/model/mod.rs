@@ -1,39 +1,29 @@
-//! Networks, with PyTorch's names and initialisation.
-//!
-//! Networks of the user's own come from files (`exported.rs`). To add a built-in one: a file beside `small_cnn.rs`, a variant of `ModelName` in the job spec, its layers in [`convoy_common::network`], and a line in [`draw`].
-//!
-//! Layers are made in the order in which PyTorch registers them, so that names and order are those of `state_dict()`. Tests compare them, and the scores, with torchvision's.
-//!
-//! On processors, BatchNorm is one function with what follows it (ReLU, sum and ReLU, or max-pool and ReLU). Convolutions of 3x3 with stride 1 are
-//! Winograd's F(2x2, 3x3) where there is AVX-512, channels come in multiples of 32 and there are 384 tiles: 4 multiplications a value instead of 9, with a
-//! rounding error of the same size. It is chosen by shape alone, never by the number of threads, so that bits stay the same.
+//! A network with its tensors. Built-in and exported networks are both graphs of ATen calls
+//! ([`convoy_network::Description`]), which one interpreter runs.
 
 mod dropout;
-mod exported;
+mod fuse;
+mod graph;
 mod inference;
-mod layers;
+mod load;
 mod registry;
-mod resnet;
-mod small_cnn;
 mod starting_weights;
 #[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use convoy_common::network;
-use convoy_common::spec::{Freeze, ImagesTooSmall, ModelName, ModelSpec, NetworkSource};
+use convoy_common::spec::ImagesTooSmall;
 use convoy_common::task::Task;
-use convoy_data::ImageShape;
-use convoy_network::{Metric, NetworkError};
-use convoy_torch::TorchError;
+use convoy_network::{Metric, NetworkError, Split};
 use tch::{TchError, Tensor};
 
-use resnet::ResNet;
-use small_cnn::SmallCnn;
+use dropout::Dropout;
+use graph::Graph;
 
 pub(crate) use dropout::seed as dropout_seed;
+pub use load::build;
 pub use registry::{NamedTensor, Registry, StateEntry};
 pub use starting_weights::{StartError, StartingWeights};
 
@@ -62,138 +52,105 @@ impl Pass {
     }
 }
 
-/// A function from images to class scores, with parameters: a backbone, and a last linear layer for the classes at hand.
-pub trait Network: Send {
-    /// `images` of shape `[n, channels, height, width]` to features of shape `[n, ...]`. In training, BatchNorm uses the batch's own
-    /// statistics.
-    ///
-    /// # Errors
-    /// If libtorch refuses the shapes.
-    fn features(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError>;
-
-    /// Features to scores of shape `[n, classes]`, by dropout and the last linear layer.
-    ///
-    /// # Errors
-    /// If libtorch refuses the shapes.
-    fn scores(&self, features: Tensor, pass: Pass) -> Result<Tensor, TchError>;
-
-    /// Its last feature maps, `[n, channels, rows, columns]`, and the scores as a function of them for autograd; none without such maps.
-    ///
-    /// # Errors
-    /// If libtorch refuses the shapes.
-    fn maps(&self, images: &Tensor) -> Result<Option<(Tensor, Tensor)>, TchError>;
-
-    /// Its outputs, if it takes named inputs.
-    fn of_inputs(
-        &self,
-        _images: &Tensor,
-        _inputs: &[Tensor],
-        _pass: Pass,
-    ) -> Option<Result<Tensor, TchError>> {
-        None
-    }
-
-    /// A row of [`Task::predictions`] for each sample, if it has any.
-    fn predictions(&self, _outputs: &Tensor) -> Option<Result<Tensor, TchError>> {
-        None
-    }
-
-    /// The sum of a loss of its own over samples, if it has one.
-    fn loss(&self, _scores: &Tensor, _targets: &[Tensor]) -> Option<Result<Tensor, TchError>> {
-        None
-    }
-
-    /// The sums of the metrics of its own, if it has any: rows of a sum and the number that it is divided by, in f64.
-    fn metrics(&self, _scores: &Tensor, _targets: &[Tensor]) -> Option<Result<Tensor, TchError>> {
-        None
-    }
-}
-
 /// A network and the tensors it consists of.
 pub struct Model {
-    /// The computation.
-    network: Box<dyn Network>,
+    /// What it takes and learns.
+    pub task: Task,
+    training: Graph,
+    evaluation: Graph,
+    /// From outputs and targets to the sum of its own loss over the samples.
+    loss: Option<Graph>,
+    /// From outputs to rows of [`Task::predictions`]; without it the outputs are those rows.
+    prediction: Option<Graph>,
+    /// From outputs and targets to the rows of `metrics`: a sum and its divisor, in f64.
+    metric_sums: Option<Graph>,
+    /// Its custom metrics.
+    pub(crate) metrics: Vec<Metric>,
+    /// See [`convoy_network::Description::metric_names`].
+    pub(crate) metric_names: Vec<String>,
+    /// Where feature maps may end in `evaluation`, the last first.
+    poolings: Vec<Split>,
+    /// `model.dropout`, before the last layer.
+    dropout: Dropout,
     /// Whether only its last layer is trained now.
     pub(crate) is_frozen: bool,
     /// Its parameters and buffers by name.
     pub registry: Registry,
-    /// Where its weights come from, if not from the seed.
+    /// What `model.init` gave it.
     pub start: Option<StartingWeights>,
-    /// Set for a network of the user's own.
-    pub own: Option<OwnNetwork>,
-}
-
-/// What there is to know of a network of the user's own.
-pub struct OwnNetwork {
-    /// Its description, as files with its weights have it.
-    pub json: String,
-    /// Whether it says itself what is minimised.
-    pub has_loss: bool,
-    /// The metrics that it has of its own.
-    pub metrics: Vec<Metric>,
-    /// See [`convoy_network::Description::metric_names`].
-    pub metric_names: Vec<String>,
-    task: Option<Task>,
-    /// What a file of other weights for it should have.
-    state: Vec<network::StateEntry>,
+    /// The description of an exported network, which checkpoints carry.
+    pub(crate) json: Option<String>,
 }
 
 impl Model {
-    /// `images` of shape `[n, channels, height, width]` to scores of shape `[n, classes]`.
+    /// The outputs for `images` of shape `[n, channels, height, width]` and the task's named inputs.
     ///
     /// # Errors
     /// If libtorch refuses the shapes.
-    pub fn forward(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
-        self.scores(self.features(images, pass)?, pass)
-    }
-
-    /// The same with named inputs.
-    pub(crate) fn outputs(
+    pub fn forward(
         &self,
         images: &Tensor,
         inputs: &[Tensor],
         pass: Pass,
     ) -> Result<Tensor, TchError> {
-        self.network
-            .of_inputs(images, inputs, pass)
-            .unwrap_or_else(|| self.forward(images, pass))
+        self.head(self.backbone(images, pass)?, inputs, pass)
     }
 
-    /// Its named inputs and targets; none for a classifier of images.
-    #[must_use]
-    pub fn task(&self) -> Option<&Task> {
-        self.own.as_ref()?.task.as_ref()
-    }
-
-    /// What the backbone makes of images; the same in training if it is frozen.
-    pub(crate) fn features(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
-        match self.is_frozen {
-            false => self.network.features(images, pass),
-            true => tch::no_grad(|| self.network.features(images, Pass::Evaluation)),
+    /// The input of the last layer. A frozen backbone computes it as in evaluation.
+    pub(crate) fn backbone(&self, images: &Tensor, pass: Pass) -> Result<Tensor, TchError> {
+        let _no_grad = self.is_frozen.then(tch::no_grad_guard);
+        let pass = match self.is_frozen {
+            true => Pass::Evaluation,
+            false => pass,
+        };
+        let graph = self.graph(pass);
+        match graph.split {
+            Some(split) => graph.seeded(pass, 0, || graph.before(split, images)),
+            None => Ok(images.shallow_clone()),
         }
     }
 
-    /// The network's own loss, if it has one.
+    /// The outputs for what [`Model::backbone`] returned.
+    pub(crate) fn head(
+        &self,
+        features: Tensor,
+        inputs: &[Tensor],
+        pass: Pass,
+    ) -> Result<Tensor, TchError> {
+        let (graph, features) = (self.graph(pass), self.dropout.forward(features, pass)?);
+        graph.seeded(pass, 1, || match graph.split {
+            Some(split) => graph.after(split, &features),
+            None => graph.run(&features, inputs),
+        })
+    }
+
+    pub(crate) fn has_loss(&self) -> bool {
+        self.loss.is_some()
+    }
+
+    /// The sum of the network's own loss over the samples, if it has one.
     pub(crate) fn loss(
         &self,
-        scores: &Tensor,
+        outputs: &Tensor,
         targets: &[Tensor],
     ) -> Option<Result<Tensor, TchError>> {
-        self.network.loss(scores, targets)
+        Some(self.loss.as_ref()?.run(outputs, targets))
     }
 
-    /// See [`Network::metrics`].
-    pub(crate) fn metrics(
+    /// A row for each row of the custom metrics, if it has any: a sum and its divisor, in f64.
+    pub(crate) fn metric_sums(
         &self,
-        scores: &Tensor,
+        outputs: &Tensor,
         targets: &[Tensor],
     ) -> Option<Result<Tensor, TchError>> {
-        self.network.metrics(scores, targets)
+        Some(self.metric_sums.as_ref()?.run(outputs, targets))
     }
 
-    /// What the rest makes of them.
-    pub(crate) fn scores(&self, features: Tensor, pass: Pass) -> Result<Tensor, TchError> {
-        self.network.scores(features, pass)
+    fn graph(&self, pass: Pass) -> &Graph {
+        match pass {
+            Pass::Training { .. } => &self.training,
+            Pass::Evaluation => &self.evaluation,
+        }
     }
 }
 
@@ -207,12 +164,12 @@ pub enum ModelError {
     #[error("model.file: {0}")]
     Network(#[from] NetworkError),
     /// An operator in it is not what libtorch has.
-    #[error("model.file: {} can't be run here: {source}", path.display())]
+    #[error("model.file: {} can't be run here: {reason}", path.display())]
     Operator {
         /// The file.
         path: PathBuf,
         /// libtorch's words.
-        source: TorchError,
+        reason: String,
     },
     /// Its metrics are not what evaluations add up.
     #[error(
@@ -242,69 +199,6 @@ pub enum ModelError {
     /// libtorch refused.
     #[error("libtorch could not build the model: {0}")]
     Torch(#[from] TchError),
-}
-
-/// Builds the network for images of `shape`, initialised from `seed`, and then from `spec.init` if that is said: equal on every
-/// worker of one numerics class that reads the same file.
-///
-/// # Errors
-/// If the images are too small for the network, or the file does not fit it.
-pub fn build(spec: &ModelSpec, shape: ImageShape, seed: u64) -> Result<Model, ModelError> {
-    let mut registry = Registry::default();
-    let (network, head, own) = match spec.network() {
-        NetworkSource::BuiltIn(name) => {
-            spec.check_images(shape.height, shape.width)?;
-            let network = draw(&mut registry, (name, spec), shape, seed)?;
-            (network, Some(name.head().to_owned()), None)
-        }
-        NetworkSource::File(path) => exported::load(&mut registry, path, spec, shape)?,
-    };
-    let head = head.as_deref();
-    let start = match &spec.init {
-        Some(source) => {
-            let images = [shape.channels, shape.height, shape.width];
-            let state = own.as_ref().map_or(&[][..], |own| own.state.as_slice());
-            Some(starting_weights::load(
-                &registry,
-                (spec, images),
-                (state, head),
-                source,
-            )?)
-        }
-        None => None,
-    };
-    if let Some(head) = head {
-        registry.mark_head(head);
-    }
-    Ok(Model {
-        network,
-        is_frozen: spec.freeze == Freeze::Backbone,
-        registry,
-        start,
-        own,
-    })
-}
-
-fn draw(
-    registry: &mut Registry,
-    (name, spec): (ModelName, &ModelSpec),
-    shape: ImageShape,
-    seed: u64,
-) -> Result<Box<dyn Network>, ModelError> {
-    let _alone = GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
-    // The generator takes a signed number; every pattern of bits is a seed.
-    tch::manual_seed(seed.cast_signed());
-    let images = [shape.channels, shape.height, shape.width];
-    Ok(match network::Network::new(name, spec, images) {
-        network::Network::SmallCnn(layers) => {
-            Box::new(SmallCnn::new(registry, &layers, spec.dropout)?)
-        }
-        network::Network::ResNet(layers) => Box::new(ResNet::new(registry, &layers, spec.dropout)?),
-    })
-}
-
-fn torch_failure(error: TorchError) -> TchError {
-    TchError::Torch(error.to_string())
 }
 
 fn signed(n: usize) -> i64 {

@@ -1,6 +1,6 @@
 //! The tensors of a network by name.
 
-use convoy_checkpoint::OwnedTensor;
+use convoy_checkpoint::{Dtype, OwnedTensor};
 use tch::{Device, Kind, TchError, Tensor};
 
 /// A parameter or buffer.
@@ -87,62 +87,22 @@ impl Registry {
         }
     }
 
-    /// A parameter drawn from the normal distribution around 0.
-    pub(crate) fn normal(
-        &mut self,
-        name: String,
-        shape: &[i64],
-        deviation: f64,
-    ) -> Result<Tensor, TchError> {
-        let mut tensor = Tensor::f_empty(shape, (Kind::Float, Device::Cpu))?;
-        let _ = tensor.f_normal_(0.0, deviation)?;
-        Ok(self.parameter(name, tensor))
+    pub(crate) fn parameter(&mut self, name: &str, tensor: Tensor) {
+        let tensor = tensor.set_requires_grad(true);
+        self.order.push(Entry::Parameter(self.parameters.len()));
+        self.parameters
+            .push(NamedTensor::new(name.to_owned(), tensor));
     }
 
-    /// A parameter drawn evenly from `[-bound, bound]`.
-    pub(crate) fn uniform(
-        &mut self,
-        name: String,
-        shape: &[i64],
-        bound: f64,
-    ) -> Result<Tensor, TchError> {
-        let mut tensor = Tensor::f_empty(shape, (Kind::Float, Device::Cpu))?;
-        let _ = tensor.f_uniform_(-bound, bound)?;
-        Ok(self.parameter(name, tensor))
-    }
-
-    /// A parameter that is `value` everywhere.
-    pub(crate) fn constant(
-        &mut self,
-        name: String,
-        shape: &[i64],
-        value: f64,
-    ) -> Result<Tensor, TchError> {
-        let tensor = Tensor::f_full(shape, value, (Kind::Float, Device::Cpu))?;
-        Ok(self.parameter(name, tensor))
-    }
-
-    /// A buffer that is `value` everywhere.
-    pub(crate) fn buffer(
-        &mut self,
-        name: String,
-        shape: &[i64],
-        value: f64,
-    ) -> Result<Tensor, TchError> {
-        let tensor = Tensor::f_full(shape, value, (Kind::Float, Device::Cpu))?;
-        self.buffer_of(name, tensor.shallow_clone());
-        Ok(tensor)
-    }
-
-    /// A buffer that begins as this.
-    pub(crate) fn buffer_of(&mut self, name: String, tensor: Tensor) {
+    pub(crate) fn buffer(&mut self, name: &str, tensor: Tensor) {
         self.order.push(Entry::Buffer(self.buffers.len()));
-        self.buffers.push(NamedTensor::new(name, tensor));
+        self.buffers.push(NamedTensor::new(name.to_owned(), tensor));
     }
 
-    /// What nothing changes, and as it was read.
-    pub(crate) fn constant_of(&mut self, tensor: Tensor, stored: OwnedTensor) {
+    pub(crate) fn constant(&mut self, stored: OwnedTensor) -> Result<(), TchError> {
+        let tensor = tensor_of(&stored)?;
         self.constants.push(Constant { tensor, stored });
+        Ok(())
     }
 
     /// Has constants lie where the network computes.
@@ -170,15 +130,6 @@ impl Registry {
             .push(Entry::StepCounter(self.step_counters.len()));
         self.step_counters.push(name);
     }
-
-    /// A parameter that begins as this; a handle that shares it.
-    pub(crate) fn parameter(&mut self, name: String, tensor: Tensor) -> Tensor {
-        let tensor = tensor.set_requires_grad(true);
-        self.order.push(Entry::Parameter(self.parameters.len()));
-        self.parameters
-            .push(NamedTensor::new(name, tensor.shallow_clone()));
-        tensor
-    }
 }
 
 impl<'a> StateEntry<'a> {
@@ -188,4 +139,20 @@ impl<'a> StateEntry<'a> {
             tensor: Some(&named.tensor),
         }
     }
+}
+
+/// A tensor of a file, in its own type.
+pub(super) fn tensor_of(stored: &OwnedTensor) -> Result<Tensor, TchError> {
+    let shape: Vec<i64> = stored.shape.iter().copied().map(super::signed).collect();
+    let kind = match stored.dtype {
+        Dtype::Bool => Kind::Bool,
+        Dtype::U8 => Kind::Uint8,
+        Dtype::I32 => Kind::Int,
+        Dtype::I64 => Kind::Int64,
+        Dtype::F16 => Kind::Half,
+        Dtype::Bf16 => Kind::BFloat16,
+        Dtype::F32 => Kind::Float,
+        Dtype::F64 => Kind::Double,
+    };
+    Tensor::f_from_data_size(&stored.bytes, &shape, kind)
 }

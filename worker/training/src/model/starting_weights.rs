@@ -5,13 +5,12 @@
 
 use std::path::PathBuf;
 
-use convoy_checkpoint::{CheckpointError, Fit, Misfit, WeightsFile};
-use convoy_common::network::StateEntry;
-use convoy_common::spec::{HubAddress, ModelSpec, NetworkSource, WeightsSource};
+use convoy_checkpoint::{CheckpointError, WeightsFile};
+use convoy_common::spec::{HubAddress, ModelSpec, WeightsSource};
+use convoy_network::{Fit, NetworkError};
 use tch::{Kind, TchError, Tensor};
 
-use super::exported::tensor_of;
-use super::registry::Registry;
+use super::registry::{Registry, tensor_of};
 
 /// What a model started from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +32,7 @@ pub enum StartError {
     File(#[from] CheckpointError),
     /// The file is of another network.
     #[error("model.init: {0}")]
-    Misfit(#[from] Misfit),
+    Misfit(#[from] NetworkError),
     /// A weight is infinite or not a number.
     #[error(
         "model.init: {} holds values in {tensor} that are not finite: training that begins so cannot recover; take another file",
@@ -50,22 +49,19 @@ pub enum StartError {
     Torch(#[from] TchError),
 }
 
-/// Replaces what `registry` holds by the weights of `source`. `own` is what a network of the user's own consists of, with its last layer.
+/// Replaces what `registry` holds by the weights of `model.init`, if the spec names any.
 pub(super) fn load(
     registry: &Registry,
-    (spec, images): (&ModelSpec, [usize; 3]),
-    own: (&[StateEntry], Option<&str>),
-    source: &WeightsSource,
-) -> Result<StartingWeights, StartError> {
-    let path = match source {
-        WeightsSource::File(path) => path.clone(),
-        WeightsSource::Hub(address) => return Err(StartError::NotHere(address.clone())),
+    spec: &ModelSpec,
+    images: [usize; 3],
+) -> Result<Option<StartingWeights>, StartError> {
+    let path = match &spec.init {
+        None => return Ok(None),
+        Some(WeightsSource::File(path)) => path.clone(),
+        Some(WeightsSource::Hub(address)) => return Err(StartError::NotHere(address.clone())),
     };
     let mut file = WeightsFile::open(&path)?;
-    let fit = match spec.network() {
-        NetworkSource::BuiltIn(name) => Fit::of(name, spec, images, &file)?,
-        NetworkSource::File(path) => Fit::of_own(path, own, &file)?,
-    };
+    let fit = Fit::new(spec, images, &file)?;
     for named in registry.parameters.iter().chain(&registry.buffers) {
         let Some(source) = fit.sources.get(&named.name) else {
             continue;
@@ -83,7 +79,7 @@ pub(super) fn load(
         let mut place = named.tensor.shallow_clone();
         tch::no_grad(|| place.f_copy_(&values))?;
     }
-    Ok(StartingWeights { file: path, fit })
+    Ok(Some(StartingWeights { file: path, fit }))
 }
 
 fn all_finite(values: &Tensor) -> Result<bool, TchError> {

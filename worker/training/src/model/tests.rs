@@ -6,7 +6,8 @@ mod overfitting;
 mod starting_weights;
 mod torchvision;
 
-use convoy_common::spec::{ModelName, Stem};
+use convoy_common::spec::{ModelName, ModelSpec, Stem};
+use convoy_data::ImageShape;
 use tch::{Device, Kind};
 
 use super::*;
@@ -16,14 +17,6 @@ const COLOUR: ImageShape = ImageShape {
     height: 32,
     width: 32,
 };
-
-const RESNETS: [ModelName; 5] = [
-    ModelName::Resnet18,
-    ModelName::Resnet34,
-    ModelName::Resnet50,
-    ModelName::Resnet101,
-    ModelName::Resnet152,
-];
 
 /// Values from 0 to 1 that look random. libtorch's generator stays untouched: another test may be drawing weights from it.
 pub(super) fn noise(shape: &[i64], kind: Kind) -> Tensor {
@@ -37,28 +30,6 @@ fn cifar(name: ModelName, classes: u32) -> ModelSpec {
     ModelSpec {
         stem: Stem::Cifar,
         ..ModelSpec::new(name, classes)
-    }
-}
-
-#[test]
-fn networks_consist_of_what_is_said_where_there_is_no_libtorch() {
-    let small_cnn = ModelSpec::new(ModelName::SmallCnn, 10);
-    let resnets = RESNETS.map(|name| ModelSpec::new(name, 10));
-    let specs = resnets
-        .into_iter()
-        .chain([small_cnn, cifar(ModelName::Resnet50, 10)]);
-    for spec in specs {
-        let model = build(&spec, COLOUR, 1).unwrap();
-        let entry = |entry: StateEntry<'_>| network::StateEntry {
-            name: entry.name.to_owned(),
-            shape: entry.tensor.map(|tensor| {
-                let sides = tensor.size();
-                sides.iter().map(|side| *side as usize).collect()
-            }),
-        };
-        let built: Vec<_> = model.registry.state().map(entry).collect();
-        let said = network::Network::new(spec.name.unwrap(), &spec, [3, 32, 32]).state();
-        assert_eq!(built, said, "{:?}", spec.name);
     }
 }
 
@@ -118,7 +89,7 @@ fn resnets_take_images_of_any_size_and_channels() {
             let dimensions = [2, shape.channels, shape.height, shape.width].map(signed);
             let images = noise(&dimensions, Kind::Float);
             for pass in [Pass::Training { seed: 0 }, Pass::Evaluation] {
-                let scores = tch::no_grad(|| model.forward(&images, pass)).unwrap();
+                let scores = tch::no_grad(|| model.forward(&images, &[], pass)).unwrap();
                 assert_eq!(scores.size(), [2, 7]);
                 assert!(bool::try_from(scores.isfinite().all()).unwrap());
             }
@@ -166,7 +137,7 @@ fn compute(spec: &ModelSpec, images: &Tensor, lay_out: impl Fn(&Tensor) -> Tenso
         named.tensor.set_data(&values);
     }
     let pass = Pass::Training { seed: 0 };
-    let scores = model.forward(&lay_out(images), pass).unwrap();
+    let scores = model.forward(&lay_out(images), &[], pass).unwrap();
     scores.square().sum(Kind::Double).backward();
     let first = &model.registry.parameters[0].tensor;
     assert_eq!(first.is_contiguous(), lay_out(images).is_contiguous());

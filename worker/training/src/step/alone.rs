@@ -118,7 +118,7 @@ impl Trainer {
 
     fn fixed_batch(&self, samples: usize) -> Batch {
         let images = drawn(samples * self.inputs.shape.values(), IMAGES);
-        let classes = self.accuracy.classes;
+        let classes = self.task().classes.max(1) as usize;
         Batch {
             request: BatchRequest {
                 split: Split::Train,
@@ -133,9 +133,7 @@ impl Trainer {
             labels: (0..samples)
                 .map(|sample| (sample % classes) as i64)
                 .collect(),
-            fields: self
-                .task()
-                .map_or(Vec::new(), |task| fields::fixed(task, samples)),
+            fields: fields::fixed(self.task(), samples),
             samples: Vec::new(),
             sample_hash_sum: 0,
         }

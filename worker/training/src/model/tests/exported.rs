@@ -5,12 +5,12 @@ use std::process::Command;
 
 use convoy_checkpoint::WeightsFile;
 use convoy_common::spec::ModelSpec;
-use convoy_data::ImageShape;
 use tch::{Kind, Tensor};
 
 use super::super::GENERATOR;
-use super::super::exported::{Kernels, read_network, tensor_of};
-use super::super::registry::Registry;
+use super::super::fuse::Kernels;
+use super::super::load::from_file;
+use super::super::registry::tensor_of;
 
 /// One of each family, with the side of its images.
 const NETWORKS: [(&str, usize); 40] = [
@@ -73,15 +73,10 @@ fn exported(folder: &Path, source: &str, side: usize) -> Result<(), String> {
 
 /// The names of all that differs from PyTorch's step.
 fn differences(folder: &Path, side: usize) -> Vec<String> {
-    let shape = ImageShape {
-        channels: 3,
-        height: side,
-        width: side,
-    };
     let file = folder.join("net.graph");
-    let mut registry = Registry::default();
     let spec = ModelSpec::own(file.clone(), 10);
-    let (network, _) = read_network(&mut registry, &file, (&spec, shape), Kernels::Plain).unwrap();
+    let network = from_file(&spec, &file, [3, side, side], Kernels::None).unwrap();
+    let registry = &network.registry;
     let mut step = WeightsFile::open(&folder.join("step.safetensors")).unwrap();
     let mut expected = |name: &str| {
         let there = step.tensor(name).is_some();
@@ -90,7 +85,7 @@ fn differences(folder: &Path, side: usize) -> Vec<String> {
     let images = expected("images").unwrap();
     let alone = GENERATOR.lock().unwrap();
     tch::manual_seed(7);
-    let scores = network.training.whole(&images);
+    let scores = network.training.run(&images, &[]);
     drop(alone);
     let scores = scores.unwrap();
     let weights = expected("weights").unwrap();
@@ -124,22 +119,17 @@ fn our_own_kernels_give_the_same_up_to_rounding() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("net.graph");
     convoy_network::example::write(&file, [3, 24, 24], 5).unwrap();
-    let shape = ImageShape {
-        channels: 3,
-        height: 24,
-        width: 24,
-    };
     let images = Tensor::rand([16, 3, 24, 24], (Kind::Float, tch::Device::Cpu));
     // Channels last.
     let images = images.permute([0, 2, 3, 1]).contiguous();
     let images = images.permute([0, 3, 1, 2]);
-    let [plain, fused] = [Kernels::Plain, Kernels::Fused].map(|kernels| {
-        let mut registry = Registry::default();
+    let [plain, fused] = [Kernels::None, Kernels::Training].map(|kernels| {
         let spec = ModelSpec::own(file.clone(), 5);
-        let (network, _) = read_network(&mut registry, &file, (&spec, shape), kernels).unwrap();
+        let network = from_file(&spec, &file, [3, 24, 24], kernels).unwrap();
+        let registry = &network.registry;
         let alone = GENERATOR.lock().unwrap();
         tch::manual_seed(7);
-        let scores = network.training.whole(&images).unwrap();
+        let scores = network.training.run(&images, &[]).unwrap();
         drop(alone);
         (&scores * &scores).sum(Kind::Float).backward();
         let gradients = registry.parameters.iter().map(|one| one.tensor.grad());

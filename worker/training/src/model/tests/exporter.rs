@@ -4,9 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use convoy_common::network::{Network, StateEntry};
 use convoy_common::spec::{ModelName, ModelSpec};
-use convoy_network::{NetworkFile, python_of};
+use convoy_network::{BuiltIn, NetworkFile, StateEntry, python_of};
 
 const NETWORK: &str = "\
 import torch
@@ -211,7 +210,7 @@ fn python_of_built_in_networks_has_their_tensors() {
         let (size, taken) = (format!("--size={side}"), format!("--channels={channels}"));
         let arguments = ["--classes=7", &size, &taken];
         let file = export(folder.path(), &python_of(name), &arguments).unwrap();
-        let own = Network::new(name, &ModelSpec::new(name, 7), [channels, side, side]).state();
+        let own = BuiltIn::new(name, &ModelSpec::new(name, 7), [channels, side, side]).state();
         let sorted = |mut state: Vec<StateEntry>| {
             state.sort_by(|one, other| one.name.cmp(&other.name));
             state

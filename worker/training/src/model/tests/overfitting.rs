@@ -98,7 +98,10 @@ fn frozen_backbone_stays_as_it_was_while_the_last_layer_learns() {
         let before = trainer.snapshot().unwrap().tensors;
         let (first, last) = train(&mut trainer);
         assert!(last < first, "from {first} to {last}");
-        let head = format!("model.{}.", name.head());
+        let head = match name == ModelName::SmallCnn {
+            true => "model.fc2.".to_owned(),
+            false => "model.fc.".to_owned(),
+        };
         let after = trainer.snapshot().unwrap().tensors;
         let values = |tensor: &&HostTensor| {
             // Counters of steps go on.

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use convoy_checkpoint::{Anew, Dtype, SliceIdentity, TensorView, write_slice};
+use convoy_checkpoint::{Dtype, SliceIdentity, TensorView, write_slice};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_common::spec::{ModelName, ModelSpec, WeightsSource};
 use convoy_data::ImageShape;
+use convoy_network::Anew;
 use tch::{Kind, Tensor};
 use tempfile::TempDir;
 

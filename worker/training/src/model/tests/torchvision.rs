@@ -102,7 +102,7 @@ fn check_scores(model: &Model, answers: &mut WeightsFile, whose: &str) {
     ];
     for (mode, pass) in passes {
         let expected = read(answers, &format!("{whose}.{mode}"));
-        let scores = tch::no_grad(|| model.forward(&images, pass)).unwrap();
+        let scores = tch::no_grad(|| model.forward(&images, &[], pass)).unwrap();
         let spread = expected.std(true).double_value(&[]);
         let difference = (scores - expected).abs().max().double_value(&[]);
         assert!(spread > 0.01, "{whose} {mode}: scores say something");

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::weights_file::{TensorDescription, WeightsFile};
+use convoy_checkpoint::{TensorDescription, WeightsFile};
 
 /// The tensors of a file.
 pub(super) struct Names<'a> {

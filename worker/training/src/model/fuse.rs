@@ -1,6 +1,9 @@
-//! Has our own kernels do what they are faster at: BatchNorm with the ReLU behind it, also with a sum between them, and convolutions of 3x3.
+//! Replaces calls by Convoy's own CPU kernels, whose results differ from libtorch's by rounding.
 //!
-//! They are used where built-in networks use them, and for other tensors libtorch's are. Results differ by rounding alone.
+//! BatchNorm in training becomes one function with what follows it: ReLU, a sum and ReLU, or
+//! max-pooling and ReLU. Convolutions of 3x3 with stride 1 become Winograd's F(2x2, 3x3) where there
+//! is AVX-512, channels come in multiples of 32 and there are 384 tiles. The choice depends on the
+//! tensors alone, never on the number of threads; the others fall back to libtorch.
 
 use convoy_network::{Call, Computation, Value};
 use tch::Tensor;
@@ -9,13 +12,31 @@ use tch::Tensor;
 const NOTHING: &str = "convoy::nothing";
 /// Takes what BatchNorm takes, and what is added before the ReLU.
 const NORM_RELU: &str = "convoy::norm_relu";
+/// Takes what BatchNorm takes.
+const NORM_POOL_RELU: &str = "convoy::norm_pool_relu";
 const CONVOLVE_3X3: &str = "convoy::convolve_3x3";
 
-/// The same computation in training, with tensors by name from `tensor`.
+/// Which of our kernels a network uses. Another choice for a network changes its bits, and so needs
+/// another `NUMERICS_VERSION`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kernels {
+    /// Built-in networks.
+    All,
+    /// Exported networks: none in evaluation, and not the one for pooling.
+    Training,
+    /// Tests that compare with PyTorch's bits.
+    None,
+}
+
+/// The same computation with `kernels`; `tensor` finds weights by name.
 pub(super) fn fused<'t>(
     computation: &Computation,
+    kernels: Kernels,
     tensor: impl Fn(&str) -> Option<&'t Tensor>,
 ) -> Computation {
+    if kernels == Kernels::None {
+        return computation.clone();
+    }
     let mut fused = computation.clone();
     let uses = uses(computation);
     let made = |place: usize| {
@@ -41,25 +62,27 @@ pub(super) fn fused<'t>(
         if !["aten::relu", "aten::relu_"].contains(&call.operator.as_str()) {
             continue;
         }
-        // With a sum between them, the first of whose parts that is normalised goes in.
-        let sum = made(*place).filter(|(_, call)| is_sum(call));
-        let found = match sum {
-            None => norm(before).map(|norm| (norm, Value::None, None)),
-            Some((sum, Call { values, .. })) => {
-                let first = norm(&values[0]).map(|norm| (norm, values[1].clone(), Some(sum)));
-                first.or_else(|| norm(&values[1]).map(|norm| (norm, values[0].clone(), Some(sum))))
+        let between = made(*place)
+            .filter(|(_, call)| is_sum(call) || (kernels == Kernels::All && is_halving_pool(call)));
+        let found = match between {
+            None => norm(before).map(|norm| (norm, NORM_RELU, Some(Value::None))),
+            // Of a sum, the first part that is normalised goes in.
+            Some((_, call)) if is_sum(call) => {
+                [(0, 1), (1, 0)].into_iter().find_map(|(own, added)| {
+                    let added = call.values[added].clone();
+                    Some((norm(&call.values[own])?, NORM_RELU, Some(added)))
+                })
             }
+            Some((_, pool)) => norm(&pool.values[0]).map(|norm| (norm, NORM_POOL_RELU, None)),
         };
-        let Some(((norm, Call { values, .. }), added, sum)) = found else {
+        let Some(((norm, Call { values, .. }), operator, added)) = found else {
             continue;
         };
-        let mut values = values.clone();
-        values.push(added);
         fused.calls[index] = Call {
-            operator: NORM_RELU.to_owned(),
-            values,
+            operator: operator.to_owned(),
+            values: values.iter().cloned().chain(added).collect(),
         };
-        for done in [Some(norm), sum].into_iter().flatten() {
+        for done in between.map(|(index, _)| index).into_iter().chain([norm]) {
             fused.calls[done] = Call {
                 operator: NOTHING.to_owned(),
                 values: Vec::new(),
@@ -96,14 +119,23 @@ fn is_sum(call: &Call) -> bool {
         )
 }
 
+/// Over windows of 2x2 that don't overlap.
+fn is_halving_pool(call: &Call) -> bool {
+    let halving = [pair(2), pair(2), pair(0), pair(1), Value::Bool(false)];
+    call.operator == "aten::max_pool2d" && call.values.get(1..) == Some(&halving)
+}
+
+fn pair(number: i64) -> Value {
+    Value::List(vec![Value::Integer(number); 2])
+}
+
 /// Without bias, with stride 1 and a pixel of padding.
 fn is_plain_3x3<'t>(
     computation: &Computation,
     call: &Call,
     tensor: &impl Fn(&str) -> Option<&'t Tensor>,
 ) -> bool {
-    let ones = || Value::List(vec![Value::Integer(1); 2]);
-    let plain = [Value::None, ones(), ones(), ones(), Value::Integer(1)];
+    let plain = [Value::None, pair(1), pair(1), pair(1), Value::Integer(1)];
     let Some((Value::Place(weight), rest)) = call.values.get(1).zip(call.values.get(2..)) else {
         return false;
     };

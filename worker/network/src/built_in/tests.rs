@@ -1,9 +1,11 @@
+use convoy_common::spec::Stem;
+
 use super::*;
 
 const COLOUR: [usize; 3] = [3, 32, 32];
 
 /// Written from torchvision itself; see the script beside it.
-const TORCHVISION: &str = include_str!("../../testdata/state_dicts.txt");
+const TORCHVISION: &str = include_str!("../../../../common/testdata/state_dicts.txt");
 
 const RESNETS: [ModelName; 5] = [
     ModelName::Resnet18,
@@ -22,7 +24,7 @@ fn lines(name: ModelName, spec: &ModelSpec) -> Vec<String> {
             format!("{} F32 {}", entry.name, sides.join("x"))
         }
     };
-    let state = Network::new(name, spec, COLOUR).state();
+    let state = BuiltIn::new(name, spec, COLOUR).state();
     state.into_iter().map(line).collect()
 }
 

@@ -3,7 +3,6 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::*;
-use crate::tensor::Dtype;
 
 const GREY: [usize; 3] = [1, 8, 8];
 const COLOUR: [usize; 3] = [3, 8, 8];
@@ -17,7 +16,7 @@ fn small_cnn(classes: u32) -> ModelSpec {
 
 /// As PyTorch saves the network.
 fn saved(spec: &ModelSpec, images: [usize; 3]) -> Tensors {
-    let state = Network::new(spec.name.unwrap(), spec, images)
+    let state = BuiltIn::new(spec.name.unwrap(), spec, images)
         .state()
         .into_iter();
     state
@@ -34,7 +33,7 @@ fn write(tensors: &Tensors) -> (TempDir, WeightsFile) {
         .iter()
         .map(|(name, dtype, shape)| {
             let begin = end;
-            let bytes = Dtype::from_name(dtype).unwrap().bytes();
+            let bytes = dtype[dtype.len() - 2..].parse::<usize>().unwrap() / 8;
             end += shape.iter().product::<usize>() * bytes;
             format!(
                 r#"{name:?}:{{"dtype":{dtype:?},"shape":{shape:?},"data_offsets":[{begin},{end}]}}"#
@@ -55,8 +54,8 @@ fn write(tensors: &Tensors) -> (TempDir, WeightsFile) {
 /// What is taken, in words, or what differs.
 fn told(spec: &ModelSpec, images: [usize; 3], tensors: &Tensors) -> Result<String, String> {
     let (folder, file) = write(tensors);
-    let fit = Fit::of(spec.name.unwrap(), spec, images, &file);
-    let shown = |misfit: Misfit| {
+    let fit = Fit::new(spec, images, &file);
+    let shown = |misfit: NetworkError| {
         let folder = format!("{}/", folder.path().display());
         misfit.to_string().replace(&folder, "")
     };

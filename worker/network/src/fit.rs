@@ -10,13 +10,12 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use convoy_common::network::{Network, StateEntry};
-use convoy_common::spec::{ModelName, ModelSpec, Stem};
+use convoy_checkpoint::{TensorDescription, WeightsFile};
+use convoy_common::spec::{ModelName, ModelSpec, NetworkSource, Stem};
 
-use crate::weights_file::{TensorDescription, WeightsFile};
-
+use crate::{BuiltIn, NetworkError, NetworkFile, StateEntry};
 use names::Names;
 
 /// Of differences and of names: a file of another network differs everywhere, and these are enough to tell which it is.
@@ -74,43 +73,40 @@ pub struct Misfit {
 }
 
 impl Fit {
-    /// Compares names, types and shapes of the file with the built-in network `name` for images of so many channels, rows and columns.
+    /// Compares names, types and shapes of `file` with the network of `spec`; `images` is channels,
+    /// height, width.
     ///
     /// # Errors
-    /// If the file is of another network.
-    pub fn of(
-        name: ModelName,
+    /// If the file is of another network, or `model.file` can't be read.
+    pub fn new(
         spec: &ModelSpec,
         images: [usize; 3],
         file: &WeightsFile,
-    ) -> Result<Self, Misfit> {
-        built_in(name, spec, images, file).map_err(|differences| Misfit {
-            file: file.path().to_owned(),
-            network: format!("model.name {name} with {} classes", spec.outputs()),
-            differences,
-            advice: advice(spec, images, file),
-        })
-    }
-
-    /// The same for a network of one's own, which has these tensors and this last layer.
-    ///
-    /// # Errors
-    /// If the file is of another network.
-    pub fn of_own(
-        network: &Path,
-        (state, head): (&[StateEntry], Option<&str>),
-        file: &WeightsFile,
-    ) -> Result<Self, Misfit> {
-        let fit = compare(state, head, file).map_err(|differences| Misfit {
-            file: file.path().to_owned(),
-            network: format!("model.file {}", network.display()),
-            differences,
-            advice: "name weights of this network, or leave model.init out".to_owned(),
-        })?;
-        Ok(Self {
-            keeps_others: true,
-            ..fit
-        })
+    ) -> Result<Self, NetworkError> {
+        let misfit = |differences, network, advice| {
+            NetworkError::Misfit(Box::new(Misfit {
+                file: file.path().to_owned(),
+                network,
+                differences,
+                advice,
+            }))
+        };
+        match spec.network() {
+            NetworkSource::BuiltIn(name) => built_in(name, spec, images, file).map_err(|found| {
+                let network = format!("model.name {name} with {} classes", spec.outputs());
+                misfit(found, network, advice(spec, images, file))
+            }),
+            NetworkSource::File(path) => {
+                let own = NetworkFile::open(path)?;
+                let fit = compare(&own.state(), own.network.head.as_deref(), file);
+                let advice = "name weights of this network, or leave model.init out".to_owned();
+                let network = format!("model.file {}", path.display());
+                Ok(Self {
+                    keeps_others: true,
+                    ..fit.map_err(|found| misfit(found, network, advice))?
+                })
+            }
+        }
     }
 }
 
@@ -120,8 +116,8 @@ fn built_in(
     images: [usize; 3],
     file: &WeightsFile,
 ) -> Result<Fit, Vec<String>> {
-    let state = Network::new(name, spec, images).state();
-    compare(&state, Some(name.head()), file)
+    let built_in = BuiltIn::new(name, spec, images);
+    compare(&built_in.state(), built_in.network.head.as_deref(), file)
 }
 
 /// What fits, or all that differs.

@@ -1,0 +1,96 @@
+//! One computation of a network, bound to its tensors and run by libtorch.
+
+use std::ops::Range;
+use std::sync::PoisonError;
+
+use convoy_common::order::mix;
+use convoy_network::{Computation, Description, Split};
+use convoy_torch::{Program, TorchError};
+use tch::{TchError, Tensor};
+
+use super::registry::Registry;
+use super::{GENERATOR, Pass};
+
+/// A list of calls that can be run whole, or before and after the last layer.
+pub(super) struct Graph {
+    program: Program,
+    /// The indexes of the arguments: images and named inputs, or outputs and targets.
+    arguments: Vec<usize>,
+    calls: usize,
+    output: usize,
+    /// Where the last layer begins; without one, the whole graph counts as the head.
+    pub(super) split: Option<Split>,
+}
+
+impl Graph {
+    pub(super) fn new(
+        registry: &Registry,
+        network: &Description,
+        computation: &Computation,
+    ) -> Result<Self, TorchError> {
+        let mut program = Program::new(computation.inputs.len())?;
+        for (index, name) in computation.inputs.iter().enumerate() {
+            if let Some(tensor) = name.as_ref().and_then(|name| registry.tensor(name)) {
+                program.hold(index, tensor)?;
+            }
+        }
+        for (call, done) in computation.calls.iter().zip(computation.done()) {
+            program.call(&call.operator, &call.values, &done)?;
+        }
+        let arguments = computation.given();
+        Ok(Self {
+            program,
+            calls: computation.calls.len(),
+            output: computation.output,
+            split: Split::of(network, computation).filter(|_| arguments.len() == 1),
+            arguments,
+        })
+    }
+
+    /// All calls; random ones draw from libtorch's generator as it is.
+    pub(super) fn run(&self, first: &Tensor, others: &[Tensor]) -> Result<Tensor, TchError> {
+        let tensors = [first].into_iter().chain(others);
+        let arguments = self.arguments.iter().copied().zip(tensors);
+        let output = self.program.run(0..self.calls, arguments, self.output);
+        output.map_err(torch_failure)
+    }
+
+    /// The calls before `split`.
+    pub(super) fn before(&self, split: Split, images: &Tensor) -> Result<Tensor, TchError> {
+        self.part(0..split.first_call, self.arguments[0], images, split.place)
+    }
+
+    /// The calls from `split` on, given what [`Graph::before`] returned.
+    pub(super) fn after(&self, split: Split, features: &Tensor) -> Result<Tensor, TchError> {
+        let calls = split.first_call..self.calls;
+        self.part(calls, split.place, features, self.output)
+    }
+
+    /// Has `run` draw from the seed of the pass, in a stream of its own for each `part`.
+    pub(super) fn seeded<T>(&self, pass: Pass, part: u64, run: impl FnOnce() -> T) -> T {
+        let _generator = match pass {
+            Pass::Training { seed } if self.program.draws() => {
+                let generator = GENERATOR.lock().unwrap_or_else(PoisonError::into_inner);
+                tch::manual_seed(mix(seed ^ part).cast_signed());
+                Some(generator)
+            }
+            Pass::Training { .. } | Pass::Evaluation => None,
+        };
+        run()
+    }
+
+    fn part(
+        &self,
+        calls: Range<usize>,
+        input: usize,
+        tensor: &Tensor,
+        output: usize,
+    ) -> Result<Tensor, TchError> {
+        let output = self.program.run(calls, [(input, tensor)], output);
+        output.map_err(torch_failure)
+    }
+}
+
+fn torch_failure(error: TorchError) -> TchError {
+    TchError::Torch(error.to_string())
+}
