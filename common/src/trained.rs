@@ -1,7 +1,6 @@
 //! What a trained model needs beside its weights to be used: it is stored with them, in checkpoints and exported files.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -36,31 +35,32 @@ pub struct ImageInput {
     pub std: Vec<f32>,
 }
 
-/// What a program asks of a worker that has a model.
+/// A line that `convoy-worker predict` writes for `convoy`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Question {
-    /// Of a classifier. The answer has for each image a [`Guess`] for each of its likeliest classes, or why it can't be read.
-    Classes {
-        /// Their files.
-        images: Vec<String>,
-        /// How many classes of each are told, the likeliest first.
-        classes: usize,
+pub enum Reply {
+    /// The first line.
+    Started {
+        /// How many lines of samples follow.
+        samples: usize,
+        /// A classifier's results are shown in a form of their own.
+        is_classifier: bool,
+        /// In the order of labels and of [`Measured::classes`].
+        class_names: Vec<String>,
     },
-    /// Of a network with a task. The answer is a list of [`Predicted`].
-    Predictions {
-        /// An image, a folder or a manifest.
-        data: PathBuf,
-        /// Boxes with a lower score are left out.
-        min_score: f32,
+    /// One sample.
+    Sample {
+        /// Its true class, in the evaluation of a classifier.
+        label: Option<u32>,
+        /// Other evaluations leave its targets empty.
+        predicted: Predicted,
     },
-    /// Of a network with a task. The answer is [`Measures`].
-    Metrics {
-        /// Samples with their targets.
-        data: PathBuf,
-    },
+    /// The last line, with the metrics of an evaluation: the standard ones, then the custom ones.
+    Finished(Vec<Measured>),
+    /// The last line after an error.
+    Failed(String),
 }
 
-/// What a network with a task says of a sample.
+/// What a model says of a sample.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Predicted {
     /// Its image; without one, its table and line.
@@ -90,23 +90,10 @@ pub struct Found {
     /// Of its class, or its number.
     pub name: String,
     /// Its probability; in a mask, its share of the pixels.
-    pub score: f32,
+    pub score: f64,
     /// Left, top, right and bottom in pixels of the image's file.
     #[serde(rename = "box", skip_serializing_if = "Option::is_none")]
     pub edges: Option<[f64; 4]>,
-}
-
-/// The standard metrics of a network with a task, over some data.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Measures {
-    /// Those that could be read.
-    pub samples: u64,
-    /// Why each of the others could not.
-    pub unreadable: Vec<String>,
-    /// In the order of [`Measured::classes`].
-    pub class_names: Vec<String>,
-    /// The values.
-    pub metrics: Vec<Measured>,
 }
 
 /// The value of a metric; none where nothing was there to measure.
@@ -118,13 +105,4 @@ pub struct Measured {
     pub value: Option<f64>,
     /// Where it is a mean over classes, the value of each.
     pub classes: Vec<Option<f64>>,
-}
-
-/// A class that an image may be of.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Guess {
-    /// Its index.
-    pub class: usize,
-    /// Its share of all classes.
-    pub probability: f64,
 }

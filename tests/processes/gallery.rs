@@ -85,6 +85,11 @@ fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers()
     };
     assert!(folder.join("drawn/0000.objects.png").is_file());
     assert!(!printed.contains("accuracy"), "{printed}");
+    let evaluate = "convoy evaluate checkpoints/detection-1 --data data";
+    let whole = shell(&folder, evaluate);
+    let test = shell(&folder, &format!("{evaluate}/test"));
+    assert!(whole.contains("measuring data/test;"), "{whole}");
+    assert!(whole.contains(test.trim()), "{whole}\n{test}");
     let results = |text: &str| -> Vec<String> {
         let lines = text.lines().filter_map(|line| {
             line.split_once("evaluation after")

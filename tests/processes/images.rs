@@ -99,7 +99,10 @@ fn packed_images_train_in_balanced_epochs_until_validation_accuracy_rises_no_mor
         packed.status.success() && told.contains("train = "),
         "{told}"
     );
+    let network = root.join("net.graph");
+    convoy_network::example::write(&network, [1, side as usize, side as usize], 4).unwrap();
     let as_shards = |text: String| {
+        let text = text.replace("name = \"small_cnn\"", "file = \"net.graph\"");
         let (begin, end) = (text.find("format").unwrap(), text.find("mean").unwrap());
         let keys = format!(
             "format = \"images\"\ntrain = \"packed/train-*.tar\"\nvalidation_share = 0.2\nimage_size = {side}\nresize = {side}\n"
@@ -132,4 +135,8 @@ fn packed_images_train_in_balanced_epochs_until_validation_accuracy_rises_no_mor
         (&evaluation["images"], &evaluation["unreadable"]),
         (&40.into(), &0.into())
     );
+    let custom = &evaluation["metrics"][3];
+    assert_eq!(custom["name"], "error");
+    let sum = custom["value"].as_f64().unwrap() + evaluation["accuracy"].as_f64().unwrap();
+    assert!((sum - 1.0).abs() < 1e-6, "{evaluation}");
 }

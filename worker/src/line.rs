@@ -5,7 +5,7 @@ use std::io::{BufRead, Read, Write, stdin, stdout};
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-/// The paths of some images are the longest thing that is ever told.
+/// Far more than any question of a benchmark has.
 const MAX_LINE_BYTES: u64 = 1 << 20;
 
 /// The next line, `None` at the end of the input. Blocks, so that a member that waits costs nothing.

@@ -1,85 +1,82 @@
-//! Answers what `convoy predict` and `convoy evaluate` ask: a line for each line.
+//! The computation behind `convoy predict` and `convoy evaluate`: runs a trained model over samples,
+//! and reports a line of JSON for each.
 
+mod answers;
 mod pictures;
-mod tasks;
+mod samples;
 
-use std::num::NonZeroUsize;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::thread;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
 use convoy_checkpoint::WeightsFile;
 use convoy_common::spec::{ModelSpec, WeightsSource};
-use convoy_common::trained::{Guess, Question, TrainedModel};
+use convoy_common::trained::{Predicted, Reply, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
-use convoy_training::model::{self, Model, Pass};
-use tch::{Kind, Tensor};
+use convoy_metrics::Tally;
+use convoy_torch::Processor;
+use convoy_training::MetricSums;
+use convoy_training::model::{self, Model};
+use tch::Tensor;
 
 use crate::line;
 use pictures::Pictures;
+use samples::{Sample, Samples};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PredictArguments {
     /// A model that `convoy checkpoint export` wrote.
     #[arg(long)]
     model: PathBuf,
+    /// Images, folders or manifests.
+    data: Vec<PathBuf>,
+    /// Read the targets too, and report metrics.
+    #[arg(long)]
+    evaluate: bool,
     /// Where masks, boxes and Grad-CAM are drawn.
     #[arg(long)]
     draw: Option<PathBuf>,
+    /// Draw Grad-CAM.
+    #[arg(long)]
+    explain: bool,
+    /// Boxes with a lower score are left out.
+    #[arg(long, default_value_t = 0.0)]
+    min_score: f32,
     /// The process that must outlive this one.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
 }
 
-/// A model, and what makes of files what it takes.
-struct Predictor {
+struct Predictor<'a> {
+    arguments: &'a PredictArguments,
     model: Model,
     trained: TrainedModel,
-    reader: ImageReader,
+    pictures: Option<Pictures>,
+    /// The standard metrics; present in an evaluation.
+    tally: Option<Tally>,
+    /// Present in an evaluation of a network with custom metrics.
+    custom: Option<MetricSums>,
 }
 
-/// Answers until the input ends.
+/// Reports an error as the last line, for `convoy` to show.
 pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
-    let predictor = Predictor::load(&arguments.model)?;
-    let mut pictures = arguments.draw.as_deref().map(Pictures::new).transpose()?;
-    while let Some(question) = line::next::<Question>()? {
-        match question {
-            Question::Classes { images, classes } => {
-                reply(predictor.answer(&images, classes, pictures.as_mut()))?
-            }
-            Question::Predictions { data, min_score } => {
-                reply(predictor.predict(&data, min_score, pictures.as_mut()))?
-            }
-            Question::Metrics { data } => reply(predictor.measure(&data))?,
-        }
-    }
-    Ok(())
+    let outcome = Predictor::load(arguments).and_then(Predictor::run);
+    outcome.or_else(|error| line::tell(&Reply::Failed(format!("{error:#}"))))
 }
 
-/// Whoever asked says what went wrong.
-fn reply(answer: anyhow::Result<impl serde::Serialize>) -> anyhow::Result<()> {
-    line::tell(&answer.map_err(|error| format!("{error:#}")))
-}
-
-impl Predictor {
-    fn load(file: &Path) -> anyhow::Result<Self> {
+impl<'a> Predictor<'a> {
+    fn load(arguments: &'a PredictArguments) -> anyhow::Result<Self> {
+        let file = &arguments.model;
         let trained = WeightsFile::open(file)?.trained_model()?;
-        let TrainedModel {
-            network,
-            stem,
-            classes,
-            images,
-        } = trained.clone();
-        let reader = ImageReader::new(&images)?;
-        let classes = u32::try_from(classes.len())?;
-        let spec = match network {
+        let classes = u32::try_from(trained.classes.len())?;
+        let spec = match trained.network {
             Some(name) => ModelSpec {
-                stem,
-                init: Some(WeightsSource::File(file.to_path_buf())),
+                stem: trained.stem,
+                init: Some(WeightsSource::File(file.clone())),
                 ..ModelSpec::new(name, classes)
             },
-            None => ModelSpec::own(file.to_path_buf(), classes),
+            None => ModelSpec::own(file.clone(), classes),
         };
         let shape = match convoy_network::task_of(&spec)?.map(|task| task.images) {
             Some([channels, height, width]) => ImageShape {
@@ -87,115 +84,150 @@ impl Predictor {
                 height,
                 width,
             },
-            None => reader.shape(),
+            None => ImageReader::new(&trained.images)?.shape(),
         };
         let model = model::build(&spec, shape, 0)?;
-        let start = model.start.as_ref();
-        let is_whole = start.is_none_or(|start| start.fit.anew.is_none());
-        anyhow::ensure!(
+        let is_whole = model.start.iter().all(|start| start.fit.anew.is_none());
+        ensure!(
             is_whole,
             "{} lacks weights of its last layer",
             file.display()
         );
+        let custom = MetricSums::of(&model, Processor::Cpu).filter(|_| arguments.evaluate);
+        check(arguments, &model, custom.is_some())?;
         Ok(Self {
+            pictures: arguments.draw.as_deref().map(Pictures::new).transpose()?,
+            tally: arguments.evaluate.then(|| Tally::new(&model.task)),
+            custom,
+            arguments,
             model,
             trained,
-            reader,
         })
     }
 
-    fn answer(
-        &self,
-        files: &[String],
-        count: usize,
-        pictures: Option<&mut Pictures>,
-    ) -> anyhow::Result<Vec<Result<Vec<Guess>, String>>> {
-        let read = read(&self.reader, files);
-        let shape = self.reader.shape();
-        let sides = [shape.channels, shape.height, shape.width].map(|side| side as i64);
-        let images: Vec<Tensor> = read
-            .iter()
-            .flatten()
-            .map(|values| Tensor::from_slice(values).view(sides))
-            .collect();
-        if let Some(pictures) = pictures {
-            let readable = files
-                .iter()
-                .zip(&read)
-                .filter_map(|(file, values)| Some((file, values.as_ref().ok()?)));
-            for ((file, values), image) in readable.zip(&images) {
-                pictures.save(&self.explained(values, image)?, Path::new(file), "gradcam")?;
+    fn run(mut self) -> anyhow::Result<()> {
+        let sources = Samples::open(self.arguments, &self.model.task, &self.trained)?;
+        line::tell(&Reply::Started {
+            samples: sources.iter().map(Samples::len).sum(),
+            is_classifier: self.model.task.is_classifier,
+            class_names: self.trained.classes.clone(),
+        })?;
+        for source in &sources {
+            for batch in source.batches() {
+                self.predict(source, &batch)?;
             }
         }
-        let mut classes = if images.is_empty() {
-            Vec::new()
-        } else {
-            self.classes(&Tensor::f_stack(&images, 0)?, count)?
+        let mut metrics = self.tally.map_or(Vec::new(), |tally| tally.results());
+        metrics.extend(self.custom.iter().flat_map(MetricSums::results));
+        line::tell(&Reply::Finished(metrics))
+    }
+
+    /// Reports each sample of a batch, in order.
+    fn predict(
+        &mut self,
+        source: &Samples,
+        batch: &[(usize, Result<Sample, String>)],
+    ) -> anyhow::Result<()> {
+        let readable = batch
+            .iter()
+            .filter_map(|(index, sample)| Some((*index, sample.as_ref().ok()?)));
+        let rows = self.rows(&Vec::from_iter(readable))?;
+        let width: usize = self
+            .model
+            .task
+            .predictions
+            .iter()
+            .map(|one| one.values)
+            .sum();
+        let mut rows = rows.chunks(width.max(1));
+        for (index, sample) in batch {
+            let file = source.path(*index);
+            let mut targets = BTreeMap::new();
+            if let Ok(sample) = sample {
+                let row = rows.next().unwrap_or_default();
+                // An evaluation shows single samples only where they have a label.
+                if !self.arguments.evaluate || source.label(*index).is_some() {
+                    targets = self.answers(row, source, *index)?;
+                }
+                if self.arguments.explain {
+                    self.explain(&sample.image, &file)?;
+                }
+            }
+            line::tell(&Reply::Sample {
+                label: source.label(*index),
+                predicted: Predicted {
+                    file_name: file.display().to_string(),
+                    targets,
+                    error: sample.as_ref().err().cloned(),
+                },
+            })?;
         }
-        .into_iter();
-        // As many as images.
-        let mut guesses = |_| classes.next().unwrap_or_default();
-        Ok(read
-            .into_iter()
-            .map(|read| read.map(&mut guesses))
-            .collect())
+        Ok(())
     }
 
-    /// What the network saw, with Grad-CAM over it.
-    fn explained(&self, values: &[f32], image: &Tensor) -> anyhow::Result<Drawing> {
-        let heat = self.model.explain(&image.f_unsqueeze(0)?)?;
+    /// A row of predictions for each sample, which the metrics of an evaluation have then counted.
+    fn rows(&mut self, samples: &[(usize, &Sample)]) -> anyhow::Result<Vec<f32>> {
+        let Some((_, first)) = samples.first() else {
+            return Ok(Vec::new());
+        };
+        let (mut images, mut fields) = (Vec::new(), vec![Vec::new(); first.fields.len()]);
+        for (_, sample) in samples {
+            images.extend(&sample.image);
+            for (all, own) in fields.iter_mut().zip(&sample.fields) {
+                all.extend(own);
+            }
+        }
+        let images = self.tensor(&images)?;
+        let rows = self.model.predict(&images, &fields, self.custom.as_mut())?;
+        if let Some(tally) = &mut self.tally {
+            let indexes: Vec<u64> = samples.iter().map(|(index, _)| *index as u64).collect();
+            tally.add(&indexes, &rows, &fields);
+        }
+        Ok(rows)
+    }
+
+    fn tensor(&self, images: &[f32]) -> anyhow::Result<Tensor> {
+        let [channels, height, width] = self.model.task.images.map(|side| side as i64);
+        Ok(Tensor::f_from_slice(images)?.f_view([-1, channels, height, width])?)
+    }
+
+    /// Saves what the network saw, with Grad-CAM over it.
+    fn explain(&mut self, image: &[f32], file: &Path) -> anyhow::Result<()> {
+        let heat = self.model.explain(&self.tensor(image)?)?;
         let heat = heat.context("--explain needs a network whose answer comes from feature maps by pooling or flatten(), as a CNN's does")?;
-        let (
-            ImageShape {
-                channels,
-                height,
-                width,
-            },
-            input,
-        ) = (self.reader.shape(), &self.trained.images);
-        let mut drawing =
-            Drawing::of_values(values, [channels, height, width], &input.mean, &input.std);
-        drawing.heat(&heat, width);
-        Ok(drawing)
-    }
-
-    /// For each image the likeliest classes.
-    fn classes(&self, images: &Tensor, count: usize) -> anyhow::Result<Vec<Vec<Guess>>> {
-        let scores = tch::no_grad(|| self.model.forward(images, Pass::Evaluation))?;
-        let probabilities = scores.f_softmax(-1, Kind::Double)?;
-        let count = (count as i64).min(probabilities.size()[1]);
-        let (likeliest, indexes) = probabilities.f_topk(count, -1, true, true)?;
-        let likeliest = Vec::<Vec<f64>>::try_from(likeliest)?;
-        let indexes = Vec::<Vec<i64>>::try_from(indexes)?;
-        let guess = |(class, probability)| Guess {
-            // Indexes are never negative.
-            class: i64::cast_unsigned(class) as usize,
-            probability,
-        };
-        let guesses = |(indexes, likeliest): (Vec<i64>, Vec<f64>)| {
-            indexes.into_iter().zip(likeliest).map(guess).collect()
-        };
-        Ok(indexes.into_iter().zip(likeliest).map(guesses).collect())
+        let (shape, input) = (self.model.task.images, &self.trained.images);
+        let mut drawing = Drawing::of_values(image, shape, &input.mean, &input.std);
+        drawing.heat(&heat, shape[2]);
+        if let Some(pictures) = &mut self.pictures {
+            pictures.save(&drawing, file, "gradcam")?;
+        }
+        Ok(())
     }
 }
 
-/// On all processors, as decoding takes a while.
-fn read(reader: &ImageReader, images: &[String]) -> Vec<Result<Vec<f32>, String>> {
-    let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let portion = images.len().div_ceil(threads).max(1);
-    let read = |portion: &[String]| -> Vec<_> {
-        portion
-            .iter()
-            .map(|image| reader.read(Path::new(image)))
-            .collect()
+/// Whether the model can do what is asked.
+fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyhow::Result<()> {
+    let task = &model.task;
+    ensure!(
+        has_metrics || !task.predictions.is_empty(),
+        "the network predicts nothing: give its module a method predict(outputs) before it is exported"
+    );
+    ensure!(
+        task.is_classifier || !arguments.explain,
+        "--explain is for classifiers of images; this network declares inputs or targets"
+    );
+    let mut targets = task
+        .predictions
+        .iter()
+        .filter_map(|one| task.target_of(one));
+    let is_drawn = targets.any(|target| task.shape(&task.targets[target].kind).len() > 1);
+    let refusal = match task.is_classifier {
+        true => "a classifier has no masks or boxes to draw: add --explain for Grad-CAM",
+        false => "this network predicts no masks, boxes or images: leave --draw out",
     };
-    thread::scope(|scope| {
-        let start = |portion| (portion, scope.spawn(move || read(portion)));
-        let readers: Vec<_> = images.chunks(portion).map(start).collect();
-        let read = readers.into_iter().flat_map(|(portion, reader)| {
-            let lost = |_| vec![Err("reading it panicked".to_owned()); portion.len()];
-            reader.join().unwrap_or_else(lost)
-        });
-        read.collect()
-    })
+    ensure!(
+        arguments.draw.is_none() || arguments.explain || is_drawn,
+        refusal
+    );
+    Ok(())
 }

@@ -90,7 +90,7 @@ pub(crate) struct PredictArguments {
 pub(crate) struct EvaluateArguments {
     #[command(flatten)]
     pub(crate) model: ModelArgument,
-    /// Whatever `data.test` takes: class folders, a manifest, or data of COCO, Pascal VOC or YOLO.
+    /// Whatever `data.test` takes: class folders, a manifest, or data of COCO, Pascal VOC or YOLO, of which the test split is measured.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
     /// Output format; csv has a line for each image of a classifier, and else for each metric.

@@ -1,31 +1,25 @@
-//! `convoy evaluate`: a model's accuracy, class by class.
+//! `convoy evaluate`: the standard and custom metrics of a model. A classifier's are shown with
+//! what became of each class.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{count, grouped, percent, printable};
-use convoy_common::trained::Guess;
-use convoy_data::labelled_images;
-use convoy_output::{answer, notice};
+use convoy_common::trained::Measured;
+use convoy_output::answer;
 use serde::Serialize;
 
-use super::predict::predictor::{Guesses, Predictor};
-use super::predict::{sheet::Sheet, shown, tasks};
+use super::predict::predictor::{Results, classes};
+use super::predict::sheet::Sheet;
 use crate::arguments::{EvaluateArguments, ResultForm};
 
-/// Of top-5 accuracy.
-const TOP: usize = 5;
-
-const COLUMNS: [Column<ClassResult>; 5] = [
+const BY_CLASS: [Column<ClassResult>; 5] = [
     Column::always("CLASS", |one| Cell::new(printable(&one.name))),
     Column::always("IMAGES", |one| Cell::new(grouped(one.images))),
     Column::always("CORRECT", |one| Cell::new(grouped(one.correct))),
-    Column::always("ACCURACY", |one| {
-        known(accuracy(one.correct, one.images).map(percent))
-    }),
+    Column::always("ACCURACY", |one| known(one.accuracy().map(percent))),
     Column::always("CONFUSED WITH", |one| {
         let others = one.predicted.iter().filter(|(name, _)| **name != one.name);
         let most = others.max_by_key(|(_, count)| **count);
@@ -33,9 +27,27 @@ const COLUMNS: [Column<ClassResult>; 5] = [
     }),
 ];
 
-/// What became of the images.
-#[derive(Debug, Serialize)]
-struct Evaluation {
+const BY_METRIC: [Column<(String, String, Option<f64>)>; 3] = [
+    Column::always("METRIC", |line| Cell::new(printable(&line.0))),
+    Column::always("CLASS", |line| Cell::new(printable(&line.1))),
+    Column::always("VALUE", |line| known(line.2.map(decimal))),
+];
+
+/// The standard metrics of a classifier, which come first: top-1 and top-5 accuracy, macro F1.
+const STANDARD: usize = 3;
+
+#[derive(Serialize)]
+struct ByMetric<'a> {
+    /// Those that could be read.
+    samples: u64,
+    /// Why each of the others could not.
+    unreadable: Vec<&'a String>,
+    class_names: &'a [String],
+    metrics: &'a [Measured],
+}
+
+#[derive(Serialize)]
+struct ByClass<'a> {
     /// Those that could be read.
     images: u64,
     correct: u64,
@@ -43,10 +55,10 @@ struct Evaluation {
     top5_accuracy: Option<f64>,
     /// The mean over the classes that occur or were predicted.
     macro_f1: Option<f64>,
-    /// Those that could not.
     unreadable: u64,
-    /// That there are images of, the worst first.
     classes: Vec<ClassResult>,
+    class_names: &'a [String],
+    metrics: &'a [Measured],
 }
 
 /// What became of the images of a class.
@@ -59,162 +71,153 @@ struct ClassResult {
     predicted: BTreeMap<String, u64>,
 }
 
-/// Asks a model about images whose classes are known.
-pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
-    let mut predictor = Predictor::start(&arguments.model, None)?;
-    if predictor.has_task {
-        tasks::evaluate(&mut predictor, arguments)
-    } else {
-        by_class(&mut predictor, arguments)
+impl ClassResult {
+    fn accuracy(&self) -> Option<f64> {
+        (self.images > 0).then(|| self.correct as f64 / self.images as f64)
     }
 }
 
-fn by_class(predictor: &mut Predictor, arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
-    let images = labelled_images("--data", &arguments.data, predictor.classes())?;
-    let (files, labels): (Vec<PathBuf>, Vec<u32>) = images.into_iter().unzip();
-    let guesses = predictor.classify(&files, TOP)?;
-    let evaluation = Evaluation::of(&labels, &guesses, predictor.classes());
-    let first = |guesses: Guesses| guesses.map(|guesses| guesses.into_iter().next());
-    let best: Vec<Result<Option<Guess>, String>> = guesses.into_iter().map(first).collect();
-    for (file, best) in files.iter().zip(&best) {
-        if let Err(reason) = best {
-            notice(format_args!(
-                "{} is left out: {}",
-                printable(&shown(file)),
-                printable(reason)
-            ));
-        }
+pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
+    let data = std::slice::from_ref(&arguments.data);
+    let results = Results::compute(&arguments.model, &["--evaluate".into()], data)?;
+    let code = results.exit_code();
+    match results.is_classifier {
+        true => print_by_class(&results, arguments.output)?,
+        false => print_by_metric(&results, arguments.output)?,
     }
-    match arguments.output {
-        ResultForm::Table => {
-            answer(list(&COLUMNS, false, &evaluation.classes));
-            answer(evaluation.line());
+    Ok(code)
+}
+
+fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
+    let Results {
+        class_names,
+        metrics,
+        ..
+    } = results;
+    let unreadable = Vec::from_iter(results.samples.iter().flat_map(|one| &one.error));
+    let samples = (results.samples.len() - unreadable.len()) as u64;
+    let lines = metrics.iter().flat_map(|metric| {
+        let classes = class_names.iter().cloned().zip(metric.classes.clone());
+        let values = [(String::new(), metric.value)].into_iter().chain(classes);
+        values.map(|(class, value)| (metric.name.clone(), class, value))
+    });
+    match form {
+        ResultForm::Json => {
+            let all = ByMetric {
+                samples,
+                unreadable,
+                class_names,
+                metrics,
+            };
+            answer(serde_json::to_string_pretty(&all)?);
         }
-        ResultForm::Json => answer(serde_json::to_string_pretty(&evaluation)?),
+        ResultForm::Table => {
+            answer(list(&BY_METRIC, false, &Vec::from_iter(lines)));
+            answer(format_args!("over {}", count(samples, "sample")));
+        }
         ResultForm::Csv => {
-            let name = |class| predictor.classes().get(class).cloned().unwrap_or_default();
-            let mut sheet = Sheet::new(["file_name", "label", "predicted", "probability"])?;
-            for ((file, label), best) in files.iter().zip(&labels).zip(&best) {
-                let [predicted, probability] = match best {
-                    Ok(Some(Guess { class, probability })) => {
-                        [name(*class), probability.to_string()]
-                    }
-                    Ok(None) | Err(_) => Default::default(),
-                };
-                sheet.line([shown(file), name(*label as usize), predicted, probability])?;
+            let mut sheet = Sheet::new(["metric", "class", "value"])?;
+            for (metric, class, value) in lines {
+                sheet.line([metric, class], &[value])?;
             }
             sheet.print()?;
         }
     }
-    Ok(match evaluation.unreadable {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    })
+    Ok(())
 }
 
-impl Evaluation {
-    fn line(&self) -> String {
-        let [top1, top5, f1] = [self.accuracy, self.top5_accuracy, self.macro_f1]
-            .map(|share| share.map_or_else(|| "unknown".to_owned(), percent));
-        format!(
-            "accuracy {top1} of {}; top-5 accuracy {top5}, macro F1 {f1}",
-            count(self.images, "image")
-        )
-    }
-
-    fn of(labels: &[u32], best: &[Guesses], names: &[String]) -> Self {
-        let name = |class: usize| names.get(class).cloned().unwrap_or_default();
-        let mut classes: BTreeMap<usize, ClassResult> = BTreeMap::new();
-        let mut top5 = 0;
-        for (label, best) in labels.iter().zip(best) {
-            let label = *label as usize;
-            let class = classes.entry(label).or_default();
-            if let Ok(all @ [Guess { class: guess, .. }, ..]) = best.as_deref() {
-                top5 += u64::from(all.iter().any(|one| one.class == label));
-                class.images += 1;
-                class.correct += u64::from(*guess == label);
-                *class.predicted.entry(name(*guess)).or_default() += 1;
+fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
+    let by_class = by_class(results);
+    let images: u64 = by_class.iter().map(|class| class.images).sum();
+    let [top1, top5, f1] = std::array::from_fn(|index| results.metrics.get(index)?.value);
+    match form {
+        ResultForm::Table => {
+            answer(list(&BY_CLASS, false, &by_class));
+            let unknown = || "unknown".to_owned();
+            let [top1, top5, f1] = [top1, top5, f1].map(|one| one.map_or_else(unknown, percent));
+            let images = count(images, "image");
+            let mut line =
+                format!("accuracy {top1} of {images}; top-5 accuracy {top5}, macro F1 {f1}");
+            for metric in results.metrics.iter().skip(STANDARD) {
+                let value = metric.value.map_or_else(unknown, decimal);
+                line += &format!(", {} {value}", printable(&metric.name));
             }
+            answer(line);
         }
-        let mut classes: Vec<ClassResult> = classes
-            .into_iter()
-            .map(|(label, class)| ClassResult {
-                name: name(label),
-                ..class
-            })
-            .collect();
-        let share = |class: &ClassResult| accuracy(class.correct, class.images).unwrap_or(0.0);
-        classes.sort_by(|one, other| share(one).total_cmp(&share(other)));
-        let images = classes.iter().map(|class| class.images).sum();
-        let correct = classes.iter().map(|class| class.correct).sum();
-        Self {
-            images,
-            correct,
-            accuracy: accuracy(correct, images),
-            top5_accuracy: accuracy(top5, images),
-            macro_f1: macro_f1(&classes),
-            unreadable: labels.len() as u64 - images,
-            classes,
+        ResultForm::Json => {
+            answer(serde_json::to_string_pretty(&ByClass {
+                images,
+                correct: by_class.iter().map(|class| class.correct).sum(),
+                accuracy: top1,
+                top5_accuracy: top5,
+                macro_f1: f1,
+                unreadable: results.samples.len() as u64 - images,
+                classes: by_class,
+                class_names: &results.class_names,
+                metrics: &results.metrics,
+            })?);
         }
-    }
-}
-
-fn macro_f1(classes: &[ClassResult]) -> Option<f64> {
-    let mut true_or_predicted: BTreeMap<&str, u64> = BTreeMap::new();
-    for class in classes {
-        for (predicted, count) in &class.predicted {
-            *true_or_predicted.entry(predicted).or_default() += count;
-            *true_or_predicted.entry(&class.name).or_default() += count;
+        ResultForm::Csv => {
+            let mut sheet = Sheet::new(["file_name", "label", "predicted", "probability"])?;
+            for (sample, label) in results.samples.iter().zip(&results.labels) {
+                let (label, best) = (
+                    &results.class_names[*label as usize],
+                    classes(sample).first(),
+                );
+                let predicted = best.map(|best| best.name.clone()).unwrap_or_default();
+                let cells = [sample.file_name.clone(), label.clone(), predicted];
+                sheet.line(cells, &[best.map(|best| best.score)])?;
+            }
+            sheet.print()?;
         }
     }
-    let f1 =
-        |class: &ClassResult| accuracy(2 * class.correct, *true_or_predicted.get(&*class.name)?);
-    let sum = classes
-        .iter()
-        .filter_map(f1)
-        .reduce(|one, other| one + other)?;
-    Some(sum / true_or_predicted.len() as f64)
+    Ok(())
 }
 
-fn accuracy(correct: u64, images: u64) -> Option<f64> {
-    (images > 0).then(|| correct as f64 / images as f64)
+/// The classes that there are images of, the worst first.
+fn by_class(results: &Results) -> Vec<ClassResult> {
+    let mut by_label = BTreeMap::<u32, ClassResult>::new();
+    for (sample, label) in results.samples.iter().zip(&results.labels) {
+        let class = by_label.entry(*label).or_default();
+        class.name.clone_from(&results.class_names[*label as usize]);
+        class.images += u64::from(sample.error.is_none());
+        if let Some(best) = classes(sample).first() {
+            class.correct += u64::from(best.name == class.name);
+            *class.predicted.entry(best.name.clone()).or_default() += 1;
+        }
+    }
+    let mut all = Vec::from_iter(by_label.into_values());
+    let accuracy = |class: &ClassResult| class.accuracy().unwrap_or(0.0);
+    all.sort_by(|one, other| accuracy(one).total_cmp(&accuracy(other)));
+    all
+}
+
+fn decimal(value: f64) -> String {
+    format!("{value:.4}")
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn worst_class_comes_first_and_what_cannot_be_read_counts_nowhere() {
-        let names = ["ants", "bees", "wasps"].map(str::to_owned);
-        let guess = |class| {
-            let probability = 0.9;
-            Ok(vec![
-                Guess { class, probability },
-                Guess {
-                    class: 1 - class,
-                    probability: 0.1,
-                },
-            ])
+        let guess =
+            |name| json!({"file_name": "", "targets": {"label": [{"name": name, "score": 0.9}]}});
+        let broken = json!({"file_name": "", "targets": {}, "error": "it is empty"});
+        let samples = json!([guess("ants"), guess("ants"), guess("bees"), broken]);
+        let results = Results {
+            class_names: ["ants", "bees", "wasps"].map(str::to_owned).into(),
+            samples: serde_json::from_value(samples).unwrap(),
+            labels: vec![0, 1, 1, 1],
+            ..Results::default()
         };
-        let best = [guess(0), guess(0), guess(1), Err("it is empty".to_owned())];
-        let found = Evaluation::of(&[0, 1, 1, 1], &best, &names);
-        assert_eq!((found.images, found.correct, found.unreadable), (3, 2, 1));
-        assert_eq!(
-            (found.top5_accuracy, found.macro_f1),
-            (Some(1.0), Some(2.0 / 3.0))
-        );
-        let [bees, ants] = &found.classes[..] else {
-            panic!("{found:?}");
-        };
-        assert_eq!(
-            (bees.name.as_str(), bees.images, bees.correct),
-            ("bees", 2, 1)
-        );
-        assert_eq!(
-            bees.predicted,
-            BTreeMap::from([("ants".to_owned(), 1), ("bees".to_owned(), 1)])
-        );
-        assert_eq!((ants.name.as_str(), ants.correct), ("ants", 1));
+        let expected = json!([
+            {"name": "bees", "images": 2, "correct": 1, "predicted": {"ants": 1, "bees": 1}},
+            {"name": "ants", "images": 1, "correct": 1, "predicted": {"ants": 1}},
+        ]);
+        assert_eq!(json!(by_class(&results)), expected);
     }
 }

@@ -1,68 +1,67 @@
-//! `convoy predict`: what a trained model says of images.
+//! `convoy predict`: what a trained model says of samples. A classifier's answers have a line for
+//! each image, all others one for each target.
 
 mod model_file;
 pub(super) mod predictor;
 pub(super) mod sheet;
-pub(super) mod tasks;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{percent, printable};
-use convoy_common::trained::Guess;
-use convoy_data::image_files;
+use convoy_common::trained::{Answer, Found, Predicted};
 use convoy_output::{answer, notice};
 use serde::Serialize;
 
 use crate::arguments::{PredictArguments, ResultForm};
-use predictor::{Guesses, Predictor};
+use predictor::{Results, classes};
+use sheet::Sheet;
 
-/// Classes that are told of each image.
-const CLASSES: usize = 5;
+/// Of a longer list a table shows the beginning.
+const MAX_SHOWN: usize = 5;
 
-const COLUMNS: [Column<Prediction>; 4] = [
+const BY_IMAGE: [Column<Predicted>; 4] = [
     Column::always("IMAGE", |one| Cell::new(printable(&one.file_name))),
     Column::always("CLASS", |one| match &one.error {
         Some(error) => Cell::new(format!("can't be read: {}", printable(error))),
-        None => known(one.classes.first().map(|best| printable(&best.name))),
+        None => known(classes(one).first().map(|best| printable(&best.name))),
     }),
     Column::always("PROBABILITY", |one| {
-        known(one.classes.first().map(|best| percent(best.probability)))
+        known(classes(one).first().map(|best| percent(best.score)))
     }),
     Column::always("NEXT", |one| {
-        let next = one.classes.get(1);
-        known(next.map(|next| format!("{} {}", printable(&next.name), percent(next.probability))))
+        known(classes(one).get(1).map(|next| printable(&with_score(next))))
     }),
 ];
 
-/// What is told of an image.
-#[derive(Debug, Serialize)]
-struct Prediction {
-    file_name: String,
-    /// The likeliest first.
+const BY_TARGET: [Column<[String; 3]>; 3] = [
+    Column::always("SAMPLE", |line| Cell::new(printable(&line[0]))),
+    Column::always("TARGET", |line| Cell::new(printable(&line[1]))),
+    Column::always("PREDICTION", |line| Cell::new(printable(&line[2]))),
+];
+
+/// The JSON of a classifier's answer.
+#[derive(Serialize)]
+struct Image<'a> {
+    file_name: &'a str,
     classes: Vec<Class>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
+    error: Option<&'a str>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Serialize)]
 struct Class {
     name: String,
     probability: f64,
 }
 
-#[derive(Serialize)]
-struct Predictions<'a> {
-    predictions: &'a [Prediction],
-}
-
-/// Asks a model.
 pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> {
-    let mut images = Vec::new();
-    for named in &arguments.images {
-        images.extend(image_files(named)?);
+    // Before a model is fetched.
+    for missing in arguments.images.iter().filter(|path| !path.exists()) {
+        convoy_data::image_files(missing)?;
     }
     anyhow::ensure!(
         (0.0..=1.0).contains(&arguments.min_score),
@@ -70,83 +69,125 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     );
     let usual = arguments.explain.then_some(Path::new("explained"));
     let folder = arguments.draw.as_deref().or(usual);
-    let mut predictor = Predictor::start(&arguments.model, folder)?;
-    let code = if predictor.has_task {
-        anyhow::ensure!(
-            !arguments.explain,
-            "--explain is for classifiers of images; this network declares inputs or targets"
-        );
-        tasks::predict(&mut predictor, arguments)?
-    } else {
-        anyhow::ensure!(
-            folder.is_none() || arguments.explain,
-            "a classifier has no masks or boxes to draw: add --explain for Grad-CAM"
-        );
-        classify(&mut predictor, &images, arguments.output)?
-    };
+    let mut options = vec![format!("--min-score={}", arguments.min_score).into()];
+    options.extend(arguments.explain.then(|| "--explain".into()));
+    options.extend(folder.map(|folder| {
+        ["--draw=".as_ref(), folder.as_os_str()]
+            .into_iter()
+            .collect()
+    }));
+    let results = Results::compute(&arguments.model, &options, &arguments.images)?;
+    match results.is_classifier {
+        true => print_by_image(&results.samples, arguments.output)?,
+        false => print_by_target(&results.samples, arguments.output)?,
+    }
     if let Some(folder) = folder {
         notice(format_args!("the pictures are in {}", folder.display()));
     }
-    Ok(code)
+    Ok(results.exit_code())
 }
 
-fn classify(
-    predictor: &mut Predictor,
-    images: &[PathBuf],
-    form: ResultForm,
-) -> anyhow::Result<ExitCode> {
-    anyhow::ensure!(!images.is_empty(), "there are no images in these folders");
-    let guesses = predictor.classify(images, CLASSES)?;
-    let names = predictor.classes();
-    let predictions = images.iter().zip(guesses);
-    let predictions: Vec<Prediction> = predictions
-        .map(|(image, guesses)| Prediction::of(image, guesses, names))
-        .collect();
+fn print_by_image(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()> {
     match form {
-        ResultForm::Table => answer(list(&COLUMNS, false, &predictions)),
+        ResultForm::Table => answer(list(&BY_IMAGE, false, samples)),
         ResultForm::Json => {
-            let predictions = &predictions;
-            answer(serde_json::to_string_pretty(&Predictions { predictions })?);
+            let class = |one: &Found| Class {
+                name: one.name.clone(),
+                probability: one.score,
+            };
+            let images = samples.iter().map(|one| Image {
+                file_name: &one.file_name,
+                classes: classes(one).iter().map(class).collect(),
+                error: one.error.as_deref(),
+            });
+            print_json(&Vec::from_iter(images))?;
         }
         ResultForm::Csv => {
-            let mut sheet = sheet::Sheet::new(["file_name", "label", "probability"])?;
-            for one in &predictions {
-                let best = one.classes.first();
-                let [name, probability] = best.map_or_else(Default::default, |best| {
-                    [best.name.clone(), best.probability.to_string()]
-                });
-                sheet.line([one.file_name.clone(), name, probability])?;
+            let mut sheet = Sheet::new(["file_name", "label", "probability"])?;
+            for one in samples {
+                let best = classes(one).first();
+                let name = best.map(|best| best.name.clone()).unwrap_or_default();
+                sheet.line(
+                    [one.file_name.clone(), name],
+                    &[best.map(|best| best.score)],
+                )?;
             }
             sheet.print()?;
         }
     }
-    let is_whole = predictions.iter().all(|one| one.error.is_none());
-    Ok(if is_whole {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(())
 }
 
-impl Prediction {
-    fn of(image: &Path, guesses: Guesses, names: &[String]) -> Self {
-        let (guesses, error) = match guesses {
-            Ok(guesses) => (guesses, None),
-            Err(error) => (Vec::new(), Some(error)),
-        };
-        let class = |Guess { class, probability }| Class {
-            name: names.get(class).cloned().unwrap_or_default(),
-            probability,
-        };
-        Self {
-            file_name: shown(image),
-            classes: guesses.into_iter().map(class).collect(),
-            error,
+fn print_by_target(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()> {
+    let answers = samples.iter().flat_map(|one| {
+        let targets = one.targets.iter();
+        targets.map(|(name, said)| (one.file_name.clone(), name.clone(), said))
+    });
+    match form {
+        ResultForm::Json => print_json(samples)?,
+        ResultForm::Table => {
+            let lines = answers.map(|(file, name, said)| [file, name, summary(said)]);
+            answer(list(&BY_TARGET, false, &Vec::from_iter(lines)));
         }
+        ResultForm::Csv => {
+            let mut sheet = Sheet::new([
+                "file_name",
+                "target",
+                "text",
+                "value",
+                "left",
+                "top",
+                "right",
+                "bottom",
+            ])?;
+            for (file, name, said) in answers {
+                for (text, value, edges) in items(said) {
+                    let [left, top, right, bottom] = edges.map_or([None; 4], |all| all.map(Some));
+                    let numbers = [value, left, top, right, bottom];
+                    sheet.line([file.clone(), name.clone(), text], &numbers)?;
+                }
+            }
+            sheet.print()?;
+        }
+    }
+    Ok(())
+}
+
+fn print_json(predictions: &[impl Serialize]) -> anyhow::Result<()> {
+    let all = BTreeMap::from([("predictions", predictions)]);
+    answer(serde_json::to_string_pretty(&all)?);
+    Ok(())
+}
+
+/// Text, value and box of each line that an answer has in a spreadsheet.
+fn items(said: &Answer) -> Vec<(String, Option<f64>, Option<[f64; 4]>)> {
+    let object = |one: &Found| (one.name.clone(), Some(one.score), one.edges);
+    let number = |number: &Option<f32>| (String::new(), number.map(f64::from), None);
+    match said {
+        Answer::Text(text) => vec![(text.clone(), None, None)],
+        Answer::Found(found) => found.iter().map(object).collect(),
+        Answer::Numbers(numbers) => numbers.iter().map(number).collect(),
     }
 }
 
-/// A file as it was named.
-pub(super) fn shown(file: &Path) -> String {
-    file.display().to_string()
+fn summary(said: &Answer) -> String {
+    let number = |number: &Option<f32>| format!("{:.4}", number.unwrap_or(f32::NAN));
+    let items: Vec<String> = match said {
+        Answer::Text(text) => return text.clone(),
+        Answer::Found(found) => found.iter().map(with_score).collect(),
+        Answer::Numbers(numbers) => numbers.iter().map(number).collect(),
+    };
+    match items.len() {
+        0 => "nothing".to_owned(),
+        1..=MAX_SHOWN => items.join(", "),
+        all => format!(
+            "{} and {} more",
+            items[..MAX_SHOWN].join(", "),
+            all - MAX_SHOWN
+        ),
+    }
+}
+
+fn with_score(found: &Found) -> String {
+    format!("{} {}", found.name, percent(found.score))
 }

@@ -12,15 +12,8 @@ impl Sheet {
         Ok(Self(writer))
     }
 
-    pub(in crate::commands) fn line<const N: usize>(
-        &mut self,
-        cells: [String; N],
-    ) -> anyhow::Result<()> {
-        self.with_numbers(cells, &[])
-    }
-
     /// Numbers stay numbers, also negative ones.
-    pub(in crate::commands) fn with_numbers<const N: usize>(
+    pub(in crate::commands) fn line<const N: usize>(
         &mut self,
         cells: [String; N],
         numbers: &[Option<f64>],
@@ -56,7 +49,7 @@ mod tests {
     fn names_of_files_and_classes_stay_text() {
         let mut sheet = Sheet::new(["file_name", "label"]).unwrap();
         let cells = ["=1+1.jpg", "a \"red, round\" one"].map(str::to_owned);
-        sheet.line(cells).unwrap();
+        sheet.line(cells, &[]).unwrap();
         let bytes = sheet.0.into_inner().unwrap();
         let expected = "file_name,label\n'=1+1.jpg,\"a \"\"red, round\"\" one\"\n";
         assert_eq!(String::from_utf8(bytes).unwrap(), expected);
