@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import os
 import sys
 import warnings
 from collections.abc import Callable
@@ -32,6 +33,12 @@ from .tasks import BATCH, Json, Network, Task, find_outputs, has, sized
 VERSION = 1
 
 
+def relative(source: str) -> str:
+    """Checkpoints and models carry the source along, so it names no absolute path, also after `hf:`."""
+    library, colon, name = ("", "", source) if os.path.isabs(source) else source.partition(":")
+    return library + colon + os.path.relpath(name) if os.path.isabs(name) else source
+
+
 def export(arguments: argparse.Namespace) -> None:
     torch.manual_seed(arguments.seed)
     path = Path(arguments.source) if arguments.source.endswith(".py") else None
@@ -53,7 +60,7 @@ def export(arguments: argparse.Namespace) -> None:
     state += [{"name": name, "role": "constant"} for name in constants]
     head = last_layer(loaded.module, task.classes)
     description = {
-        "version": VERSION, "source": arguments.source, "images": task.images,
+        "version": VERSION, "source": relative(arguments.source), "images": task.images,
         "preparation": {"resize": images.resize, "interpolation": images.interpolation, "mean": images.mean or [], "std": images.std or []},
         "classes": task.classes, "is_trained": loaded.is_trained, "head": head[0] if head else None, "state": state, **calls,
     }

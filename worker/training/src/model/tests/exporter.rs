@@ -44,6 +44,7 @@ fn export(folder: &Path, text: &str, arguments: &[&str]) -> Result<NetworkFile, 
     fs::write(&source, text).unwrap();
     convoy_network::write_exporter(folder).unwrap();
     let ran = Command::new(python())
+        .current_dir(folder)
         .arg(folder)
         .arg(&source)
         .arg("--out")
@@ -84,6 +85,7 @@ fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
     let network = &file.network;
     assert_eq!((network.images, network.classes), ([1, 28, 28], 5));
     assert_eq!(network.head.as_deref(), Some("head"));
+    assert_eq!(network.source, "net.py", "no absolute path");
     assert!(network.loss.is_some() && !network.is_trained);
 
     let refused = [
