@@ -1,6 +1,8 @@
 //! Metrics that count, for each class, how often it was predicted, was true, and was both.
 
-use crate::{Measure, class_of, ratio};
+use convoy_common::task::Kind;
+
+use crate::{Measure, Subject, class_of, ratio};
 
 const BOTH: usize = 0;
 const PREDICTED: usize = 1;
@@ -10,6 +12,15 @@ const COUNTS: usize = 3;
 
 /// From this probability on, one of several labels counts as predicted.
 pub const THRESHOLD: f32 = 0.5;
+
+pub(crate) fn measure(Subject { kind, classes, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
+    match kind {
+        Some(Kind::Class) => Some(Box::new(OneLabel { classes })),
+        Some(Kind::Classes) => Some(Box::new(SeveralLabels { classes })),
+        Some(Kind::Mask { .. }) => Some(Box::new(Pixels { classes })),
+        Some(_) | None => None,
+    }
+}
 
 /// Top-1 and top-5 accuracy and macro F1, of scores.
 pub(crate) struct OneLabel {

@@ -1,8 +1,8 @@
 //! Non-maximum suppression, and mean average precision as COCO's own tool computes it for boxes of all sizes.
 
-use convoy_common::task::{BOX_VALUES, MISSING};
+use convoy_common::task::{BOX_VALUES, Kind, MISSING};
 
-use crate::{Measure, class_of, ratio};
+use crate::{Measure, Subject, class_of, ratio};
 
 /// Of an image, as COCO allows.
 const MOST_DETECTIONS: usize = 100;
@@ -84,6 +84,13 @@ fn iou(one: [f64; 4], other: [f64; 4], is_crowd: bool) -> f64 {
 pub(crate) struct Precision {
     pub(crate) classes: usize,
     pub(crate) nms_iou: f64,
+}
+
+pub(crate) fn measure(Subject { kind, classes, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
+    let &Kind::Boxes { nms_iou, .. } = kind? else {
+        return None;
+    };
+    Some(Box::new(Precision { classes, nms_iou }))
 }
 
 impl Measure for Precision {

@@ -2,12 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::task::decode;
+use convoy_common::task::{Kind, decode};
 
-use crate::{Measure, ONE, ratio};
+use crate::{Measure, ONE, Subject, ratio};
 
 /// A sample with a larger error leaves the metric without a value, before sums could overflow.
 const LARGEST_ERROR: f64 = 1e9;
+
+pub(crate) fn measure(subject: Subject<'_>) -> Option<Box<dyn Measure>> {
+    match subject.kind {
+        Some(Kind::Text { alphabet, .. }) => Some(Box::new(Characters {
+            alphabet: alphabet.clone(),
+        })),
+        Some(Kind::Numbers { .. } | Kind::Image | Kind::View) => Some(Box::new(Numbers)),
+        Some(Kind::Instances { .. }) => Some(Box::new(Instances)),
+        Some(_) | None => None,
+    }
+}
 
 /// The character error rate: edits by the characters of the true texts.
 pub(crate) struct Characters {

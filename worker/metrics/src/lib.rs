@@ -24,6 +24,26 @@ const MOST_NUMBERS: usize = 1 << 24;
 /// Sums of fractions are in fixed point.
 const ONE: f64 = 1_048_576.0;
 
+/// Each is asked whether it measures a prediction; metrics are reported in this order.
+const MEASURES: &[Constructor] = &[
+    classes::measure,
+    detection::measure,
+    differences::measure,
+    retrieval::measure,
+];
+
+type Constructor = fn(Subject<'_>) -> Option<Box<dyn Measure>>;
+
+/// A prediction that is to be measured.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    /// That of its target; none for an embedding.
+    kind: Option<&'a Kind>,
+    classes: usize,
+    /// For each sample.
+    values: usize,
+}
+
 /// The metrics of one kind of prediction.
 trait Measure: Send {
     fn names(&self) -> &'static [&'static str];
@@ -57,35 +77,26 @@ impl Tally {
     /// Of no samples yet; `task` was checked.
     #[must_use]
     pub fn new(task: &Task) -> Self {
-        let parts = task.predicted().filter_map(|(prediction, predicted)| {
-            let (target, classes) = (task.target_of(prediction)?, task.classes as usize);
-            let measure: Box<dyn Measure> = match &task.targets[target].kind {
-                _ if prediction.name == EMBEDDING => Box::new(retrieval::Recall {
-                    values: prediction.values,
-                }),
-                Kind::Class => Box::new(classes::OneLabel { classes }),
-                Kind::Classes => Box::new(classes::SeveralLabels { classes }),
-                Kind::Mask { .. } => Box::new(classes::Pixels { classes }),
-                Kind::Instances { .. } => Box::new(differences::Instances),
-                Kind::Boxes { nms_iou, .. } => Box::new(detection::Precision {
-                    classes,
-                    nms_iou: *nms_iou,
-                }),
-                Kind::Text { alphabet, .. } => Box::new(differences::Characters {
-                    alphabet: alphabet.clone(),
-                }),
-                Kind::Numbers { .. } | Kind::Image | Kind::View => Box::new(differences::Numbers),
+        let mut parts = Vec::new();
+        for (prediction, predicted) in task.predicted() {
+            let Some(target) = task.target_of(prediction) else {
+                continue;
             };
-            let numbers = vec![0; measure.room().0];
-            Some(Part {
+            let subject = Subject {
+                kind: (prediction.name != EMBEDDING).then_some(&task.targets[target].kind),
+                classes: task.classes as usize,
+                values: prediction.values,
+            };
+            let measures = MEASURES.iter().filter_map(|measure| measure(subject));
+            parts.extend(measures.map(|measure| Part {
+                numbers: vec![0; measure.room().0],
                 measure,
                 name: prediction.name.clone(),
-                predicted,
+                predicted: predicted.clone(),
                 field: task.inputs.len() + target,
-                numbers,
-            })
-        });
-        Self(parts.collect())
+            }));
+        }
+        Self(parts)
     }
 
     /// Of all metrics. Where two targets have the same, the target's name comes first: `age.mae`.

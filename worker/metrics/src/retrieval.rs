@@ -1,10 +1,14 @@
 //! Recall at k: how often one of the k most similar other samples of the split, by cosine, is of a sample's own class.
 
-use crate::{Measure, ratio};
+use crate::{Measure, Subject, ratio};
 
 const RANKS: [usize; 3] = [1, 5, 10];
 /// The length of embeddings as they are kept: in 16 bits, so that products are exact and quick.
 const LENGTH: f64 = 32_000.0;
+
+pub(crate) fn measure(Subject { kind, values, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
+    kind.is_none().then(|| Box::new(Recall { values }) as _)
+}
 
 pub(crate) struct Recall {
     /// Of an embedding.
