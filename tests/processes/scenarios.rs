@@ -1,7 +1,7 @@
 //! The scenarios in `tests/scenarios`, played by `convoy chaos` on real processes: what they come to, not how fast that is.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use harness::coordinators::Coordinators;
@@ -15,17 +15,12 @@ use crate::leaders::node_command;
 const JSON: &str = "figures.json";
 const SVG: &str = "picture.svg";
 
-fn scenario(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
-    folder.join(name).with_extension("toml")
-}
-
 /// Begins to play a scenario, with all its files below `folder`.
 fn start(name: &str, folder: &Path, more: &[&str]) -> Run {
     let mut command = convoy();
     command
         .arg("chaos")
-        .arg(scenario(name))
+        .arg(name)
         .args(more)
         .args(["--plain", "--data-dir"])
         .arg(folder.join("clusters"))

@@ -116,7 +116,8 @@ impl Stage {
         conductor.mend().await?;
         let folder = current_dir().context("the working directory is gone")?;
         let mut screen = Screen::new(arguments.plain, folder, started);
-        let mut course = Course::new(schedule::schedule(scenario));
+        let is_short = arguments.short && scenario.short.is_some();
+        let mut course = Course::new(schedule::schedule(scenario), is_short);
         let job = match &arguments.job {
             Some(job) => job.clone(),
             None => {
@@ -128,7 +129,6 @@ impl Stage {
         };
         let (view, mut record) = conductor.follow(&job, course, &mut screen).await?;
         self.submission.forget();
-        let is_short = arguments.short && scenario.short.is_some();
         if let Some(progress) = view.progress.as_ref().filter(|_| is_short) {
             // Until it trained nobody knew how many steps its epochs have.
             record.end_at(progress.steps);
@@ -175,7 +175,7 @@ impl Stage {
         let again = self.submission.submit(jobs, spec, submitted.workers);
         let again = again.await?;
         let (view, _) = conductor
-            .follow(&again, Course::new(Vec::new()), screen)
+            .follow(&again, Course::new(Vec::new(), false), screen)
             .await?;
         self.submission.forget();
         Ok(match job::weights(&view) {

@@ -9,7 +9,7 @@ use convoy_common::ids::JobId;
 /// What `convoy chaos` can be told.
 #[derive(Debug, Args)]
 pub struct ChaosArguments {
-    /// The scenario, a TOML file; `tests/scenarios` has some to begin with.
+    /// A TOML file, or the name of a built-in scenario such as `node-cut-off`.
     pub(crate) scenario: PathBuf,
     /// Run the short form of the scenario.
     #[arg(long)]

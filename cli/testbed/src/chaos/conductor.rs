@@ -20,6 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::answers::{Answer, ask};
 use super::course::{Course, Waiting};
 use super::drains::Drains;
+use super::job::check_reachable;
 use super::orders::{Hit, Known, Order, Subject, orders};
 use super::own_cluster::{OwnCluster, tending};
 use super::record::{BEGINS_WITHIN_S, Caused, Record};
@@ -148,6 +149,7 @@ impl Conductor {
             mut waiting,
             mut record,
             mut standstill,
+            is_short,
         } = course;
         record.late_s = steps.late_s();
         let mut watch = self.jobs.watch(job).await?;
@@ -162,6 +164,11 @@ impl Conductor {
                     screen.show(&view);
                     record.spans.saw_job(now(), &view);
                     steps.saw(&view);
+                    if let Some(progress) = view.progress.as_ref().filter(|_| !is_short) {
+                        for Waiting { planned, .. } in &waiting {
+                            check_reachable(&planned.fault, progress.epochs, Some(progress.steps))?;
+                        }
+                    }
                 }
                 Some(seen) = watcher.next() => {
                     record.spans.saw_cluster(seen.at, &seen.nodes, &seen.coordinators);

@@ -11,14 +11,17 @@ pub(super) struct Course {
     pub(super) waiting: Vec<Waiting>,
     pub(super) record: Record,
     pub(super) standstill: Standstill,
+    /// The short form leaves out faults after the job's last step; otherwise they are errors.
+    pub(super) is_short: bool,
 }
 
 impl Course {
-    pub(super) fn new(schedule: Vec<Planned>) -> Self {
+    pub(super) fn new(schedule: Vec<Planned>, is_short: bool) -> Self {
         Self {
             standstill: Standstill::of(&schedule, Instant::now()),
             waiting: schedule.into_iter().map(Waiting::new).collect(),
             record: Record::default(),
+            is_short,
         }
     }
 }

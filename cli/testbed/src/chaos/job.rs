@@ -1,13 +1,15 @@
 //! The scenario as it is written, and the job that trains in it.
 
 use std::env::current_dir;
+use std::path::Path;
 
 use anyhow::Context;
 use convoy_checkpoint::Digest;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::Misuse;
 use convoy_cli::inputs::Shipping;
-use convoy_common::scenario::Scenario;
+use convoy_cli::words::count;
+use convoy_common::scenario::{FaultSpec, Scenario};
 use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_proto::v1;
 
@@ -25,22 +27,86 @@ const LEAST_SHARD: u32 = 4;
 /// Half a minute or so on two cores.
 const EPOCHS: u32 = 60;
 
+macro_rules! built_in {
+    ($($name:literal),*) => {
+        [$(($name, include_str!(concat!("../../../../tests/scenarios/", $name, ".toml")))),*]
+    };
+}
+
+/// Name and text of the scenarios that come with the program.
+const BUILT_IN: &[(&str, &str)] = &built_in!(
+    "disk-full",
+    "leader-lost",
+    "node-cut-off",
+    "nodes-replaced",
+    "slow-link",
+    "transfer-broken",
+    "workers-killed"
+);
+
 /// Reads and checks the scenario, with what the command line changes about it.
 pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenario> {
-    let mut scenario: Scenario = convoy_documents::read(&arguments.scenario)?;
+    let mut scenario = find_scenario(&arguments.scenario)?;
     if arguments.short {
         scenario = scenario.shortened();
     }
     scenario.seed = arguments.seed.unwrap_or(scenario.seed);
-    if let (Some(spec), None) = (&scenario.job.spec, &arguments.job) {
+    if arguments.job.is_none() {
         // Before there is a cluster for it.
-        convoy_documents::read_as_written::<JobSpec>(spec)?;
+        let epochs = match &scenario.job.spec {
+            Some(spec) if !spec.exists() => {
+                let reason = format!("job.spec: there is no file {}", spec.display());
+                return Err(Misuse(reason).into());
+            }
+            Some(spec) => {
+                convoy_documents::read_as_written::<JobSpec>(spec)?
+                    .training
+                    .epochs
+            }
+            None => EPOCHS,
+        };
+        for fault in &scenario.fault {
+            check_reachable(fault, scenario.job.epochs.unwrap_or(epochs), None)?;
+        }
     }
     let has_job = arguments.job.is_some() || scenario.job.spec.is_some();
     if !has_job && !starts_cluster(&scenario, arguments) {
         return Err(no_job());
     }
     Ok(scenario)
+}
+
+/// The file at this path, or else the built-in scenario of this name.
+fn find_scenario(path: &Path) -> anyhow::Result<Scenario> {
+    if path.exists() && !path.is_dir() {
+        return convoy_documents::read(path);
+    }
+    if let Some((name, text)) = BUILT_IN.iter().find(|(name, _)| path == Path::new(name)) {
+        return Ok(Scenario::parse(text, name)?);
+    }
+    let names = Vec::from_iter(BUILT_IN.iter().map(|(name, _)| *name)).join(", ");
+    let path = path.display();
+    Err(Misuse(format!(
+        "there is no scenario {path}: name a TOML file, or one of {names}"
+    ))
+    .into())
+}
+
+/// Refuses a fault that would come after the end of a job with these epochs and, if known, steps.
+pub(super) fn check_reachable(
+    fault: &FaultSpec,
+    epochs: u32,
+    steps: Option<u64>,
+) -> Result<(), Misuse> {
+    let (unit, at, end) = match (fault.at_epoch, fault.at_step, steps) {
+        (Some(at), ..) if at > epochs => ("epoch", at.into(), epochs.into()),
+        (_, Some(at), Some(steps)) if at > steps => ("step", at, steps),
+        _ => return Ok(()),
+    };
+    Err(Misuse(format!(
+        "the fault with at_{unit} = {at} would never happen: the job has {}; lower it, or raise job.epochs",
+        count(end, unit)
+    )))
 }
 
 /// Whether the scenario has a cluster to itself.
