@@ -4,6 +4,7 @@
 //! processes are read together.
 
 mod label;
+mod metrics;
 
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::MakeWriter;
 
 pub use label::Label;
+pub use metrics::metrics_page;
 
 use label::Labelled;
 

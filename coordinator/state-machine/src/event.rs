@@ -76,6 +76,11 @@ impl Event {
     }
 }
 
+impl EventKind {
+    /// Every kind, as it is shown.
+    pub const NAMES: &[&str] = <Self as strum::VariantNames>::VARIANTS;
+}
+
 /// What an event is about, as far as that applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct About {
@@ -103,7 +108,13 @@ pub struct About {
     name(EventKind),
     doc = "What sort of thing happened; shown as one word with hyphens.",
     expect(missing_docs, reason = "each is what its name says"),
-    derive(Serialize, Deserialize, strum::AsRefStr, strum::Display),
+    derive(
+        Serialize,
+        Deserialize,
+        strum::AsRefStr,
+        strum::Display,
+        strum::VariantNames
+    ),
     strum(serialize_all = "kebab-case")
 )]
 #[expect(missing_docs, reason = "each is what its name says")]

@@ -59,6 +59,9 @@ async fn life_of_a_job_is_seen_in_json() {
             "{wanted}"
         );
     }
+    let refused = get(to, "/v1/events?kinds=node-lost,workerlost").await;
+    assert_eq!(refused.status, 400, "{}", refused.text);
+    assert!(refused.text.contains("worker-lost, "), "{}", refused.text);
     let newest = get(to, "/v1/jobs?order=newest&limit=1&state=over")
         .await
         .json();
@@ -253,7 +256,11 @@ async fn programs_that_watch_find_health_figures_a_description_and_pages() {
     }
     post(to, "/v1/jobs", &submission()).await;
     post(to, "/v1/jobs/talk-2/cancel", "").await;
-    let metrics = get(to, "/metrics").await.text;
+    // In the Prometheus format, help and type stand under the full name of a counter.
+    let plain = get(to, "/metrics").await.text;
+    assert!(plain.contains("# HELP convoy_jobs_ended_total "), "{plain}");
+    let accept = [("accept", "application/openmetrics-text;version=1.0.0")];
+    let metrics = send(to, "GET", "/metrics", &accept, "").await.text;
     for line in [
         "convoy_coordinator_leads 1",
         "convoy_jobs{state=\"waiting\"} 1",

@@ -2,7 +2,7 @@
 
 use convoy_proto::v1;
 use convoy_state_machine::curve::CurvePoint;
-use convoy_state_machine::event::Event;
+use convoy_state_machine::event::{Event, EventKind};
 use tonic::Status;
 
 use super::incoming::{job_id, node_id};
@@ -12,6 +12,12 @@ use crate::leader::{EventPage, EventsWanted};
 const USUAL_EVENTS: u32 = 100;
 
 pub(in crate::api) fn events_wanted(request: &v1::EventsRequest) -> Result<EventsWanted, Status> {
+    let mut kinds = request.kinds.iter();
+    if let Some(unknown) = kinds.find(|kind| !EventKind::NAMES.contains(&kind.as_str())) {
+        let (unknown, known) = (format!("{unknown:.64}"), EventKind::NAMES.join(", "));
+        let reason = format!("kinds: unknown kind {unknown:?}, expected one of {known}");
+        return Err(Status::invalid_argument(reason));
+    }
     let most = match request.most {
         0 => USUAL_EVENTS,
         most => most,

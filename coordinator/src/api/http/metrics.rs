@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, SystemTime};
 
 use axum::extract::State;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::HeaderMap;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use convoy_common::metrics::ACCURACY;
 use convoy_proto::v1;
@@ -13,7 +14,7 @@ use convoy_proto::v1::coordinators_server::Coordinators;
 use convoy_state_machine::job::Endings;
 use convoy_state_machine::view::JobSummary;
 use convoy_status::{Job, JobState, NodeState};
-use prometheus_client::encoding::text::encode;
+use convoy_telemetry::metrics_page;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -24,8 +25,6 @@ use super::super::{Api, convert};
 use super::problem::Refusal;
 use crate::leader::{ClientRequest, CoordinatorRequest, Event, JobsWanted, Page, Selection};
 
-const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-
 /// The last evaluation of a job comes right before its end: so long after it there is time to see it.
 const TOLD_AFTER_END: Duration = Duration::from_mins(10);
 
@@ -33,7 +32,10 @@ type Labels = Vec<(&'static str, String)>;
 type Whole = Gauge<i64, AtomicI64>;
 type Real = Gauge<f64, AtomicU64>;
 
-pub(super) async fn metrics(State(api): State<Api>) -> Result<Response, Refusal> {
+pub(super) async fn metrics(
+    State(api): State<Api>,
+    headers: HeaderMap,
+) -> Result<Response, Refusal> {
     let mut registry = Registry::with_prefix("convoy");
     let request = Request::new(v1::StatusRequest { any: true });
     let status = api.status(request).await?.into_inner();
@@ -45,9 +47,10 @@ pub(super) async fn metrics(State(api): State<Api>) -> Result<Response, Refusal>
         let _ = jobs(&mut registry, &api).await;
         let _ = endings(&mut registry, &api).await;
     }
-    let mut text = String::new();
-    encode(&mut text, &registry).map_err(|error| Refusal::invalid(error.to_string()))?;
-    Ok(([(CONTENT_TYPE, FORMAT)], text).into_response())
+    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
+    let page = metrics_page(&registry, accept.unwrap_or_default());
+    let (format, text) = page.map_err(|error| Refusal::invalid(error.to_string()))?;
+    Ok(([(CONTENT_TYPE, format)], text).into_response())
 }
 
 fn coordinator(registry: &mut Registry, status: &v1::StatusReply, leads: bool) {
@@ -337,7 +340,7 @@ impl OfJobs {
         );
         registry.register(
             "job_goodput_ratio",
-            "What the wall time was worth, 1 is perfect",
+            "Share of the wall time in training steps at full speed",
             self.goodput,
         );
         let seconds = Unit::Seconds;

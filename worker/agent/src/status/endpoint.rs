@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::Board;
-use super::metrics::{Format, Metrics};
+use super::metrics::Metrics;
 
 /// Some Prometheus, some checks of health, and a person or two.
 const MAX_CONNECTIONS: usize = 32;
@@ -132,10 +132,8 @@ fn health(well: &'static str, health: Result<(), String>) -> Response {
 }
 
 async fn page(State(metrics): State<Arc<Metrics>>, headers: HeaderMap) -> Response {
-    let format = Format::wanted(text(&headers, header::ACCEPT).unwrap_or_default());
-    let content = [(header::CONTENT_TYPE, format.content_type())];
-    match metrics.write(format) {
-        Ok(page) => (content, page).into_response(),
+    match metrics.write(text(&headers, header::ACCEPT).unwrap_or_default()) {
+        Ok((format, page)) => ([(header::CONTENT_TYPE, format)], page).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }

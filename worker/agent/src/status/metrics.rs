@@ -6,7 +6,6 @@ use std::fmt;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
@@ -17,33 +16,6 @@ use crate::load::{Device, NodeLoad};
 
 /// Stands before every name.
 const PREFIX: &str = "convoy_agent";
-
-/// How the numbers are written down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Format {
-    /// Version 1.0.0 of its text format.
-    OpenMetrics,
-    /// What came before it, which everything reads.
-    Prometheus,
-}
-
-impl Format {
-    /// The one that a header `Accept` asks for.
-    pub(super) fn wanted(accept: &str) -> Self {
-        if accept.contains("application/openmetrics-text") {
-            Self::OpenMetrics
-        } else {
-            Self::Prometheus
-        }
-    }
-
-    pub(super) fn content_type(self) -> &'static str {
-        match self {
-            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            Self::Prometheus => prometheus_text::CONTENT_TYPE,
-        }
-    }
-}
 
 /// Everything that is measured.
 #[derive(Debug)]
@@ -56,17 +28,12 @@ impl Metrics {
         Self(registry)
     }
 
-    /// As of this moment.
+    /// As of this moment: the content type and the page, in the format that `accept` asks for.
     ///
     /// # Errors
     /// None that are known: it writes into memory.
-    pub(super) fn write(&self, format: Format) -> Result<String, fmt::Error> {
-        let mut page = String::new();
-        match format {
-            Format::OpenMetrics => text::encode(&mut page, &self.0)?,
-            Format::Prometheus => prometheus_text::encode(&mut page, &self.0)?,
-        }
-        Ok(page)
+    pub(super) fn write(&self, accept: &str) -> Result<(&'static str, String), fmt::Error> {
+        convoy_telemetry::metrics_page(&self.0, accept)
     }
 }
 
@@ -230,6 +197,9 @@ mod tests {
     use super::*;
     use crate::load::WorkerLoad;
 
+    const OPEN_METRICS: &str =
+        "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.3";
+
     fn load() -> NodeLoad {
         let worker = WorkerRef {
             job: JobId::try_from("toy-1".to_owned()).unwrap(),
@@ -267,7 +237,7 @@ mod tests {
     fn page_has_names_units_and_help_by_the_conventions() {
         let board = Board::new(Seen::new("n7".to_owned(), 2));
         let metrics = Metrics::of(board.clone());
-        let before = metrics.write(Format::OpenMetrics).unwrap();
+        let (_, before) = metrics.write(OPEN_METRICS).unwrap();
         assert!(
             !before.contains("node_") && !before.contains("device"),
             "{before}"
@@ -277,7 +247,7 @@ mod tests {
             seen.workers_failed = 1;
             seen.load = Some(load());
         });
-        let page = metrics.write(Format::OpenMetrics).unwrap();
+        let (_, page) = metrics.write(OPEN_METRICS).unwrap();
         for line in [
             "# HELP convoy_agent_session_open Whether the agent has a session with a coordinator.",
             "# TYPE convoy_agent_session_open gauge",
@@ -301,11 +271,8 @@ mod tests {
 
     #[test]
     fn who_does_not_ask_for_open_metrics_gets_what_came_before_it() {
-        let asked = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.3";
-        assert_eq!(Format::wanted(asked), Format::OpenMetrics);
-        assert_eq!(Format::wanted("*/*"), Format::Prometheus);
         let metrics = Metrics::of(Board::new(Seen::new("n7".to_owned(), 2)));
-        let page = metrics.write(Format::Prometheus).unwrap();
+        let (_, page) = metrics.write("*/*").unwrap();
         assert!(
             page.contains("# TYPE convoy_agent_sessions_lost_total counter"),
             "{page}"

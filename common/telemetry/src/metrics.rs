@@ -1,0 +1,26 @@
+//! The page `/metrics` of coordinators and agents.
+
+use std::fmt;
+
+use prometheus_client::encoding::{prometheus_text, text};
+use prometheus_client::registry::Registry;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Returns content type and text: OpenMetrics if the header `Accept` names it, otherwise the
+/// Prometheus text format. Readers of that, such as promtool, misread counters in OpenMetrics.
+///
+/// # Errors
+/// If a collector fails.
+pub fn metrics_page(
+    registry: &Registry,
+    accept: &str,
+) -> Result<(&'static str, String), fmt::Error> {
+    let mut page = String::new();
+    if accept.contains("application/openmetrics-text") {
+        text::encode(&mut page, registry)?;
+        return Ok((OPEN_METRICS, page));
+    }
+    prometheus_text::encode(&mut page, registry)?;
+    Ok((prometheus_text::CONTENT_TYPE, page))
+}
