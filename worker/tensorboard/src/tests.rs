@@ -101,6 +101,26 @@ fn numbers_are_written_by_the_time_that_the_writer_has_finished() {
     assert_eq!(steps(&below.join("two")), [-3, 3]);
 }
 
+fn eventually(condition: impl Fn() -> bool) {
+    let began = std::time::Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < PATIENCE, "they were not written");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn numbers_are_written_without_a_flush_while_the_writer_lives() {
+    let folder = tempfile::tempdir().unwrap();
+    let writer = Writer::start(folder.path().to_owned()).unwrap();
+    let file = folder.path().join("one");
+    writer.begin(beginning("one", 1));
+    eventually(|| file.exists() && steps(&file).len() == 1);
+    writer.add(loss(1, 0.5));
+    eventually(|| file.exists() && steps(&file).len() == 2);
+    assert_eq!(steps(&file), [-1, 1]);
+}
+
 #[test]
 fn folder_that_is_no_folder_loses_numbers_until_it_is_one() {
     let folder = tempfile::tempdir().unwrap();
