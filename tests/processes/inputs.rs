@@ -193,6 +193,9 @@ fn too_little_room_is_refused_before_the_transfer_and_ended_jobs_give_theirs_up(
     site.convoy("cancel photos-1").unwrap();
     eventually("the room is given up", || site.convoy(SUBMIT).is_ok());
     assert!(Site::bytes_below(&site.node("a")) < 2_100_000);
+    site.until(JOB, "the eviction", |job| holders(job).is_empty());
+    let refused = site.convoy("resubmit photos-1").unwrap_err();
+    assert_says(&refused, &["no live node has", "run `convoy submit`"]);
 }
 
 #[test]

@@ -169,7 +169,9 @@ impl<L: Log> Leader<L> {
     /// Publishes the view of a job that has none yet, or an old one.
     pub(super) fn publish_now(&mut self, id: &JobId) {
         let is_outdated = self.views.outdated.remove(id) || self.views.changed.contains(id);
-        if is_outdated || self.views.newest(id).is_none() {
+        // Nothing marks a job that is over when its inputs are evicted.
+        let is_over = self.cluster.job(id).is_some_and(|job| job.phase.is_over());
+        if is_outdated || is_over || self.views.newest(id).is_none() {
             self.publish(id);
         }
     }
