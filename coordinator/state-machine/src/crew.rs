@@ -97,7 +97,7 @@ pub fn hopeless(job: &Job) -> Option<String> {
         }
     };
     Some(format!(
-        "no worker gets as far as to be a member: each ended {} times in a row before; worker {id} on node {} last: {how}{cure}",
+        "no worker could join the job: each exited {} times in a row while starting; worker {id} on node {} last: {how}{cure}",
         last.failed_starts + 1,
         last.node
     ))
