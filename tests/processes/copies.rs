@@ -1,20 +1,36 @@
 //! Jobs whose state lies on one node: its checkpoints are copied to another one, so that the job outlives the node, and its drain costs no
 //! step. The weights in the end are the bytes of a run to which nothing happened.
 
-use convoy_status::JobState;
+use convoy_status::{Checkpoint, JobState};
 use harness::signal;
 
 use crate::disturbed_job::{Shape, Training, is_gone};
 use crate::leaders::step;
 
+fn held_by_two_nodes(training: &Training) -> Checkpoint {
+    training.until("the checkpoint on the other node", |view| {
+        let newest = view.checkpoints.last()?;
+        (newest.holders.len() == 2).then(|| newest.clone().into())
+    })
+}
+
+#[test]
+fn folder_that_two_nodes_share_is_listed_as_one_copy() {
+    let mut training = Training::start_sharing(Shape::new(1, 5));
+    let _first = training.add_node();
+    assert_eq!(held_by_two_nodes(&training).copies.len(), 1);
+}
+
 #[test]
 fn job_on_one_node_outlives_that_node_and_leaves_the_next_one_without_a_lost_step() {
     let mut training = Training::start_alone(Shape::new(1, 5));
     let first = training.add_node();
-    let saved = training.until("a copy on the other node", |view| {
-        let newest = view.checkpoints.last()?;
-        (newest.holders.len() == 2).then_some(newest.step)
-    });
+    let Checkpoint {
+        step: saved,
+        copies,
+        ..
+    } = held_by_two_nodes(&training);
+    assert_eq!(copies.len(), 2);
     let worker = training.lives()[0];
     signal(first.pid(), "KILL");
     assert_eq!(first.wait().code, None);

@@ -178,6 +178,13 @@ impl Training {
         Self::start_on(Cluster::start(), 1, shape, bench, &spec)
     }
 
+    /// All workers are on one node, which shares its checkpoint folder with those that come later.
+    pub(crate) fn start_sharing(shape: Shape) -> Self {
+        let (bench, mut spec) = shape.bench();
+        spec.checkpoints.folder = bench.folder.path().join("shared");
+        Self::start_on(Cluster::start(), 1, shape, bench, &spec)
+    }
+
     /// Each worker is on a node of its own, and these share no folder. Who stands still inside a step is soon given up on.
     pub(crate) fn start_apart(shape: Shape) -> Self {
         Self::start_apart_in(Cluster::start(), shape)

@@ -29,11 +29,13 @@ pub fn of(told: convoy_status::Goodput) -> Goodput {
     }
 }
 
-/// `95.0 % of 1 min 05 s: steps 96.2 %, evaluation 3.0 %, recovery 0.8 %`; none before the first step.
+/// `95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.8 %`; none before the first step.
 pub fn line(goodput: &Goodput) -> Option<String> {
     let wall = goodput.wall_seconds;
+    let full_speed = goodput.share? * wall;
     let parts = [
-        ("steps", goodput.steps_seconds),
+        ("steps", full_speed),
+        ("missing workers", goodput.steps_seconds - full_speed),
         ("evaluation", goodput.evaluation_seconds),
         ("checkpoints", goodput.checkpoints_seconds),
         ("recovery", goodput.recovery_seconds),
@@ -68,7 +70,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let expected = "95.0 % of 1 min 05 s: steps 96.2 %, evaluation 3.0 %, recovery 0.8 %";
+        let expected = "95.0 % of 1 min 05 s: steps 95.0 %, missing workers 1.2 %, evaluation 3.0 %, recovery 0.8 %";
         assert_eq!(line(&goodput(&told).unwrap()).unwrap(), expected);
     }
 

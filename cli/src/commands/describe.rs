@@ -132,8 +132,11 @@ fn times(job: &Job, now_unix_ms: u64) -> Option<String> {
     let mut line = format!("{}, {} ago", utc(submitted), age(submitted, now_unix_ms));
     if let Some(started) = job.started_unix_ms {
         let waited = duration_ms(started.saturating_sub(submitted));
-        let until = job.ended_unix_ms.unwrap_or(now_unix_ms);
-        let trained = duration_ms(until.saturating_sub(started));
+        let until = job
+            .paused_unix_ms
+            .or(job.ended_unix_ms)
+            .unwrap_or(now_unix_ms);
+        let trained = duration_ms(until.saturating_sub(started).saturating_sub(job.idle_ms));
         // Writing to a String can't fail.
         let _ = write!(line, "; began after {waited}, trained for {trained}");
     }
@@ -247,12 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn job_tells_how_long_it_waited_and_trained() {
+    fn job_tells_how_long_it_waited_and_trained_without_its_pauses() {
         let job = Job::from(v1::JobView {
             times: Some(v1::JobTimes {
                 submitted_unix_ms: Some(1_000),
                 started_unix_ms: Some(9_000),
-                ended_unix_ms: Some(74_000),
+                ended_unix_ms: Some(500_000),
+                paused_unix_ms: Some(314_000),
+                idle_ms: 240_000,
             }),
             ..Default::default()
         });

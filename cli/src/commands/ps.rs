@@ -49,7 +49,11 @@ const COLUMNS: [Column<Line>; 12] = [
         known(job.submitted_unix_ms.map(|since| age(since, *now_unix_ms)))
     }),
     Column::wide("TRAINED FOR", |Line { job, now_unix_ms }| {
-        let until = job.ended_unix_ms.unwrap_or(*now_unix_ms);
+        let until = job
+            .paused_unix_ms
+            .or(job.ended_unix_ms)
+            .unwrap_or(*now_unix_ms);
+        let until = until.saturating_sub(job.idle_ms);
         known(job.started_unix_ms.map(|since| age(since, until)))
     }),
     Column::always("REASON", |line| Cell::new(one_line(&line.job.reason))),
@@ -127,8 +131,9 @@ mod tests {
             }),
             times: Some(v1::JobTimes {
                 submitted_unix_ms: Some(60_000),
-                started_unix_ms: Some(3_570_000),
-                ended_unix_ms: None,
+                started_unix_ms: Some(3_330_000),
+                idle_ms: 240_000,
+                ..Default::default()
             }),
             ..Default::default()
         }

@@ -71,6 +71,12 @@ pub struct Job {
     pub started_unix_ms: Option<u64>,
     /// When it was over.
     pub ended_unix_ms: Option<u64>,
+    /// When its current pause began; null for a job that had no generation yet.
+    #[serde(default)]
+    pub paused_unix_ms: Option<u64>,
+    /// Total of its earlier pauses, and of the times between an end and a resume.
+    #[serde(default)]
+    pub idle_ms: u64,
 }
 
 /// How far a job is.
@@ -107,9 +113,9 @@ pub struct Progress {
 /// What a job's wall time was worth.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Goodput {
-    /// Samples of its history over those that the undisturbed rate would have made in the wall time; null before the first step.
+    /// Share of the wall time that the steps of its history take at full speed; null before the first step.
     pub share: Option<f64>,
-    /// Since its first generation. All others are parts of it.
+    /// Since its first generation, without pauses. All others are parts of it.
     pub wall_seconds: f64,
     /// In steps that count.
     pub steps_seconds: f64,
@@ -142,7 +148,7 @@ pub struct Checkpoint {
     pub weights_sha256: String,
     /// Where its writer put it.
     pub folder: String,
-    /// The nodes that each keep all of it; empty where `folder` is one for all nodes.
+    /// The nodes that each keep all of it in a folder of their own; empty where `folder` is one for all nodes.
     pub copies: Vec<Copy>,
     /// Whether the job ends with it.
     pub is_final: bool,
@@ -236,6 +242,8 @@ impl From<v1::JobView> for Job {
             submitted_unix_ms: times.submitted_unix_ms,
             started_unix_ms: times.started_unix_ms,
             ended_unix_ms: times.ended_unix_ms,
+            paused_unix_ms: times.paused_unix_ms,
+            idle_ms: times.idle_ms,
         }
     }
 }
@@ -305,10 +313,13 @@ impl From<v1::Goodput> for Goodput {
 
 impl From<v1::Manifest> for Checkpoint {
     fn from(manifest: v1::Manifest) -> Self {
-        let copies = manifest.holders.into_iter().map(|holder| Copy {
-            node: holder.node_id,
-            folder: holder.folder,
-        });
+        let holders = manifest.holders.into_iter();
+        let copies = holders
+            .filter(|holder| !holder.is_shared)
+            .map(|holder| Copy {
+                node: holder.node_id,
+                folder: holder.folder,
+            });
         let weights = manifest.weights_sha256.iter();
         Self {
             step: manifest.step,

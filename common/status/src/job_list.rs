@@ -64,6 +64,12 @@ pub struct JobSummary {
     pub started_unix_ms: Option<u64>,
     /// When it was over.
     pub ended_unix_ms: Option<u64>,
+    /// When its current pause began; null for a job that had no generation yet.
+    #[serde(default)]
+    pub paused_unix_ms: Option<u64>,
+    /// Total of its earlier pauses, and of the times between an end and a resume.
+    #[serde(default)]
+    pub idle_ms: u64,
 }
 
 impl From<v1::ListJobsReply> for JobPage {
@@ -102,6 +108,8 @@ impl From<v1::JobSummary> for JobSummary {
             submitted_unix_ms: times.submitted_unix_ms,
             started_unix_ms: times.started_unix_ms,
             ended_unix_ms: times.ended_unix_ms,
+            paused_unix_ms: times.paused_unix_ms,
+            idle_ms: times.idle_ms,
         }
     }
 }

@@ -1,15 +1,15 @@
 // One job: how it goes, what its time was worth, who works on it, and what happened to it.
 
 import { Refused, insist, order } from '../api/ask.js';
-import { now } from '../api/clock.js';
 import { bestEvaluation, metricOf, shownState } from '../api/jobs.js';
 import { progress, staging } from '../parts/bar.js';
 import { dialog } from '../parts/dialog.js';
 import { eventsPanel, time } from '../parts/events.js';
+import { runTime } from '../parts/job_row.js';
 import { figures, loading, panel, problem, title } from '../parts/panel.js';
 import { isOver, state } from '../parts/state.js';
 import { h, remembering } from '../view/draw.js';
-import { UNKNOWN, count, duration, loss, metric, number, percent } from '../view/words.js';
+import { count, duration, loss, metric, number, percent } from '../view/words.js';
 import { checkpointsPanel } from './job/checkpoints.js';
 import { classesPanel } from './job/classes.js';
 import { ledgerPanel } from './job/ledger.js';
@@ -123,7 +123,7 @@ function journey(job) {
 }
 
 function summary(job) {
-  const { progress: known, goodput, workers_training: members, workers_wanted: wanted, started_unix_ms: began, ended_unix_ms: ended } = job;
+  const { progress: known, goodput, workers_training: members, workers_wanted: wanted, started_unix_ms: began } = job;
   const best = bestEvaluation(job);
   const results = job.evaluations.at(-1)?.results ?? [];
   const [first] = results;
@@ -134,7 +134,7 @@ function summary(job) {
     ['Images/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'all workers together'],
     ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],
     ['Workers', isOver(job) ? number(wanted) : `${members} of ${wanted}`, `generation ${number(job.generation)}`],
-    ['Run time', began === null ? UNKNOWN : duration((ended ?? Math.max(began, now())) - began), began !== null && ['since ', time(began)]],
+    ['Run time', runTime(job), began !== null && ['since ', time(began)]],
     known?.skipped > 0 && ['Skipped', count(known.skipped, 'step'), 'gradients were not finite'],
   ];
 }

@@ -33,12 +33,12 @@ export const tested = {
   cell: ({ evaluation }) => evaluation?.results.slice(0, 2).map(({ name, test }) => h('span', { key: name, class: 'metric' }, h('span', { class: 'soft', title: name }, name), ' ', h('span', { class: 'whole' }, metric(name, test)))) ?? UNKNOWN,
 };
 
-/** How long it has run, or ran. */
-export const ran = {
-  name: 'Run time',
-  class: 'cell-number',
-  cell: ({ started_unix_ms: began, ended_unix_ms: ended }) => (began === null ? UNKNOWN : duration((ended ?? Math.max(began, now())) - began)),
-};
+/** How long it has run, or ran, without its pauses. */
+export function runTime({ started_unix_ms: began, paused_unix_ms: paused, ended_unix_ms: ended, idle_ms: idle = 0 }) {
+  return began === null ? UNKNOWN : duration(Math.max(0, (paused ?? ended ?? now()) - began - idle));
+}
+
+export const ran = { name: 'Run time', class: 'cell-number', cell: runTime };
 
 export const submitted = {
   name: 'Submitted',

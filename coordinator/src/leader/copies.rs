@@ -49,8 +49,8 @@ pub(crate) struct Copied {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CopyOutcome {
-    /// It lies in this folder.
-    Kept { folder: String },
+    /// It lies in this folder, which the node may share with a holder.
+    Kept { folder: String, is_shared: bool },
     /// It is gone, as far as that was possible.
     Deleted,
     /// Why there is none.
@@ -230,12 +230,13 @@ impl Copies {
         let which = asked?;
         let (job, generation, step) = (which.job, which.key.generation, which.key.step);
         match copied.outcome {
-            CopyOutcome::Kept { folder } => Some(Command::CopyKept {
+            CopyOutcome::Kept { folder, is_shared } => Some(Command::CopyKept {
                 agent,
                 job,
                 generation,
                 step,
                 folder,
+                is_shared,
             }),
             CopyOutcome::Deleted => Some(Command::CopyDeleted {
                 agent,

@@ -118,6 +118,10 @@ impl LiveJob {
     }
 
     fn verdict(&mut self, cx: &Context<'_>) -> Option<Command> {
+        // It was paused while it formed: the evidence is about workers that it has given up.
+        if cx.job.phase == JobPhase::Waiting {
+            return None;
+        }
         let patience = Patience {
             settle_ms: ms(cx.timings.settle),
             symptom_ms: ms(cx.timings.symptom),

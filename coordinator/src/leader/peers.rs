@@ -8,6 +8,7 @@ use convoy_state_machine::node::Withheld;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Answer, Command};
 
+use super::copies::CopyOutcome;
 use super::jobs::check_life;
 use super::proposals::Waiting;
 use super::sessions::{AgentSession, Peer, WorkerSession, agent_name};
@@ -132,7 +133,10 @@ impl<L: Log> Leader<L> {
                 let cleanings = &mut self.clients.cleanings;
                 cleanings.answered(node, session, request, reply);
             }
-            AgentReport::Copied(copied) => {
+            AgentReport::Copied(mut copied) => {
+                if let CopyOutcome::Kept { is_shared, .. } = &mut copied.outcome {
+                    *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
+                }
                 if let Some(command) = self.copies.copied(agent, session, copied, now) {
                     self.proposals.propose(command, Waiting::Nobody);
                 }

@@ -159,7 +159,8 @@ impl Cluster {
                 generation,
                 step,
                 folder,
-            } => self.copy_kept(agent, &job, (generation, step), folder),
+                is_shared,
+            } => self.copy_kept(agent, &job, (generation, step), folder, is_shared),
             Command::CopyDeleted {
                 agent,
                 job,

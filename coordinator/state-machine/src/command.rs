@@ -222,6 +222,9 @@ pub enum Command {
         step: StepIndex,
         /// Where it lies there.
         folder: String,
+        /// See [`crate::records::Holder::is_shared`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_shared: bool,
     },
     /// A node deleted its copy of a checkpoint that is not kept, as far as that was possible.
     CopyDeleted {

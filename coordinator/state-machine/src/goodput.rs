@@ -22,7 +22,7 @@ impl Job {
         Some(self.time(newest)?.goodput(samples))
     }
 
-    /// Where its time went, since its first generation.
+    /// Where its time went, since its first generation and without its pauses.
     #[must_use]
     pub fn time(&self, newest: Option<&Progress>) -> Option<Account> {
         let newest = self.since_restored(newest.or(self.progress.as_ref()));
@@ -32,13 +32,33 @@ impl Job {
 
     /// Where it went before this account began. Members that read a checkpoint begin another one, also where no step was lost because all
     /// had left.
-    pub(crate) fn time_until(&self, next: Option<&Account>) -> Option<Account> {
-        let recorded = self.since_restored(self.progress.as_ref());
-        let recorded = recorded.and_then(|progress| progress.time.as_deref());
-        let is_another = |recorded: &&Account| {
-            next.is_some_and(|next| next.began_unix_ms != recorded.began_unix_ms)
-        };
-        followed(self.time_before, recorded.filter(is_another))
+    fn time_until(&self, next: Option<&Account>) -> Option<Account> {
+        if !self.is_new_account(next) {
+            return self.time_before;
+        }
+        let mut before = followed(self.time_before, self.recorded_account())?;
+        // As if all had happened later by the length of the pause, which closes that part of the gap.
+        before.began_unix_ms = before.began_unix_ms.saturating_add(self.pending_idle_ms);
+        Some(before)
+    }
+
+    /// Replaces the recorded progress, and keeps the time of an account that ends with that.
+    pub(crate) fn set_progress(&mut self, progress: Progress) {
+        let next = progress.time.as_deref();
+        self.time_before = self.time_until(next);
+        if self.is_new_account(next) {
+            self.pending_idle_ms = 0;
+        }
+        self.progress = Some(progress);
+    }
+
+    fn recorded_account(&self) -> Option<&Account> {
+        self.since_restored(self.progress.as_ref())?.time.as_deref()
+    }
+
+    fn is_new_account(&self, next: Option<&Account>) -> bool {
+        let began = |account: &Account| account.began_unix_ms;
+        next.is_some() && next.map(began) != self.recorded_account().map(began)
     }
 
     /// The job is about to go back to `start`: its next members begin another account.

@@ -91,6 +91,10 @@ pub struct Job {
     /// Where its time went until it last went back to a checkpoint, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_before: Option<Account>,
+    /// The part of [`JobTimes::idle_ms`] that lies after the recorded account. It is left out of
+    /// the gap before the next one.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub pending_idle_ms: u64,
     /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on also
     /// the best one and those of `checkpoints`.
     pub evaluations: Vec<Evaluation>,
@@ -133,6 +137,12 @@ pub struct JobTimes {
     pub started: Option<u64>,
     /// It was over.
     pub ended: Option<u64>,
+    /// Its current pause began. None for a job that had no generation yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<u64>,
+    /// Total of its earlier pauses, and of the times between an end and a resume.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub idle_ms: u64,
 }
 
 impl JobTimes {
@@ -163,8 +173,8 @@ pub struct AssignedWorker {
     pub is_drained: bool,
 }
 
-fn is_zero(count: &u32) -> bool {
-    *count == 0
+fn is_zero<T: Default + PartialEq>(count: &T) -> bool {
+    *count == T::default()
 }
 
 /// Crashes of members at one step.

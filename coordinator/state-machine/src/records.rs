@@ -335,6 +335,10 @@ pub struct Holder {
     /// Whether the manifest was reported to lie beside it.
     #[serde(default)]
     pub manifest_written: bool,
+    /// Whether the node found the checkpoint in a folder that it shares with another holder. It can
+    /// read it like any holder, but is not listed as a copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shared: bool,
 }
 
 /// A committed checkpoint.

@@ -27,7 +27,8 @@ use crate::life::Workplace;
 pub(crate) use serving::Shelf;
 
 /// What is done about copies, one thing after the other: two copies of one checkpoint would be in each other's way.
-static TURN: Mutex<()> = Mutex::const_new(());
+/// It holds the folder of the last copy made here, which a new leader may ask for again.
+static TURN: Mutex<Option<PathBuf>> = Mutex::const_new(None);
 
 /// A committed checkpoint, and where it lies on this node if it does.
 struct Wanted {
@@ -88,23 +89,26 @@ pub(crate) async fn keep(workplace: &Workplace, order: v1::KeepCopy) -> Report {
     let v1::KeepCopy { which, from } = order;
     let which = which.unwrap_or_default();
     let (job_id, step) = (&which.job_id, which.step);
+    let mut is_shared = false;
     let kept = async {
-        let _turn = TURN.lock().await;
+        let mut last_made = TURN.lock().await;
         let wanted = Wanted::parse(workplace, &which, |claim| claim.claim().map(Some))?;
         let wanted = wanted.context("the job has no folder")?;
         if wanted.found().is_none() {
             taking::take(workplace, &wanted, from).await?;
+            *last_made = Some(wanted.folder());
         }
+        is_shared = *last_made != Some(wanted.folder());
         anyhow::Ok(wanted.folder())
     };
     let outcome = match kept.await {
         Ok(folder) => {
-            tracing::info!(job_id, step, folder = %folder.display(), "keeps a copy of a checkpoint");
+            tracing::info!(job_id, step, is_shared, folder = %folder.display(), "keeps a copy of a checkpoint");
             Outcome::Folder(folder.to_string_lossy().into_owned())
         }
         Err(error) => Outcome::Failure(format!("{error:#}")),
     };
-    copied(which, outcome)
+    copied(which, outcome, is_shared)
 }
 
 /// Deletes a copy that is not kept any more; what the coordinator is told.
@@ -131,14 +135,15 @@ pub(crate) fn drop_copy(workplace: &Workplace, which: v1::KeptCheckpoint) -> Rep
     if let Err(error) = deleted() {
         tracing::warn!(job_id, step, %error, "a copy of a checkpoint stays");
     }
-    copied(which, Outcome::Deleted(true))
+    copied(which, Outcome::Deleted(true), false)
 }
 
-fn copied(which: v1::KeptCheckpoint, outcome: Outcome) -> Report {
+fn copied(which: v1::KeptCheckpoint, outcome: Outcome, is_shared: bool) -> Report {
     Report::Copied(v1::Copied {
         job_id: which.job_id.clone(),
         step: which.step,
         outcome: Some(outcome),
         which: Some(which),
+        is_shared,
     })
 }

@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(told(&checkpoint), ["n3", "n2", "n1"]);
         let holder = |id: &str| v1::Holder {
             node_id: id.to_owned(),
-            folder: String::new(),
+            ..Default::default()
         };
         checkpoint.holders = vec![holder("n4"), holder("n1")];
         assert_eq!(told(&checkpoint), ["n4", "n1"]);

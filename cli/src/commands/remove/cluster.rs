@@ -206,8 +206,8 @@ mod tests {
                 state: state.into(),
                 times: Some(v1::JobTimes {
                     submitted_unix_ms: Some(0),
-                    started_unix_ms: None,
                     ended_unix_ms,
+                    ..Default::default()
                 }),
                 ..v1::JobSummary::default()
             };

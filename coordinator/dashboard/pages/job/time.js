@@ -19,7 +19,7 @@ export function goodputPanel({ goodput }) {
   const parts = timeParts(goodput);
   const words = parts.map(({ name, amount }) => `${name} ${duration(1_000 * amount)}`).join(', ');
   return panel({ name: 'Goodput', id: 'goodput', beside: `of ${duration(1_000 * goodput.wall_seconds)}` },
-    h('p', { class: 'big' }, percent(goodput.share), h('small', null, 'of the progress that an undisturbed run would have made')),
+    h('p', { class: 'big' }, percent(goodput.share), h('small', null, 'of the time went into training steps at full speed')),
     stack(parts, whole, words),
     h('ul', { class: 'legend' }, parts.map(({ name, part, amount }) =>
       h('li', { key: name, class: amount > 0 ? null : 'is-none' }, swatch(part), name, h('b', null, duration(1_000 * amount)), h('small', null, percent(amount / whole))))));

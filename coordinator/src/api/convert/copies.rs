@@ -36,7 +36,10 @@ pub(super) fn keep(checkpoint: &KeptCheckpoint, from: Vec<CopySource>) -> v1::Ke
 
 pub(super) fn copied(copied: v1::Copied) -> Result<Copied, Status> {
     let outcome = match copied.outcome {
-        Some(Outcome::Folder(folder)) => CopyOutcome::Kept { folder },
+        Some(Outcome::Folder(folder)) => CopyOutcome::Kept {
+            folder,
+            is_shared: copied.is_shared,
+        },
         Some(Outcome::Deleted(_)) => CopyOutcome::Deleted,
         Some(Outcome::Failure(why)) => CopyOutcome::Failed { why },
         None => return Err(Status::invalid_argument("no outcome of a copy")),

@@ -229,6 +229,7 @@ fn holder(holder: &Holder) -> v1::Holder {
     v1::Holder {
         node_id: holder.node.to_string(),
         folder: holder.folder.clone(),
+        is_shared: holder.is_shared,
     }
 }
 
@@ -294,6 +295,8 @@ pub(super) fn times(times: JobTimes) -> v1::JobTimes {
         submitted_unix_ms: times.submitted,
         started_unix_ms: times.started,
         ended_unix_ms: times.ended,
+        paused_unix_ms: times.paused,
+        idle_ms: times.idle_ms,
     }
 }
 

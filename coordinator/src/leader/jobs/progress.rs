@@ -84,7 +84,8 @@ impl LiveProgress {
         }
     }
 
-    /// The same, whenever it was recorded last.
+    /// The same, whenever it was recorded last. Call it before a member is given up: if the others
+    /// follow, the steps since the last record would count as time spent waiting.
     pub(super) fn record_now(&mut self, cx: &mut Context<'_>) {
         self.recorded_at = None;
         self.record(cx);

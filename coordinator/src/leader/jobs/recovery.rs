@@ -196,6 +196,7 @@ impl LiveJob {
                 self.switch.dismissed(cx).filter(|_| !is_forming)
             });
         if let Some(command) = decision {
+            self.progress.record_now(cx);
             return cx.decide(command);
         }
         if self.may_begin(cx, &crew) {

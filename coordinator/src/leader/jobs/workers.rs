@@ -91,6 +91,7 @@ impl LiveJob {
             return;
         }
         if cx.outlives_workers() {
+            self.progress.record_now(cx);
             let silent = Seconds { ms: silent_ms };
             return cx.evict(worker, format!("no heartbeat for {silent}"));
         }
@@ -101,6 +102,7 @@ impl LiveJob {
     /// The end of a worker's process was reported. What it said before counts no longer once that is recorded.
     pub(in crate::leader) fn exited(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
         self.results.propose_last(cx, worker);
+        self.progress.record_now(cx);
     }
 
     /// Tells a worker something; one that does not read is dropped.

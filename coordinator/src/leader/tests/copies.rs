@@ -47,7 +47,13 @@ fn scene_with_copy(token: impl FnOnce(&Job) -> OwnerToken) -> (Scene<impl Log>, 
     scene.attach_agent_with(hello).unwrap();
     scene.read_agent();
     let folder = "/checkpoints/talk-1/step-00000001".to_owned();
-    scene.agent_reports(copied(token, CopyOutcome::Kept { folder }));
+    scene.agent_reports(copied(
+        token,
+        CopyOutcome::Kept {
+            folder,
+            is_shared: false,
+        },
+    ));
     (scene, token)
 }
 

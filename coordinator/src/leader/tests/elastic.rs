@@ -431,3 +431,13 @@ fn agent_that_reports_a_worker_it_was_told_to_end_frees_its_slot() {
     scene.re_form(&[(0, position(1, 5, Phase::Train))]);
     scene.next_life(1);
 }
+
+#[test]
+fn newest_progress_is_recorded_when_a_worker_is_lost() {
+    let mut scene = training();
+    scene.pass_ms(200, &[0, 1]);
+    scene.report(0, WorkerReport::Progress(progress(9)));
+    scene.dies(0, KILLED);
+    let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
+    assert_eq!(job.progress, Some(progress(9)));
+}

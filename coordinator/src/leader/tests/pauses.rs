@@ -57,3 +57,18 @@ fn job_that_ended_before_it_trained_waits_for_slots_once_it_is_resumed() {
     scene.pass_ms(1_000, &[]);
     assert_eq!(state(&scene), PhaseName::Waiting);
 }
+
+#[test]
+fn job_whose_workers_still_stage_inputs_is_paused_at_once_and_placed_again() {
+    let mut scene = Scene::placed();
+    pause(&mut scene);
+    assert_eq!(state(&scene), PhaseName::Paused);
+    for index in [0, 1] {
+        scene.buried(index, "it was not started");
+    }
+    scene.pass_ms(10_000, &[]);
+    assert_eq!(state(&scene), PhaseName::Paused);
+    order(&mut scene, JobOrder::Resume { from_start: false });
+    scene.pass_ms(10_000, &[]);
+    assert_eq!(state(&scene), PhaseName::Forming);
+}

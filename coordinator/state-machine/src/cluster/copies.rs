@@ -32,6 +32,7 @@ impl Cluster {
             node: copy.node,
             folder: copy.folder,
             manifest_written: false,
+            is_shared: false,
         });
         let holders: Vec<Holder> = holders.collect();
         if let Some(first) = holders.first() {
@@ -58,6 +59,7 @@ impl Cluster {
         id: &JobId,
         (generation, step): (Generation, StepIndex),
         folder: String,
+        is_shared: bool,
     ) -> Answer {
         self.current_agent(&agent)?;
         let is_it = |known: &Checkpoint| {
@@ -75,6 +77,7 @@ impl Cluster {
                 node: agent.node,
                 folder: cut_path(folder),
                 manifest_written: true,
+                is_shared,
             });
         }
         Ok(Outcome::Done)
@@ -100,6 +103,7 @@ impl Cluster {
             node: node.clone(),
             folder: folder.to_owned(),
             manifest_written: false,
+            is_shared: false,
         });
         only.into_iter().collect()
     }

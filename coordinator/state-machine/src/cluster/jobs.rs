@@ -153,6 +153,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         barred: Vec::new(),
         progress: None,
         time_before: None,
+        pending_idle_ms: 0,
         evaluations: Vec::new(),
         classes: None,
         forgotten_epochs: 0,

@@ -25,7 +25,9 @@ impl Cluster {
         let job = command.job().cloned();
         let seen = facts::is_event(&command).then(|| command.clone());
         let is_progress = matches!(command, Command::RecordProgress { .. });
-        let before = Stage::of(job.as_ref().and_then(|job| self.jobs.get(job)));
+        let known = job.as_ref().and_then(|job| self.jobs.get(job));
+        let before = Stage::of(known);
+        let idle_since = known.and_then(|job| job.times.paused.or(job.times.ended));
         let answer = self.run(command);
         let Ok(outcome) = &answer else {
             return answer;
@@ -43,6 +45,7 @@ impl Cluster {
         };
         if let Some(job) = job.or(submitted) {
             self.note_moments(&job, unix_ms, before, is_progress);
+            self.note_pause(&job, unix_ms, idle_since, is_progress);
         }
         if let Some((fact, about)) =
             seen.and_then(|command| facts::fact_of(self, &command, outcome))
@@ -79,6 +82,25 @@ impl Cluster {
         if let Some(progress) = job.progress.as_ref().filter(|_| is_progress) {
             let point = CurvePoint::of(progress, unix_ms);
             job.curve.add(point);
+        }
+    }
+
+    /// A pause lasts from its order, or the last progress after that, until the job is resumed.
+    fn note_pause(&mut self, id: &JobId, unix_ms: u64, idle_since: Option<u64>, is_progress: bool) {
+        let job = self.jobs.get(id);
+        let Some(job) = job.filter(|job| Stage::of(Some(job)) == Stage::Started) else {
+            return;
+        };
+        let (paused, idle_ms) = match (&job.paused, idle_since) {
+            _ if self.version < ClusterVersion::PORTABLE => return,
+            (Some(_), _) if idle_since.is_none() || is_progress => (Some(unix_ms), 0),
+            (None, Some(since)) => (None, unix_ms.saturating_sub(since)),
+            (Some(_), _) | (None, None) => return,
+        };
+        if let Some(job) = self.jobs.get_mut(id) {
+            job.times.paused = paused;
+            job.times.idle_ms = job.times.idle_ms.saturating_add(idle_ms);
+            job.pending_idle_ms = job.pending_idle_ms.saturating_add(idle_ms);
         }
     }
 }

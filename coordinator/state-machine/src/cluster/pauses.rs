@@ -9,17 +9,25 @@ use crate::job::{JobPhase, WorkerProcess};
 use crate::limits::MAX_OPEN_JOBS;
 use crate::refusal::Refusal;
 use crate::text::cut_reason;
+use crate::version::ClusterVersion;
 
 /// Why workers of a job that was over do not go on with it.
 const OF_BEFORE: &str = "its job had ended, and goes on with new processes";
 
 impl Cluster {
-    /// Its workers save the state and leave. A job that has none yet gets none.
+    /// Its workers save the state and leave. A job that has none yet gets none. One that has not
+    /// trained has nothing to save: it gives up its workers at once, and is placed again later.
     pub(super) fn pause_job(&mut self, id: &JobId, reason: String) -> Answer {
         if self.open_job(id)?.paused.is_some() {
             return Ok(Outcome::Unchanged);
         }
-        self.changed_job(id)?.paused = Some(cut_reason(reason));
+        let stops_at_once = self.version >= ClusterVersion::PORTABLE;
+        let job = self.changed_job(id)?;
+        job.paused = Some(cut_reason(reason));
+        if stops_at_once && job.phase == JobPhase::Forming {
+            job.give_up_all("the job was paused before it began to train");
+            self.jobs.set_phase(id, JobPhase::Waiting);
+        }
         Ok(Outcome::Done)
     }
 
@@ -75,13 +83,7 @@ impl Cluster {
     fn reopen(&mut self, id: &JobId) -> Result<(), Refusal> {
         let job = self.changed_job(id)?;
         (job.crashes, job.suspicion, job.times.ended) = (None, None, None);
-        let workers: Vec<WorkerId> = job.workers.keys().copied().collect();
-        for worker in workers {
-            job.give_up(worker, OF_BEFORE.to_owned());
-            if let Some(known) = job.workers.get_mut(&worker) {
-                known.failed_starts = 0;
-            }
-        }
+        job.give_up_all(OF_BEFORE);
         if job.generations.is_empty() {
             // It never trained: its files may have been corrected meanwhile.
             job.inputs.clear();
@@ -96,6 +98,17 @@ impl Cluster {
 }
 
 impl crate::job::Job {
+    /// Gives up every worker, through no fault of its own.
+    fn give_up_all(&mut self, reason: &str) {
+        let workers: Vec<WorkerId> = self.workers.keys().copied().collect();
+        for worker in workers {
+            self.give_up(worker, reason.to_owned());
+            if let Some(known) = self.workers.get_mut(&worker) {
+                known.failed_starts = 0;
+            }
+        }
+    }
+
     /// From now on this worker is no part of the job; it holds its slot until its end is reported.
     pub(super) fn give_up(&mut self, worker: WorkerId, reason: String) {
         let live = self.workers.get_mut(&worker);

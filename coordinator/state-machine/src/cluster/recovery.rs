@@ -143,7 +143,7 @@ impl Cluster {
         let folder = cut_path(std::mem::take(&mut found.key.folder));
         let newest = job.checkpoints.iter().rfind(|known| known.manifest_written);
         if newest.is_some_and(|newest| newest.key.step >= step) {
-            return self.copy_kept(agent, id, (generation, step), folder);
+            return self.copy_kept(agent, id, (generation, step), folder, false);
         }
         if !job.may_descend_from(generation, step) {
             return Ok(Outcome::Unchanged);
@@ -159,6 +159,7 @@ impl Cluster {
             node: agent.node,
             folder,
             manifest_written: true,
+            is_shared: false,
         }];
         let job = self.changed_job(id)?;
         job.add_adopted(found);

@@ -22,8 +22,7 @@ impl Cluster {
             progress.time = None;
         }
         let job = self.changed_job(&by.worker.job)?;
-        job.time_before = job.time_until(progress.time.as_deref());
-        job.progress = Some(progress);
+        job.set_progress(progress);
         job.hardware.is_move_requested = false;
         Ok(Outcome::Done)
     }

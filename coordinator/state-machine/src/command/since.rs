@@ -20,6 +20,9 @@ impl Command {
             }
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,
             Self::MoveJob { .. }
+            | Self::CopyKept {
+                is_shared: true, ..
+            }
             | Self::ResumeJob { may_move: true, .. }
             | Self::BarNode {
                 numerics: Some(_), ..

@@ -21,6 +21,7 @@ fn kept(story: &Story, name: &str, incarnation: u64) -> Command {
         generation: Generation(1),
         step: StepIndex(4),
         folder: format!("/{name}/digits-1/step-00000004"),
+        is_shared: false,
     }
 }
 

@@ -6,7 +6,8 @@ use convoy_common::goodput::Account;
 use convoy_common::ids::{Generation, StepIndex};
 
 use super::fixtures::*;
-use crate::command::{Command, Fence};
+use crate::command::{Command, Envelope, Fence};
+use crate::job::Job;
 use crate::records::Progress;
 use crate::version::ClusterVersion;
 use crate::view::{JobView, job_view};
@@ -93,6 +94,55 @@ fn account_of_a_job_that_everyone_left_goes_on_with_the_next_members() {
     assert_eq!((whole.steps_us, whole.waiting_us), (14_000_000, 20_000_000));
     record(&mut story, newest);
     assert_eq!(story.job().time(None).unwrap().spent, whole);
+}
+
+#[test]
+fn time_in_which_a_job_is_paused_or_over_is_no_part_of_its_account() {
+    let (job, reason) = (job("digits-1"), String::new);
+    let pause = Command::PauseJob {
+        job: job.clone(),
+        reason: reason(),
+    };
+    let cancel = Command::CancelJob {
+        job: job.clone(),
+        reason: reason(),
+    };
+    let resume = Command::ResumeJob {
+        job,
+        anew: None,
+        may_move: false,
+    };
+    for (version, stop, idle_s) in [
+        (ClusterVersion::PORTABLE, &pause, 240),
+        (ClusterVersion::PORTABLE, &cancel, 240),
+        (ClusterVersion::RESUMABLE, &pause, 0),
+    ] {
+        let mut story = elastic();
+        story.ok(Command::SetClusterVersion { version });
+        let mut waited = at(1, 10, 10, 100);
+        waited.time.as_mut().unwrap().spent.waiting_us = 2_000_000;
+        record(&mut story, waited);
+        for (unix_ms, command) in [(112_000, stop), (352_000, &resume)] {
+            let unix_ms = Some(unix_ms);
+            story.ok(Envelope {
+                unix_ms,
+                ..command.clone().into()
+            });
+        }
+        assert_eq!(story.job().times.idle_ms, idle_s * 1_000);
+        let waiting_s = |job: &Job, newest| job.time(newest).unwrap().spent.waiting_us / 1_000_000;
+        assert_eq!(waiting_s(story.job(), None), 2);
+        // The next members begin 3 s after the resume.
+        let (newest, later) = (at(2, 14, 4, 355), at(2, 15, 5, 355));
+        assert_eq!(waiting_s(story.job(), Some(&newest)), 245 - idle_s);
+        let mut job = story.job().clone();
+        job.set_progress(newest.clone());
+        job.set_progress(later);
+        assert_eq!(
+            (waiting_s(&job, None), job.pending_idle_ms),
+            (245 - idle_s, 0)
+        );
+    }
 }
 
 #[test]

@@ -98,6 +98,7 @@ fn checkpoint_is_said_to_lie_where_its_copy_is_once_its_first_node_is_removed() 
         generation: Generation(1),
         step: StepIndex(4),
         folder: copy.to_owned(),
+        is_shared: false,
     });
     story.ok(lose("a", 1));
     evict(&mut story, 0);

@@ -89,6 +89,7 @@ fn life_of_a_job_is_told_with_its_moments() {
         submitted: Some(2_000),
         started: Some(4_000),
         ended: Some(6_000),
+        ..JobTimes::default()
     };
     assert_eq!(cancelled.times, times);
     assert_eq!(

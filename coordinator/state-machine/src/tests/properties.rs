@@ -315,6 +315,7 @@ fn on_job_command(cluster: &Cluster, found: &Job, job: JobId, what: OnJob) -> Op
                 generation: key.generation,
                 step: key.step,
                 folder: format!("/{name}"),
+                is_shared: false,
             })
         }
         OnJob::Annotate { key, value } => {

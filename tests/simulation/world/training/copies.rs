@@ -133,6 +133,7 @@ impl World {
             step: which.step,
             outcome: Some(outcome),
             which: Some(which.clone()),
+            is_shared: false,
         };
         let report = Report::Copied(copied);
         if let Some(agent) = self.agents.get_mut(&process) {

@@ -416,6 +416,7 @@ pub(super) fn resumable_commands() -> Vec<Command> {
             generation: which.0,
             step: which.1,
             folder: "/b/digits-1/step-00000010".to_owned(),
+            is_shared: false,
         },
         Command::CopyDeleted {
             agent: agent("b", 2),
@@ -473,6 +474,7 @@ pub(super) fn resumable_state() -> Cluster {
         generation: Generation(1),
         step: StepIndex(4),
         folder: "/b/digits-1/step-00000004".to_owned(),
+        is_shared: false,
     });
     story.ok(Command::PauseJob {
         job: story.id.clone(),
