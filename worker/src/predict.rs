@@ -30,6 +30,7 @@ pub(crate) struct PredictArguments {
     #[arg(long)]
     model: PathBuf,
     /// Images, folders or manifests.
+    #[arg(long)]
     data: Vec<PathBuf>,
     /// Read the targets too, and report metrics.
     #[arg(long)]
@@ -118,7 +119,13 @@ impl<'a> Predictor<'a> {
             }
         }
         let mut metrics = self.tally.map_or(Vec::new(), |tally| tally.results());
-        metrics.extend(self.custom.iter().flat_map(MetricSums::results));
+        for mut custom in self.custom.iter().flat_map(MetricSums::results) {
+            // A classifier may have its own `f1`, since training does not report the standard one.
+            if metrics.iter().any(|standard| standard.name == custom.name) {
+                custom.name.insert_str(0, "custom.");
+            }
+            metrics.push(custom);
+        }
         line::tell(&Reply::Finished(metrics))
     }
 

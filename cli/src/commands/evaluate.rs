@@ -33,8 +33,8 @@ const BY_METRIC: [Column<(String, String, Option<f64>)>; 3] = [
     Column::always("VALUE", |line| known(line.2.map(decimal))),
 ];
 
-/// The standard metrics of a classifier, which come first: top-1 and top-5 accuracy, macro F1.
-const STANDARD: usize = 3;
+/// The metrics of a classifier that have fields of their own in [`ByClass`].
+const STANDARD: [&str; 3] = ["top1", "top5", "f1"];
 
 #[derive(Serialize)]
 struct ByMetric<'a> {
@@ -129,7 +129,8 @@ fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
 fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
     let by_class = by_class(results);
     let images: u64 = by_class.iter().map(|class| class.images).sum();
-    let [top1, top5, f1] = std::array::from_fn(|index| results.metrics.get(index)?.value);
+    let metrics = || results.metrics.iter();
+    let [top1, top5, f1] = STANDARD.map(|name| metrics().find(|one| one.name == name)?.value);
     match form {
         ResultForm::Table => {
             answer(list(&BY_CLASS, false, &by_class));
@@ -138,7 +139,7 @@ fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
             let images = count(images, "image");
             let mut line =
                 format!("accuracy {top1} of {images}; top-5 accuracy {top5}, macro F1 {f1}");
-            for metric in results.metrics.iter().skip(STANDARD) {
+            for metric in metrics().filter(|one| !STANDARD.contains(&&*one.name)) {
                 let value = metric.value.map_or_else(unknown, decimal);
                 line += &format!(", {} {value}", printable(&metric.name));
             }

@@ -17,7 +17,7 @@ use convoy_output::{answer, notice};
 use serde::Serialize;
 
 use crate::arguments::{PredictArguments, ResultForm};
-use predictor::{Results, classes};
+use predictor::{Results, classes, option};
 use sheet::Sheet;
 
 /// Of a longer list a table shows the beginning.
@@ -71,11 +71,7 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     let folder = arguments.draw.as_deref().or(usual);
     let mut options = vec![format!("--min-score={}", arguments.min_score).into()];
     options.extend(arguments.explain.then(|| "--explain".into()));
-    options.extend(folder.map(|folder| {
-        ["--draw=".as_ref(), folder.as_os_str()]
-            .into_iter()
-            .collect()
-    }));
+    options.extend(folder.map(|folder| option("--draw=", folder)));
     let results = Results::compute(&arguments.model, &options, &arguments.images)?;
     match results.is_classifier {
         true => print_by_image(&results.samples, arguments.output)?,
@@ -124,7 +120,7 @@ fn print_by_target(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()
         targets.map(|(name, said)| (one.file_name.clone(), name.clone(), said))
     });
     match form {
-        ResultForm::Json => print_json(samples)?,
+        ResultForm::Json => print_json(&Vec::from_iter(samples.iter().map(in_f32)))?,
         ResultForm::Table => {
             let lines = answers.map(|(file, name, said)| [file, name, summary(said)]);
             answer(list(&BY_TARGET, false, &Vec::from_iter(lines)));
@@ -151,6 +147,19 @@ fn print_by_target(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()
         }
     }
     Ok(())
+}
+
+/// With no more digits in its scores than a network's f32 outputs have.
+fn in_f32(sample: &Predicted) -> Predicted {
+    let mut sample = sample.clone();
+    for said in sample.targets.values_mut() {
+        if let Answer::Found(found) = said {
+            for Found { score, .. } in found {
+                *score = (*score as f32).to_string().parse().unwrap_or(*score);
+            }
+        }
+    }
+    sample
 }
 
 fn print_json(predictions: &[impl Serialize]) -> anyhow::Result<()> {

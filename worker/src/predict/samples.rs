@@ -8,7 +8,8 @@ use anyhow::{bail, ensure};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
-    Dataset, Drawing, ImageReader, TaskDataset, find_task_splits, image_files, labelled_images,
+    Dataset, Drawing, FoundSplits, ImageReader, TaskDataset, find_task_splits, image_files,
+    labelled_images,
 };
 use convoy_output::notice;
 
@@ -144,7 +145,13 @@ fn table(
         let table = TaskDataset::for_model("IMAGE", path, task, model)?;
         return Ok(Samples::Table(table.into()));
     }
-    let test = find_task_splits(path).test;
+    let FoundSplits { train, test, .. } = find_task_splits(path);
+    ensure!(
+        test.is_some() || train == path,
+        "{} has a training split and no test split: to measure that, name {} in --data",
+        path.display(),
+        train.display()
+    );
     if let Some(test) = &test {
         let (path, test) = (path.display(), test.display());
         notice(format_args!(

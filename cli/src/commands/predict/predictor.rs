@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, pipe};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 
 use anyhow::{Context, bail};
@@ -39,7 +39,8 @@ impl Results {
         let (output, for_output) = pipe().context("cannot make a pipe")?;
         let mut command = WorkerProgram::ready()?.command();
         command.args(["predict", "--model"]).arg(model.path());
-        command.args(options).arg("--").args(data);
+        command.args(options);
+        command.args(data.iter().map(|path| option("--data=", path)));
         command.stdout(Stdio::from(for_output));
         let spawner = Spawner::start()?;
         let child = spawner.spawn(command, |_| {})?;
@@ -85,6 +86,11 @@ impl Results {
         }
         code
     }
+}
+
+/// One argument, so that a path may begin with a dash.
+pub(super) fn option(flag: &str, path: &Path) -> OsString {
+    [flag.as_ref(), path.as_os_str()].into_iter().collect()
 }
 
 /// The likeliest classes that a classifier gave a sample, the likeliest first.
