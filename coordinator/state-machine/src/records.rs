@@ -361,8 +361,9 @@ impl Checkpoint {
     /// Where it lies, in words.
     #[must_use]
     pub fn places(&self) -> String {
-        let place = |holder: &Holder| format!("{} on node {}", holder.folder, holder.node);
-        match self.holders.as_slice() {
+        let place = |holder: &&Holder| format!("{} on node {}", holder.folder, holder.node);
+        let holders = Vec::from_iter(self.holders.iter().filter(|holder| !holder.is_shared));
+        match holders.as_slice() {
             [] => self.key.folder.clone(),
             [writer] if writer.folder == self.key.folder => writer.folder.clone(),
             holders => holders.iter().map(place).collect::<Vec<_>>().join(" and "),

@@ -288,9 +288,11 @@ impl OfJobs {
         if let Some(progress) = &job.progress {
             whole(&self.step, progress.step);
             whole(&self.steps, progress.steps);
-            self.loss
-                .get_or_create(&labels)
-                .set(progress.loss.unwrap_or(f64::NAN));
+            // Without a value, a loss has diverged if steps were measured, and else is unknown.
+            let diverged = (progress.images_per_second > 0.0).then_some(f64::NAN);
+            if let Some(loss) = progress.loss.or(diverged) {
+                self.loss.get_or_create(&labels).set(loss);
+            }
             if progress.images_per_second > 0.0 {
                 self.images
                     .get_or_create(&labels)
