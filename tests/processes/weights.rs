@@ -121,7 +121,13 @@ fn nodes_get_a_network_of_the_users_own_from_coordinators_that_are_left() {
     let spec = bench.spec(6, |text| {
         absolute(text).replace("lowest", "highest") + "keep_last = 1\n"
     });
-    let says = |arguments: &[&str]| says(&cluster, root, arguments);
+    check_best_was_not_kept(&cluster, root, &spec);
+    signal(agent.pid(), "TERM");
+    is_gone(agent);
+}
+
+fn check_best_was_not_kept(cluster: &Cluster, root: &std::path::Path, spec: &std::path::Path) {
+    let says = |arguments: &[&str]| says(cluster, root, arguments);
     says(&["submit", spec.to_str().unwrap(), "--workers", "1", "--wait"]);
     let listed = cluster.eventually("one kept checkpoint", || {
         Some(says(&["checkpoint", "ls", "tiny-2"]))
@@ -134,8 +140,8 @@ fn nodes_get_a_network_of_the_users_own_from_coordinators_that_are_left() {
             "{text}"
         );
     }
-    signal(agent.pid(), "TERM");
-    is_gone(agent);
+    let json = says(&["checkpoint", "ls", "tiny-2", "-o", "json"]);
+    assert!(json.contains("\"best_not_kept\": \""), "{json}");
 }
 
 #[test]

@@ -42,6 +42,7 @@ const COLUMNS: [Column<Line>; 7] = [
 #[derive(Serialize)]
 struct Checkpoints {
     checkpoints: Vec<Checkpoint>,
+    best_not_kept: Option<String>,
 }
 
 /// Lists the checkpoints of a job, the newest last.
@@ -72,7 +73,10 @@ pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
             let lines = Vec::from_iter(checkpoints.into_iter().map(line));
             answer(list(&COLUMNS, false, &lines));
         }
-        OutputForm::Json => answer(serde_json::to_string_pretty(&Checkpoints { checkpoints })?),
+        OutputForm::Json => answer(serde_json::to_string_pretty(&Checkpoints {
+            checkpoints,
+            best_not_kept: job.best_not_kept.clone(),
+        })?),
     }
     if let Some(note) = job.best_not_kept {
         notice(format_args!("note: {note}"));

@@ -50,12 +50,8 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         Outcome::Interrupted => "interrupted",
     };
     let wall = Duration::try_from_secs_f64(summary.wall_seconds).unwrap_or_default();
-    let logs: Vec<_> = summary
-        .logs
-        .iter()
-        .map(|log| words::path_from(folder, log))
-        .collect();
     let path = |path: &PathBuf| words::path_from(folder, path);
+    let logs: Vec<_> = summary.logs.iter().map(path).collect();
     let best = summary.best_checkpoint.as_ref();
     let best = best.filter(|best| summary.checkpoint.as_ref() != Some(best));
     let best_name = match summary.best_not_kept {

@@ -213,6 +213,8 @@ pub(super) async fn spec(
 pub(super) struct Checkpoints {
     /// Newest last.
     checkpoints: Vec<Checkpoint>,
+    /// One sentence with the cure, where the best evaluation has no checkpoint; null otherwise.
+    best_not_kept: Option<String>,
 }
 
 /// Checkpoints that are kept, and where
@@ -222,8 +224,11 @@ pub(super) async fn checkpoints(
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
 ) -> Result<Json<Checkpoints>, Refusal> {
-    let checkpoints = view(&api, &job, stale).await?.checkpoints;
-    Ok(Json(Checkpoints { checkpoints }))
+    let job = view(&api, &job, stale).await?;
+    Ok(Json(Checkpoints {
+        checkpoints: job.checkpoints,
+        best_not_kept: job.best_not_kept,
+    }))
 }
 
 /// Where a part of a log begins; at the log's beginning if nothing is said.
