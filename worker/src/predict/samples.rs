@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
-    Dataset, Drawing, FoundSplits, ImageReader, TaskDataset, find_task_splits, image_files,
-    labelled_images,
+    DataError, Dataset, Drawing, FoundSplits, ImageReader, ImagesError, TaskDataset,
+    find_task_splits, image_files, labelled_images,
 };
 use convoy_output::notice;
 
@@ -123,7 +123,7 @@ impl Samples {
                 })
             }
             Self::Table(table) => {
-                let sample = table.get(index, None).map_err(|error| error.to_string())?;
+                let sample = table.get(index, None).map_err(reason)?;
                 Ok(Sample {
                     image: table.normalised(&sample.pixels),
                     fields: sample.fields,
@@ -131,6 +131,14 @@ impl Samples {
             }
         }
     }
+}
+
+/// Without the cure for a broken file, which names a key of the job spec.
+fn reason(error: DataError) -> String {
+    if let DataError::Images(ImagesError::Broken { path, defect }) = &error {
+        return format!("{path:?} can't be used: {defect}");
+    }
+    error.to_string()
 }
 
 /// An evaluation of a dataset with splits takes its test split, so that no training sample counts.
