@@ -159,12 +159,19 @@ impl Liveness {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Does something that ends when all others did their part.
+    /// Waits for the others in a reduction that all members count.
     fn wait<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let waited = self.wait_uncounted(wait);
+        self.reductions.fetch_add(1, Ordering::Relaxed);
+        waited
+    }
+
+    /// Waits for the others in a reduction that workers of older builds don't count. The leader
+    /// finds a member that stands still only by one that reports waiting for it.
+    pub(super) fn wait_uncounted<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.waits.store(true, Ordering::Relaxed);
         let waited = wait();
         self.waits.store(false, Ordering::Relaxed);
-        self.reductions.fetch_add(1, Ordering::Relaxed);
         self.moved();
         waited
     }
@@ -280,6 +287,9 @@ mod tests {
         let done = liveness.now().unwrap();
         assert!(!done.waits_for_others && done.moves > inside.moves);
         assert_eq!((inside.reductions, done.reductions), (0, 1));
+        let summing = liveness.wait_uncounted(|| liveness.now()).unwrap();
+        assert!(summing.waits_for_others);
+        assert_eq!(liveness.now().unwrap().reductions, 1);
         let meeting = liveness.meet(Generation(4), || liveness.now()).unwrap();
         assert!(meeting.waits_for_others);
         assert_eq!(

@@ -236,10 +236,7 @@ impl Training {
         let tag = self.tag(Phase::Evaluate);
         let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
         if let Some(mut tally) = self.loaded.trainer.take_tally() {
-            let sum = |own| classes::of_all(own, &*joined.ring, (tag.generation, tag.step));
-            tally
-                .join(counts.samples as usize, sum)
-                .map_err(JoinError::from)?;
+            tally.join(counts.samples as usize, |own| self.sum(own, joined))?;
             counts.metrics.extend(
                 tally
                     .results()
@@ -250,17 +247,20 @@ impl Training {
         Ok(counts)
     }
 
+    /// Adds up counts of an evaluation over all members.
+    fn sum(&self, own: Vec<i64>, joined: &Joined) -> Result<Vec<i64>, JoinError> {
+        let at = self.agenda.position();
+        let sum = || classes::of_all(own, &*joined.ring, (at.generation, at.step));
+        Ok(self.liveness.wait_uncounted(sum)?)
+    }
+
     /// What the newest evaluation made of single classes, if this member is to tell.
     fn class_results(&self, joined: &Joined) -> Result<Vec<ClassResult>, Interruption> {
-        let Position {
-            generation, step, ..
-        } = self.agenda.position();
         if joined.version < GroupVersion::CLASSES {
             return Ok(Vec::new());
         }
         let own = self.loaded.trainer.confusions()?;
-        let all =
-            classes::of_all(own, &*joined.ring, (generation, step)).map_err(JoinError::from)?;
+        let all = self.sum(own, joined)?;
         Ok(match joined.own.rank {
             Rank(0) => classes::lowest(&all, self.loaded.splits.train.class_names()),
             Rank(_) => Vec::new(),
