@@ -138,22 +138,17 @@ impl<'a> Predictor<'a> {
         let readable = batch
             .iter()
             .filter_map(|(index, sample)| Some((*index, sample.as_ref().ok()?)));
-        let rows = self.rows(&Vec::from_iter(readable))?;
-        let width: usize = self
-            .model
-            .task
-            .predictions
-            .iter()
-            .map(|one| one.values)
-            .sum();
+        let readable = Vec::from_iter(readable);
+        let rows = self.rows(&readable)?;
+        let width = rows.len() / readable.len().max(1);
         let mut rows = rows.chunks(width.max(1));
         for (index, sample) in batch {
-            let file = source.path(*index);
+            let (file, label) = (source.path(*index), source.label(*index));
             let mut targets = BTreeMap::new();
             if let Ok(sample) = sample {
                 let row = rows.next().unwrap_or_default();
                 // An evaluation shows single samples only where they have a label.
-                if !self.arguments.evaluate || source.label(*index).is_some() {
+                if !self.arguments.evaluate || label.is_some() {
                     targets = self.answers(row, source, *index)?;
                 }
                 if self.arguments.explain {
@@ -161,7 +156,7 @@ impl<'a> Predictor<'a> {
                 }
             }
             line::tell(&Reply::Sample {
-                label: source.label(*index),
+                label,
                 predicted: Predicted {
                     file_name: file.display().to_string(),
                     targets,
@@ -172,7 +167,7 @@ impl<'a> Predictor<'a> {
         Ok(())
     }
 
-    /// A row of predictions for each sample, which the metrics of an evaluation have then counted.
+    /// A row of predictions for each sample. An evaluation also adds them to its metrics.
     fn rows(&mut self, samples: &[(usize, &Sample)]) -> anyhow::Result<Vec<f32>> {
         let Some((_, first)) = samples.first() else {
             return Ok(Vec::new());

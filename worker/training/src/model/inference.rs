@@ -21,8 +21,8 @@ impl Model {
         let _no_grad = tch::no_grad_guard();
         let Fields { inputs, targets } = Fields::of(&self.task, fields, images.device())?;
         let outputs = self.forward(images, &inputs, Pass::Evaluation)?;
-        if let Some((metrics, sums)) =
-            metrics.and_then(|metrics| Some((metrics, self.metric_sums(&outputs, &targets)?)))
+        if let Some(metrics) = metrics
+            && let Some(sums) = self.metric_sums(&outputs, &targets)
         {
             metrics.add(&sums?)?;
         }
