@@ -119,7 +119,11 @@ fn our_own_kernels_give_the_same_up_to_rounding() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("net.graph");
     convoy_network::example::write(&file, [3, 24, 24], 5).unwrap();
+    // Seeded: in about one batch of a hundred, rounding moves an input of a ReLU across zero.
+    let alone = GENERATOR.lock().unwrap();
+    tch::manual_seed(1);
     let images = Tensor::rand([16, 3, 24, 24], (Kind::Float, tch::Device::Cpu));
+    drop(alone);
     // Channels last.
     let images = images.permute([0, 2, 3, 1]).contiguous();
     let images = images.permute([0, 3, 1, 2]);
