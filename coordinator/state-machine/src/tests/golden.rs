@@ -242,6 +242,7 @@ fn golden_snapshots() {
         ("resumable", samples::resumable_state()),
         ("counted", samples::counted_state()),
         ("moved", portable::moved_state()),
+        ("idle", portable::idle_state()),
         ("pinned", inputs::pinned_state()),
         ("removed", super::removals::state()),
     ];

@@ -2,12 +2,12 @@
 
 use convoy_common::best::Best;
 use convoy_common::exit::{ExitCause, MemoryLimit};
-use convoy_common::ids::{Generation, SlotIndex, WorkerId};
+use convoy_common::ids::{Generation, SlotIndex, StepIndex, WorkerId};
 use convoy_common::spec::BestIs;
 
 use super::super::fixtures::*;
 use crate::Cluster;
-use crate::command::Command;
+use crate::command::{Command, Envelope};
 use crate::job::Obituary;
 use crate::numerics::NumericsClass;
 use crate::records::Evaluation;
@@ -52,6 +52,14 @@ pub(super) fn commands() -> Vec<Command> {
             reason: "other bits".to_owned(),
             numerics: Some(on_gpu(3)),
         },
+        Command::CopyKept {
+            agent: agent("b", 1),
+            job: id.clone(),
+            generation: Generation(1),
+            step: StepIndex(10),
+            folder: "/shared/digits-1/step-00000010".to_owned(),
+            is_shared: true,
+        },
         Command::MoveJob {
             job: id,
             current: Generation(1),
@@ -74,6 +82,29 @@ pub(super) fn moved_state() -> Cluster {
     commands.insert(3, replacement);
     for command in commands {
         story.ok(command);
+    }
+    story.cluster
+}
+
+/// A job that was paused for a minute and is paused again.
+pub(super) fn idle_state() -> Cluster {
+    let mut story = Story::training();
+    let (id, version) = (story.id.clone(), ClusterVersion::PORTABLE);
+    story.ok(Command::SetClusterVersion { version });
+    let pause = Command::PauseJob {
+        job: id.clone(),
+        reason: "the GPUs are needed".to_owned(),
+    };
+    let resume = Command::ResumeJob {
+        job: id,
+        anew: None,
+        may_move: false,
+    };
+    for (unix_ms, command) in [(1_000, &pause), (61_000, &resume), (62_000, &pause)] {
+        story.ok(Envelope {
+            unix_ms: Some(unix_ms),
+            ..command.clone().into()
+        });
     }
     story.cluster
 }
