@@ -39,8 +39,20 @@ export function shownState({ state, workers_training: training }) {
 
 /**
  * @typedef {{name: string, test: ?number, validation: ?number}} Metric
- * @typedef {{step: number, results?: Metric[]}} Evaluation without `results` from a leader of an older build
+ * @typedef {{step: number, samples: number, correct: ?number, loss: ?number, results?: Metric[]}} Evaluation
  */
+
+/**
+ * Its metrics, the ranking one first. A leader of an older build sends no `results`.
+ * @param {Evaluation | null | undefined} evaluation
+ * @returns {Metric[]}
+ */
+export function resultsOf(evaluation) {
+  if (!evaluation) return [];
+  const { results, correct, samples, loss } = evaluation;
+  const accuracy = correct === null ? [] : [{ name: 'accuracy', test: correct / samples, validation: null }];
+  return results ?? [...accuracy, { name: 'loss', test: loss, validation: null }];
+}
 
 /**
  * The names of all that these jobs measure, each job's ranking metric before its others.
@@ -48,7 +60,7 @@ export function shownState({ state, workers_training: training }) {
  * @returns {string[]}
  */
 export function metricNames(jobs) {
-  return [...new Set(jobs.flatMap(({ evaluations }) => evaluations.at(-1)?.results?.map(({ name }) => name) ?? []))];
+  return [...new Set(jobs.flatMap(({ evaluations }) => resultsOf(evaluations.at(-1)).map(({ name }) => name)))];
 }
 
 /**
@@ -58,7 +70,7 @@ export function metricNames(jobs) {
  * @returns {?number} null where it was not measured
  */
 export function metricOf(evaluation, name, split = 'test') {
-  return evaluation?.results?.find((metric) => metric.name === name)?.[split] ?? null;
+  return resultsOf(evaluation).find((metric) => metric.name === name)?.[split] ?? null;
 }
 
 /**

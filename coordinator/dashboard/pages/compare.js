@@ -1,7 +1,7 @@
 // Two jobs beside each other: their curves, what their specs say differently, and what came of it.
 
 import { Refused, insist } from '../api/ask.js';
-import { bestEvaluation, metricNames, metricOf, metricPoints, shownState } from '../api/jobs.js';
+import { bestEvaluation, metricNames, metricOf, metricPoints, resultsOf, shownState } from '../api/jobs.js';
 import { watch } from '../api/live.js';
 import { chart } from '../parts/chart.js';
 import { jobLink } from '../parts/links.js';
@@ -147,7 +147,7 @@ function outcomes(sides) {
 
 function best(evaluation) {
   if (!evaluation) return UNKNOWN;
-  const [{ name, test }] = evaluation.results;
+  const [{ name, test }] = resultsOf(evaluation);
   return [`${name} ${metric(name, test)}`, h('small', null, ` after step ${number(evaluation.step)}`)];
 }
 

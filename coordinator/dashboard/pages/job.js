@@ -1,7 +1,7 @@
 // One job: how it goes, what its time was worth, who works on it, and what happened to it.
 
 import { Refused, insist, order } from '../api/ask.js';
-import { bestEvaluation, metricOf, shownState } from '../api/jobs.js';
+import { bestEvaluation, metricOf, resultsOf, shownState } from '../api/jobs.js';
 import { progress, staging } from '../parts/bar.js';
 import { dialog } from '../parts/dialog.js';
 import { eventsPanel, time } from '../parts/events.js';
@@ -125,7 +125,7 @@ function journey(job) {
 function summary(job) {
   const { progress: known, goodput, workers_training: members, workers_wanted: wanted, started_unix_ms: began } = job;
   const best = bestEvaluation(job);
-  const results = job.evaluations.at(-1)?.results ?? [];
+  const results = resultsOf(job.evaluations.at(-1));
   const [first] = results;
   return [
     ['Loss', loss(known?.loss), 'newest step'],
