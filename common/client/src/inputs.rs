@@ -332,7 +332,7 @@ impl RemoteStore {
                 if let Ok(id) = wire::parse_digest(&state.id) {
                     return Ok(id);
                 }
-                let what = format!("waiting for node {}, which is {}", self.node(), state.what);
+                let what = format!("waiting for node {}, which is {}", self.node(), state.stage);
                 progress.mirror(&what, state.done_bytes, state.total_bytes);
                 if std::mem::replace(&mut moves, state.moves) != moves {
                     progress.advance(0)?;

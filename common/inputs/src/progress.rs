@@ -110,7 +110,7 @@ impl Progress {
             Duration::try_from_secs_f64(seconds).ok()
         });
         Some(Status {
-            what: stage.what.clone(),
+            stage: stage.what.clone(),
             done_bytes,
             total_bytes: stage.total_bytes,
             left,

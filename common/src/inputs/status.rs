@@ -10,7 +10,7 @@ use crate::units::{duration, size};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The stage, as a participle: "fetching the data".
-    pub what: String,
+    pub stage: String,
     /// Within the stage.
     pub done_bytes: u64,
     /// 0 where that is not known.
@@ -23,7 +23,7 @@ pub struct Status {
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)?;
+        f.write_str(&self.stage)?;
         match (self.done_bytes, self.total_bytes) {
             (0, 0) => Ok(()),
             (done, total) if done > total => write!(f, ": {}", size(done)),

@@ -35,7 +35,7 @@ pub struct Staging {
     pub nodes: u32,
     /// The stage, as a participle.
     #[schema(example = "fetching the data from node gpu-01")]
-    pub what: String,
+    pub stage: String,
     /// The node that the bytes come from; null if they come from elsewhere.
     pub source: Option<String>,
     /// Within the stage.
@@ -52,7 +52,7 @@ impl From<v1::StagingView> for Staging {
         Self {
             node: view.node_id,
             nodes: view.nodes,
-            what: status.what,
+            stage: status.stage,
             source: status.source_node_id,
             done_bytes: status.done_bytes,
             total_bytes: crate::unless_default(status.total_bytes),

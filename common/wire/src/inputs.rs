@@ -125,7 +125,7 @@ pub fn report(report: &InputReport) -> v1::InputReport {
 fn status(status: &Status) -> v1::StagingStatus {
     let ms = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     v1::StagingStatus {
-        what: cut(status.what.clone()),
+        stage: cut(status.stage.clone()),
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
         left_ms: status.left.map(ms),
@@ -135,7 +135,7 @@ fn status(status: &Status) -> v1::StagingStatus {
 
 fn parse_status(wire: v1::StagingStatus) -> Status {
     Status {
-        what: cut(wire.what),
+        stage: cut(wire.stage),
         done_bytes: wire.done_bytes,
         total_bytes: wire.total_bytes,
         left: wire.left_ms.map(Duration::from_millis),

@@ -18,7 +18,7 @@ const STATUS: &str = "fetching the data from node n2: 1.2 GB of 4.0 GB, 25 s lef
 fn stages(scene: &mut Scene<InMemoryLog>, moves: u64, proposed: Pins) {
     let staging = Staging {
         status: Some(Status {
-            what: "fetching the data from node n2".to_owned(),
+            stage: "fetching the data from node n2".to_owned(),
             done_bytes: 1_200_000_000,
             total_bytes: 4_000_000_000,
             left: Some(std::time::Duration::from_secs(25)),

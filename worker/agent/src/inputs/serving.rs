@@ -278,7 +278,7 @@ impl inputs_server::Inputs for StoreService {
 fn state(progress: &Progress) -> Option<v1::InputWork> {
     let status = progress.status()?;
     Some(v1::InputWork {
-        what: status.what,
+        stage: status.stage,
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
         moves: progress.moves(),

@@ -42,7 +42,7 @@ impl Turns {
             let moves = other.moves();
             sleep(POLL_PERIOD).await;
             if let Some(status) = other.status() {
-                progress.mirror(&status.what, status.done_bytes, status.total_bytes);
+                progress.mirror(&status.stage, status.done_bytes, status.total_bytes);
                 progress.set_source(status.source);
             }
             if other.moves() != moves && !Arc::ptr_eq(&other, progress) {
