@@ -97,6 +97,9 @@ impl Samples {
         (0..self.len()).step_by(size).map(move |start| {
             let indexes = Vec::from_iter(start..self.len().min(start + size));
             let read = |part: &[usize]| Vec::from_iter(part.iter().map(|index| self.read(*index)));
+            if let [index] = indexes[..] {
+                return vec![(index, self.read(index))];
+            }
             let samples: Vec<_> = thread::scope(|scope| {
                 let parts = indexes.chunks(size.div_ceil(threads));
                 let readers =
