@@ -5,17 +5,20 @@ use std::path::Path;
 use anyhow::Context;
 use convoy_checkpoint::WeightsFile;
 use convoy_cli::spec_file::Workload;
-use convoy_common::best::{Best, is_taken};
+use convoy_common::best::{Best, UnknownMetric, is_reserved};
 use convoy_common::metrics;
 use convoy_common::spec::{Freeze, JobSpec, ModelSpec, NetworkSource, Reproducibility};
-use convoy_network::{Fit, NetworkError, NetworkFile};
+use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile};
 
 /// Opens the files, if the spec names any, and says in one line what will be taken from them.
 pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
     let path = match model.network() {
-        NetworkSource::BuiltIn(_) => return start(model, shape),
+        NetworkSource::BuiltIn(name) => {
+            best(spec, &BuiltIn::new(name, model, shape).network)?;
+            return start(model, shape);
+        }
         NetworkSource::File(path) => path,
     };
     if let Some(task) = convoy_network::task_of(model)? {
@@ -23,8 +26,7 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     }
     let file = own_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
-    let names = metrics::names(file.network.task.is_none(), file.network.metric_names());
-    let Best { metric, is } = Best::of(&spec.training, &names)?;
+    let Best { metric, is } = best(spec, &file.network)?;
     let mut told = format!("network: {}", file.summary());
     let keeps = spec.model.freeze == Freeze::Backbone && model.init.is_none();
     if keeps && !file.network.is_trained {
@@ -37,13 +39,18 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
             "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" for them"
         );
     }
-    if !is_taken(&metric) {
+    if !is_reserved(&metric) {
         told += &format!("; the epoch with the {} {metric} is the best", is.name());
     }
     if let Some(weights) = start(model, shape)? {
         told += &format!("; {weights}");
     }
     Ok(Some(told))
+}
+
+fn best(spec: &JobSpec, network: &Description) -> Result<Best, UnknownMetric> {
+    let names = metrics::names(&network.task(), network.metric_names());
+    Best::of(&spec.training, &names)
 }
 
 /// The network, if it fits the data and the rest of the spec.

@@ -24,10 +24,10 @@ pub struct UnknownMetric {
 
 /// Whether every network has a metric of this name, so that none of its own may have it.
 #[must_use]
-pub fn is_taken(name: &str) -> bool {
+pub fn is_reserved(name: &str) -> bool {
     [ACCURACY, LOSS]
         .into_iter()
-        .any(|taken| name.eq_ignore_ascii_case(taken))
+        .any(|reserved| name.eq_ignore_ascii_case(reserved))
 }
 
 impl Best {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::best::Best;
 use crate::spec::BestIs;
+use crate::task::Task;
 
 /// The share of correct predictions, from 0 to 1. Only classifiers measure it.
 pub const ACCURACY: &str = "accuracy";
@@ -95,9 +96,13 @@ impl Metrics {
 
 /// The names of all that a network measures. The first ranks its evaluations by default.
 #[must_use]
-pub fn names(is_classifier: bool, custom: Vec<String>) -> Vec<String> {
-    let counted = is_classifier.then_some(ACCURACY).into_iter().chain([LOSS]);
-    counted.map(str::to_owned).chain(custom).collect()
+pub fn names(task: &Task, others: Vec<String>) -> Vec<String> {
+    let counted = task
+        .is_classifier
+        .then_some(ACCURACY)
+        .into_iter()
+        .chain([LOSS]);
+    counted.map(str::to_owned).chain(others).collect()
 }
 
 /// `accuracy 87.31 %, loss 0.3491, f1 0.8123`, without characters that would control a terminal.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use convoy_checkpoint::{Digest, FORMAT_VERSION, Holder, Manifest, SliceRecord, checkpoint_folder};
-use convoy_common::best::is_taken;
+use convoy_common::best::is_reserved;
 use convoy_common::ids::{EpochIndex, Generation, NodeId, Rank, StepIndex};
 use convoy_common::metrics::{ACCURACY, Encoded, EvaluationCounts};
 use convoy_proto::v1;
@@ -141,7 +141,7 @@ fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
         correct: counts.correct,
         loss: counts.loss,
     };
-    let custom = metrics.iter().filter(|one| !is_taken(&one.name));
+    let custom = metrics.iter().filter(|one| !is_reserved(&one.name));
     v1::Evaluation {
         step: end.step.0,
         epoch: Some(words::epoch(end.step, &end.sums)),

@@ -120,7 +120,7 @@ impl<'a> Predictor<'a> {
         }
         let mut metrics = self.tally.map_or(Vec::new(), |tally| tally.results());
         for mut custom in self.custom.iter().flat_map(MetricSums::results) {
-            // A classifier may have its own `f1`, since training does not report the standard one.
+            // A classifier may have its own `f1`.
             if metrics.iter().any(|standard| standard.name == custom.name) {
                 custom.name.insert_str(0, "custom.");
             }

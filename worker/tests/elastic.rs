@@ -343,6 +343,7 @@ fn handover(source: u32, receivers: &[u32]) -> Handover {
         generation: Generation(1),
         source: Rank(source),
         receivers: receivers.iter().copied().map(Rank).collect(),
+        metric_count: 0,
     }
 }
 
@@ -395,7 +396,7 @@ fn hand_over_all(
         let own = Holding {
             place: place(member.step),
             state_digest: member.trainer.state_digest(),
-            history: history(group.rank(), member.trainer.metric_names().len()),
+            history: history(group.rank(), plan.metric_count),
         };
         let handed = hand_over(&*group, plan, &mut member.trainer, &own)?;
         member.step = handed.place.step.0;
@@ -493,7 +494,10 @@ fn newcomer_learns_the_metrics_of_the_networks_own() {
     bench.model = ModelSpec::own(path, CLASSES);
     let mut members = [bench.ahead(FATAL), bench.member(SEED + 1)];
     for source in [0, 1] {
-        let plan = handover(source, &[1 - source]);
+        let plan = Handover {
+            metric_count: 2,
+            ..handover(source, &[1 - source])
+        };
         for handed in hand_over_all(&mut members, &[Fate::None; 2], &plan) {
             let handed = handed.unwrap().history;
             assert_eq!(handed, history(Rank(source), 2));

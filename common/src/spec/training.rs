@@ -22,8 +22,8 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub patience: Option<u32>,
-    /// What makes an epoch the best one, for `patience`, `checkpoints.keep_best` and `convoy fetch --best`: `"accuracy"`, `"loss"` (the lowest), or a metric
-    /// of the network in `model.file`, by its name. It is taken from the validation split, or the test split if there is no other. Default: `"accuracy"`; `"loss"`
+    /// What makes an epoch the best one, for `patience`, `checkpoints.keep_best` and `convoy fetch --best`: `"accuracy"`, `"loss"` (the lowest), or another
+    /// metric by its name, such as `"f1"`. It is taken from the validation split, or the test split if there is no other. Default: `"accuracy"`; `"loss"`
     /// for a network that declares inputs or targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(length(min = 1, max = MAX_METRIC_NAME_BYTES))]

@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn lowest_error_rate_is_the_best() {
-        let names = crate::metrics::names(false, vec!["age.mae".to_owned()]);
+        let names = crate::metrics::names(&Task::default(), vec!["age.mae".to_owned()]);
         for (key, name) in [("best_by = 'age.mae'", "age.mae"), ("seed = 1", "loss")] {
             let best = Best::of(&spec(key).training, &names).unwrap();
             assert_eq!((best.metric.as_str(), best.is), (name, BestIs::Lowest));

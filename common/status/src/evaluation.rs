@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use convoy_common::best::is_taken;
+use convoy_common::best::is_reserved;
 use convoy_common::metrics::{self, ACCURACY, LOSS, Metrics};
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ impl From<v1::Evaluation> for Evaluation {
         let (all, ranking) = (measured.all.iter(), measured.ranking.as_ref());
         let finite = |value: f64| Some(value).filter(|value| value.is_finite());
         let validated = |name| all.clone().find(|one| one.name == name)?.validation;
-        let custom = all.clone().filter(|one| !is_taken(&one.name));
+        let custom = all.clone().filter(|one| !is_reserved(&one.name));
         let results = all.clone().map(|one| Metric {
             name: one.name.clone(),
             test: finite(one.value),

@@ -71,6 +71,7 @@ struct Part {
 }
 
 /// What was counted of the samples of an evaluation.
+#[derive(Default)]
 pub struct Tally(Vec<Part>);
 
 impl Tally {

@@ -128,7 +128,7 @@ fn check_metrics(each: &[Metric]) -> Result<(), String> {
     let is_usual = |name: &String| {
         (1..=MAX_METRIC_NAME_BYTES).contains(&name.len())
             && !name.contains(char::is_control)
-            && !best::is_taken(name)
+            && !best::is_reserved(name)
     };
     for (index, Metric { name, rows }) in each.iter().enumerate() {
         let mut before = each[..index].iter();

@@ -1,5 +1,6 @@
 //! What stands in the metadata of a network file.
 
+use convoy_common::limits::MAX_METRICS;
 use convoy_common::spec::Interpolation;
 use convoy_common::task::Task;
 use convoy_metrics::Tally;
@@ -58,11 +59,17 @@ impl Description {
     #[must_use]
     pub fn metric_names(&self) -> Vec<String> {
         let custom = self.metrics.iter().flat_map(|metrics| &metrics.each);
-        let standard = self.task.iter().flat_map(|task| Tally::new(task).names());
-        custom
-            .map(|metric| metric.name.clone())
-            .chain(standard)
-            .collect()
+        let mut names = Vec::from_iter(custom.map(|metric| metric.name.clone()));
+        let task = self.task();
+        let mut standard = Tally::new(&task).names();
+        if task.is_classifier {
+            // `top1` is its accuracy. Its custom metrics may have any name, and be as many as fit.
+            let is_trivial = |name: &str| name == "top1" || (name == "top5" && task.classes <= 5);
+            standard.retain(|name| !is_trivial(name) && !names.contains(name));
+            standard.truncate(MAX_METRICS.saturating_sub(names.len()));
+        }
+        names.extend(standard);
+        names
     }
 }
 

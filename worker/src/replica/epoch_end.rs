@@ -1,5 +1,7 @@
 //! What came of an epoch.
 
+use std::iter::repeat;
+
 use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
 use convoy_common::metrics::{ACCURACY, LOSS, Metric};
@@ -25,14 +27,15 @@ impl EpochEnd {
 
     /// Its metrics, for a network that measures these [`names`](convoy_common::metrics::names).
     pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
+        // A group with a worker of an older build measures only the first of them.
         let values = |counts: &EvaluationCounts| -> Vec<f64> {
-            let mut custom = counts.metrics.iter().copied();
+            let mut others = counts.metrics.iter().copied();
             let value = |name: &String| match name.as_str() {
-                ACCURACY => counts.correct as f64 / counts.samples.max(1) as f64,
-                LOSS => counts.loss,
-                _ => custom.next().unwrap_or(f64::NAN),
+                ACCURACY => Some(counts.correct as f64 / counts.samples.max(1) as f64),
+                LOSS => Some(counts.loss),
+                _ => others.next(),
             };
-            names.iter().map(value).collect()
+            names.iter().map_while(value).collect()
         };
         let mut validation = self.validation.iter().flat_map(values);
         let metric = |(name, value): (&String, f64)| Metric {
@@ -64,13 +67,16 @@ impl EpochEnd {
         self.validation.as_ref().map_or([0; COUNTS], numbers)
     }
 
-    /// What a network with so many metrics of its own came to: on the test split, then on the validation split.
+    /// The first `count` metrics of the test split, then of the validation split; NaN for those
+    /// that were not measured.
     pub(super) fn metric_bits(&self, count: usize) -> Vec<u64> {
-        let validation = self.validation.iter().flat_map(|counts| &counts.metrics);
-        let values = self.counts.metrics.iter().chain(validation);
-        let mut numbers: Vec<u64> = values.map(|value| value.to_bits()).collect();
-        numbers.resize(2 * count, 0);
-        numbers
+        let bits = |values: &[f64]| {
+            let padded = values.iter().copied().chain(repeat(f64::NAN));
+            Vec::from_iter(padded.take(count).map(f64::to_bits))
+        };
+        let validation = self.validation.as_ref();
+        let validation = validation.map_or(vec![0; count], |counts| bits(&counts.metrics));
+        [bits(&self.counts.metrics), validation].concat()
     }
 
     /// None of numbers without a step: no epoch ends before the first.

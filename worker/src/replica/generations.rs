@@ -170,6 +170,7 @@ impl Training {
             generation,
             source,
             receivers,
+            metric_count: joined.version.metric_count(&self.loaded.trainer),
         };
         self.agree(&*joined.ring, &handover)?;
         self.enter(joined)?;

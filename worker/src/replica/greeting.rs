@@ -1,6 +1,7 @@
 //! What the members of a new group tell each other: the time, and what their builds understand.
 
 use convoy_collective::{Collective, CollectiveError};
+use convoy_training::Trainer;
 
 use super::folders::{Talk, Topic};
 
@@ -11,7 +12,17 @@ pub(super) struct GroupVersion(i64);
 impl GroupVersion {
     /// Evaluations add up results by class, and slices name the classes.
     pub(super) const CLASSES: Self = Self(1);
-    const NEWEST: Self = Self::CLASSES;
+    /// Evaluations of classifiers have standard metrics too.
+    const STANDARD_METRICS: Self = Self(2);
+    const NEWEST: Self = Self::STANDARD_METRICS;
+
+    /// How many of [`Trainer::metric_names`] such a group measures and hands over.
+    pub(super) fn metric_count(self, trainer: &Trainer) -> usize {
+        match self < Self::STANDARD_METRICS && trainer.task().is_classifier {
+            true => trainer.custom_metrics(),
+            false => trainer.metric_names().len(),
+        }
+    }
 }
 
 /// The clock of rank 0, and the group's version.

@@ -189,6 +189,7 @@ impl Training {
             generation: start.parent,
             source,
             receivers,
+            metric_count: joined.version.metric_count(&self.loaded.trainer),
         };
         self.agree(ring, &handover)
     }

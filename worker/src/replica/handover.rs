@@ -35,6 +35,8 @@ pub(crate) struct Handover {
     pub(crate) source: Rank,
     /// Who lacks it; all others hold the same state as the source. Where nobody does, all prove that they hold the same.
     pub(crate) receivers: Vec<Rank>,
+    /// Metrics of the newest evaluation that travel with the state, besides accuracy and loss.
+    pub(crate) metric_count: usize,
 }
 
 impl Handover {
@@ -121,7 +123,7 @@ pub(crate) fn hand_over(
         size: regions.iter().map(|region| region.len() as u64).sum(),
         state: (!lacks).then(|| (trainer.state_counts(), own)),
         is_source: group.rank() == handover.source,
-        metric_count: trainer.metric_names().len(),
+        metric_count: handover.metric_count,
     };
     let (counts, handed) = announced.agree(group, handover)?;
     let Some(mut staging) = staging else {

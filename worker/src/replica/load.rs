@@ -112,7 +112,7 @@ pub(crate) fn load(
         threads,
         "data and model are loaded"
     );
-    let metric_names = metrics::names(trainer.task().is_classifier, trainer.metric_names());
+    let metric_names = metrics::names(trainer.task(), trainer.metric_names());
     Ok(Loaded {
         best: Best::of(&spec.training, &metric_names)?,
         metric_names,

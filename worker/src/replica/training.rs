@@ -235,14 +235,17 @@ impl Training {
         let count = cut.batches(&self.loaded.plan, &joined.own.shards, split);
         let tag = self.tag(Phase::Evaluate);
         let mut counts = self.loaded.trainer.evaluate(tag, count, batches)?;
-        if let Some(mut tally) = self.loaded.trainer.take_tally() {
+        let trainer = &mut self.loaded.trainer;
+        let (names, count) = (trainer.metric_names(), joined.version.metric_count(trainer));
+        let standard = &names[trainer.custom_metrics()..count];
+        if !standard.is_empty() {
+            let mut tally = std::mem::take(&mut trainer.prediction_counts().tally);
             tally.join(counts.samples as usize, |own| self.sum(own, joined))?;
-            counts.metrics.extend(
-                tally
-                    .results()
-                    .iter()
-                    .map(|metric| metric.value.unwrap_or(f64::NAN)),
-            );
+            let results = tally.results().into_iter();
+            let results = results.filter(|metric| standard.contains(&metric.name));
+            counts
+                .metrics
+                .extend(results.map(|metric| metric.value.unwrap_or(f64::NAN)));
         }
         Ok(counts)
     }
@@ -255,11 +258,11 @@ impl Training {
     }
 
     /// What the newest evaluation made of single classes, if this member is to tell.
-    fn class_results(&self, joined: &Joined) -> Result<Vec<ClassResult>, Interruption> {
+    fn class_results(&mut self, joined: &Joined) -> Result<Vec<ClassResult>, Interruption> {
         if joined.version < GroupVersion::CLASSES {
             return Ok(Vec::new());
         }
-        let own = self.loaded.trainer.confusions()?;
+        let own = std::mem::take(&mut self.loaded.trainer.prediction_counts().confusions);
         let all = self.sum(own, joined)?;
         Ok(match joined.own.rank {
             Rank(0) => classes::lowest(&all, self.loaded.splits.train.class_names()),

@@ -37,7 +37,7 @@ impl Accuracy {
 }
 
 /// The class with the highest score; none where no score is a number.
-fn highest(scores: &[f32]) -> Option<usize> {
+pub(crate) fn highest(scores: &[f32]) -> Option<usize> {
     let numbers = scores
         .iter()
         .enumerate()

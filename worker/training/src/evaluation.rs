@@ -1,41 +1,34 @@
 //! The evaluation.
 
 use convoy_data::{Batch, NO_LABEL};
-use convoy_metrics::Tally;
 use convoy_torch::{Processor, forget_casts};
 use tch::{TchError, Tensor};
 
-use crate::confusions::Confusions;
 use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::forward::{Computed, Given};
 use crate::metrics::MetricSums;
 use crate::model::{Model, Pass};
+use crate::predictions::PredictionCounts;
 use crate::reduce::ReduceTag;
 use crate::trainer::{BatchSource, EvaluationCounts, Trainer};
 
-/// What is added up besides the usual counts. It lies where the scores are, so that nobody waits for it.
+/// What is added up besides the usual counts.
 pub(crate) struct EvaluationSums {
-    confusions: Option<Confusions>,
     pub(crate) metrics: Option<MetricSums>,
-    /// Of predictions, on the host.
-    tally: Option<Tally>,
+    predictions: PredictionCounts,
 }
 
 impl EvaluationSums {
     pub(crate) fn new(model: &Model, processor: Processor) -> Self {
-        let confusions = || Confusions::new(model.task.classes, processor.device());
         Self {
-            confusions: model.task.is_classifier.then(confusions).flatten(),
-            tally: None,
             metrics: MetricSums::of(model, processor),
+            predictions: PredictionCounts::new(&model.task),
         }
     }
 
     fn clear(&mut self, model: &Model) -> Result<(), TchError> {
-        // A classifier is counted on the device, which a tally on the host would wait for.
-        self.tally = (!model.task.is_classifier).then(|| Tally::new(&model.task));
-        self.confusions.as_mut().map_or(Ok(()), Confusions::clear)?;
+        self.predictions = PredictionCounts::new(&model.task);
         self.metrics.as_mut().map_or(Ok(()), MetricSums::clear)
     }
 
@@ -48,12 +41,7 @@ impl EvaluationSums {
         scores: &Tensor,
     ) -> Result<(), TchError> {
         let labels = &given.labels;
-        if let Some(tally) = &mut self.tally {
-            tally.add(&batch.samples, &model.predictions(scores)?, &batch.fields);
-        }
-        if let Some(confusions) = &mut self.confusions {
-            confusions.add(scores, labels)?;
-        }
+        self.predictions.add(batch, &model.predictions(scores)?)?;
         let Some(metrics) = &mut self.metrics else {
             return Ok(());
         };
@@ -104,29 +92,21 @@ impl Trainer {
         })
     }
 
-    /// How often this member gave which answer in the newest evaluation: a row for each class, a column for each answer. Empty with more than 1,000
-    /// classes.
-    ///
-    /// # Errors
-    /// If libtorch fails.
-    pub fn confusions(&self) -> Result<Vec<i64>, TrainingError> {
-        let counts = self
-            .evaluated
-            .confusions
-            .as_ref()
-            .map_or(Ok(Vec::new()), Confusions::counts);
-        counts.map_err(failure)
-    }
-
-    /// Of the network's custom metrics, then of those in its tally.
+    /// Of the network's custom metrics, then of its standard ones.
     #[must_use]
     pub fn metric_names(&self) -> Vec<String> {
         self.model.metric_names.clone()
     }
 
+    /// How many of them are custom.
+    #[must_use]
+    pub fn custom_metrics(&self) -> usize {
+        self.model.metrics.len()
+    }
+
     /// What this member counted of the predictions in the newest evaluation.
-    pub fn take_tally(&mut self) -> Option<Tally> {
-        self.evaluated.tally.take()
+    pub fn prediction_counts(&mut self) -> &mut PredictionCounts {
+        &mut self.evaluated.predictions
     }
 
     fn count_all(
@@ -142,6 +122,7 @@ impl Trainer {
             source.recycle(batch);
             counted?;
         }
+        self.evaluated.predictions.flush().map_err(failure)?;
         Ok(counts)
     }
 

@@ -75,32 +75,12 @@ impl Marks {
 
 #[cfg(test)]
 mod tests {
-    use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
-    use convoy_data::{AlignedFloats, Batch, BatchRequest, Layout, Split};
     use tch::Device;
 
     use super::*;
     use crate::accuracy::Accuracy;
     use crate::counts::Counts;
-
-    fn batch(labels: &[i64]) -> Batch {
-        Batch {
-            request: BatchRequest {
-                split: Split::Train,
-                epoch: EpochIndex(0),
-                step: StepIndex(0),
-                shard: ShardIndex(0),
-                positions: 0..labels.len() as u64,
-            },
-            images: AlignedFloats::default(),
-            stored: None,
-            layout: Layout::Nhwc,
-            labels: labels.to_vec(),
-            samples: Vec::new(),
-            fields: Vec::new(),
-            sample_hash_sum: 0,
-        }
-    }
+    use crate::tests::labelled_batch;
 
     #[test]
     fn numbers_are_those_that_are_counted_on_the_host() {
@@ -120,7 +100,9 @@ mod tests {
                 .unwrap();
             let correct = Accuracy::new(3).correct(&scores, &labels).unwrap();
             assert_eq!(correct, 4);
-            counts.add(&batch(&labels), correct, &loss).unwrap();
+            counts
+                .add(&labelled_batch(&labels), correct, &loss)
+                .unwrap();
         }
         let mut expected = counts.to_control();
         expected[0] = 0;

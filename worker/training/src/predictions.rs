@@ -1,43 +1,96 @@
-//! Which classes are mistaken for which.
+//! Counts the predictions of an evaluation on the host. They are read from the device in large
+//! parts, so that it does not wait for the host after each micro-batch.
 
+use convoy_common::task::Task;
+use convoy_data::Batch;
+use convoy_metrics::Tally;
 use tch::{Device, Kind, TchError, Tensor};
 
-/// The table grows with the square: that of as many classes has 8 MB.
-const MAX_CLASSES: u32 = 1_000;
+use crate::accuracy::highest;
 
-/// A row for each class, with how many of its samples got which answer. Where the scores are, so that nobody waits for it.
-pub(crate) struct Confusions {
-    classes: i64,
-    table: Tensor,
+/// The confusion matrix grows with the square: that of as many classes has 8 MB.
+const MAX_CONFUSION_CLASSES: usize = 1_000;
+/// Predictions and targets that are held before they are counted: 16 MB.
+const MAX_PENDING_VALUES: usize = 1 << 22;
+
+/// What one member counted of the predictions of an evaluation.
+pub struct PredictionCounts {
+    /// For the standard metrics.
+    pub tally: Tally,
+    /// A row for each true class, a column for each predicted one. Empty unless the network is a
+    /// classifier of at most 1,000 classes.
+    pub confusions: Vec<i64>,
+    pending: Vec<Pending>,
+    pending_values: usize,
 }
 
-impl Confusions {
-    /// None of too many classes.
-    pub(crate) fn new(classes: u32, device: Device) -> Option<Self> {
-        (classes <= MAX_CLASSES).then(|| {
-            let classes = i64::from(classes);
-            let table = Tensor::zeros([classes * classes], (Kind::Int64, device));
-            Self { classes, table }
-        })
+/// A micro-batch that is not counted yet.
+struct Pending {
+    samples: Vec<u64>,
+    predictions: Tensor,
+    fields: Vec<Vec<f32>>,
+}
+
+impl PredictionCounts {
+    pub(crate) fn new(task: &Task) -> Self {
+        let classes = task.classes as usize;
+        let has_matrix = task.is_classifier && classes <= MAX_CONFUSION_CLASSES;
+        Self {
+            tally: Tally::new(task),
+            confusions: vec![0; if has_matrix { classes * classes } else { 0 }],
+            pending: Vec::new(),
+            pending_values: 0,
+        }
     }
 
-    pub(crate) fn clear(&mut self) -> Result<(), TchError> {
-        let _ = self.table.f_zero_()?;
+    /// `predictions` has a row for each sample, one after the other.
+    pub(crate) fn add(&mut self, batch: &Batch, predictions: &Tensor) -> Result<(), TchError> {
+        let fields = match batch.fields.as_slice() {
+            [] => vec![batch.labels.iter().map(|label| *label as f32).collect()],
+            fields => fields.to_vec(),
+        };
+        self.pending_values += predictions.numel() + fields.iter().map(Vec::len).sum::<usize>();
+        self.pending.push(Pending {
+            samples: batch.samples.clone(),
+            // A copy, since they may be a view of inputs that the next micro-batch overwrites.
+            predictions: predictions.f_to_dtype(Kind::Float, false, true)?,
+            fields,
+        });
+        if self.pending_values >= MAX_PENDING_VALUES {
+            self.flush()?;
+        }
         Ok(())
     }
 
-    /// Adds a micro-batch with these scores `[n, classes]` and labels `[n]`; images without a label don't count.
-    pub(crate) fn add(&mut self, scores: &Tensor, labels: &Tensor) -> Result<(), TchError> {
-        let answers = scores.f_argmax(1, false)?;
-        let rows = labels.f_clamp_min(0)?.f_mul_scalar(self.classes)?;
-        let counts = labels.f_ge(0)?.f_to_kind(Kind::Int64)?;
-        let _ = self.table.f_put_(&rows.f_add(&answers)?, &counts, true)?;
+    /// Counts all that is pending.
+    pub(crate) fn flush(&mut self) -> Result<(), TchError> {
+        let pending = std::mem::take(&mut self.pending);
+        self.pending_values = 0;
+        if pending.is_empty() {
+            return Ok(());
+        }
+        let parts = Vec::from_iter(pending.iter().map(|batch| &batch.predictions));
+        let all = Vec::<f32>::try_from(Tensor::f_cat(&parts, 0)?.f_to_device(Device::Cpu)?)?;
+        let mut rest = all.as_slice();
+        for batch in &pending {
+            let rows;
+            (rows, rest) = rest.split_at(batch.predictions.numel());
+            self.tally.add(&batch.samples, rows, &batch.fields);
+            self.add_confusions(rows, &batch.fields[0]);
+        }
         Ok(())
     }
 
-    /// Row by row.
-    pub(crate) fn counts(&self) -> Result<Vec<i64>, TchError> {
-        Vec::try_from(&self.table.f_to_device(Device::Cpu)?)
+    /// Images without a label don't count.
+    fn add_confusions(&mut self, scores: &[f32], labels: &[f32]) {
+        let classes = self.confusions.len().isqrt();
+        if classes == 0 {
+            return;
+        }
+        let samples = scores.chunks_exact(classes).zip(labels);
+        for (scores, label) in samples.filter(|(_, label)| **label >= 0.0) {
+            self.confusions[*label as usize * classes + highest(scores).unwrap_or(0)] += 1;
+        }
     }
 }
 
@@ -46,22 +99,19 @@ mod tests {
     use convoy_data::NO_LABEL;
 
     use super::*;
+    use crate::tests::labelled_batch;
 
     #[test]
     fn answers_are_counted_by_class() {
-        let mut confusions = Confusions::new(3, Device::Cpu).unwrap();
-        let scores =
-            Tensor::from_slice(&[0.1_f32, 0.9, 0.0, 3.0, -1.0, 2.0, 0.0, 1.0, 0.0]).view([3, 3]);
-        for _ in 0..2 {
-            confusions
-                .add(&scores, &Tensor::from_slice(&[1_i64, 2, 2]))
-                .unwrap();
+        let mut counts = PredictionCounts::new(&Task::classifier([1, 8, 8], 3));
+        let scores = Tensor::from_slice(&[0.1_f32, 0.9, 0.0, 3.0, -1.0, 2.0, 0.0, 1.0, 0.0]);
+        for labels in [[1, 2, 2], [1, 2, 2], [NO_LABEL; 3]] {
+            counts.add(&labelled_batch(&labels), &scores).unwrap();
         }
-        let unknown = Tensor::from_slice(&[NO_LABEL; 3]);
-        confusions.add(&scores, &unknown).unwrap();
-        assert_eq!(confusions.counts().unwrap(), [0, 0, 0, 0, 2, 0, 2, 2, 0]);
-        confusions.clear().unwrap();
-        assert_eq!(confusions.counts().unwrap(), [0; 9]);
-        assert!(Confusions::new(21_841, Device::Cpu).is_none());
+        counts.flush().unwrap();
+        assert_eq!(counts.confusions, [0, 0, 0, 0, 2, 0, 2, 2, 0]);
+        assert_eq!(counts.tally.results()[0].value, Some(2.0 / 6.0));
+        let large = PredictionCounts::new(&Task::classifier([1, 8, 8], 21_841));
+        assert!(large.confusions.is_empty());
     }
 }

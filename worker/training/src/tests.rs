@@ -241,6 +241,26 @@ fn largest_difference(one: &Snapshot, other: &Snapshot) -> f32 {
         .fold(0.0, f32::max)
 }
 
+/// Without images.
+pub(crate) fn labelled_batch(labels: &[i64]) -> convoy_data::Batch {
+    convoy_data::Batch {
+        request: convoy_data::BatchRequest {
+            split: convoy_data::Split::Train,
+            epoch: EpochIndex(0),
+            step: StepIndex(0),
+            shard: convoy_common::ids::ShardIndex(0),
+            positions: 0..labels.len() as u64,
+        },
+        images: convoy_data::AlignedFloats::default(),
+        stored: None,
+        layout: convoy_data::Layout::Nhwc,
+        labels: labels.to_vec(),
+        samples: (0..labels.len() as u64).collect(),
+        fields: Vec::new(),
+        sample_hash_sum: 0,
+    }
+}
+
 #[test]
 fn two_members_learn_what_one_does_and_hold_the_same_bytes() {
     check_two_members(&small_cnn(), LEARNING_RATE, 2 * plan().steps());

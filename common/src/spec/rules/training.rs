@@ -3,12 +3,11 @@
 use super::super::{Balance, BestIs, Freeze, JobSpec, LossName, TrainingSpec};
 use super::path;
 use crate::document::Finding;
-use crate::metrics::{ACCURACY, LOSS};
+use crate::metrics::ACCURACY;
 
 pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
     let spec = &job.training;
     let findings = [
-        best_by(job),
         best_is(spec),
         frozen_adversary(job),
         balanced_twice(spec),
@@ -32,17 +31,6 @@ pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
         ),
     ];
     findings.into_iter().flatten().collect()
-}
-
-/// Names of metrics are only known once the file is open.
-fn best_by(job: &JobSpec) -> Option<Finding> {
-    let name = job.training.best_by.as_deref()?;
-    (job.model.file.is_none() && name != ACCURACY && name != LOSS).then(|| {
-        let reason = "built-in networks have no such metric";
-        Finding::value(path("training.best_by"), reason).note(
-            "set \"accuracy\" or \"loss\", or give a network of your own a function metrics()",
-        )
-    })
 }
 
 fn best_is(spec: &TrainingSpec) -> Option<Finding> {

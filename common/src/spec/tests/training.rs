@@ -16,13 +16,9 @@ fn classes_are_weighed_in_one_way_only() {
 }
 
 #[test]
-fn built_in_networks_have_no_metrics_of_their_own_and_a_low_accuracy_is_never_the_best() {
+fn low_accuracy_is_never_the_best() {
     let by = |lines: &str| with("epochs = 5", &format!("epochs = 5\n{lines}"));
     parse(&by("best_by = \"loss\"")).unwrap();
-    check(
-        &by("best_by = \"f1\""),
-        &["19:11 training.best_by: built-in networks have no such metric"],
-    );
     check(
         &by("best_is = \"lowest\""),
         &["19:11 training.best_is: the highest accuracy is the best"],
@@ -36,7 +32,8 @@ fn metric_is_found_by_its_name_or_the_known_ones_are_named() {
         best_is: BestIs::Lowest,
         ..valid().training
     };
-    let names = crate::metrics::names(true, vec!["top5".to_owned(), "error".to_owned()]);
+    let task = crate::task::Task::classifier([1, 8, 8], 10);
+    let names = crate::metrics::names(&task, vec!["top5".to_owned(), "error".to_owned()]);
     for name in ["error", "loss"] {
         let best = Best::of(&spec(name), &names).unwrap();
         assert_eq!((best.metric.as_str(), best.is), (name, BestIs::Lowest));

@@ -49,8 +49,8 @@ pub(super) struct WorkerState {
 pub(super) struct End {
     state_digest: StateDigest,
     weights_sha256: [u8; 32],
-    /// By step, as samples, right answers and the bits of the loss.
-    evaluations: BTreeMap<u64, (u64, u64, u64)>,
+    /// By step, as samples, right answers and the bits of loss and macro F1.
+    evaluations: BTreeMap<u64, [u64; 4]>,
 }
 
 impl End {
@@ -558,15 +558,10 @@ impl Worker {
         waited.unwrap().unwrap();
     }
 
-    fn evaluations(&self) -> impl Iterator<Item = (u64, (u64, u64, u64))> {
+    fn evaluations(&self) -> impl Iterator<Item = (u64, [u64; 4])> {
         self.evaluations.iter().map(|(step, counts)| {
-            let EvaluationCounts {
-                samples,
-                correct,
-                loss,
-                ..
-            } = *counts;
-            (step.0, (samples, correct, loss.to_bits()))
+            let [loss, f1] = [counts.loss, counts.metrics[0]].map(f64::to_bits);
+            (step.0, [counts.samples, counts.correct, loss, f1])
         })
     }
 

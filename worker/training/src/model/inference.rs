@@ -1,6 +1,6 @@
 //! What a trained model says: predictions, and where in an image it found its answer.
 
-use tch::{Device, Kind, TchError, Tensor};
+use tch::{Kind, TchError, Tensor};
 
 use super::{Model, Pass};
 use crate::fields::Fields;
@@ -26,19 +26,19 @@ impl Model {
         {
             metrics.add(&sums?)?;
         }
-        self.predictions(&outputs)
+        Vec::try_from(self.predictions(&outputs)?)
     }
 
-    pub(crate) fn predictions(&self, outputs: &Tensor) -> Result<Vec<f32>, TchError> {
+    /// The rows of predictions, one after the other, on the device of `outputs`.
+    pub(crate) fn predictions(&self, outputs: &Tensor) -> Result<Tensor, TchError> {
         let width: usize = self.task.predictions.iter().map(|one| one.values).sum();
         let rows = match &self.prediction {
-            _ if width == 0 => return Ok(Vec::new()),
+            _ if width == 0 => return outputs.f_new_empty([0], (Kind::Float, outputs.device())),
             Some(prediction) => prediction.run(outputs, &[])?,
             None => outputs.shallow_clone(),
         };
         let samples = outputs.size().first().copied().unwrap_or_default();
-        let rows = rows.f_to_device(Device::Cpu)?;
-        Vec::try_from(rows.f_reshape([samples * width as i64])?)
+        rows.f_reshape([samples * width as i64])
     }
 
     /// Grad-CAM (Selvaraju et al., 2017) for the likeliest class of one image: from 0 to 1 for each pixel. None of a network without feature maps.

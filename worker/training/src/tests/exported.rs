@@ -98,7 +98,7 @@ fn its_own_metrics_are_the_same_for_any_micro_batches_and_after_a_step() {
     let folder = tempfile::tempdir().unwrap();
     let data = data(folder.path());
     let mut trainer = trainer_of(model, data.1.train.shape(), LEARNING_RATE);
-    assert_eq!(trainer.metric_names(), ["error", "confidence"]);
+    assert_eq!(trainer.metric_names(), ["error", "confidence", "f1"]);
     let first = evaluate(&mut trainer, &data, 7);
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     let mut source = batches(&data.0, &data.1, &owned, 1);
