@@ -34,7 +34,7 @@ fn network_is_read_with_its_tensors_and_the_place_where_its_last_layer_begins() 
     let (_folder, mut file) = opened();
     assert_eq!(
         file.summary(),
-        "example.py, 8 operations, 4 classes, 284 weights, images of 3x12x12; metrics error, confidence"
+        "example.py, 8 operations, 4 classes, 284 weights, images of 3x12x12; metrics error, confidence, f1"
     );
     assert_eq!(file.read("fc.weight").unwrap().shape, [4, 8]);
     let network = &file.network;
