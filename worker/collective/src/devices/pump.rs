@@ -125,6 +125,8 @@ impl Pump {
         self.stream.wait_for(&ready)?;
         let elements = (buffer.len(), header.dtype);
         let mut progress = match &request {
+            // It has no memory, so the driver would refuse its address. It is empty for all ranks.
+            Request::Reduce(_) | Request::Copy(_) if buffer.is_empty() => Progress::Done,
             Request::Reduce(op) => {
                 self.communicator
                     .all_reduce(address, elements, *op, &self.stream)?

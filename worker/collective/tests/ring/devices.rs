@@ -274,6 +274,33 @@ fn memory_that_is_not_the_gpus_is_refused() {
 }
 
 #[test]
+fn empty_buffers_are_reduced_and_copied_whatever_their_address() {
+    struct Empty;
+    impl SharedBuffer for Empty {
+        fn dtype(&self) -> Dtype {
+            Dtype::I64
+        }
+        fn len(&self) -> usize {
+            0
+        }
+        fn place(&self) -> Place {
+            Place::Device { address: 64 }
+        }
+        fn with_elements(&self, _visit: &mut dyn FnMut(Elements<'_>)) {
+            panic!("the host can't read the memory of a GPU");
+        }
+    }
+    each(&groups(2), |group| {
+        reduce(group, Arc::new(Empty), ReduceOp::Sum, 0).unwrap();
+        let ticket = group.submit_copy(Arc::new(Empty), &Holders::new([Rank(1)]), tag(0));
+        group.wait(ticket.unwrap()).unwrap();
+        let buffer = OnDevice::new([3]);
+        reduce(group, buffer.clone(), ReduceOp::Sum, 0).unwrap();
+        assert_eq!(buffer.values(), [6]);
+    });
+}
+
+#[test]
 fn gpu_alone_has_the_result_already() {
     let groups = connect(&seats(1), &limits());
     let buffer = OnDevice::new([5; 3]);
