@@ -140,6 +140,7 @@ impl DeviceGroup {
             ring: Arc::clone(&self.ring),
             limits: self.limits.clone(),
             flying: VecDeque::new(),
+            beginning: None,
             alone_since: None,
         };
         let own = Arc::clone(&queue);

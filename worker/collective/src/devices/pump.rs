@@ -51,6 +51,8 @@ pub(super) struct Pump {
     pub(super) ring: Arc<TcpRing>,
     pub(super) limits: Limits,
     pub(super) flying: VecDeque<Flying>,
+    /// The buffer of an operation that NCCL may have already, and that is not in `flying` yet.
+    pub(super) beginning: Option<Arc<dyn SharedBuffer>>,
     /// Since when the ring is broken.
     pub(super) alone_since: Option<Instant>,
 }
@@ -123,6 +125,7 @@ impl Pump {
         };
         let since = Instant::now();
         self.stream.wait_for(&ready)?;
+        self.beginning = Some(Arc::clone(&buffer));
         let elements = (buffer.len(), header.dtype);
         let mut progress = match &request {
             // It has no memory, so the driver would refuse its address. It is empty for all ranks.
@@ -153,6 +156,7 @@ impl Pump {
             ready,
             _buffer: buffer,
         });
+        self.beginning = None;
         Ok(())
     }
 
