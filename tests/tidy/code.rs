@@ -4,7 +4,7 @@ use crate::rust_source::{code_only, has_word};
 use crate::tree::{File, Finding};
 
 /// The only crates that talk to foreign code.
-const UNSAFE_CRATES: [&str; 2] = ["worker/collective/", "worker/torch/"];
+const UNSAFE_CRATES: [&str; 3] = ["worker/collective/", "worker/torch/", "tests/gpu-stand-in/"];
 
 /// Lines of a file without its inline tests: one that needs more holds two ideas.
 const MAX_LINES: usize = 400;
@@ -13,7 +13,7 @@ const MAX_TEST_LINES: usize = 650;
 /// Files that were longer when the limit came, and how long they may be. Entries only shrink and go.
 const LONGER: [(&str, usize); 0] = [];
 
-/// `unsafe`, or a permission for it, outside the two crates.
+/// `unsafe`, or a permission for it, outside those crates.
 pub(crate) fn misplaced_unsafe(file: &File) -> Vec<Finding> {
     let allowed = UNSAFE_CRATES
         .iter()

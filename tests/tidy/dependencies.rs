@@ -82,12 +82,8 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-wire",
         ],
     ),
-    ("convoy-fake-gpu", &[]),
-    (
-        "convoy-collective",
-        // Its tests run on a GPU that there is not.
-        &["convoy-access", "convoy-common", "convoy-fake-gpu"],
-    ),
+    ("convoy-gpu-stand-in", &[]),
+    ("convoy-collective", &["convoy-access", "convoy-common"]),
     (
         "convoy-data",
         &[
@@ -158,8 +154,6 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-collective",
             "convoy-common",
             "convoy-data",
-            // The same.
-            "convoy-fake-gpu",
             "convoy-files",
             "convoy-inputs",
             "convoy-membership",
@@ -305,6 +299,9 @@ const NOT_IN_PURE: [&str; 9] = [
     "torch-sys",
 ];
 
+/// Crates that the tests of any crate may use.
+const FOR_TESTS: [&str; 2] = ["convoy-gpu-stand-in", "convoy-skip"];
+
 /// The crates that link libtorch; everything else builds without it.
 const WITH_LIBTORCH: [&str; 3] = ["convoy-torch", "convoy-training", "convoy-worker"];
 
@@ -436,8 +433,9 @@ pub(crate) fn directions(graph: &Graph) -> Vec<Finding> {
             let Some(known) = graph.nodes.get(id).filter(others) else {
                 continue;
             };
-            let only_skips_tests = known.name == "convoy-skip" && !node.built_from.contains(id);
-            if !allowed.contains(&known.name.as_str()) && !only_skips_tests {
+            let only_for_tests =
+                FOR_TESTS.contains(&known.name.as_str()) && !node.built_from.contains(id);
+            if !allowed.contains(&known.name.as_str()) && !only_for_tests {
                 let what = format!("may not know {} (tests/tidy/dependencies.rs)", known.name);
                 findings.push(Finding::new(&node.name, 0, what));
             }

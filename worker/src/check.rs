@@ -26,7 +26,7 @@ pub(crate) fn check(processor: Processor) -> anyhow::Result<()> {
     library(processor)?;
     let gpu = match processor {
         Processor::Cpu => None,
-        Processor::Gpu | Processor::PretendedGpu => Some(convoy_collective::describe_gpu()?),
+        Processor::Gpu => Some(convoy_collective::describe_gpu()?),
     };
     let facts = json!({
         "gpu": gpu,

@@ -103,7 +103,7 @@ const LONG_PROCESS_TESTS: Suite = Suite {
     name: "long process tests",
     what: "the slow ones on real processes",
     profile: "ci",
-    programs: &["--test", "processes"],
+    programs: &["--test", "processes", "--test", "gpu"],
     options: &[
         "--test-threads=1",
         "--skip",

@@ -49,7 +49,7 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
             convoy_torch::cpu_capability(),
             training.threads_per_worker
         ),
-        Processor::Gpu | Processor::PretendedGpu => {
+        Processor::Gpu => {
             describe_gpu().unwrap_or_else(|error| format!("a GPU without NCCL: {error}"))
         }
     };

@@ -138,6 +138,8 @@ impl fmt::Debug for DeviceSums {
 
 #[cfg(test)]
 mod tests {
+    use convoy_gpu_stand_in::rerun_with_gpu;
+
     use tch::{Device, Kind};
 
     use super::*;
@@ -193,14 +195,17 @@ mod tests {
 
     #[test]
     fn numbers_are_those_of_gradients_that_are_taken_one_by_one() {
+        if rerun_with_gpu() {
+            return;
+        }
         let exponents = [12, 4, -3];
         let (integers, magnitudes, floats) = expected(&exponents);
         let memory = |kind| {
             let elements = LENGTHS.iter().sum();
-            FlatBuffer::zeros_on(Processor::PretendedGpu, elements, kind)
+            FlatBuffer::zeros_on(Processor::Gpu, elements, kind)
         };
         let (gradients, sums) = (memory(Kind::Float), memory(Kind::Int));
-        let measured = FlatBuffer::zeros_on(Processor::PretendedGpu, 3, Kind::Int);
+        let measured = FlatBuffer::zeros_on(Processor::Gpu, 3, Kind::Int);
         let places = places(&gradients);
         let buckets = [(1..3, 5..1_072), (0..1, 0..5)]
             .map(|(parameters, range)| SumBucket { parameters, range });
@@ -209,7 +214,7 @@ mod tests {
         taken.begin(&exponents, LIMIT);
         for shard in 0..2 {
             for (index, place) in places.iter().enumerate() {
-                let found = Tensor::from_slice(&gradient(index, shard));
+                let found = Tensor::from_slice(&gradient(index, shard)).to(place.device());
                 let _ = place.shallow_clone().f_add_(&found).unwrap();
             }
             (0..2).for_each(|bucket| taken.take(bucket).unwrap());
@@ -224,13 +229,16 @@ mod tests {
 
     #[test]
     fn what_is_not_finite_is_above_all_magnitudes() {
+        if rerun_with_gpu() {
+            return;
+        }
         for value in [f32::NAN, -f32::NAN, f32::NEG_INFINITY] {
-            let mut gradients = FlatBuffer::zeros_on(Processor::PretendedGpu, 4, Kind::Float);
+            let mut gradients = FlatBuffer::zeros_on(Processor::Gpu, 4, Kind::Float);
             gradients.write(0..4, |values: &mut [f32]| {
                 values.copy_from_slice(&[1.0, value, 0.0, 2.0])
             });
-            let sums = FlatBuffer::zeros_on(Processor::PretendedGpu, 4, Kind::Int);
-            let measured = FlatBuffer::zeros_on(Processor::PretendedGpu, 1, Kind::Int);
+            let sums = FlatBuffer::zeros_on(Processor::Gpu, 4, Kind::Int);
+            let measured = FlatBuffer::zeros_on(Processor::Gpu, 1, Kind::Int);
             let places = [gradients.view(0, &[4], &[1])];
             let bucket = SumBucket {
                 parameters: 0..1,

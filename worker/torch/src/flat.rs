@@ -307,11 +307,16 @@ fn signed(elements: usize) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use convoy_gpu_stand_in::rerun_with_gpu;
+
     use super::*;
 
     #[test]
     fn memory_is_read_written_and_exchanged_alike_wherever_it_lies() {
-        for processor in [Processor::Cpu, Processor::PretendedGpu] {
+        if rerun_with_gpu() {
+            return;
+        }
+        for processor in [Processor::Cpu, Processor::Gpu] {
             let mut one = FlatBuffer::zeros_on(processor, 6, Kind::Float);
             one.write(1..4, |values: &mut [f32]| {
                 values.copy_from_slice(&[1.0, 2.0, 3.0])
@@ -332,14 +337,20 @@ mod tests {
 
     #[test]
     fn memory_without_values_is_read_and_written_as_empty() {
-        for processor in [Processor::Cpu, Processor::PretendedGpu] {
+        if rerun_with_gpu() {
+            return;
+        }
+        for processor in [Processor::Cpu, Processor::Gpu] {
             let mut none = FlatBuffer::zeros_on(processor, 0, Kind::Float);
             none.with_f32(|values| assert!(values.is_empty()));
             none.read(0..0, |values: &[f32]| assert!(values.is_empty()));
             none.write(0..0, |values: &mut [f32]| assert!(values.is_empty()));
             let region = none.region(0..0);
             region.lend();
-            region.with_elements(|elements| assert!(matches!(elements, Elements::F32([]))));
+            assert!(region.is_empty());
+            if processor == Processor::Cpu {
+                region.with_elements(|elements| assert!(matches!(elements, Elements::F32([]))));
+            }
             region.take_back();
         }
     }

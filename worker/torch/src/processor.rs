@@ -1,7 +1,7 @@
 //! What computes, and how memory gets there.
 //!
 //! On a GPU the training step is the same code, and the flat memory of the gradients lies on the device. The host queues the work and waits once for
-//! each step, at its end, for the numbers that were counted. Tests pretend a GPU, whose code then runs on tensors of the CPU.
+//! each step, at its end, for the numbers that were counted.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::kind::Element;
@@ -18,8 +18,6 @@ pub enum Processor {
     Cpu,
     /// The first GPU that this process sees. It is told what to do, and does it later.
     Gpu,
-    /// The host's processors, asked in the way of a GPU: for tests on machines without one.
-    PretendedGpu,
 }
 
 impl Processor {
@@ -27,7 +25,7 @@ impl Processor {
     #[must_use]
     pub fn device(self) -> Device {
         match self {
-            Self::Cpu | Self::PretendedGpu => Device::Cpu,
+            Self::Cpu => Device::Cpu,
             Self::Gpu => Device::Cuda(0),
         }
     }
@@ -38,19 +36,16 @@ impl Processor {
     /// If it failed.
     pub fn finish(self) -> Result<(), TorchError> {
         match self {
-            Self::Cpu | Self::PretendedGpu => Ok(()),
+            Self::Cpu => Ok(()),
             // SAFETY: no arguments.
             Self::Gpu => sys::check("compute on a GPU", unsafe { sys::convoy_wait_for_gpu() }),
         }
     }
 
-    /// Whether it is asked in the way of a GPU.
+    /// Whether it is a GPU.
     #[must_use]
     pub fn is_gpu(self) -> bool {
-        match self {
-            Self::Cpu => false,
-            Self::Gpu | Self::PretendedGpu => true,
-        }
+        self == Self::Gpu
     }
 }
 
@@ -120,3 +115,6 @@ pub(crate) fn copy_ahead(to: &Tensor, from: &Tensor) {
         panic!("{error}");
     }
 }
+
+#[cfg(test)]
+mod tests;

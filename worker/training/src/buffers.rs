@@ -159,9 +159,11 @@ fn copy(from: &FlatBuffer, to: &FlatBuffer) -> Result<(), TchError> {
 
 #[cfg(test)]
 mod tests {
+    use convoy_gpu_stand_in::rerun_with_gpu;
+
     use super::*;
 
-    const BOTH: [Processor; 2] = [Processor::Cpu, Processor::PretendedGpu];
+    const BOTH: [Processor; 2] = [Processor::Cpu, Processor::Gpu];
 
     fn buffers(start: &[f32], processor: Processor) -> FlatBuffers {
         let tensor = Tensor::from_slice(start);
@@ -200,6 +202,9 @@ mod tests {
 
     #[test]
     fn mean_is_weighted_by_samples_and_the_same_in_any_order() {
+        if rerun_with_gpu() {
+            return;
+        }
         let start = [0.0, 1.0, -700.0, 3e7];
         let shards = [
             (0.25, vec![0.5, 1.25, -704.0, 3.5e7]),
@@ -227,6 +232,9 @@ mod tests {
 
     #[test]
     fn small_variance_goes_on_moving() {
+        if rerun_with_gpu() {
+            return;
+        }
         // 256 steps towards a variance of 1e-8, each by a tenth of what is left.
         let mut value = 1e-7f32;
         for _ in 0..256 {
@@ -238,6 +246,9 @@ mod tests {
 
     #[test]
     fn leap_is_clamped_and_made_in_a_few_steps() {
+        if rerun_with_gpu() {
+            return;
+        }
         let mut value = 0.0;
         for _ in 0..4 {
             value = mean(&[value], &[(0.5, vec![1e20]), (0.5, vec![1e20])])[0];
@@ -247,6 +258,9 @@ mod tests {
 
     #[test]
     fn what_is_not_finite_is_told() {
+        if rerun_with_gpu() {
+            return;
+        }
         for value in [f32::NAN, f32::INFINITY] {
             for processor in BOTH {
                 let mut buffers = buffers(&[0.0, 1.0], processor);

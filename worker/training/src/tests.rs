@@ -184,12 +184,13 @@ fn train(
     let member = |rank: u32| {
         let (table, spec, splits) = (Arc::clone(&table), spec.clone(), splits.clone());
         let trainer_spec = trainer_spec(splits.train.shape());
+        let layout = crate::inputs::layout(trainer_spec.memory_format);
         move || {
             let mut trainer = Trainer::new(trainer_spec).unwrap();
             trainer.connect(Arc::new(Seat::new(&table, world, trainer.reductions())));
             let owned = owned_shards(DATA_SHARDS, world, Rank(rank));
             let epochs = u32::try_from(steps.div_ceil(plan().steps())).unwrap();
-            let mut source = batches(&spec, &splits, &owned, epochs);
+            let mut source = batches_in(layout, &spec, &splits, &owned, epochs);
             let mut reports = Vec::new();
             for step in 0..steps {
                 let batch = plan().batch(step % plan().steps());

@@ -51,7 +51,7 @@ impl ShardClock {
     /// None where the host sees it all.
     pub(crate) fn of(processor: Processor) -> Result<Option<Self>, TorchError> {
         match processor {
-            Processor::Cpu | Processor::PretendedGpu => Ok(None),
+            Processor::Cpu => Ok(None),
             Processor::Gpu => {
                 let clock = GpuClock::new(TIMED_SHARDS * 3)?;
                 Ok(Some(Self { clock, shards: 0 }))

@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
+use convoy_gpu_stand_in::StandIn;
 use convoy_proto::v1;
 
 use crate::coordinator::Coordinator;
@@ -18,7 +18,7 @@ async fn agent_says_how_busy_its_node_and_its_workers_are() {
     let folder = tempfile::tempdir().unwrap();
     // Whatever the machine has, this comes before it, and is none.
     fs::write(folder.path().join(DRIVER), "").unwrap();
-    let _agent = agent(&coordinator, folder.path());
+    let _agent = agent(&coordinator, &[("LD_LIBRARY_PATH", folder.path())]);
     let mut session = coordinator.session().await;
     session.desire(vec![assignment(0, 1, BUSY)]).await;
     let is_busy = |load: &&v1::WorkerLoad| load.busy_processors > 0.0;
@@ -42,9 +42,16 @@ async fn agent_says_how_busy_its_node_and_its_workers_are() {
 #[tokio::test]
 async fn accelerators_are_told_as_their_driver_tells_them() {
     let mut coordinator = Coordinator::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    fake_driver(folder.path());
-    let _agent = agent(&coordinator, folder.path());
+    let gpus = StandIn::new()
+        .devices(2)
+        .memory_bytes(80 << 30)
+        .lost_device(1);
+    let variables = gpus.driver_environment();
+    let environment: Vec<(&str, &Path)> = variables
+        .iter()
+        .map(|(name, value)| (name.as_str(), Path::new(value)))
+        .collect();
+    let _agent = agent(&coordinator, &environment);
     let mut session = coordinator.session().await;
     let devices = loop {
         let load = session.load().await;
@@ -55,7 +62,7 @@ async fn accelerators_are_told_as_their_driver_tells_them() {
     };
     let first = v1::Device {
         index: 0,
-        name: "Fake 9000".to_owned(),
+        name: "Stand-in GPU".to_owned(),
         utilization: Some(0.75),
         memory_bytes: Some(80 << 30),
         memory_used_bytes: Some(20 << 30),
@@ -68,20 +75,8 @@ async fn accelerators_are_told_as_their_driver_tells_them() {
     assert!(fault.contains("fell off the bus"), "{fault}");
 }
 
-/// One that finds libraries in this folder first.
-fn agent(coordinator: &Coordinator, libraries: &Path) -> Agent {
+fn agent(coordinator: &Coordinator, environment: &[(&str, &Path)]) -> Agent {
     let worker = fake_worker();
     let more = ["--worker-binary", worker.to_str().unwrap()];
-    Agent::start_among(coordinator, &more, &[("LD_LIBRARY_PATH", libraries)])
-}
-
-fn fake_driver(folder: &Path) {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/agent/fake-driver.c");
-    let built = Command::new("cc")
-        .args(["-shared", "-fPIC", "-o"])
-        .arg(folder.join(DRIVER))
-        .arg(source)
-        .status()
-        .unwrap();
-    assert!(built.success());
+    Agent::start_among(coordinator, &more, environment)
 }

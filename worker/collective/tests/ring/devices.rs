@@ -1,7 +1,7 @@
-//! Groups whose members have GPUs, on a driver and an NCCL that compute in main memory.
+//! Groups whose members have GPUs, on the stand-in's driver and NCCL.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -10,21 +10,28 @@ use convoy_collective::{
     Limits, OpTag, Place, ReadyEvent, ReduceOp, SharedBuffer,
 };
 use convoy_common::ids::Rank;
-use convoy_fake_gpu as gpu;
+use convoy_gpu_stand_in::CollectiveFault;
+use convoy_gpu_stand_in::driver::{self as gpu, DeviceMemory};
 
 use super::world::{PATIENCE, Seat, each, seats, without_hanging};
 
 /// Numbers on the GPU.
-struct OnDevice(Box<[AtomicI64]>);
+struct OnDevice(DeviceMemory);
 
 impl OnDevice {
-    fn new(values: impl IntoIterator<Item = i64>) -> Arc<Self> {
-        Arc::new(Self(values.into_iter().map(AtomicI64::new).collect()))
+    fn new(values: impl AsRef<[i64]>) -> Arc<Self> {
+        Arc::new(Self(DeviceMemory::new(values.as_ref())))
+    }
+
+    /// Whose reduction goes wrong.
+    fn failing(fault: CollectiveFault) -> Arc<Self> {
+        let buffer = Self::new([0; 10]);
+        buffer.0.fail_next_collective(fault);
+        buffer
     }
 
     fn values(&self) -> Vec<i64> {
-        let values = self.0.iter();
-        values.map(|value| value.load(Ordering::Acquire)).collect()
+        self.0.read()
     }
 }
 
@@ -34,11 +41,11 @@ impl SharedBuffer for OnDevice {
     }
 
     fn len(&self) -> usize {
-        self.0.len()
+        self.0.elements()
     }
 
     fn place(&self) -> Place {
-        let address = self.0.as_ptr().expose_provenance() as u64;
+        let address = self.0.address();
         Place::Device { address }
     }
 
@@ -128,9 +135,7 @@ fn operation_waits_for_what_the_gpu_computes_before_it() {
             let (own, (finish, finished)) = (Arc::clone(&buffer), channel());
             gpu::compute(move || {
                 finished.recv().unwrap();
-                own.0
-                    .iter()
-                    .for_each(|value| value.store(step, Ordering::Release));
+                own.0.write(&[step; 100]);
             });
             let tag = tag(step as u64);
             let ticket = group.submit(buffer.clone(), ReduceOp::Sum, tag, ReadyEvent::Queued);
@@ -144,12 +149,12 @@ fn operation_waits_for_what_the_gpu_computes_before_it() {
 #[test]
 fn what_nccl_refuses_is_told_in_its_words() {
     let groups = groups(2);
-    for (elements, said) in [
-        (gpu::REFUSED, "unhandled system error"),
-        (gpu::BREAKS, "remote process exited"),
+    for (fault, said) in [
+        (CollectiveFault::Refused, "unhandled system error"),
+        (CollectiveFault::Breaks, "remote process exited"),
     ] {
         let groups = connect(&seats(2), &limits());
-        let buffer = OnDevice::new(vec![0; elements]);
+        let buffer = OnDevice::failing(fault);
         let error = reduce(&groups[0], buffer, ReduceOp::Sum, 0).unwrap_err();
         let text = error.to_string();
         assert!(
@@ -166,7 +171,7 @@ fn abort_ends_what_would_never_end() {
     without_hanging(|| {
         let seats = seats(2);
         let groups = connect(&seats, &limits());
-        let buffer = OnDevice::new(vec![0; gpu::HANGS]);
+        let buffer = OnDevice::failing(CollectiveFault::Hangs);
         let ticket = groups[0].submit(buffer.clone(), ReduceOp::Sum, tag(0), ReadyEvent::Queued);
         let error = std::thread::scope(|scope| {
             let waits = scope.spawn(|| groups[0].wait(ticket.unwrap()).unwrap_err());
@@ -201,7 +206,7 @@ fn operation_that_takes_too_long_breaks_the_group() {
             ..limits()
         };
         let groups = connect(&seats(2), &limits);
-        let buffer = OnDevice::new(vec![0; gpu::HANGS]);
+        let buffer = OnDevice::failing(CollectiveFault::Hangs);
         let error = reduce(&groups[0], buffer, ReduceOp::Sum, 4).unwrap_err();
         assert!(matches!(error.failure(), Failure::Late { .. }), "{error}");
         assert!(error.to_string().contains("step 4"), "{error}");
@@ -217,16 +222,16 @@ fn device_that_is_not_let_go_of_is_the_last_resorts() {
             abort: Duration::from_millis(50),
             last_resort: Arc::new(move || {
                 own.store(true, Ordering::Release);
-                gpu::let_go();
+                gpu::release_aborts();
             }),
             ..limits()
         };
         let seats = seats(2);
         let groups = connect(&seats, &limits);
-        let buffer = OnDevice::new(vec![0; gpu::HANGS_IN_ABORT]);
+        let buffer = OnDevice::failing(CollectiveFault::HangsInAbort);
         let ticket = groups[0].submit(buffer, ReduceOp::Sum, tag(0), ReadyEvent::Queued);
         // Once the device has it.
-        while gpu::stuck() == 0 {
+        while gpu::stuck_communicators() == 0 {
             std::thread::yield_now();
         }
         seats[0].abort.abort("attempt 3.6 begins");

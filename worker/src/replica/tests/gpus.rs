@@ -1,17 +1,21 @@
-//! The same stories where every worker believes that it has a GPU, and NCCL reduces what lies there.
+//! The same stories where every worker computes on a GPU, and NCCL reduces what lies there.
 
 use convoy_common::ids::{Generation, Rank};
+use convoy_gpu_stand_in::rerun_with_gpu;
 
 use super::job::{End, Job, STEPS_PER_EPOCH, Worker};
 use super::{EARLY, alone, evaluations_cut_off};
 
 fn undisturbed() -> End {
-    alone(Job::new().on_pretended_gpus())
+    alone(Job::new().on_gpus())
 }
 
 #[test]
 fn job_that_loses_gpus_and_gets_others_ends_with_the_same_bytes() {
-    let mut job = Job::new().on_pretended_gpus();
+    if rerun_with_gpu() {
+        return;
+    }
+    let mut job = Job::new().on_gpus();
     let mut workers: Vec<Worker> = (0..3).map(|id| job.worker(id)).collect();
     job.form(&mut workers);
     workers[1].wait_for_step(EARLY);
@@ -30,13 +34,19 @@ fn job_that_loses_gpus_and_gets_others_ends_with_the_same_bytes() {
 
 #[test]
 fn what_gpus_counted_before_they_were_cut_off_is_not_counted_twice() {
-    let job = Job::new().on_pretended_gpus();
+    if rerun_with_gpu() {
+        return;
+    }
+    let job = Job::new().on_gpus();
     assert_eq!(evaluations_cut_off(job), undisturbed());
 }
 
 #[test]
 fn gpu_joins_between_two_steps() {
-    let mut job = Job::new().on_pretended_gpus();
+    if rerun_with_gpu() {
+        return;
+    }
+    let mut job = Job::new().on_gpus();
     let mut workers: Vec<Worker> = (0..3).map(|id| job.worker(id)).collect();
     job.prepare(&mut workers[..2]);
     let planned = job.plan(&mut workers, &[0, 2, 1]);

@@ -117,11 +117,10 @@ impl Job {
         }
     }
 
-    /// Its workers believe that they have GPUs.
-    pub(super) fn on_pretended_gpus(self) -> Self {
-        convoy_fake_gpu::install();
+    /// Its workers compute on the GPU of the test's process.
+    pub(super) fn on_gpus(self) -> Self {
         Self {
-            processor: Processor::PretendedGpu,
+            processor: Processor::Gpu,
             ..self
         }
     }

@@ -55,6 +55,7 @@ mod tests {
     use convoy_common::order::mix;
     use convoy_common::spec::AugmentSpec;
     use convoy_data::{Layout, Transform};
+    use convoy_gpu_stand_in::rerun_with_gpu;
 
     use super::*;
 
@@ -66,6 +67,9 @@ mod tests {
 
     #[test]
     fn images_have_the_bits_that_the_host_makes_of_them() {
+        if rerun_with_gpu() {
+            return;
+        }
         let augment = AugmentSpec {
             crop_padding: 4,
             flip: true,
@@ -85,7 +89,7 @@ mod tests {
             expected.extend(image);
             transform.store(&pixels, StepIndex(3), position, &mut stored);
         }
-        let images = images(&stored, SHAPE, Processor::PretendedGpu).unwrap();
+        let images = images(&stored, SHAPE, Processor::Gpu).unwrap();
         assert_eq!(images.size(), [40, 3, 7, 5]);
         let found = Vec::<f32>::try_from(images.permute([0, 2, 3, 1]).reshape([-1])).unwrap();
         assert_eq!(found, expected);

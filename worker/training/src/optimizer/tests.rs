@@ -29,6 +29,7 @@
 //! ```
 
 use convoy_common::schedule::Curve;
+use convoy_gpu_stand_in::rerun_with_gpu;
 use convoy_torch::Processor;
 use tch::Kind;
 
@@ -60,7 +61,7 @@ fn gradients(buffer: &mut FlatBuffer, t: u64) {
 /// Four updates from where the script starts: the weight, then the bias.
 fn run(spec: OptimizerSpec) -> Vec<f32> {
     let [here, on_gpu] =
-        [Processor::Cpu, Processor::PretendedGpu].map(|processor| run_on(processor, spec.clone()));
+        [Processor::Cpu, Processor::Gpu].map(|processor| run_on(processor, spec.clone()));
     for (here, on_gpu) in here.iter().zip(on_gpu) {
         assert!(
             (here - on_gpu).abs() <= 1e-6 * here.abs(),
@@ -136,6 +137,9 @@ fn lars() -> OptimizerSpec {
 
 #[test]
 fn everything_decays_unless_told_otherwise() {
+    if rerun_with_gpu() {
+        return;
+    }
     check(
         sgd(),
         [
@@ -171,6 +175,9 @@ fn everything_decays_unless_told_otherwise() {
 
 #[test]
 fn gradients_are_clipped_by_their_norm_over_all_parameters() {
+    if rerun_with_gpu() {
+        return;
+    }
     check(
         OptimizerSpec {
             clip_norm: Some(1.0),
@@ -192,6 +199,9 @@ fn gradients_are_clipped_by_their_norm_over_all_parameters() {
 
 #[test]
 fn a_limit_that_is_not_reached_changes_no_bit() {
+    if rerun_with_gpu() {
+        return;
+    }
     let clipped = OptimizerSpec {
         clip_norm: Some(1e6),
         ..sgd()
@@ -201,6 +211,9 @@ fn a_limit_that_is_not_reached_changes_no_bit() {
 
 #[test]
 fn adamw_decays_groups_and_clips_as_pytorch_does() {
+    if rerun_with_gpu() {
+        return;
+    }
     check(
         OptimizerSpec {
             weight_decay: 0.1,
@@ -224,6 +237,9 @@ fn adamw_decays_groups_and_clips_as_pytorch_does() {
 
 #[test]
 fn lars_follows_the_paper() {
+    if rerun_with_gpu() {
+        return;
+    }
     check(
         lars(),
         [

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 
-use convoy_torch::Elements;
+use convoy_gpu_stand_in::driver::run_kernel;
+use convoy_torch::{Elements, Number, Region};
 
 use crate::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
 
@@ -61,7 +62,7 @@ impl Reducer for Seat {
         let sum = sums.entry((region, submitted.0[region])).or_default();
         sum.members += 1;
         let Reduction { region, operation } = &self.reductions[region];
-        region.with_elements(|elements| match elements {
+        with_elements(region, |elements| match elements {
             Elements::F32(values) => {
                 sum.floats.resize(values.len(), 0.0);
                 for (sum, value) in sum.floats.iter_mut().zip(values) {
@@ -92,22 +93,32 @@ impl Reducer for Seat {
         let Sum {
             floats, integers, ..
         } = &sums[&key];
-        self.reductions[region]
-            .region
-            .with_elements(|elements| match elements {
-                Elements::F32(values) => {
-                    for (value, sum) in values.iter_mut().zip(floats) {
-                        *value = *sum as f32;
-                    }
+        with_elements(&self.reductions[region].region, |elements| match elements {
+            Elements::F32(values) => {
+                for (value, sum) in values.iter_mut().zip(floats) {
+                    *value = *sum as f32;
                 }
-                Elements::I32(values) => {
-                    for (value, sum) in values.iter_mut().zip(integers) {
-                        *value = i32::try_from(*sum).expect("sums of gradients fit");
-                    }
+            }
+            Elements::I32(values) => {
+                for (value, sum) in values.iter_mut().zip(integers) {
+                    *value = i32::try_from(*sum).expect("sums of gradients fit");
                 }
-                Elements::I64(values) => values.copy_from_slice(integers),
-            });
+            }
+            Elements::I64(values) => values.copy_from_slice(integers),
+        });
         Ok(())
+    }
+}
+
+/// Wherever they lie.
+fn with_elements(region: &Region, visit: impl FnOnce(Elements<'_>)) {
+    let Some(address) = region.gpu_address() else {
+        return region.with_elements(visit);
+    };
+    match region.number() {
+        Number::F32 => run_kernel(address, region.len(), |all| visit(Elements::F32(all))),
+        Number::I32 => run_kernel(address, region.len(), |all| visit(Elements::I32(all))),
+        Number::I64 => run_kernel(address, region.len(), |all| visit(Elements::I64(all))),
     }
 }
 

@@ -1,4 +1,6 @@
-//! Replicas that ask the host's processors as they would a GPU, beside those that compute at once.
+//! Replicas on the stand-in's GPU, beside those on the CPU.
+
+use convoy_gpu_stand_in::rerun_with_gpu;
 
 use super::*;
 
@@ -15,6 +17,8 @@ fn on(processor: Processor) -> impl Fn(ImageShape, Reproducibility) -> TrainerSp
         TrainerSpec {
             processor,
             reproducibility,
+            // In the other format CPUs use Convoy's own kernels, whose bits are not libtorch's.
+            memory_format: MemoryFormat::Contiguous,
             ..trainer_spec(model, shape, averaged, SEED)
         }
     }
@@ -22,9 +26,12 @@ fn on(processor: Processor) -> impl Fn(ImageShape, Reproducibility) -> TrainerSp
 
 #[test]
 fn training_is_the_same_to_the_last_bit_however_the_processor_is_asked() {
+    if rerun_with_gpu() {
+        return;
+    }
     for reproducibility in BOTH {
         for world in [1, 2] {
-            let [here, on_gpu] = [Processor::Cpu, Processor::PretendedGpu].map(|processor| {
+            let [here, on_gpu] = [Processor::Cpu, Processor::Gpu].map(|processor| {
                 let spec = on(processor);
                 train(|shape| spec(shape, reproducibility), world, 7)
             });
@@ -44,14 +51,17 @@ fn training_is_the_same_to_the_last_bit_however_the_processor_is_asked() {
 
 #[test]
 fn step_that_is_not_finite_is_noticed_where_nobody_waits_for_the_processor() {
+    if rerun_with_gpu() {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
     let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
     for reproducibility in BOTH {
-        let spec_of = on(Processor::PretendedGpu);
+        let spec_of = on(Processor::Gpu);
         let mut trainer = Trainer::new(spec_of(splits.train.shape(), reproducibility)).unwrap();
         let mut source = Spoiled {
-            inner: batches(&spec, &splits, &owned, 1),
+            inner: batches_in(Layout::Nchw, &spec, &splits, &owned, 1),
             batch: DATA_SHARDS,
         };
         let skipped = [0, 1, 2].map(|step| {
@@ -64,10 +74,13 @@ fn step_that_is_not_finite_is_noticed_where_nobody_waits_for_the_processor() {
 
 #[test]
 fn canary_and_handover_work_on_copies_where_the_host_has_no_part_in_memory() {
+    if rerun_with_gpu() {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let (_, splits) = data(folder.path());
     let shape = splits.train.shape();
-    let [mut here, mut on_gpu] = [Processor::Cpu, Processor::PretendedGpu]
+    let [mut here, mut on_gpu] = [Processor::Cpu, Processor::Gpu]
         .map(|processor| Trainer::new(on(processor)(shape, Reproducibility::Bitwise)).unwrap());
     assert_eq!(here.canary(9).unwrap(), on_gpu.canary(9).unwrap());
     let before = on_gpu.state_digest();

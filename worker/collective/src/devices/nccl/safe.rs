@@ -225,14 +225,14 @@ mod tests {
 
     #[test]
     fn library_that_lacks_a_function_is_refused_with_its_name() {
-        let library = convoy_fake_gpu::nccl_without_broadcast();
+        let library = convoy_gpu_stand_in::driver::nccl_without_broadcast();
         let error = refusal(library.as_os_str());
         assert!(error.contains("ncclBroadcast"), "{error}");
     }
 
     #[test]
     fn version_reads_as_nccl_writes_it() {
-        convoy_fake_gpu::install();
+        convoy_gpu_stand_in::driver::install();
         let nccl = Nccl::get().unwrap();
         assert_eq!(nccl.version().to_string(), "2.28.9");
     }

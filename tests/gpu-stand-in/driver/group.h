@@ -1,0 +1,155 @@
+// How the ranks of an NCCL group exchange data. They meet in a mapped file, so they may be
+// processes or threads. As with NCCL, nobody notices a dead peer: all wait until they abort.
+#pragma once
+
+#include <fcntl.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <atomic>
+#include <cstring>
+#include <string>
+
+#include "report.h"
+
+namespace stand_in {
+
+constexpr int MAX_RANKS = 16;
+// Larger buffers are exchanged in several rounds.
+constexpr size_t CHUNK_BYTES = 1 << 20;
+
+// The numbers of nccl.h, which has none for a broadcast.
+enum DataType { INT32 = 2, INT64 = 4, FLOAT32 = 7 };
+enum Operation { SUM = 0, MAX = 2, MIN = 3, BROADCAST = -1 };
+
+struct Collective {
+  size_t count;
+  DataType type;
+  Operation operation;
+  // 0 for a reduction.
+  int root;
+
+  size_t bytes() const { return count * (type == INT64 ? 8 : 4); }
+
+  bool matches(const Collective& other) const {
+    return count == other.count && type == other.type && operation == other.operation &&
+           root == other.root;
+  }
+};
+
+template <class Condition>
+void poll_until(Condition condition) {
+  while (!condition()) usleep(200);
+}
+
+// One rank's membership.
+class Group {
+ public:
+  // `device` is equal for the ranks that NCCL sees on one GPU.
+  Group(std::string path, int rank, int ranks, size_t device)
+      : path_(std::move(path)), rank_(rank), ranks_(ranks) {
+    const int file = open(path_.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    if (file < 0 || ftruncate(file, sizeof(Shared)) != 0) fatal_fault("cannot create " + path_);
+    void* memory = mmap(nullptr, sizeof(Shared), PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    if (memory == MAP_FAILED) fatal_fault("cannot map " + path_);
+    close(file);
+    shared_ = static_cast<Shared*>(memory);
+    shared_->members[rank].process = getpid();
+    shared_->members[rank].device = device;
+    if (++shared_->joined == ranks) unlink(path_.c_str());
+  }
+
+  Group(const Group&) = delete;
+
+  ~Group() {
+    unlink(path_.c_str());
+    munmap(shared_, sizeof(Shared));
+  }
+
+  int rank() const { return rank_; }
+  bool is_complete() const { return shared_->joined == ranks_; }
+  bool is_aborted() const { return is_aborted_; }
+  void abort() { is_aborted_ = true; }
+
+  // NCCL refuses that. Ranks that are threads of one test have no choice, and may.
+  bool shares_a_device() const {
+    const Member& own = shared_->members[rank_];
+    return std::any_of(shared_->members, shared_->members + ranks_, [&](const Member& other) {
+      return other.device == own.device && other.process != own.process;
+    });
+  }
+
+  // In place, on host memory. False if it was aborted.
+  bool run(const Collective& collective, char* buffer) {
+    Member* const members = shared_->members;
+    for (size_t offset = 0; offset < collective.bytes(); offset += CHUNK_BYTES) {
+      if (is_aborted_) return false;
+      char* const chunk = buffer + offset;
+      const size_t bytes = std::min(CHUNK_BYTES, collective.bytes() - offset);
+      members[rank_].collective = collective;
+      std::memcpy(members[rank_].chunk, chunk, bytes);
+      if (!barrier()) return false;
+      if (!collective.matches(members[0].collective)) {
+        fatal_fault("ranks are in different collectives");
+      }
+      std::memcpy(chunk, members[collective.root].chunk, bytes);
+      for (int rank = 1; rank < ranks_ && collective.operation != BROADCAST; ++rank) {
+        reduce(collective, chunk, members[rank].chunk, bytes);
+      }
+      // Nobody may write its next chunk while another still reads this one.
+      if (!barrier()) return false;
+    }
+    return true;
+  }
+
+ private:
+  struct Member {
+    pid_t process;
+    size_t device;
+    std::atomic<uint64_t> barriers;
+    Collective collective;
+    alignas(8) char chunk[CHUNK_BYTES];
+  };
+
+  // All zeros at first, as a new file is.
+  struct Shared {
+    std::atomic<int> joined;
+    Member members[MAX_RANKS];
+  };
+
+  // Integers are added as `Sum`, which is unsigned and so wraps around as on a GPU.
+  template <class T, class Sum>
+  static void reduce_as(Operation operation, char* into, const char* from, size_t bytes) {
+    T* const own = reinterpret_cast<T*>(into);
+    const T* const other = reinterpret_cast<const T*>(from);
+    for (size_t i = 0; i < bytes / sizeof(T); ++i) {
+      if (operation == SUM) own[i] = static_cast<Sum>(own[i]) + static_cast<Sum>(other[i]);
+      if (operation == MAX) own[i] = std::max(own[i], other[i]);
+      if (operation == MIN) own[i] = std::min(own[i], other[i]);
+    }
+  }
+
+  static void reduce(const Collective& collective, char* into, const char* from, size_t bytes) {
+    const Operation operation = collective.operation;
+    if (collective.type == INT32) reduce_as<int32_t, uint32_t>(operation, into, from, bytes);
+    if (collective.type == INT64) reduce_as<int64_t, uint64_t>(operation, into, from, bytes);
+    if (collective.type == FLOAT32) reduce_as<float, float>(operation, into, from, bytes);
+  }
+
+  bool barrier() {
+    const uint64_t own = ++shared_->members[rank_].barriers;
+    for (int rank = 0; rank < ranks_; ++rank) {
+      poll_until([&] { return shared_->members[rank].barriers >= own || is_aborted_; });
+    }
+    return !is_aborted_;
+  }
+
+  const std::string path_;
+  const int rank_;
+  const int ranks_;
+  Shared* shared_;
+  std::atomic<bool> is_aborted_{false};
+};
+
+}  // namespace stand_in

@@ -1,0 +1,194 @@
+// libnccl.so.2: what Convoy calls of NCCL, for communicators that don't block, in place.
+#include <chrono>
+#include <cstdio>
+
+#include "collective_faults.h"
+#include "devices.h"
+#include "group.h"
+#include "memory.h"
+#include "stream.h"
+
+using namespace stand_in;
+
+namespace {
+
+enum Result {
+  SUCCESS = 0,
+  CUDA_ERROR = 1,
+  SYSTEM_ERROR = 2,
+  INVALID_ARGUMENT = 4,
+  INVALID_USAGE = 5,
+  REMOTE_ERROR = 6,
+  IN_PROGRESS = 7,
+};
+
+constexpr int VERSION = 22809;
+constexpr unsigned CONFIG_MAGIC = 0xcafebeef;
+
+// The name of the group's file.
+struct UniqueId {
+  char name[128];
+};
+
+// The beginning of ncclConfig_t.
+struct Config {
+  size_t size;
+  unsigned magic, version;
+  int blocking;
+};
+
+struct Communicator {
+  Group group;
+  int64_t sequence = 0;
+  // The newest call is reported as in progress once.
+  bool is_pending = false;
+  std::atomic<int> unfinished{0};
+  std::atomic<bool> is_broken{false};
+  std::atomic<bool> hangs_in_abort{false};
+};
+
+CollectiveFaults& faults = *new CollectiveFaults;
+std::atomic<int> stuck_communicators{0};
+std::atomic<bool> are_aborts_released{false};
+thread_local const char* last_error = "";
+
+Result failure(Result result, const char* detail) {
+  last_error = detail;
+  return result;
+}
+
+// Processes that name different hosts may share a GPU, as the nodes of `convoy chaos` do.
+size_t device_identity() {
+  const char* host = std::getenv("NCCL_HOSTID");
+  const std::string uuid = device_uuid(visible_devices().at(current_context()));
+  return std::hash<std::string>()(uuid + (host != nullptr ? host : ""));
+}
+
+// On the stream's thread.
+void perform(Communicator* comm, const Collective& collective, void* buffer,
+             CollectiveFault fault) {
+  if (fault == CollectiveFault::BREAKS) comm->is_broken = true;
+  if (fault == CollectiveFault::HANGS_IN_ABORT) {
+    comm->hangs_in_abort = true;
+    ++stuck_communicators;
+  }
+  if (fault != CollectiveFault::NONE) poll_until([&] { return comm->group.is_aborted(); });
+  const bool only_sends =
+      collective.operation == BROADCAST && collective.root == comm->group.rank();
+  if (!comm->group.run(collective, on_host(buffer)) && !only_sends) {
+    // What an aborted collective leaves is undefined.
+    std::memset(on_host(buffer), POISON, collective.bytes());
+  }
+  end_flight(buffer);
+  --comm->unfinished;
+}
+
+Result begin(Communicator* comm, const Collective& collective, const void* from, void* buffer,
+             Stream* stream) {
+  if (from != buffer || stream == nullptr) {
+    return failure(INVALID_ARGUMENT, "the stand-in works in place, on a stream of its own");
+  }
+  const size_t bytes = collective.bytes();
+  if (bytes > 0 && !is_allocated(buffer, bytes)) {
+    fatal_fault("the buffer of a collective is not device memory");
+  }
+  const CollectiveFault fault = faults.take(buffer, comm->sequence++);
+  if (fault == CollectiveFault::REFUSED) return failure(SYSTEM_ERROR, "socket closed\n");
+  trace_collective(collective.operation == BROADCAST ? "broadcast" : "all_reduce", bytes);
+  begin_flight(buffer, bytes);
+  ++comm->unfinished;
+  comm->is_pending = true;
+  stream->enqueue([=] { perform(comm, collective, buffer, fault); });
+  return IN_PROGRESS;
+}
+
+Result state_of(Communicator* comm) {
+  if (comm->is_broken) return failure(REMOTE_ERROR, "socket closed\n");
+  if (!comm->group.is_complete()) return IN_PROGRESS;
+  if (comm->group.shares_a_device()) return failure(INVALID_USAGE, "Duplicate GPU detected");
+  const bool was_pending = comm->is_pending;
+  comm->is_pending = false;
+  return was_pending ? IN_PROGRESS : SUCCESS;
+}
+
+}  // namespace
+
+extern "C" {
+
+Result ncclGetVersion(int* version) {
+  *version = VERSION;
+  return SUCCESS;
+}
+
+const char* ncclGetErrorString(Result result) {
+  switch (result) {
+    case SUCCESS: return "no error";
+    case CUDA_ERROR: return "unhandled cuda error";
+    case SYSTEM_ERROR: return "unhandled system error";
+    case INVALID_ARGUMENT: return "invalid argument";
+    case INVALID_USAGE: return "invalid usage";
+    case REMOTE_ERROR: return "remote process exited";
+    case IN_PROGRESS: return "operation in progress";
+  }
+  return "unknown result code";
+}
+
+const char* ncclGetLastError(Communicator*) { return last_error; }
+
+Result ncclGetUniqueId(UniqueId* id) {
+  static std::atomic<int> count{0};
+  const long long now = std::chrono::system_clock::now().time_since_epoch().count();
+  *id = {};
+  std::snprintf(id->name, sizeof id->name, "nccl.%d.%lld.%d", getpid(), now, count++);
+  return SUCCESS;
+}
+
+Result ncclCommInitRankConfig(Communicator** comm, int ranks, UniqueId id, int rank,
+                              const Config* config) {
+  if (config->magic != CONFIG_MAGIC || config->blocking != 0) return INVALID_ARGUMENT;
+  if (ranks > MAX_RANKS || rank < 0 || rank >= ranks) return INVALID_ARGUMENT;
+  if (current_context() == NO_CONTEXT) return failure(CUDA_ERROR, "the thread has no context");
+  *comm = new Communicator{Group(shared_file(id.name), rank, ranks, device_identity())};
+  return IN_PROGRESS;
+}
+
+Result ncclCommGetAsyncError(Communicator* comm, Result* state) {
+  *state = state_of(comm);
+  return SUCCESS;
+}
+
+Result ncclCommAbort(Communicator* comm) {
+  poll_until([&] { return !comm->hangs_in_abort || are_aborts_released; });
+  comm->group.abort();
+  poll_until([&] { return comm->unfinished == 0; });
+  delete comm;
+  return SUCCESS;
+}
+
+Result ncclAllReduce(const void* from, void* to, size_t count, DataType type, Operation operation,
+                     Communicator* comm, Stream* stream) {
+  return begin(comm, {count, type, operation, 0}, from, to, stream);
+}
+
+Result ncclBroadcast(const void* from, void* to, size_t count, DataType type, int root,
+                     Communicator* comm, Stream* stream) {
+  return begin(comm, {count, type, BROADCAST, root}, from, to, stream);
+}
+
+// The rest is for src/driver.rs.
+
+void stand_in_plant_fault(const void* address, CollectiveFault fault) {
+  faults.plant(address, fault);
+}
+
+void stand_in_begin_flight(const void* address, size_t bytes) { begin_flight(address, bytes); }
+
+void* stand_in_host_address(const void* address, size_t bytes) {
+  return is_allocated(address, bytes) ? on_host(address) : nullptr;
+}
+
+int stand_in_stuck_communicators() { return stuck_communicators; }
+
+void stand_in_release_aborts() { are_aborts_released = true; }
+
+}  // extern "C"

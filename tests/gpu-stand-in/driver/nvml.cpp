@@ -1,0 +1,87 @@
+// libnvidia-ml.so.1: what the agent and `convoy doctor` call of NVML. Its sensors are constants.
+#include <cstdint>
+#include <cstdio>
+
+#include "devices.h"
+
+using namespace stand_in;
+
+namespace {
+
+enum Result { SUCCESS = 0, INVALID_ARGUMENT = 2, NOT_SUPPORTED = 3, GPU_IS_LOST = 15 };
+
+// The index plus one, as a handle is never null.
+using Handle = intptr_t;
+
+struct Memory {
+  unsigned version;
+  uint64_t total, reserved, free, used;
+};
+
+struct Utilization {
+  unsigned gpu_percent, memory_percent;
+};
+
+template <class T, class U>
+Result answer(T* out, U value) {
+  *out = value;
+  return SUCCESS;
+}
+
+Result answer_text(char* text, unsigned length, const std::string& value) {
+  std::snprintf(text, length, "%s", value.c_str());
+  return SUCCESS;
+}
+
+}  // namespace
+
+extern "C" {
+
+Result nvmlInit_v2() { return SUCCESS; }
+
+Result nvmlShutdown() { return SUCCESS; }
+
+Result nvmlSystemGetDriverVersion(char* text, unsigned length) {
+  return answer_text(text, length, "580.00");
+}
+
+Result nvmlSystemGetCudaDriverVersion_v2(int* version) { return answer(version, CUDA_VERSION); }
+
+Result nvmlDeviceGetCount_v2(unsigned* count) { return answer(count, installed_devices()); }
+
+Result nvmlDeviceGetHandleByIndex_v2(int index, Handle* device) {
+  if (index >= installed_devices()) return INVALID_ARGUMENT;
+  return is_lost(index) ? GPU_IS_LOST : answer(device, index + 1);
+}
+
+Result nvmlDeviceGetUUID(Handle device, char* text, unsigned length) {
+  return answer_text(text, length, device_uuid(device - 1));
+}
+
+Result nvmlDeviceGetName(Handle, char* text, unsigned length) {
+  return answer_text(text, length, DEVICE_NAME);
+}
+
+Result nvmlDeviceGetCudaComputeCapability(Handle, int* major, int* minor) {
+  *major = CAPABILITY_MAJOR;
+  return answer(minor, CAPABILITY_MINOR);
+}
+
+Result nvmlDeviceGetMemoryInfo_v2(Handle, Memory* memory) {
+  const uint64_t total = device_capacity_bytes();
+  const uint64_t used = total / 4;
+  return answer(memory, Memory{memory->version, total, 0, total - used, used});
+}
+
+Result nvmlDeviceGetUtilizationRates(Handle, Utilization* rates) {
+  return answer(rates, Utilization{75, 0});
+}
+
+// Many GPUs lack some sensor.
+Result nvmlDeviceGetTemperature(Handle, int /*sensor*/, unsigned* /*degrees*/) {
+  return NOT_SUPPORTED;
+}
+
+Result nvmlDeviceGetPowerUsage(Handle, unsigned* milliwatts) { return answer(milliwatts, 350500); }
+
+}  // extern "C"

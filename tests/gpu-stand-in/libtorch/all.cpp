@@ -1,0 +1,17 @@
+// A libtorch_cuda.so whose tensors are on CUDA devices and whose kernels are those of the CPU.
+// It is one translation unit, because reading libtorch's headers is most of its build.
+#include "hooks.h"
+#include "registration.h"
+
+namespace stand_in {
+namespace {
+
+const bool is_loaded = [] {
+  record_host_accesses();
+  register_hooks();
+  register_kernels();
+  return true;
+}();
+
+}  // namespace
+}  // namespace stand_in

@@ -1,0 +1,40 @@
+// Kernels run at once, but the host may rely on their results only after it has waited for them.
+// What a GPU would do later is therefore put off until the next synchronisation.
+#pragma once
+
+#include <atomic>
+#include <functional>
+#include <mutex>
+#include <utility>
+#include <vector>
+
+#include "../driver/report.h"
+
+namespace stand_in {
+
+class Timeline {
+ public:
+  uint64_t synchronisations() const { return synchronisations_; }
+
+  void defer(std::function<void()> task) {
+    std::lock_guard lock(mutex_);
+    deferred_.push_back(std::move(task));
+  }
+
+  void synchronise(const std::string& cause) {
+    trace_synchronisation(cause);
+    // Held while tasks run, so that no other thread returns from here before they are done.
+    std::lock_guard lock(mutex_);
+    for (const auto& task : std::exchange(deferred_, {})) task();
+    ++synchronisations_;
+  }
+
+ private:
+  std::mutex mutex_;
+  std::vector<std::function<void()>> deferred_;
+  std::atomic<uint64_t> synchronisations_{0};
+};
+
+inline Timeline& timeline = *new Timeline;
+
+}  // namespace stand_in

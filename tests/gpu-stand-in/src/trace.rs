@@ -1,0 +1,89 @@
+//! Counts what `driver/report.cpp` traced. A line is `KIND NAME COUNT BYTES`.
+
+use std::collections::BTreeMap;
+
+/// What the host asked of a GPU.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Operators and copies; views and allocations are none. A call is one launch or more.
+    pub calls: u64,
+    /// How often the host waited for the stream that computes. Waits for collectives are not seen.
+    pub synchronisations: u64,
+    /// The sizes of the tensors that calls read, plus those that they wrote. An operand that is
+    /// changed in place counts twice.
+    pub bytes_moved: u64,
+    /// All-reduces and broadcasts.
+    pub collectives: u64,
+    /// The sizes of their buffers.
+    pub collective_bytes: u64,
+    /// The calls by name, without overloads. Copies are `upload`, `download` and `copy_`.
+    pub by_operator: BTreeMap<String, u64>,
+}
+
+impl Counts {
+    pub(crate) fn from_lines<'a>(lines: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut counts = Self::default();
+        for line in lines {
+            counts.add(line);
+        }
+        counts
+    }
+
+    fn add(&mut self, line: &str) {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let [kind, name, count, bytes] = fields[..] else {
+            panic!("{line:?} is no line of a trace");
+        };
+        let [count, bytes] = [count, bytes].map(|text| text.parse::<u64>().expect("a number"));
+        match kind {
+            "call" => {
+                self.calls += count;
+                self.bytes_moved += bytes;
+                *self.by_operator.entry(name.to_owned()).or_default() += count;
+            }
+            "sync" => self.synchronisations += count,
+            "collective" => {
+                self.collectives += count;
+                self.collective_bytes += bytes;
+            }
+            _ => assert!(is_clock_read(line), "{line:?} is of an unknown kind"),
+        }
+    }
+}
+
+/// What lies between two groups of clock reads.
+pub(crate) fn steps(trace: &str) -> Vec<Counts> {
+    let lines: Vec<&str> = trace.lines().collect();
+    let mut parts = lines.split(|line| is_clock_read(line));
+    parts.next();
+    parts.next_back();
+    parts
+        .filter(|part| !part.is_empty())
+        .map(|part| Counts::from_lines(part.iter().copied()))
+        .collect()
+}
+
+fn is_clock_read(line: &str) -> bool {
+    line.starts_with("clock ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_lie_between_clock_reads() {
+        let trace = "call loading 1 9\nclock read 1 0\nclock read 1 0\n\
+                     call add 1 12\ncall _foreach_mul_ 3 8\ncollective all_reduce 1 64\n\
+                     sync stream 1 0\nclock read 1 0\ncall evaluating 1 9\n";
+        let expected = Counts {
+            calls: 4,
+            synchronisations: 1,
+            bytes_moved: 20,
+            collectives: 1,
+            collective_bytes: 64,
+            by_operator: [("add".to_owned(), 1), ("_foreach_mul_".to_owned(), 3)].into(),
+        };
+        assert_eq!(steps(trace), [expected]);
+    }
+}

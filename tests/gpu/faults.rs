@@ -1,0 +1,81 @@
+//! Jobs whose workers are killed, whose collectives fail, and whose GPUs are too small.
+
+use std::fs;
+
+use convoy_gpu_stand_in::{CollectiveFault, StandIn};
+use harness::{Bench, Run};
+use serde_json::Value;
+
+use crate::gpus::Gpus;
+use crate::training::{result, with_all_in_play};
+
+const WORKERS_KILLED: &str = include_str!("../scenarios/workers-killed.toml");
+
+#[test]
+fn workers_that_are_killed_cost_no_sample_and_no_bit() {
+    let Some(gpus) = Gpus::at_least(1) else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let scenario = folder.path().join("workers-killed.toml");
+    fs::write(&scenario, WORKERS_KILLED).unwrap();
+    let figures = folder.path().join("figures.json");
+    let mut command = gpus.convoy();
+    command
+        .arg("chaos")
+        .arg(scenario)
+        .args(["--short", "--gpus", "--plain", "--data-dir"])
+        .arg(folder.path().join("clusters"))
+        .arg("--json")
+        .arg(&figures);
+    let ended = Run::start(command, folder.path()).wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    let figures: Value = serde_json::from_slice(&fs::read(figures).unwrap()).unwrap();
+    assert_eq!(figures["passed"], true, "{:#}", figures["checks"]);
+}
+
+#[test]
+fn collective_that_hangs_or_breaks_costs_no_bit() {
+    let train = |gpus: &Gpus, workers| {
+        let bench = Bench::new();
+        let spec = bench.spec(2, |text| {
+            with_all_in_play(text).replace("[elastic]", "[elastic]\nstep_timeout_s = 2")
+        });
+        result(&gpus.train(&bench, &spec, workers))
+    };
+    let mut undisturbed = None;
+    for fault in [CollectiveFault::Hangs, CollectiveFault::Breaks] {
+        // Some steps into the first epoch.
+        let Some(gpus) = Gpus::stand_in(StandIn::new().fail_collective_once(12, fault)) else {
+            return;
+        };
+        let undisturbed = undisturbed.get_or_insert_with(|| train(&gpus, 1));
+        assert_eq!(train(&gpus, 2), *undisturbed, "{fault:?}");
+        assert!(gpus.collective_has_failed());
+    }
+}
+
+#[test]
+fn job_that_is_out_of_gpu_memory_names_a_cure_with_which_it_fits() {
+    let Some(gpus) = Gpus::stand_in(StandIn::new().memory_bytes(48 << 20)) else {
+        return;
+    };
+    let bench = Bench::new();
+    let data = bench.folder.path().join("data");
+    convoy_data::synthetic::write_idx_dataset(&data, 96, 8, 48, 4, 7).unwrap();
+    let spec = |shards: u32| {
+        bench.spec(1, |text| {
+            text.replace("global_batch = 24", "global_batch = 96")
+                .replace("data_shards = 2", &format!("data_shards = {shards}"))
+                .replace("max_workers = 2", "max_workers = 1")
+        })
+    };
+    let ended = gpus.start(&bench, &spec(1), 1).wait();
+    assert_eq!(ended.code, Some(1), "{}", ended.text);
+    let summary = bench.summary();
+    let reason = summary["reason"].as_str().unwrap();
+    for words in ["out of memory on its GPU", "training.data_shards"] {
+        assert!(reason.contains(words), "{}", ended.text);
+    }
+    assert!(gpus.train(&bench, &spec(12), 1)["test_accuracy"].is_number());
+}
