@@ -29,13 +29,13 @@ void append_fault(const char* line) {
   append(STDERR_FILENO, line);
 }
 
-struct sigaction previous_action;
+struct sigaction previous_actions[NSIG];
 
 // The CPU reports no address for one that is not canonical, so the cause can't be told for sure.
-void on_segmentation_fault(int signal) {
-  append_fault("GPU stand-in: segmentation fault, as when the host touches device memory\n");
+void on_memory_fault(int signal) {
+  append_fault("GPU stand-in: memory fault, as when the host touches device memory\n");
   // The instruction runs again, and faults again.
-  sigaction(signal, &previous_action, nullptr);
+  sigaction(signal, &previous_actions[signal], nullptr);
 }
 
 void trace(const char* kind, const std::string& name, size_t count, size_t bytes) {
@@ -59,9 +59,10 @@ void fatal_fault(const std::string& what) {
 
 void record_host_accesses() {
   struct sigaction action = {};
-  action.sa_handler = on_segmentation_fault;
+  action.sa_handler = on_memory_fault;
   action.sa_flags = SA_ONSTACK;
-  sigaction(SIGSEGV, &action, &previous_action);
+  // x86 raises SIGBUS instead where the compiler has put the address into rbp.
+  for (int signal : {SIGSEGV, SIGBUS}) sigaction(signal, &action, &previous_actions[signal]);
 }
 
 void trace_call(const std::string& name, size_t calls, size_t bytes_moved) {

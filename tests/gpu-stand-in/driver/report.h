@@ -12,7 +12,7 @@ void record_fault(const std::string& what);
 // For what a GPU would get wrong silently.
 [[noreturn]] void fatal_fault(const std::string& what);
 
-// From now on a segmentation fault is recorded before it ends the process.
+// From now on a memory fault is recorded before it ends the process.
 void record_host_accesses();
 
 void trace_call(const std::string& name, size_t calls, size_t bytes_moved);

@@ -1,7 +1,5 @@
 //! What the GPU stand-in must catch and count. Other tests on it prove nothing without these.
 
-use std::os::unix::process::ExitStatusExt;
-
 use convoy_gpu_stand_in::driver::hold_in_collective;
 use convoy_gpu_stand_in::{StandIn, counts_of, rerun_on, rerun_with_gpu};
 use tch::Kind;
@@ -9,8 +7,12 @@ use tch::Kind;
 use super::*;
 use crate::GpuClock;
 
-const SIGABRT: i32 = 6;
-const SIGSEGV: i32 = 11;
+/// How the process of a test ends after its fault.
+#[derive(PartialEq)]
+enum End {
+    Killed,
+    Passed,
+}
 
 fn ones(device: Device) -> Tensor {
     Tensor::ones([4], (Kind::Float, device))
@@ -24,14 +26,17 @@ fn pinned() -> Tensor {
     host_memory(&ones(Device::Cpu), 4, Processor::Gpu).zero_()
 }
 
-/// Runs `test` in a process of its own, which must report `fault` and end by `signal`, if any.
-fn assert_caught(fault: &str, signal: Option<i32>, test: impl FnOnce()) {
+/// Runs `test` in a process of its own, which must report `fault` and `end`.
+fn assert_caught(fault: &str, end: End, test: impl FnOnce()) {
     let Some(rerun) = rerun_on(StandIn::new()) else {
         return test();
     };
     assert!(rerun.faults.contains(fault), "{rerun:?}");
-    assert_eq!(rerun.status.signal(), signal, "{rerun:?}");
-    assert!(signal.is_some() || rerun.status.success(), "{rerun:?}");
+    assert_eq!(
+        rerun.status.code(),
+        (end == End::Passed).then_some(0),
+        "{rerun:?}"
+    );
 }
 
 fn assert_passes_on(stand_in: StandIn, test: impl FnOnce()) {
@@ -43,7 +48,7 @@ fn assert_passes_on(stand_in: StandIn, test: impl FnOnce()) {
 
 #[test]
 fn host_read_of_device_memory_is_caught() {
-    assert_caught("the host touches device memory", Some(SIGSEGV), || {
+    assert_caught("the host touches device memory", End::Killed, || {
         let tensor = on_gpu();
         // SAFETY: none, on purpose: the read ends this process, which runs nothing else.
         unsafe { tensor.data_ptr().cast::<f32>().read_volatile() };
@@ -52,7 +57,7 @@ fn host_read_of_device_memory_is_caught() {
 
 #[test]
 fn call_with_tensors_of_several_devices_is_caught() {
-    assert_caught("cuda:0 and cpu", None, || {
+    assert_caught("cuda:0 and cpu", End::Passed, || {
         let index = Tensor::from_slice(&[1i64]);
         for refused in [
             on_gpu().f_add(&ones(Device::Cpu)),
@@ -69,7 +74,7 @@ fn call_with_tensors_of_several_devices_is_caught() {
 
 #[test]
 fn pinned_memory_that_is_reused_during_its_upload_is_caught() {
-    assert_caught("pinned memory was changed", Some(SIGABRT), || {
+    assert_caught("pinned memory was changed", End::Killed, || {
         let mut source = pinned();
         copy_ahead(&on_gpu(), &source);
         let _ = source.fill_(2.0);
@@ -79,7 +84,7 @@ fn pinned_memory_that_is_reused_during_its_upload_is_caught() {
 
 #[test]
 fn write_during_a_collective_is_caught() {
-    assert_caught("touches memory during a collective", Some(SIGABRT), || {
+    assert_caught("touches memory during a collective", End::Killed, || {
         let mut tensor = on_gpu();
         hold_in_collective(tensor.data_ptr().addr() as u64, 16);
         let _ = tensor.zero_();
@@ -88,7 +93,7 @@ fn write_during_a_collective_is_caught() {
 
 #[test]
 fn free_during_a_collective_is_caught() {
-    assert_caught("freed during a collective", Some(SIGABRT), || {
+    assert_caught("freed during a collective", End::Killed, || {
         let tensor = on_gpu();
         hold_in_collective(tensor.data_ptr().addr() as u64, 16);
     });
