@@ -77,4 +77,7 @@ void trace_collective(const std::string& name, size_t bytes) {
 
 void trace_clock_read() { trace("clock", "read", 1, 0); }
 
+// For python/gpu_stand_in.py.
+extern "C" void stand_in_end_step() { trace_clock_read(); }
+
 }  // namespace stand_in

@@ -4,6 +4,7 @@
 //! are on CUDA devices and whose kernels are the CPU's. docs/gpus.md says what they catch.
 //!
 //! - A test of programs gives them the environment of a [`StandIn`].
+//! - A script of PyTorch imports `python/gpu_stand_in.py`.
 //! - A unit test with CUDA tensors begins with [`rerun_with_gpu`].
 //! - A unit test that needs only the driver and NCCL uses [`driver`]. Its ranks are threads.
 
@@ -13,8 +14,8 @@ mod trace;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use tempfile::TempDir;
 
@@ -23,6 +24,8 @@ pub use trace::Counts;
 
 /// Begins the names of the variables that `driver/settings.h` reads.
 const SETTING_PREFIX: &str = "GPU_STAND_IN_";
+
+const CUDA_PART: &str = "libtorch/torch/lib/libtorch_cuda.so";
 
 /// How a collective goes wrong. The numbers are those of `driver/collective_faults.h`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,6 +140,22 @@ impl StandIn {
         let mut environment = self.driver_environment();
         environment.insert("LD_LIBRARY_PATH".to_owned(), libraries);
         environment.insert("CONVOY_LIBTORCH".to_owned(), torch.into());
+        environment
+    }
+
+    /// The variables with which Python can import `gpu_stand_in`, and what it found before.
+    #[must_use]
+    pub fn python_environment(&self) -> BTreeMap<String, OsString> {
+        let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
+        let others = env::var_os("PYTHONPATH");
+        let folders = [own]
+            .into_iter()
+            .chain(others.iter().flat_map(env::split_paths));
+        let path = env::join_paths(folders).expect("no folder's name has a colon");
+        let mut environment = self.driver_environment();
+        environment.insert("PYTHONPATH".to_owned(), path);
+        environment.insert("PYTHONDONTWRITEBYTECODE".to_owned(), "1".into());
+        environment.insert(format!("{SETTING_PREFIX}LIBRARY"), built(CUDA_PART).into());
         environment
     }
 

@@ -6,7 +6,7 @@
 use std::process::{self, Command, ExitStatus};
 use std::{env, fs, path::Path, thread};
 
-use crate::{Counts, SETTING_PREFIX, StandIn, built, driver};
+use crate::{CUDA_PART, Counts, SETTING_PREFIX, StandIn, built, driver};
 
 /// How a test ended in its own process.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub fn rerun_with_gpu() -> bool {
 #[must_use]
 pub fn rerun_on(stand_in: StandIn) -> Option<Rerun> {
     if folder().is_some() {
-        driver::load(&built("libtorch/torch/lib/libtorch_cuda.so"));
+        driver::load(&built(CUDA_PART));
         return None;
     }
     let thread = thread::current();

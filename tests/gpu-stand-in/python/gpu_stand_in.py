@@ -1,0 +1,30 @@
+"""Gives PyTorch the stand-in's GPUs, so that its steps are counted as Convoy's are.
+
+Import it before torch, in a process with the variables of `StandIn::python_environment`.
+"""
+
+import ctypes
+import importlib
+import importlib.util
+import os
+from pathlib import Path
+
+
+def _load() -> ctypes.CDLL:
+    package = importlib.util.find_spec("torch")
+    if package is None or package.origin is None:
+        raise ImportError("the GPU stand-in needs torch 2.11.0 for CUDA")
+    # PyTorch links to the real library, so that comes first, and the stand-in replaces its kernels.
+    ctypes.CDLL(str(Path(package.origin).parent / "lib/libtorch_cuda.so"))
+    stand_in = ctypes.CDLL(os.environ["GPU_STAND_IN_LIBRARY"])
+    # It would ask CUDA's runtime for devices, which the stand-in does not replace.
+    vars(importlib.import_module("torch.cuda"))["_lazy_init"] = lambda: None
+    return stand_in
+
+
+_STAND_IN = _load()
+
+
+def end_step() -> None:
+    """Ends a step for `StandIn::steps`, which leaves out all before the first call."""
+    _STAND_IN.stand_in_end_step()
