@@ -18,7 +18,9 @@ fn workers_that_are_killed_cost_no_sample_and_no_bit() {
     };
     let folder = tempfile::tempdir().unwrap();
     let scenario = folder.path().join("workers-killed.toml");
-    fs::write(&scenario, WORKERS_KILLED).unwrap();
+    // The stand-in is slower than a CPU, and the first kill comes after one epoch.
+    let shorter = WORKERS_KILLED.replace("[short]\nepochs = 6", "[short]\nepochs = 3");
+    fs::write(&scenario, shorter).unwrap();
     let figures = folder.path().join("figures.json");
     let mut command = gpus.convoy();
     command
@@ -57,15 +59,15 @@ fn collective_that_hangs_or_breaks_costs_no_bit() {
 
 #[test]
 fn job_that_is_out_of_gpu_memory_names_a_cure_with_which_it_fits() {
-    let Some(gpus) = Gpus::stand_in(StandIn::new().memory_bytes(48 << 20)) else {
+    let Some(gpus) = Gpus::stand_in(StandIn::new().memory_bytes(32 << 20)) else {
         return;
     };
     let bench = Bench::new();
     let data = bench.folder.path().join("data");
-    convoy_data::synthetic::write_idx_dataset(&data, 96, 8, 48, 4, 7).unwrap();
+    convoy_data::synthetic::write_idx_dataset(&data, 512, 8, 16, 4, 7).unwrap();
     let spec = |shards: u32| {
         bench.spec(1, |text| {
-            text.replace("global_batch = 24", "global_batch = 96")
+            text.replace("global_batch = 24", "global_batch = 512")
                 .replace("data_shards = 2", &format!("data_shards = {shards}"))
                 .replace("max_workers = 2", "max_workers = 1")
         })
@@ -77,5 +79,5 @@ fn job_that_is_out_of_gpu_memory_names_a_cure_with_which_it_fits() {
     for words in ["out of memory on its GPU", "training.data_shards"] {
         assert!(reason.contains(words), "{}", ended.text);
     }
-    assert!(gpus.train(&bench, &spec(12), 1)["test_accuracy"].is_number());
+    assert!(gpus.train(&bench, &spec(16), 1)["test_accuracy"].is_number());
 }

@@ -31,10 +31,15 @@ impl Gpus {
         Some(Self { stand_in })
     }
 
+    /// `count` GPUs, or all that the machine has if it has real ones and fewer; and their number.
+    pub(crate) fn up_to(count: u32) -> (Self, u32) {
+        let count = real_gpus().map_or(count, |real| real.min(count));
+        (Self::at_least(count).unwrap(), count)
+    }
+
     /// For a test that injects faults or counts calls. None, and it is skipped, on real GPUs.
     pub(crate) fn stand_in(stand_in: StandIn) -> Option<Self> {
-        if real_gpus().is_some() {
-            say_skipped("needs the stand-in, to inject faults or count calls");
+        if lacks_stand_in() {
             return None;
         }
         let stand_in = Some(stand_in);
@@ -94,6 +99,15 @@ impl Drop for Gpus {
             assert!(faults.is_empty(), "{faults}");
         }
     }
+}
+
+/// True, and the test is skipped, on real GPUs.
+pub(crate) fn lacks_stand_in() -> bool {
+    let is_real = real_gpus().is_some();
+    if is_real {
+        say_skipped("needs the stand-in, to inject faults or count calls");
+    }
+    is_real
 }
 
 fn real_gpus() -> Option<u32> {

@@ -3,5 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod faults;
+mod gallery;
 mod gpus;
+mod options;
+mod pytorch;
 mod training;

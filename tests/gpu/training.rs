@@ -67,42 +67,28 @@ fn gpu_learns_what_a_cpu_learns_in_every_precision() {
 }
 
 #[test]
-fn job_ends_with_the_same_weights_each_time() {
-    let Some(gpus) = Gpus::at_least(1) else {
-        return;
-    };
-    for mode in &MODES[..2] {
-        let [first, second] = [(), ()].map(|()| {
-            let bench = Bench::new();
-            result(&gpus.train(&bench, &spec_in_mode(&bench, 1, mode), 1))
-        });
-        assert_eq!(first, second, "{mode}");
-    }
+fn bf16_ends_with_the_same_bits_on_one_and_two_gpus() {
+    assert_same_bits(2, |bench| spec_in_mode(bench, 1, "precision = \"bf16\""));
 }
 
-#[test]
-fn images_are_changed_and_mixed_on_the_gpu() {
-    let Some(gpus) = Gpus::at_least(1) else {
-        return;
-    };
-    let bench = Bench::new();
-    let summary = gpus.train(&bench, &bench.spec(1, with_all_in_play), 1);
-    assert_eq!(summary["skipped_steps"]["count"], 0);
-}
-
-/// Trains with one worker, and with each number up to `max_workers`.
-fn assert_same_bits(max_workers: u32, spec: impl Fn(&Bench) -> PathBuf) {
-    let Some(gpus) = Gpus::at_least(max_workers) else {
-        return;
-    };
+/// Trains with each number of workers up to `max_workers`; on a machine with one GPU, twice there.
+pub(crate) fn assert_same_bits(max_workers: u32, spec: impl Fn(&Bench) -> PathBuf) {
+    let (gpus, count) = Gpus::up_to(max_workers);
     let train = |workers| {
         let bench = Bench::new();
-        let summary = gpus.train(&bench, &spec(&bench), workers);
+        let spec = spec(&bench);
+        let summary = gpus.train(&bench, &spec, workers);
         assert_eq!(summary["workers"], workers);
+        // In f16 the loss scale is found by skipping steps.
+        let is_scaled = std::fs::read_to_string(&spec).unwrap().contains("\"f16\"");
+        assert!(
+            is_scaled || summary["skipped_steps"]["count"] == 0,
+            "{summary:#}"
+        );
         result(&summary)
     };
     let alone = train(1);
-    for workers in 2..=max_workers {
+    for workers in count.min(2)..=count {
         assert_eq!(train(workers), alone, "{workers} workers");
     }
 }

@@ -15,6 +15,8 @@ use crate::workspace::{PROGRAMS, Workspace};
 /// Of the tests in `tests/gpu`, there.
 const TESTS: &str = "gpu-tests";
 const SCRIPT: &str = "deploy/gpu/run";
+/// The tests export and train its examples.
+const GALLERY: &str = "deploy/examples/tasks";
 const NAME: &str = "convoy-gpu";
 /// Machines with a GPU are often fed through a thin line.
 const MAX_BYTES: u64 = 50 << 20;
@@ -76,6 +78,12 @@ fn pack(workspace: &Workspace, built: &Path, tests: &Path, archive: &Path) -> Re
     }
     fs::copy(workspace.root.join(SCRIPT), folder.join("run"))
         .with_context(|| format!("cannot copy {SCRIPT}"))?;
+    let mut copy = Command::new("sh");
+    // Only the sources: whoever ran an example has its data and checkpoints beside them.
+    copy.args(["-c", "cp --parents *.py */*.py */*.toml */*.md \"$0\""])
+        .arg(staging.subfolder(&format!("{NAME}/tasks"))?)
+        .current_dir(workspace.root.join(GALLERY));
+    commands::capture(&mut copy, "copying the examples")?;
     let packed = staging.folder().join("packed");
     let mut tar = Command::new("tar");
     tar.arg("-czf")
@@ -98,5 +106,28 @@ mod tests {
 {"reason":"build-finished","success":true}"#;
         assert_eq!(executable_of_tests(messages), Some("/t/deps/gpu-1f".into()));
         assert_eq!(executable_of_tests("no JSON"), None);
+    }
+
+    #[test]
+    fn bundle_has_programs_tests_and_the_examples_that_those_train() {
+        let folder = tempfile::tempdir().unwrap();
+        let any_program = Path::new("/bin/true");
+        for program in PROGRAMS {
+            fs::copy(any_program, folder.path().join(program)).unwrap();
+        }
+        let workspace = Workspace::at(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+        let archive = folder.path().join("bundle.tar.gz");
+        pack(&workspace, folder.path(), any_program, &archive).unwrap();
+        let listed = commands::capture(Command::new("tar").arg("-tf").arg(archive), "tar").unwrap();
+        for file in [
+            "run",
+            "bin/convoy",
+            "bin/gpu-tests",
+            "tasks/make_data.py",
+            "tasks/detection/job.toml",
+        ] {
+            let path = format!("{NAME}/{file}");
+            assert!(listed.lines().any(|line| line == path), "{listed}");
+        }
     }
 }

@@ -72,7 +72,7 @@ const USUAL: [Suite; 3] = [
     },
     Suite {
         name: "process tests",
-        what: "clusters of real processes, two at a time",
+        what: "clusters of real processes, also on a stand-in for GPUs, two at a time",
         profile: "ci",
         programs: &["--test", "processes", "--test", "gpu"],
         // Each alone keeps one core busy: it waits for processes to start, and for silence to be noticed.

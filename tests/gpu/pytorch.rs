@@ -1,0 +1,47 @@
+//! PyTorch on the stand-in, which lets its steps be compared with Convoy's.
+
+use std::env;
+use std::process::Command;
+
+use convoy_gpu_stand_in::StandIn;
+use harness::say_skipped;
+
+const SCRIPT: &str = "\
+import gpu_stand_in, torch
+layer = torch.nn.Linear(4, 2).cuda()
+optimizer = torch.optim.SGD(layer.parameters(), lr=0.1, foreach=True)
+samples = torch.ones(3, 4, device='cuda')
+for _ in range(3):
+    optimizer.zero_grad()
+    loss = layer(samples).sum()
+    loss.backward()
+    optimizer.step()
+    loss.item()
+    gpu_stand_in.end_step()
+";
+
+#[test]
+#[ignore = "imports PyTorch"]
+fn long_steps_of_pytorch_are_counted() {
+    let Some(python) = env::var_os("CONVOY_PYTHON") else {
+        return say_skipped("set CONVOY_PYTHON=python3 where that has torch 2.11.0 for CUDA");
+    };
+    if crate::gpus::lacks_stand_in() {
+        return;
+    }
+    let stand_in = StandIn::new().traced();
+    let mut command = Command::new(python);
+    command
+        .args(["-c", SCRIPT])
+        .envs(stand_in.python_environment());
+    let ended = command.output().unwrap();
+    assert!(ended.status.success(), "{ended:?}");
+    let steps = stand_in.steps();
+    assert_eq!(steps.len(), 2);
+    for step in steps {
+        assert_eq!(step.synchronisations, 1, "{step:?}");
+        for operator in ["addmm", "mm", "_foreach_add_"] {
+            assert_eq!(step.by_operator[operator], 1, "{step:?}");
+        }
+    }
+}
