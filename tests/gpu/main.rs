@@ -7,4 +7,5 @@ mod gallery;
 mod gpus;
 mod options;
 mod pytorch;
+mod step;
 mod training;

@@ -11,6 +11,10 @@ use convoy_training::TrainingError;
 
 use super::load::Loaded;
 
+/// As [`NUMERICS_VERSION`] for GPUs alone. It also covers what they reduce, of which NCCL checks
+/// nothing: workers that differ in it must never form a group.
+const GPU_STEP_VERSION: u8 = 2;
+
 /// What decides about the last bits of a worker's results.
 #[derive(Clone, Debug)]
 pub(crate) struct NumericsClass {
@@ -32,6 +36,9 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
         .iter_mut()
         .zip((NUMERICS_VERSION - 1).to_le_bytes())
         .for_each(|(byte, version)| *byte ^= version);
+    if loaded.trainer.processor().is_gpu() {
+        canary.0[15] ^= GPU_STEP_VERSION - 1;
+    }
     if let DataFiles::Images(_) = loaded.spec.data.files {
         // Pixels that differ make weights that differ.
         let pixels = convoy_data::decoding_digest();
@@ -50,7 +57,8 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
             training.threads_per_worker
         ),
         Processor::Gpu => {
-            describe_gpu().unwrap_or_else(|error| format!("a GPU without NCCL: {error}"))
+            let gpu = describe_gpu().unwrap_or_else(|error| format!("a GPU without NCCL: {error}"));
+            format!("{gpu}, GPU step {GPU_STEP_VERSION}")
         }
     };
     let declared = format!(

@@ -101,7 +101,8 @@ pub(crate) fn load(
         spec.data_shards(),
     )?;
     let course = course(&spec, plan.steps());
-    let trainer = trainer(&spec, &splits, course, processor)?;
+    let mut trainer = trainer(&spec, &splits, course, processor)?;
+    trainer.cache_features(usize::try_from(plan.largest_shard()).unwrap_or(usize::MAX))?;
     let whole_epoch = Accounting {
         samples,
         hash_sum: dataset_hash_sum(samples),

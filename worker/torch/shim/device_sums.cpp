@@ -1,9 +1,12 @@
-// Gradients as sums of integers where a GPU has them: the numbers of fixed_point.cpp, made of libtorch's own operations, a few for each bucket.
+// Sums of gradients on a GPU: as floats, or as the integers of fixed_point.cpp. A hook keeps each
+// gradient where backward made it, and a few calls of libtorch then add many of them at once.
 #include <ATen/ATen.h>
 #include <ATen/core/grad_mode.h>
-#include <ATen/ops/_foreach_mul.h>
-#include <ATen/ops/_foreach_norm.h>
+#include <torch/csrc/autograd/function.h>
+#include <torch/csrc/autograd/function_hook.h>
+#include <torch/csrc/autograd/variable.h>
 
+#include <algorithm>
 #include <cmath>
 #include <limits>
 #include <memory>
@@ -11,77 +14,197 @@
 #include <vector>
 
 #include "guarded.h"
+#include "layout.h"
 #include "shim.h"
 
 struct convoy_device_sums {
-  struct Bucket {
-    // One for each parameter, in ascending order, all within `flat`.
-    std::vector<at::Tensor> gradients;
-    std::vector<at::Scalar> scales, inverses;
-    at::Tensor flat, sums, magnitudes;
+  using Tensors = std::vector<at::Tensor>;
+
+  struct Parameter {
+    // Its part of the gradients' memory, with its own sizes and strides.
+    at::Tensor place;
+    // The same in one dimension, its bits as integers, and its part of the integer sums.
+    at::Tensor floats, scratch, sum;
+    // A tensor holds its accumulator weakly: without this owner the hook would vanish.
+    std::shared_ptr<torch::autograd::Node> accumulator;
+    // Of the latest backward pass, until it is added.
+    at::Tensor gradient;
+    int exponent = 0;
+    // Nothing was added yet: what the memory holds is older.
+    bool fresh = true;
   };
 
-  std::vector<Bucket> buckets;
-  float limit = 0.0f;
+  struct Keep final : torch::autograd::FunctionPreHook {
+    explicit Keep(Parameter& parameter) : parameter(parameter) {}
+
+    torch::autograd::variable_list operator()(const torch::autograd::variable_list& gradients) override {
+      if (!gradients.empty()) parameter.gradient = gradients[0];
+      // Nothing is left to accumulate.
+      return torch::autograd::variable_list(1);
+    }
+
+    Parameter& parameter;
+  };
+
+  // Never resized after the hooks are added: they point into it.
+  std::vector<Parameter> parameters;
+  // The flat memory of the gradients, and that of the integer sums if there are any.
+  at::Tensor floats, integers;
+  // One for each parameter of each addition that was measured.
+  Tensors magnitudes;
+  at::Tensor zero;
+
+  ~convoy_device_sums() {
+    for (const auto& parameter : parameters) {
+      if (parameter.accumulator == nullptr) continue;
+      auto& hooks = parameter.accumulator->pre_hooks();
+      const auto is_ours = [&](const auto& hook) {
+        const auto* keep = dynamic_cast<const Keep*>(hook.get());
+        return keep != nullptr && &keep->parameter == &parameter;
+      };
+      hooks.erase(std::remove_if(hooks.begin(), hooks.end(), is_ours), hooks.end());
+    }
+  }
+
+  void attach(Parameter& parameter, const at::Tensor& tensor, const at::Tensor& place) {
+    TORCH_CHECK(place.is_alias_of(floats) && place.is_non_overlapping_and_dense() && place.sizes() == tensor.sizes(),
+                "the gradient of a parameter of ", tensor.sizes(), " in ", place.sizes());
+    parameter.place = place;
+    parameter.floats = floats.narrow(0, place.storage_offset(), place.numel());
+    if (integers.defined()) {
+      parameter.scratch = parameter.floats.view(at::kInt);
+      parameter.sum = integers.narrow(0, place.storage_offset(), place.numel());
+    }
+    parameter.accumulator = torch::autograd::impl::grad_accumulator(tensor);
+    TORCH_CHECK(parameter.accumulator != nullptr, "a parameter of ", tensor.sizes(), " takes no gradient");
+    parameter.accumulator->add_pre_hook(std::make_unique<Keep>(parameter));
+  }
+
+  // The part of flat memory that holds the parameters first .. end, and the zeros between them.
+  at::Tensor span(const at::Tensor& memory, size_t first, size_t end) const {
+    int64_t from = memory.numel(), to = 0;
+    for (size_t index = first; index < end; ++index) {
+      const at::Tensor& own = parameters[index].floats;
+      from = std::min(from, own.storage_offset());
+      to = std::max(to, own.storage_offset() + own.numel());
+    }
+    return memory.narrow(0, from, to - from);
+  }
+
+  // The kept gradient in one dimension, in the order of its place: lists whose strides differ are
+  // computed tensor by tensor. Undefined if there is none.
+  static at::Tensor take(Parameter& parameter) {
+    at::Tensor gradient = std::exchange(parameter.gradient, {});
+    const at::Tensor& place = parameter.place;
+    if (!gradient.defined() || place.numel() == 0) return {};
+    if (gradient.layout() != at::kStrided) gradient = gradient.to_dense();
+    if (!convoy::lie_alike(gradient, place)) gradient = at::empty_like(place).copy_(gradient);
+    return gradient.as_strided({place.numel()}, {1});
+  }
+
+  // `tensors` belong to the parameters `owners`; the others of first .. end have the magnitude 0.
+  void measure(const Tensors& tensors, const std::vector<size_t>& owners, size_t first, size_t end) {
+    const size_t offset = magnitudes.size();
+    magnitudes.resize(offset + end - first, zero);
+    if (tensors.empty()) return;
+    const Tensors norms = at::_foreach_norm(tensors, std::numeric_limits<double>::infinity());
+    for (size_t index = 0; index < owners.size(); ++index) magnitudes[offset + owners[index] - first] = norms[index];
+  }
+
+  void add(size_t first, size_t end) {
+    const bool fresh = parameters[first].fresh;
+    Tensors gradients, targets, missing;
+    std::vector<size_t> owners;
+    std::vector<at::Scalar> scales;
+    for (size_t index = first; index < end; ++index) {
+      Parameter& parameter = parameters[index];
+      TORCH_CHECK(std::exchange(parameter.fresh, false) == fresh, "parameter ", index, " was left out of an addition");
+      const at::Tensor& target = !integers.defined() ? parameter.floats : fresh ? parameter.sum : parameter.scratch;
+      if (at::Tensor gradient = take(parameter); gradient.defined()) {
+        gradients.push_back(std::move(gradient));
+        targets.push_back(target);
+        owners.push_back(index);
+        scales.emplace_back(std::ldexp(1.0, parameter.exponent));
+      } else if (fresh || integers.defined()) {
+        missing.push_back(target);
+      }
+    }
+    if (!missing.empty()) at::_foreach_zero_(missing);
+    if (integers.defined()) measure(gradients, owners, first, end);
+    if (gradients.empty()) return;
+    if (!integers.defined()) return fresh ? at::_foreach_copy_(targets, gradients) : at::_foreach_add_(targets, gradients);
+    // Not in place: backward may still use a gradient. Nothing is clamped, since the caller discards
+    // sums whose magnitudes are beyond the limit.
+    gradients = at::_foreach_mul(gradients, scales);
+    at::_foreach_round_(gradients);
+    // Unlike other operations on lists, this one converts between types in one launch.
+    at::_foreach_copy_(targets, gradients);
+    if (!fresh) span(integers, first, end).add_(span(floats, first, end).view(at::kInt));
+  }
+
+  void measure_floats(size_t first, size_t end) {
+    Tensors sums;
+    std::vector<size_t> owners;
+    for (size_t index = first; index < end; ++index) {
+      if (parameters[index].floats.numel() == 0) continue;
+      sums.push_back(parameters[index].floats);
+      owners.push_back(index);
+    }
+    measure(sums, owners, first, end);
+  }
 };
 
 extern "C" {
 
-char* convoy_device_sums_new(convoy_device_sums** out) {
-  return convoy::guarded([&] { *out = new convoy_device_sums(); });
+char* convoy_device_sums_new(at::Tensor* const* parameters, at::Tensor* const* places, size_t count, at::Tensor* floats,
+                             at::Tensor* integers, convoy_device_sums** out) {
+  return convoy::guarded([&] {
+    auto sums = std::make_unique<convoy_device_sums>();
+    sums->floats = *floats;
+    if (integers != nullptr) sums->integers = *integers;
+    sums->zero = at::zeros({}, floats->options());
+    sums->parameters.resize(count);
+    for (size_t index = 0; index < count; ++index) sums->attach(sums->parameters[index], *parameters[index], *places[index]);
+    *out = sums.release();
+  });
 }
 
 void convoy_device_sums_free(convoy_device_sums* sums) { delete sums; }
 
-char* convoy_device_sums_add_bucket(convoy_device_sums* sums, at::Tensor* const* gradients, size_t count, at::Tensor* flat,
-                                    at::Tensor* into, at::Tensor* magnitudes) {
-  return convoy::guarded([&] {
-    convoy_device_sums::Bucket bucket;
-    for (size_t index = 0; index < count; ++index) bucket.gradients.push_back(*gradients[index]);
-    bucket.scales.resize(count, at::Scalar(1.0));
-    bucket.inverses.resize(count, at::Scalar(1.0));
-    bucket.flat = *flat;
-    bucket.sums = *into;
-    bucket.magnitudes = *magnitudes;
-    sums->buckets.push_back(std::move(bucket));
-  });
-}
-
-void convoy_device_sums_begin(convoy_device_sums* sums, const int32_t* exponents, float limit) {
-  sums->limit = limit;
-  // Buckets hold the last parameters first.
-  for (auto& bucket : sums->buckets) {
-    const int32_t* const own = exponents + bucket.magnitudes.storage_offset();
-    for (size_t index = 0; index < bucket.scales.size(); ++index) {
-      bucket.scales[index] = std::ldexp(1.0, own[index]);
-      bucket.inverses[index] = std::ldexp(1.0, -own[index]);
-    }
+void convoy_device_sums_begin(convoy_device_sums* sums, const int32_t* exponents) {
+  sums->magnitudes.clear();
+  for (auto& parameter : sums->parameters) {
+    if (exponents != nullptr) parameter.exponent = *exponents++;
+    parameter.gradient = at::Tensor();
+    parameter.fresh = true;
   }
 }
 
-char* convoy_device_sums_take(convoy_device_sums* sums, size_t index) {
+char* convoy_device_sums_add(convoy_device_sums* sums, size_t first, size_t end, bool measures_floats) {
   return convoy::guarded([&] {
     at::NoGradGuard no_grad;
-    auto& [gradients, scales, inverses, flat, into, magnitudes] = sums->buckets.at(index);
-    // As integers, magnitudes are in the order of the numbers; what is no number is above them all.
-    const auto norms = at::_foreach_norm(gradients, std::numeric_limits<double>::infinity());
-    const auto found = at::stack(norms).abs_().view(at::kInt);
-    at::maximum_out(magnitudes, magnitudes, found);
-    at::_foreach_mul_(gradients, scales);
-    flat.clamp_(-sums->limit, sums->limit).round_();
-    into.add_(flat.to(at::kInt));
-    // For the next backward.
-    flat.zero_();
+    sums->add(first, end);
+    if (measures_floats) sums->measure_floats(first, end);
   });
 }
 
-char* convoy_device_sums_to_floats(convoy_device_sums* sums) {
+char* convoy_device_sums_magnitudes(convoy_device_sums* sums, at::Tensor** out) {
+  return convoy::guarded([&] {
+    if (!sums->magnitudes.empty()) *out = new at::Tensor(at::stack(std::exchange(sums->magnitudes, {})));
+  });
+}
+
+char* convoy_device_sums_to_floats(convoy_device_sums* sums, size_t first, size_t end) {
   return convoy::guarded([&] {
     at::NoGradGuard no_grad;
-    for (auto& bucket : sums->buckets) {
-      bucket.flat.copy_(bucket.sums);
-      at::_foreach_mul_(bucket.gradients, bucket.inverses);
+    std::vector<at::Tensor> gradients;
+    std::vector<at::Scalar> inverses;
+    for (size_t index = first; index < end; ++index) {
+      gradients.push_back(sums->parameters[index].floats);
+      inverses.emplace_back(std::ldexp(1.0, -sums->parameters[index].exponent));
     }
+    sums->span(sums->floats, first, end).copy_(sums->span(sums->integers, first, end));
+    at::_foreach_mul_(gradients, inverses);
   });
 }
 

@@ -16,6 +16,7 @@
 #include "capability.h"
 #include "fixed_point_kernels.h"
 #include "guarded.h"
+#include "layout.h"
 #include "shim.h"
 
 namespace {
@@ -28,14 +29,6 @@ const convoy::FixedPointKernels& kernels() {
   if (convoy::capability() == convoy::Capability::AVX2) return convoy::fixed_point_avx2;
 #endif
   return convoy::fixed_point_baseline;
-}
-
-// Whether the values of both lie in the same order; where a dimension has one value its stride means nothing.
-bool lie_alike(const at::Tensor& one, const at::Tensor& other) {
-  for (int64_t axis = 0; axis < one.dim(); ++axis) {
-    if (one.size(axis) != 1 && one.stride(axis) != other.stride(axis)) return false;
-  }
-  return true;
 }
 
 }  // namespace
@@ -101,7 +94,7 @@ struct convoy_fixed_sums {
                 "a gradient of ", gradient.sizes(), " ", gradient.scalar_type(), " for sums of ", place.memory.sizes());
     at::NoGradGuard no_grad;
     at::Tensor values = gradient;
-    if (!lie_alike(values, place.memory)) {
+    if (!convoy::lie_alike(values, place.memory)) {
       values = at::empty_strided(place.memory.sizes(), place.memory.strides(), values.options());
       values.copy_(gradient);
     }

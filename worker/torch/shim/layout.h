@@ -11,6 +11,14 @@ inline bool is_channels_last(const at::Tensor& x) {
          x.is_contiguous(at::MemoryFormat::ChannelsLast);
 }
 
+// Whether the values of both lie in the same order; where a dimension has one value its stride means nothing.
+inline bool lie_alike(const at::Tensor& one, const at::Tensor& other) {
+  for (int64_t axis = 0; axis < one.dim(); ++axis) {
+    if (one.size(axis) != 1 && one.stride(axis) != other.stride(axis)) return false;
+  }
+  return true;
+}
+
 // A gradient as the kernels take it. Nothing here records its own gradient: asking for one would give wrong values.
 inline at::Tensor arriving(const at::Tensor& gradient) {
   TORCH_CHECK(!c10::GradMode::is_enabled(), "fused layers have no second derivative");

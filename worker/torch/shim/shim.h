@@ -78,20 +78,22 @@ void convoy_clock_free(convoy_clock* clock);
 char* convoy_clock_mark(convoy_clock* clock, size_t mark);
 char* convoy_clock_between(convoy_clock* clock, size_t from, size_t to, double* ms);
 
-// Gradients as sums of integers on a GPU: the same numbers as those of convoy_fixed_sums. For each bucket there are the gradients of its
-// `count` parameters as views of `flat`, f32 that is 0 where nobody took it; i32 `into` of the same length; and one i32 for each parameter
-// in `magnitudes`, whose place in its memory is that of the first parameter among all.
+// Sums of gradients on a GPU. `places` are the views of `floats` that belong to the parameters. With
+// `integers`, i32 in the same layout, sums are kept there and are those of convoy_fixed_sums, but
+// not clamped; if it is null they are kept in the places. Ranges of parameters must not be empty.
 struct convoy_device_sums;
-char* convoy_device_sums_new(convoy_device_sums** out);
+char* convoy_device_sums_new(at::Tensor* const* parameters, at::Tensor* const* places, size_t count, at::Tensor* floats,
+                             at::Tensor* integers, convoy_device_sums** out);
 void convoy_device_sums_free(convoy_device_sums* sums);
-char* convoy_device_sums_add_bucket(convoy_device_sums* sums, at::Tensor* const* gradients, size_t count, at::Tensor* flat,
-                                    at::Tensor* into, at::Tensor* magnitudes);
-// As convoy_fixed_sums_begin, with an exponent for each parameter of all buckets. Sums and magnitudes are the caller's to clear.
-void convoy_device_sums_begin(convoy_device_sums* sums, const int32_t* exponents, float limit);
-// Adds the gradients of a bucket, which begin anew, to its sums.
-char* convoy_device_sums_take(convoy_device_sums* sums, size_t bucket);
-// As convoy_fixed_sums_to_floats, into the gradients.
-char* convoy_device_sums_to_floats(convoy_device_sums* sums);
+// Sums begin anew. There is an exponent for each parameter, or null for floats.
+void convoy_device_sums_begin(convoy_device_sums* sums, const int32_t* exponents);
+// Adds the latest gradients of the parameters first .. end. For integers it measures each of them;
+// with `measures_floats`, each sum of floats.
+char* convoy_device_sums_add(convoy_device_sums* sums, size_t first, size_t end, bool measures_floats);
+// Takes all magnitudes that were measured, in their order; leaves `out` alone if there are none.
+char* convoy_device_sums_magnitudes(convoy_device_sums* sums, at::Tensor** out);
+// As convoy_fixed_sums_to_floats, into the places of the parameters first .. end.
+char* convoy_device_sums_to_floats(convoy_device_sums* sums, size_t first, size_t end);
 
 // A layer of BatchNorm in training; each tensor has one value for each channel.
 struct convoy_batch_norm {

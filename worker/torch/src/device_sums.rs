@@ -1,10 +1,12 @@
-//! Gradients as sums of integers on a GPU: the numbers of [`FixedSums`](crate::FixedSums), taken bucket by bucket from where autograd
-//! leaves them.
+//! Sums of gradients on a GPU: as floats, or as the integers of [`FixedSums`](crate::FixedSums).
+//!
+//! Autograd would add each gradient with a call of its own. Here a hook keeps them, and the
+//! gradients of many parameters are added in a few calls. Nothing waits for the device.
 #![expect(unsafe_code, reason = "FFI: tensors and lists cross as pointers")]
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tch::Tensor;
 use torch_sys::C_tensor;
@@ -14,119 +16,172 @@ use crate::{FlatBuffer, TorchError};
 
 const OPERATION: &str = "sum gradients on a GPU";
 
-/// The parts of flat memory that belong to some parameters that follow on each other.
-#[derive(Clone, Debug)]
-pub struct SumBucket {
-    /// The first of them and the one after the last.
-    pub parameters: Range<usize>,
-    /// Their part of the gradients, and of the sums.
-    pub range: Range<usize>,
-}
-
-/// Adds gradients up as integers, bucket by bucket.
+/// Takes the gradients of parameters from backward. Dropping it gives them back to autograd.
 pub struct DeviceSums {
-    /// Backward takes buckets on a thread of its own; never two at once.
-    raw: Mutex<Raw>,
-    buckets: usize,
+    /// Backward adds on a thread of its own. Its hooks write without the lock, so other threads
+    /// must not call anything here while it runs.
+    state: Mutex<State>,
     parameters: usize,
+    has_integers: bool,
 }
 
-struct Raw(*mut sys::DeviceSums);
+struct State {
+    raw: *mut sys::DeviceSums,
+    /// The parameters of each addition that was measured.
+    measured: Vec<Range<usize>>,
+}
 
 // SAFETY: the pointer is this value's own, and used under its lock.
-unsafe impl Send for Raw {}
+unsafe impl Send for State {}
+
+/// Largest absolute values, still on the device.
+#[derive(Debug)]
+pub struct Magnitudes {
+    /// One f32 for each index in `parameters`, in their order.
+    pub values: Tensor,
+    /// A parameter occurs once for each time that it was measured.
+    pub parameters: Vec<Range<usize>>,
+}
 
 impl DeviceSums {
-    /// Takes gradients from `places`, the view of each parameter within `gradients`, into `sums` of i32, and the largest magnitude of each
-    /// parameter's into `magnitudes` of i32. Keeps the memory of all.
+    /// Sums the gradients of `parameters` in `places`, their views of `floats`. With `integers`, i32
+    /// in the same layout, the sums are kept there, and `floats` is scratch memory until
+    /// [`DeviceSums::to_floats`]. What lies between the places must be 0, and stays so.
     ///
     /// # Errors
-    /// If libtorch fails.
+    /// If a tensor takes no gradient, or its place does not fit it.
     ///
     /// # Panics
-    /// If a bucket reaches beyond the memory: an error of the caller.
-    pub fn new(
+    /// If there are not as many places as parameters: an error of the caller.
+    pub fn attach(
+        parameters: &[Tensor],
         places: &[Tensor],
-        buckets: &[SumBucket],
-        (gradients, sums, magnitudes): (&FlatBuffer, &FlatBuffer, &FlatBuffer),
+        floats: &FlatBuffer,
+        integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
+        assert_eq!(parameters.len(), places.len(), "places of parameters");
+        let list = |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
+        let (own, at) = (list(parameters), list(places));
         let mut raw = std::ptr::null_mut();
-        // SAFETY: writes one pointer.
-        let status = unsafe { sys::convoy_device_sums_new(&raw mut raw) };
+        // SAFETY: both lists have `own.len()` tensors; all tensors live through the call, which
+        // copies their handles.
+        let status = unsafe {
+            sys::convoy_device_sums_new(
+                own.as_ptr(),
+                at.as_ptr(),
+                own.len(),
+                pointer(floats.tensor()),
+                integers.map_or(std::ptr::null_mut(), |sums| pointer(sums.tensor())),
+                &raw mut raw,
+            )
+        };
         sys::check(OPERATION, status)?;
-        let made = Self {
-            raw: Mutex::new(Raw(raw)),
-            buckets: buckets.len(),
-            parameters: places.len(),
-        };
-        let part = |memory: &FlatBuffer, range: &Range<usize>| {
-            let length = i64::try_from(range.len()).unwrap_or(i64::MAX);
-            memory.view(range.start, &[length], &[1])
-        };
-        for SumBucket { parameters, range } in buckets {
-            let own = &places[parameters.clone()];
-            let list: Vec<*mut C_tensor> = own.iter().map(pointer).collect();
-            let (flat, into) = (part(gradients, range), part(sums, range));
-            let found = part(magnitudes, parameters);
-            // SAFETY: `list` has as many tensors as is said; all live through the call, which copies their handles.
-            let status = unsafe {
-                sys::convoy_device_sums_add_bucket(
-                    raw,
-                    list.as_ptr(),
-                    list.len(),
-                    pointer(&flat),
-                    pointer(&into),
-                    pointer(&found),
-                )
-            };
-            sys::check(OPERATION, status)?;
-        }
-        Ok(made)
+        let measured = Vec::new();
+        Ok(Self {
+            state: Mutex::new(State { raw, measured }),
+            parameters: parameters.len(),
+            has_integers: integers.is_some(),
+        })
     }
 
-    /// As [`FixedSums::begin`](crate::FixedSums::begin); sums and magnitudes are the caller's to clear.
+    /// Sums begin anew. Integers need an exponent for each parameter, as in
+    /// [`FixedSums::begin`](crate::FixedSums::begin), but nothing is clamped: a sum is valid only if
+    /// the magnitudes show that its parts were small enough. Floats need none.
     ///
     /// # Panics
-    /// If there are not as many exponents as parameters: an error of the caller.
-    pub fn begin(&self, exponents: &[i32], limit: f32) {
-        assert_eq!(exponents.len(), self.parameters, "exponents of parameters");
-        // SAFETY: as many exponents as parameters, checked above.
-        self.with(|raw| unsafe { sys::convoy_device_sums_begin(raw, exponents.as_ptr(), limit) });
+    /// If the number of exponents is wrong: an error of the caller.
+    pub fn begin(&self, exponents: &[i32]) {
+        let (expected, first) = match self.has_integers {
+            true => (self.parameters, exponents.as_ptr()),
+            false => (0, std::ptr::null()),
+        };
+        assert_eq!(exponents.len(), expected, "exponents of parameters");
+        let mut state = self.state();
+        state.measured.clear();
+        // SAFETY: null, or as many exponents as parameters, checked above.
+        unsafe { sys::convoy_device_sums_begin(state.raw, first) };
     }
 
-    /// Adds the gradients of a bucket to its sums. They begin anew with the next backward.
+    /// Adds the gradients that the latest backward pass gave these parameters; a missing one counts
+    /// as 0. For integers each gradient is measured, for floats the sum after the last pass.
     ///
     /// # Errors
-    /// If libtorch fails.
+    /// If libtorch fails, or only some of the parameters have a sum already.
     ///
     /// # Panics
-    /// If there is no such bucket: an error of the caller.
-    pub fn take(&self, bucket: usize) -> Result<(), TorchError> {
-        assert!(bucket < self.buckets, "bucket {bucket} of {}", self.buckets);
-        // SAFETY: the bucket exists, checked above.
-        let status = self.with(|raw| unsafe { sys::convoy_device_sums_take(raw, bucket) });
+    /// If there are no such parameters: an error of the caller.
+    pub fn add(&self, parameters: Range<usize>, is_last: bool) -> Result<(), TorchError> {
+        if self.is_empty(&parameters) {
+            return Ok(());
+        }
+        let measures_floats = is_last && !self.has_integers;
+        let mut state = self.state();
+        // SAFETY: the parameters exist, checked above.
+        let status = unsafe {
+            sys::convoy_device_sums_add(
+                state.raw,
+                parameters.start,
+                parameters.end,
+                measures_floats,
+            )
+        };
+        if self.has_integers || measures_floats {
+            state.measured.push(parameters);
+        }
         sys::check(OPERATION, status)
     }
 
-    /// As [`FixedSums::to_floats`](crate::FixedSums::to_floats), into the gradients.
+    /// Takes what was measured since the sums began, if anything was.
     ///
     /// # Errors
     /// If libtorch fails.
-    pub fn to_floats(&self) -> Result<(), TorchError> {
-        // SAFETY: the pointer is ours.
-        let status = self.with(|raw| unsafe { sys::convoy_device_sums_to_floats(raw) });
+    pub fn magnitudes(&self) -> Result<Option<Magnitudes>, TorchError> {
+        let (mut state, mut out) = (self.state(), std::ptr::null_mut());
+        // SAFETY: the pointer is ours; the call writes a handle of ours to `out`, or nothing.
+        let values = unsafe {
+            let status = sys::convoy_device_sums_magnitudes(state.raw, &raw mut out);
+            sys::made(OPERATION, status, out)
+        }?;
+        let parameters = std::mem::take(&mut state.measured);
+        Ok(values.map(|values| Magnitudes { values, parameters }))
+    }
+
+    /// As [`FixedSums::to_floats`](crate::FixedSums::to_floats), into the places of these
+    /// parameters. Sums of floats are there already.
+    ///
+    /// # Errors
+    /// If libtorch fails.
+    ///
+    /// # Panics
+    /// If there are no such parameters: an error of the caller.
+    pub fn to_floats(&self, parameters: Range<usize>) -> Result<(), TorchError> {
+        if self.is_empty(&parameters) || !self.has_integers {
+            return Ok(());
+        }
+        let state = self.state();
+        // SAFETY: the parameters exist, checked above.
+        let status = unsafe {
+            sys::convoy_device_sums_to_floats(state.raw, parameters.start, parameters.end)
+        };
         sys::check("make gradients of sums", status)
     }
 
-    fn with<R>(&self, act: impl FnOnce(*mut sys::DeviceSums) -> R) -> R {
-        act(self.raw.lock().unwrap_or_else(PoisonError::into_inner).0)
+    fn is_empty(&self, parameters: &Range<usize>) -> bool {
+        let count = self.parameters;
+        assert!(parameters.end <= count, "{parameters:?} of {count}");
+        parameters.is_empty()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for DeviceSums {
     fn drop(&mut self) {
-        // SAFETY: the pointer came from `convoy_device_sums_new` and is freed once.
-        self.with(|raw| unsafe { sys::convoy_device_sums_free(raw) });
+        // SAFETY: the pointer came from `convoy_device_sums_new` and is freed once; it removes its
+        // hooks first.
+        unsafe { sys::convoy_device_sums_free(self.state().raw) };
     }
 }
 
@@ -137,119 +192,4 @@ impl fmt::Debug for DeviceSums {
 }
 
 #[cfg(test)]
-mod tests {
-    use convoy_gpu_stand_in::rerun_with_gpu;
-
-    use tch::{Device, Kind};
-
-    use super::*;
-    use crate::{FixedSums, Processor};
-
-    const LENGTHS: [usize; 3] = [5, 1_003, 64];
-    const LIMIT: f32 = 1_000_000.0;
-
-    /// Of all sizes and signs, halves among them, and what is clamped.
-    fn gradient(parameter: usize, shard: usize) -> Vec<f32> {
-        let value = |index: usize| {
-            let mixed = (index * 31 + parameter * 7 + shard * 3 + 1).wrapping_mul(2_654_435_761);
-            ((mixed >> 16 & 0xffff) as f32 - 32_768.0) / 64.0 * [1.0, 1e-3, 300.0][index % 3]
-        };
-        (0..LENGTHS[parameter]).map(value).collect()
-    }
-
-    /// The same gradients by way of `FixedSums`: sums, magnitudes, and what becomes of them.
-    fn expected(exponents: &[i32]) -> (Vec<i32>, Vec<i32>, Vec<f32>) {
-        let mut memory = FlatBuffer::zeros(LENGTHS.iter().sum(), Kind::Float);
-        let places = places(&memory);
-        let options = (Kind::Float, Device::Cpu);
-        let parameters =
-            LENGTHS.map(|length| Tensor::zeros([length as i64], options).set_requires_grad(true));
-        let mut sums = FixedSums::attach(&parameters, &places, &memory).unwrap();
-        sums.begin(exponents, LIMIT);
-        for shard in 0..2 {
-            for (index, parameter) in parameters.iter().enumerate() {
-                let gradient = Tensor::from_slice(&gradient(index, shard));
-                (parameter * gradient).sum(Kind::Float).backward();
-            }
-        }
-        let bits = |values: &mut [f32]| values.iter().map(|v| v.to_bits().cast_signed()).collect();
-        let integers = memory.with_f32(bits);
-        let mut magnitudes = vec![0; LENGTHS.len()];
-        sums.magnitudes(&mut magnitudes);
-        sums.to_floats().unwrap();
-        (
-            integers,
-            magnitudes,
-            memory.with_f32(|floats| floats.to_vec()),
-        )
-    }
-
-    fn places(memory: &FlatBuffer) -> Vec<Tensor> {
-        let mut end = 0;
-        let place = |length: usize| {
-            end += length;
-            memory.view(end - length, &[length as i64], &[1])
-        };
-        LENGTHS.map(place).into()
-    }
-
-    #[test]
-    fn numbers_are_those_of_gradients_that_are_taken_one_by_one() {
-        if rerun_with_gpu() {
-            return;
-        }
-        let exponents = [12, 4, -3];
-        let (integers, magnitudes, floats) = expected(&exponents);
-        let memory = |kind| {
-            let elements = LENGTHS.iter().sum();
-            FlatBuffer::zeros_on(Processor::Gpu, elements, kind)
-        };
-        let (gradients, sums) = (memory(Kind::Float), memory(Kind::Int));
-        let measured = FlatBuffer::zeros_on(Processor::Gpu, 3, Kind::Int);
-        let places = places(&gradients);
-        let buckets = [(1..3, 5..1_072), (0..1, 0..5)]
-            .map(|(parameters, range)| SumBucket { parameters, range });
-        let memories = (&gradients, &sums, &measured);
-        let taken = DeviceSums::new(&places, &buckets, memories).unwrap();
-        taken.begin(&exponents, LIMIT);
-        for shard in 0..2 {
-            for (index, place) in places.iter().enumerate() {
-                let found = Tensor::from_slice(&gradient(index, shard)).to(place.device());
-                let _ = place.shallow_clone().f_add_(&found).unwrap();
-            }
-            (0..2).for_each(|bucket| taken.take(bucket).unwrap());
-        }
-        sums.read(0..sums.len(), |found: &[i32]| assert_eq!(found, integers));
-        measured.read(0..3, |found: &[i32]| assert_eq!(found, magnitudes));
-        taken.to_floats().unwrap();
-        gradients.read(0..gradients.len(), |found: &[f32]| {
-            assert_eq!(found, floats)
-        });
-    }
-
-    #[test]
-    fn what_is_not_finite_is_above_all_magnitudes() {
-        if rerun_with_gpu() {
-            return;
-        }
-        for value in [f32::NAN, -f32::NAN, f32::NEG_INFINITY] {
-            let mut gradients = FlatBuffer::zeros_on(Processor::Gpu, 4, Kind::Float);
-            gradients.write(0..4, |values: &mut [f32]| {
-                values.copy_from_slice(&[1.0, value, 0.0, 2.0])
-            });
-            let sums = FlatBuffer::zeros_on(Processor::Gpu, 4, Kind::Int);
-            let measured = FlatBuffer::zeros_on(Processor::Gpu, 1, Kind::Int);
-            let places = [gradients.view(0, &[4], &[1])];
-            let bucket = SumBucket {
-                parameters: 0..1,
-                range: 0..4,
-            };
-            let taken = DeviceSums::new(&places, &[bucket], (&gradients, &sums, &measured));
-            taken.unwrap().take(0).unwrap();
-            let infinite = f32::INFINITY.to_bits().cast_signed();
-            measured.read(0..1, |found: &[i32]| {
-                assert!(found[0] >= infinite, "{value}")
-            });
-        }
-    }
-}
+mod tests;

@@ -103,7 +103,7 @@ impl FlatBuffer {
         self.elements == 0
     }
 
-    /// A part that can be lent to another thread. Regions of one buffer must not overlap.
+    /// A part that can be lent to another thread. Regions that overlap must not be lent together.
     ///
     /// # Panics
     /// If `range` reaches beyond the buffer: an error of the caller.

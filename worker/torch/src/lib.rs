@@ -29,7 +29,7 @@ mod update;
 
 pub use autocast::{Autocast, CastTo, forget_casts};
 pub use clock::GpuClock;
-pub use device_sums::{DeviceSums, SumBucket};
+pub use device_sums::{DeviceSums, Magnitudes};
 pub use fixed_point::FixedSums;
 pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};

@@ -1,7 +1,7 @@
 //! What computes, and how memory gets there.
 //!
 //! On a GPU the training step is the same code, and the flat memory of the gradients lies on the device. The host queues the work and waits once for
-//! each step, at its end, for the numbers that were counted.
+//! each step, at its end, for the results of its shards.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::kind::Element;

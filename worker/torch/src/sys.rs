@@ -100,23 +100,31 @@ unsafe extern "C" {
         to: usize,
         ms: *mut f64,
     ) -> *mut c_char;
-    pub(crate) fn convoy_device_sums_new(out: *mut *mut DeviceSums) -> *mut c_char;
-    pub(crate) fn convoy_device_sums_free(sums: *mut DeviceSums);
-    pub(crate) fn convoy_device_sums_add_bucket(
-        sums: *mut DeviceSums,
-        gradients: *const *mut C_tensor,
+    pub(crate) fn convoy_device_sums_new(
+        parameters: *const *mut C_tensor,
+        places: *const *mut C_tensor,
         count: usize,
-        flat: *mut C_tensor,
-        into: *mut C_tensor,
-        magnitudes: *mut C_tensor,
+        floats: *mut C_tensor,
+        integers: *mut C_tensor,
+        out: *mut *mut DeviceSums,
     ) -> *mut c_char;
-    pub(crate) fn convoy_device_sums_begin(
+    pub(crate) fn convoy_device_sums_free(sums: *mut DeviceSums);
+    pub(crate) fn convoy_device_sums_begin(sums: *mut DeviceSums, exponents: *const i32);
+    pub(crate) fn convoy_device_sums_add(
         sums: *mut DeviceSums,
-        exponents: *const i32,
-        limit: f32,
-    );
-    pub(crate) fn convoy_device_sums_take(sums: *mut DeviceSums, bucket: usize) -> *mut c_char;
-    pub(crate) fn convoy_device_sums_to_floats(sums: *mut DeviceSums) -> *mut c_char;
+        first: usize,
+        end: usize,
+        measures_floats: bool,
+    ) -> *mut c_char;
+    pub(crate) fn convoy_device_sums_magnitudes(
+        sums: *mut DeviceSums,
+        out: *mut *mut C_tensor,
+    ) -> *mut c_char;
+    pub(crate) fn convoy_device_sums_to_floats(
+        sums: *mut DeviceSums,
+        first: usize,
+        end: usize,
+    ) -> *mut c_char;
     #[cfg(test)]
     pub(crate) fn convoy_norm_relu(
         x: *mut C_tensor,

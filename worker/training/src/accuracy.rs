@@ -28,11 +28,16 @@ impl Accuracy {
             self.scores.resize(elements + self.classes, 0.0);
         }
         scores.f_copy_data(&mut self.scores, elements)?;
-        let answers = self.scores.chunks_exact(self.classes).zip(labels);
+        Ok(self.count(&self.scores, labels))
+    }
+
+    /// The same for scores that are on the host, row by row.
+    pub(crate) fn count(&self, scores: &[f32], labels: &[i64]) -> u64 {
+        let answers = scores.chunks_exact(self.classes).zip(labels);
         let right = |(scores, label): &(&[f32], &i64)| {
             highest(scores).is_some_and(|class| i64::try_from(class) == Ok(**label))
         };
-        Ok(answers.filter(right).count() as u64)
+        answers.filter(right).count() as u64
     }
 }
 

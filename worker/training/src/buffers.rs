@@ -3,10 +3,15 @@
 //! Every shard of a step starts from the same values; what the step leaves is the mean of what the shards made of them, weighted by
 //! samples. The mean is a sum of integers, so that it is the same for any members.
 
+mod aligned;
+mod on_gpu;
+
 use convoy_common::spec::MemoryFormat;
 use convoy_torch::{FlatBuffer, Processor};
 use tch::{Kind, TchError, Tensor};
 
+use self::aligned::Aligned;
+use self::on_gpu::DeviceSum;
 use crate::error::TrainingError;
 use crate::memory_format::strides;
 use crate::model::NamedTensor;
@@ -23,13 +28,14 @@ const LARGEST_SUM: f64 = (1u64 << 62) as f64;
 
 /// The buffers of a model.
 pub(crate) struct FlatBuffers {
-    /// What the layers read and write.
+    /// The present values. The layers read and write them, or else `aligned`.
     pub(crate) live: FlatBuffer,
     /// As they were when the step began.
     start: FlatBuffer,
     /// The weighted sum so far, each value in units of its own; reduced over all members.
     pub(crate) sum: FlatBuffer,
-    on_gpu: bool,
+    on_gpu: Option<DeviceSum>,
+    aligned: Option<Aligned>,
 }
 
 impl FlatBuffers {
@@ -37,34 +43,67 @@ impl FlatBuffers {
         buffers: &mut [NamedTensor],
         processor: Processor,
     ) -> Result<Self, TrainingError> {
-        let elements: usize = buffers.iter().map(|b| b.tensor.numel()).sum();
+        let lengths: Vec<usize> = buffers.iter().map(|b| b.tensor.numel()).collect();
+        let elements = lengths.iter().sum();
         let live = FlatBuffer::zeros_on(processor, elements, Kind::Float);
+        let on_gpu = processor.is_gpu().then(|| DeviceSum::new(processor));
+        let aligned = on_gpu
+            .as_ref()
+            .and_then(|_| Aligned::new(&lengths, processor));
         let mut offset = 0;
-        for buffer in buffers {
+        for (index, buffer) in buffers.iter_mut().enumerate() {
             let shape = buffer.tensor.size();
             let strides = strides(MemoryFormat::Contiguous, &shape);
             move_into(&mut buffer.tensor, &live.view(offset, &shape, &strides))?;
-            offset += buffer.tensor.numel();
+            if let Some(Aligned {
+                memory, offsets, ..
+            }) = &aligned
+            {
+                move_into(
+                    &mut buffer.tensor,
+                    &memory.view(offsets[index], &shape, &strides),
+                )?;
+            }
+            offset += lengths[index];
         }
         Ok(Self {
             start: live.zeros_like(),
             live,
             sum: FlatBuffer::zeros_on(processor, elements, Kind::Int64),
-            on_gpu: processor.is_gpu(),
+            on_gpu,
+            aligned,
         })
+    }
+
+    /// To be called before the network runs.
+    pub(crate) fn before_pass(&self) -> Result<(), TchError> {
+        let aligned = self.aligned.as_ref();
+        aligned.map_or(Ok(()), |aligned| aligned.load(&self.live))
+    }
+
+    /// To be called after a forward pass that may have changed them.
+    pub(crate) fn after_pass(&self) -> Result<(), TchError> {
+        let aligned = self.aligned.as_ref();
+        aligned.map_or(Ok(()), |aligned| aligned.store(&self.live))
     }
 
     /// The present values are those that shards start from.
     pub(crate) fn begin_step(&mut self) -> Result<(), TchError> {
-        copy(&self.live, &self.start)?;
-        self.sum.clear();
-        Ok(())
+        self.clear_sum();
+        copy(&self.live, &self.start)
     }
 
     /// The step is computed anew, from where it began.
     pub(crate) fn begin_again(&mut self) -> Result<(), TchError> {
-        self.sum.clear();
+        self.clear_sum();
         self.restore()
+    }
+
+    fn clear_sum(&mut self) {
+        match &mut self.on_gpu {
+            Some(sum) => sum.begin(),
+            None => self.sum.clear(),
+        }
     }
 
     /// Puts back the values from before the step.
@@ -93,26 +132,25 @@ impl FlatBuffers {
         finite
     }
 
-    /// As [`FlatBuffers::accumulate`], of libtorch's operations: on a GPU, which is not waited for.
-    pub(crate) fn accumulate_on_gpu(&mut self, share: f64) -> Result<Tensor, TchError> {
-        let (live, most) = (self.live.tensor(), share * LARGEST_SUM);
-        let units = live
-            .f_to_kind(Kind::Double)?
-            .f_mul_scalar(share)?
-            .f_mul(&units_of_ones(self.start.tensor())?)?;
-        let rounded = units.f_clamp(-most, most)?.f_round()?;
-        let mut sum = self.sum.tensor().shallow_clone();
-        let _ = sum.f_add_(&rounded.f_to_kind(Kind::Int64)?)?;
-        live.f_isfinite()?.f_all()
+    /// As [`FlatBuffers::accumulate`] on a GPU, which is not waited for. Returns the largest absolute
+    /// value, if there are buffers.
+    pub(crate) fn accumulate_on_gpu(&mut self, share: f64) -> Result<Option<Tensor>, TchError> {
+        let Some(sum) = self.on_gpu.as_mut().filter(|_| !self.live.is_empty()) else {
+            return Ok(None);
+        };
+        sum.add(
+            [&self.start, &self.live, &self.sum].map(FlatBuffer::tensor),
+            share,
+        )?;
+        let live = self.live.tensor();
+        live.f_norm_scalaropt_dim(f64::INFINITY, [0], false)
+            .map(Some)
     }
 
     /// Makes the reduced sum the new values.
     pub(crate) fn adopt_sum(&mut self) -> Result<(), TchError> {
-        if self.on_gpu {
-            let sum = self.sum.tensor().f_to_kind(Kind::Double)?;
-            let mean = sum.f_div(&units_of_ones(self.start.tensor())?)?;
-            let mut live = self.live.tensor().shallow_clone();
-            return live.f_copy_(&mean);
+        if let Some(sum) = &self.on_gpu {
+            return sum.adopt(self.sum.tensor(), self.live.tensor());
         }
         let Self {
             live, start, sum, ..
@@ -128,22 +166,6 @@ impl FlatBuffers {
         });
         Ok(())
     }
-}
-
-/// [`units_of_one`] of each value.
-fn units_of_ones(start: &Tensor) -> Result<Tensor, TchError> {
-    let bits = start.f_to_kind(Kind::Double)?.f_abs()?;
-    let bits = bits.f_view_dtype(Kind::Int64)?;
-    let exponent = bits
-        .f_bitwise_right_shift_tensor_scalar(52)?
-        .f_sub_scalar(1023)?
-        .f_clamp_min(0)?;
-    let units = exponent
-        .f_neg()?
-        .f_add_scalar(i64::from(1023 + FRACTION_BITS))?;
-    units
-        .f_bitwise_left_shift_tensor_scalar(52)?
-        .f_view_dtype(Kind::Double)
 }
 
 /// How many units 1.0 is, for a value that was `start`: known to all members, who hold the same.
@@ -166,10 +188,8 @@ mod tests {
     const BOTH: [Processor; 2] = [Processor::Cpu, Processor::Gpu];
 
     fn buffers(start: &[f32], processor: Processor) -> FlatBuffers {
-        let tensor = Tensor::from_slice(start);
-        let name = "running".to_owned();
-        let mut buffers =
-            FlatBuffers::adopt(&mut [NamedTensor::new(name, tensor)], processor).unwrap();
+        let named = NamedTensor::new("running".to_owned(), Tensor::from_slice(start));
+        let mut buffers = FlatBuffers::adopt(&mut [named], processor).unwrap();
         buffers.begin_step().unwrap();
         buffers
     }
@@ -192,11 +212,9 @@ mod tests {
 
     /// What `accumulate` says.
     fn is_finite(buffers: &mut FlatBuffers, share: f64) -> bool {
-        if buffers.on_gpu {
-            let finite = buffers.accumulate_on_gpu(share).unwrap();
-            finite.int64_value(&[]) != 0
-        } else {
-            buffers.accumulate(share)
+        match buffers.accumulate_on_gpu(share).unwrap() {
+            Some(largest) => largest.double_value(&[]).is_finite(),
+            None => buffers.accumulate(share),
         }
     }
 

@@ -13,13 +13,6 @@ pub(crate) const LOSS_ONE: f64 = 1_048_576.0;
 /// A larger loss of one micro-batch is clamped, to keep the sum of all within i64.
 pub(crate) const LOSS_LIMIT: f64 = 1e9;
 
-/// Places of what only the scores tell, in [`Counts::to_control`].
-pub(crate) mod place {
-    pub(crate) const CORRECT: usize = 2;
-    pub(crate) const LOSS: usize = 3;
-    pub(crate) const NOT_FINITE: usize = 4;
-}
-
 /// What a member counts, and after the reduction what all did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
@@ -60,7 +53,7 @@ impl Counts {
         Ok(())
     }
 
-    fn add_loss(&mut self, loss_sum: f64) {
+    pub(crate) fn add_loss(&mut self, loss_sum: f64) {
         if loss_sum.is_finite() {
             self.loss_fixed +=
                 (loss_sum.clamp(-LOSS_LIMIT, LOSS_LIMIT) * LOSS_ONE).round_ties_even() as i64;

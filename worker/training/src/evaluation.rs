@@ -69,12 +69,12 @@ impl Trainer {
     ) -> Result<EvaluationCounts, TrainingError> {
         self.enter(tag.step);
         self.gate.begin(tag);
-        self.begin_counts().map_err(failure)?;
+        self.begin_counts();
         self.evaluated.clear(&self.model).map_err(failure)?;
         self.exchange_average()?;
         let counted = self.count_all(batches, source);
         self.exchange_average()?;
-        self.submit_counts(counted?).map_err(failure)?;
+        self.submit_counts(counted?);
         if let Some(metrics) = self.metrics_reduction() {
             self.gate.submit(metrics);
         }
@@ -121,7 +121,11 @@ impl Trainer {
             let counted = tch::no_grad(|| self.evaluate_batch(&batch, &mut counts));
             source.recycle(batch);
             counted?;
+            if self.readback.is_full() {
+                self.read_back(&mut counts)?;
+            }
         }
+        self.read_back(&mut counts)?;
         self.evaluated.predictions.flush().map_err(failure)?;
         Ok(counts)
     }
@@ -141,8 +145,7 @@ impl Trainer {
         self.evaluated
             .add(&self.model, batch, &given, &outputs)
             .map_err(failure)?;
-        self.count(batch, &outputs, &given.labels, &loss, counts)
-            .map_err(failure)
+        self.count(batch, &outputs, &loss, counts).map_err(failure)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Named inputs and targets as tensors.
 
 use convoy_common::task::{BOX_VALUES, Field, Kind, Task};
+use convoy_torch::{Processor, upload};
 use tch::{Device, TchError, Tensor};
 
 /// Those of a micro-batch.
@@ -12,12 +13,14 @@ pub(crate) struct Fields {
 impl Fields {
     /// Of [`Batch::fields`](convoy_data::Batch::fields); targets may be left out.
     pub(crate) fn of(task: &Task, values: &[Vec<f32>], device: Device) -> Result<Self, TchError> {
+        let processor = match device.is_cuda() {
+            true => Processor::Gpu,
+            false => Processor::Cpu,
+        };
         let tensor = |(Field { kind, .. }, values): (&Field, &Vec<f32>)| {
             let sides = task.shape(kind).into_iter().map(|side| side as i64);
             let shape: Vec<i64> = [-1].into_iter().chain(sides).collect();
-            let floats = Tensor::f_from_slice(values)?
-                .f_view(shape.as_slice())?
-                .f_to_device(device)?;
+            let floats = upload(processor, values).f_view(shape.as_slice())?;
             if kind.is_integer() {
                 floats.f_to_kind(tch::Kind::Int64)
             } else {

@@ -2,7 +2,7 @@
 
 use convoy_common::spec::Precision;
 use convoy_data::Batch;
-use convoy_torch::{Autocast, CastTo};
+use convoy_torch::{Autocast, CastTo, upload};
 use tch::{Kind, TchError, Tensor};
 
 use crate::adversary::Adversary;
@@ -15,7 +15,8 @@ use crate::trainer::Trainer;
 
 /// A micro-batch as tensors.
 pub(crate) struct Given {
-    images: Tensor,
+    /// Undefined if their features are cached on a GPU.
+    pub(crate) images: Tensor,
     pub(crate) labels: Tensor,
     fields: Fields,
     mixed: Option<Mixed>,
@@ -57,7 +58,13 @@ impl Trainer {
 
     /// What a pass is computed from.
     pub(crate) fn given(&mut self, batch: &Batch, pass: Pass) -> Result<Given, TrainingError> {
-        let (images, labels) = self.inputs.fill(batch).map_err(failure)?;
+        let (images, labels) = match self.features_for(batch) {
+            // The network will not look at the images.
+            Some(features) if self.processor.is_gpu() && features.has_all(batch) => {
+                (Tensor::new(), upload(self.processor, &batch.labels))
+            }
+            Some(_) | None => self.inputs.fill(batch).map_err(failure)?,
+        };
         let fields = Fields::of(self.task(), &batch.fields, self.processor.device());
         let mut given = Given {
             images,
@@ -65,12 +72,11 @@ impl Trainer {
             fields: fields.map_err(failure)?,
             mixed: None,
         };
-        if pass.is_training() {
+        if pass.is_training() && given.images.defined() {
             given.mixed = self
                 .mixing
                 .apply(&batch.request, &given.images)
                 .map_err(failure)?;
-            self.attack(batch, &mut given, pass)?;
         }
         Ok(given)
     }
@@ -82,17 +88,13 @@ impl Trainer {
         given: &Given,
         pass: Pass,
     ) -> Result<Computed, TrainingError> {
-        let autocast = match self.precision {
-            Precision::F32 => None,
-            Precision::Bf16 => Some(Autocast::new(self.processor, CastTo::Bf16)?),
-            Precision::F16 => Some(Autocast::new(self.processor, CastTo::F16)?),
-        };
+        self.buffers.before_pass().map_err(failure)?;
+        let autocast = self.autocast()?;
+        let features = self.cached_features(batch, &given.images, pass);
         let model = &self.model;
-        let outputs = match &mut self.features {
-            Some(known) if model.is_frozen && known.keep(batch) => known
-                .of_batch(batch, &given.images, |image| model.backbone(image, pass))
-                .and_then(|features| model.head(features, &[], pass)),
-            Some(_) | None => model.forward(&given.images, &given.fields.inputs, pass),
+        let outputs = match features {
+            Some(features) => features.and_then(|features| model.head(features, &[], pass)),
+            None => model.forward(&given.images, &given.fields.inputs, pass),
         };
         drop(autocast);
         let outputs = outputs
@@ -106,24 +108,45 @@ impl Trainer {
                 self.loss.total(Some(model), &outputs, targets, mixed)
             }
         };
+        if pass.is_training() {
+            self.buffers.after_pass().map_err(failure)?;
+        }
         Ok(Computed {
             loss: loss.map_err(failure)?,
             outputs,
         })
     }
 
-    /// A first pass that leaves nothing but other images, where training is adversarial.
-    fn attack(
+    /// While it lives, the network computes in the job's precision.
+    pub(crate) fn autocast(&self) -> Result<Option<Autocast>, TrainingError> {
+        let autocast = match self.precision {
+            Precision::F32 => None,
+            Precision::Bf16 => Some(Autocast::new(self.processor, CastTo::Bf16)?),
+            Precision::F16 => Some(Autocast::new(self.processor, CastTo::F16)?),
+        };
+        Ok(autocast)
+    }
+
+    /// A first pass that leaves nothing but other images, where training is adversarial. The pass
+    /// that trains divides its loss by `divisor`.
+    pub(crate) fn attack(
         &mut self,
         batch: &Batch,
         given: &mut Given,
         pass: Pass,
+        divisor: f64,
     ) -> Result<(), TrainingError> {
         if self.adversary.is_none() {
             return Ok(());
         }
         given.images = given.images.detach().set_requires_grad(true);
         let Computed { loss, .. } = self.forward(batch, given, pass)?;
+        // Without the loss scale, small gradients of images become 0 in f16. CPUs do without it:
+        // it would change the results of their jobs.
+        let loss = match self.precision == Precision::F16 && self.processor.is_gpu() {
+            true => loss.f_div_scalar(divisor).map_err(failure)?,
+            false => loss,
+        };
         if let Some(adversary) = &self.adversary {
             given.images = adversary.attack(&given.images, &loss).map_err(failure)?;
         }

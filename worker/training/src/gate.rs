@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_torch::{GradientHooks, Region, TorchError};
 
-use crate::gradients::Quantizer;
+use crate::gradients::Collector;
 use crate::model::NamedTensor;
 use crate::reduce::{ReduceError, ReduceTag, Reducer, Reduction};
 
@@ -17,8 +17,8 @@ pub(crate) struct BucketGate {
     bucket_of: Vec<usize>,
     parameters_per_bucket: Vec<u32>,
     reductions: Vec<Reduction>,
-    /// Makes of a filled bucket what is reduced.
-    quantizer: Option<Arc<Quantizer>>,
+    /// On a GPU, adds the gradients of a filled bucket to the sums that are reduced.
+    collector: Option<Arc<Collector>>,
     open: AtomicBool,
     missing: Vec<AtomicU32>,
     submission: Mutex<Submission>,
@@ -41,7 +41,7 @@ impl BucketGate {
         bucket_of: Vec<usize>,
         parameters_per_bucket: Vec<u32>,
         reductions: Vec<Reduction>,
-        quantizer: Option<Arc<Quantizer>>,
+        collector: Option<Arc<Collector>>,
     ) -> Self {
         let missing = parameters_per_bucket
             .iter()
@@ -59,7 +59,7 @@ impl BucketGate {
             bucket_of,
             parameters_per_bucket,
             reductions,
-            quantizer,
+            collector,
             open: AtomicBool::new(false),
             missing,
             submission: Mutex::new(submission),
@@ -162,8 +162,8 @@ impl BucketGate {
         {
             let bucket = submission.next;
             submission.next += 1;
-            if let Some(quantizer) = &self.quantizer {
-                quantizer.take(bucket);
+            if let Some(collector) = &self.collector {
+                collector.take(bucket);
             }
             submission.send(bucket, &self.reductions[bucket].region);
         }

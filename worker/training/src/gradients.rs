@@ -4,8 +4,12 @@
 //! where backward made it, in the place of autograd's own accumulation: one pass adds `round(g * 2^s)` and finds the largest magnitude. `s` follows
 //! from the magnitudes of the step before ([`crate::scales`]), which are part of the state. If one has outgrown its scale, all members compute the step
 //! again with scales that fit; the first step of a job always needs it. With `"fast"` gradients stay floats.
+//!
+//! On a GPU the [`Collector`] takes both kinds from backward, and only those of the last layer while
+//! the backbone is frozen. It measures floats too, so that the host need not wait for the device a
+//! second time to learn whether their reduced sum is finite.
 
-mod quantizer;
+mod collector;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,12 +23,19 @@ use crate::reduce::Reduction;
 use crate::scales::Scales;
 use crate::state::FlatParameters;
 
-pub(crate) use quantizer::Quantizer;
+pub(crate) use collector::Collector;
 
 /// How gradients are added up.
 pub(crate) enum GradientSums {
     /// By autograd and the ring, as floats: the last bits depend on the members.
     Floats,
+    /// The same on a GPU.
+    DeviceFloats {
+        collector: Arc<Collector>,
+        scales: Scales,
+        /// The bits of the largest magnitude in each parameter's own sum, then reduced.
+        measured: FlatBuffer,
+    },
     /// The same bits in any order.
     Integers(FixedGradients),
 }
@@ -36,7 +47,7 @@ pub(crate) enum Verdict {
     Good,
     /// Some are no numbers, or infinite.
     NotFinite,
-    /// Some had to be clamped: they must be computed again, with scales that fit them.
+    /// Some were beyond the limit: they must be computed again, with scales that fit them.
     Outgrown,
 }
 
@@ -53,24 +64,31 @@ impl GradientSums {
             flat.view(&flat.gradients, index, &named.tensor.size())
         };
         let places: Vec<Tensor> = named.iter().enumerate().map(place).collect();
-        let integers = reproducibility == Reproducibility::Bitwise;
-        if integers && !processor.is_gpu() {
-            let parameters: Vec<_> = named.iter().map(|n| n.tensor.shallow_clone()).collect();
-            let sums = FixedSums::attach(&parameters, &places, &flat.gradients)?;
-            let measured = FlatBuffer::zeros(parameters.len(), Kind::Int);
-            let fixed = FixedGradients::new(Sums::AsTheyCome(sums), measured, data_shards);
-            return Ok(Self::Integers(fixed));
-        }
-        for (named, place) in named.iter().zip(&places) {
-            set_gradient(&named.tensor, place)?;
-        }
-        if !integers {
-            return Ok(Self::Floats);
-        }
-        let measured = FlatBuffer::zeros_on(processor, named.len(), Kind::Int);
-        let memory = FlatBuffer::zeros_on(processor, flat.gradients.len(), Kind::Int);
-        let quantizer = Arc::new(Quantizer::new(&places, flat, &memory, &measured)?);
-        let sums = Sums::ByBucket { quantizer, memory };
+        let measured = FlatBuffer::zeros(named.len(), Kind::Int);
+        let sums = match (reproducibility, processor.is_gpu()) {
+            (Reproducibility::Fast, false) => {
+                for (named, place) in named.iter().zip(&places) {
+                    set_gradient(&named.tensor, place)?;
+                }
+                return Ok(Self::Floats);
+            }
+            (Reproducibility::Fast, true) => {
+                return Ok(Self::DeviceFloats {
+                    collector: Arc::new(Collector::new(named, &places, flat, None)?),
+                    scales: Scales::new(data_shards),
+                    measured,
+                });
+            }
+            (Reproducibility::Bitwise, false) => {
+                let parameters: Vec<_> = named.iter().map(|n| n.tensor.shallow_clone()).collect();
+                Sums::AsTheyCome(FixedSums::attach(&parameters, &places, &flat.gradients)?)
+            }
+            (Reproducibility::Bitwise, true) => {
+                let memory = FlatBuffer::zeros_on(processor, flat.gradients.len(), Kind::Int);
+                let collector = Arc::new(Collector::new(named, &places, flat, Some(&memory))?);
+                Sums::ByBucket { collector, memory }
+            }
+        };
         Ok(Self::Integers(FixedGradients::new(
             sums,
             measured,
@@ -78,78 +96,129 @@ impl GradientSums {
         )))
     }
 
-    /// What has to take a bucket before it is reduced, if something has.
-    pub(crate) fn quantizer(&self) -> Option<Arc<Quantizer>> {
+    /// On a GPU, what has to take a bucket before it is reduced.
+    pub(crate) fn collector(&self) -> Option<&Arc<Collector>> {
         match self {
-            Self::Integers(FixedGradients {
-                sums: Sums::ByBucket { quantizer, .. },
+            Self::DeviceFloats { collector, .. }
+            | Self::Integers(FixedGradients {
+                sums: Sums::ByBucket { collector, .. },
                 ..
-            }) => Some(Arc::clone(quantizer)),
+            }) => Some(collector),
             Self::Floats | Self::Integers(_) => None,
         }
     }
 
     /// The buckets of gradients as they are reduced.
     pub(crate) fn buckets(&self, flat: &FlatParameters) -> Vec<Reduction> {
-        let gradients = &flat.gradients;
-        let region = |range: &Range<usize>| match self {
-            Self::Floats => gradients.region(range.clone()),
-            Self::Integers(fixed) => match &fixed.sums {
-                Sums::AsTheyCome(_) => gradients.integer_region(range.clone()),
-                Sums::ByBucket { memory, .. } => memory.region(range.clone()),
-            },
-        };
         let buckets = flat.layout.buckets.iter();
-        buckets.map(region).map(Reduction::sum).collect()
+        buckets
+            .map(|range| self.reduction(flat, range.clone()))
+            .collect()
     }
 
-    /// What is reduced beside them.
+    /// What a GPU reduces instead while the backbone is frozen.
+    pub(crate) fn head(&self, flat: &FlatParameters) -> Option<Reduction> {
+        Some(self.reduction(flat, self.collector()?.head_elements()))
+    }
+
+    fn reduction(&self, flat: &FlatParameters, range: Range<usize>) -> Reduction {
+        Reduction::sum(match self {
+            Self::Floats | Self::DeviceFloats { .. } => flat.gradients.region(range),
+            Self::Integers(fixed) => match &fixed.sums {
+                Sums::AsTheyCome(_) => flat.gradients.integer_region(range),
+                Sums::ByBucket { memory, .. } => memory.region(range),
+            },
+        })
+    }
+
+    /// What is reduced beside them, on the host.
     pub(crate) fn magnitudes(&self) -> Option<Reduction> {
         match self {
             Self::Floats => None,
-            Self::Integers(fixed) => {
-                let measured = &fixed.measured;
+            Self::DeviceFloats { measured, .. }
+            | Self::Integers(FixedGradients { measured, .. }) => {
                 Some(Reduction::max(measured.region(0..measured.len())))
             }
         }
     }
 
+    /// Takes in what a GPU measured in this step: see [`convoy_torch::Magnitudes`].
+    pub(crate) fn set_magnitudes(&mut self, parameters: Vec<Range<usize>>, values: &[f32]) {
+        let (Self::DeviceFloats { measured, .. } | Self::Integers(FixedGradients { measured, .. })) =
+            self
+        else {
+            return;
+        };
+        measured.with_i32(|measured| {
+            measured.fill(0);
+            for (index, value) in parameters.into_iter().flatten().zip(values) {
+                // As integers they are in the order of the numbers, with NaN above them all.
+                measured[index] = measured[index].max(value.abs().to_bits().cast_signed());
+            }
+        });
+    }
+
     /// Begins the sums of a step, whose gradients are multiplied by `factor`; `again` if they outgrew their scales.
-    pub(crate) fn begin(&mut self, memory: &mut FlatBuffer, again: bool, factor: f64) {
+    pub(crate) fn begin(
+        &mut self,
+        memory: &mut FlatBuffer,
+        again: bool,
+        factor: f64,
+        is_frozen: bool,
+    ) {
         match self {
             Self::Floats => memory.clear(),
-            Self::Integers(fixed) => fixed.begin(memory, again, factor as f32),
+            Self::DeviceFloats { collector, .. } => collector.begin(&[], is_frozen),
+            Self::Integers(fixed) => fixed.begin(again, factor as f32, is_frozen),
         }
     }
 
-    /// An own shard is through backward that is not the last: its gradients are part of the sums.
-    pub(crate) fn take_shard(&self) {
-        if let Some(quantizer) = self.quantizer() {
-            quantizer.take_all();
+    /// After a step that failed. An aborted collective may leave any values in a GPU's memory, also
+    /// between the parameters, where no later step writes.
+    pub(crate) fn discard(&mut self, floats: &mut FlatBuffer) {
+        match self {
+            Self::DeviceFloats { .. } => floats.clear(),
+            Self::Integers(FixedGradients {
+                sums: Sums::ByBucket { memory, .. },
+                ..
+            }) => memory.clear(),
+            Self::Floats | Self::Integers(_) => {}
+        }
+    }
+
+    /// A shard whose buckets are not sent one by one is through backward: its gradients are part of
+    /// the sums.
+    pub(crate) fn take_shard(&self, is_last: bool) {
+        if let Some(collector) = self.collector() {
+            collector.take_all(is_last);
         }
     }
 
     /// The last own shard is through backward.
     pub(crate) fn complete(&mut self) {
         match self {
-            Self::Floats => {}
+            Self::Floats | Self::DeviceFloats { .. } => {}
             Self::Integers(fixed) => fixed.complete(),
         }
     }
 
     /// What went wrong while backward ran, and could not be told there.
     pub(crate) fn check(&self) -> Result<(), TorchError> {
-        self.quantizer()
-            .map_or(Ok(()), |quantizer| quantizer.check())
+        self.collector()
+            .map_or(Ok(()), |collector| collector.check())
     }
 
     /// What has been reduced.
-    pub(crate) fn verdict(&mut self, memory: &mut FlatBuffer, processor: Processor) -> Verdict {
+    pub(crate) fn verdict(&mut self, memory: &mut FlatBuffer) -> Verdict {
         let finite = match self {
             Self::Integers(fixed) => return fixed.verdict(),
-            Self::Floats if processor.is_gpu() => {
-                memory.tensor().isfinite().all().int64_value(&[]) != 0
-            }
+            // There are no more members than shards; twice the magnitude allows for rounding.
+            Self::DeviceFloats {
+                scales, measured, ..
+            } => measured.with_i32(|measured| {
+                let has_sum = |bits: &i32| scales.have_a_sum(2.0 * magnitude(*bits));
+                measured.iter().all(has_sum)
+            }),
             Self::Floats => memory.with_f32(|values| all_finite(values)),
         };
         if finite {
@@ -162,24 +231,22 @@ impl GradientSums {
     /// Makes what was reduced, and is good, the gradients of the update, in place; `factor` as when it began.
     pub(crate) fn settle(&mut self, factor: f64) -> Result<(), TorchError> {
         match self {
-            Self::Floats => Ok(()),
+            Self::Floats | Self::DeviceFloats { .. } => Ok(()),
             Self::Integers(fixed) => fixed.settle(factor as f32),
         }
     }
 
     /// The bytes of the own sums, as they are reduced.
     pub(crate) fn read(&self, gradients: &FlatBuffer, visit: impl FnOnce(&[u8])) {
+        let collector = self.collector();
+        let range = collector.map_or(0..gradients.len(), |own| own.trained_elements());
         match self {
             Self::Integers(FixedGradients {
                 sums: Sums::ByBucket { memory, .. },
                 ..
-            }) => memory.read(0..memory.len(), |sums: &[i32]| {
-                visit(bytemuck::cast_slice(sums));
-            }),
-            Self::Floats | Self::Integers(_) => {
-                gradients.read(0..gradients.len(), |sums: &[f32]| {
-                    visit(bytemuck::cast_slice(sums));
-                });
+            }) => memory.read(range, |sums: &[i32]| visit(bytemuck::cast_slice(sums))),
+            Self::Floats | Self::DeviceFloats { .. } | Self::Integers(_) => {
+                gradients.read(range, |sums: &[f32]| visit(bytemuck::cast_slice(sums)));
             }
         }
     }
@@ -205,9 +272,9 @@ pub(crate) struct FixedGradients {
 enum Sums {
     /// Each gradient is taken as backward makes it; the sums lie in the place of the gradients.
     AsTheyCome(FixedSums),
-    /// Backward leaves gradients where they belong, and whole buckets are taken from there: few operations of many values, as GPUs like them.
+    /// Many gradients are taken at once: few operations of many values, as GPUs like them.
     ByBucket {
-        quantizer: Arc<Quantizer>,
+        collector: Arc<Collector>,
         /// The sums.
         memory: FlatBuffer,
     },
@@ -228,7 +295,7 @@ impl FixedGradients {
         }
     }
 
-    fn begin(&mut self, gradients: &mut FlatBuffer, again: bool, factor: f32) {
+    fn begin(&mut self, again: bool, factor: f32, is_frozen: bool) {
         let (scales, exponents) = (self.scales, &mut self.exponents);
         let all = 0..exponents.len();
         self.has_scales = if again {
@@ -245,12 +312,7 @@ impl FixedGradients {
         let limit = self.scales.limit();
         match &mut self.sums {
             Sums::AsTheyCome(sums) => sums.begin(&self.exponents, limit),
-            Sums::ByBucket { quantizer, memory } => {
-                gradients.clear();
-                memory.clear();
-                self.measured.clear();
-                quantizer.begin(&self.exponents, limit);
-            }
+            Sums::ByBucket { collector, .. } => collector.begin(&self.exponents, is_frozen),
         }
     }
 
@@ -287,7 +349,7 @@ impl FixedGradients {
     fn settle(&mut self, factor: f32) -> Result<(), TorchError> {
         match &mut self.sums {
             Sums::AsTheyCome(sums) => sums.to_floats()?,
-            Sums::ByBucket { quantizer, .. } => quantizer.to_floats()?,
+            Sums::ByBucket { collector, .. } => collector.to_floats()?,
         }
         let (magnitudes, measured) = (&mut self.magnitudes, &self.measured);
         magnitudes.with_f32(|magnitudes| {

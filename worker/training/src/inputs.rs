@@ -7,6 +7,7 @@ use convoy_data::{Batch, ImageShape, Layout};
 use convoy_torch::{FlatBuffer, Processor, upload};
 use tch::{Kind, TchError, Tensor};
 
+use self::stored::Tables;
 use crate::memory_format::image_strides;
 
 /// How a pipeline must lay out the images of batches for a trainer of this memory format.
@@ -26,6 +27,8 @@ pub(crate) struct Inputs {
     processor: Processor,
     images: FlatBuffer,
     labels: FlatBuffer,
+    /// Those of the latest batch of stored images.
+    tables: Option<Tables>,
 }
 
 impl Inputs {
@@ -36,6 +39,7 @@ impl Inputs {
             processor,
             images: FlatBuffer::zeros_on(processor, 0, Kind::Float),
             labels: FlatBuffer::zeros_on(processor, 0, Kind::Int64),
+            tables: None,
         }
     }
 
@@ -49,11 +53,14 @@ impl Inputs {
     pub(crate) fn fill(&mut self, batch: &Batch) -> Result<(Tensor, Tensor), TchError> {
         assert_eq!(batch.layout, layout(self.format), "layout of a batch");
         if let Some(stored) = &batch.stored {
-            let images = stored::images(stored, self.shape, self.processor)?;
-            let images = match self.format {
-                MemoryFormat::ChannelsLast => images,
-                MemoryFormat::Contiguous => images.f_contiguous()?,
-            };
+            let tables = self
+                .tables
+                .take()
+                .filter(|tables| tables.are_those_of(stored));
+            let tables = self
+                .tables
+                .insert(tables.unwrap_or_else(|| Tables::new(stored, self.processor)));
+            let images = tables.images(stored, self.shape, self.format)?;
             return Ok((images, upload(self.processor, &batch.labels)));
         }
         if self.labels.len() < batch.len() {

@@ -136,7 +136,7 @@ impl Optimizer {
             &self.segments
         };
         let is_trained = |group: &&mut Group| !is_frozen || group.treatment.is_head;
-        let gradient_divisor = factor * self.clipping(gradients, segments, factor)?;
+        let gradient_divisor = self.divisor(gradients, segments, factor)?;
         match &mut self.method {
             Method::Sgd { groups, .. } => {
                 groups.iter_mut().filter(is_trained).try_for_each(|group| {
@@ -185,18 +185,22 @@ impl Optimizer {
         }
     }
 
-    /// What gradients that were multiplied by `factor` are divided by to be short enough.
-    fn clipping(
+    /// What gradients that were multiplied by `factor` are still to be divided by, to be
+    /// unscaled and short enough.
+    fn divisor(
         &self,
         gradients: &FlatBuffer,
         segments: &[Segment],
         factor: f64,
     ) -> Result<f64, TorchError> {
         let Some(limit) = self.spec.clip_norm else {
-            return Ok(1.0);
+            return Ok(factor);
         };
-        let norm = norm::global(gradients, segments).map_err(refused)?;
-        Ok(clip_divisor(norm / factor, limit))
+        if gradients.processor().is_gpu() {
+            norm::clip_on_gpu(gradients, segments, factor, limit).map_err(refused)?;
+            return Ok(1.0);
+        }
+        Ok(factor * clip_divisor(norm::global(gradients, segments) / factor, limit))
     }
 
     /// Name and memory of each value that the optimizer keeps per parameter; PyTorch's names where it has them.

@@ -4,19 +4,22 @@
 //! and shard. During the last shard's backward a bucket of gradients is reduced as soon as it is complete, while backward goes on. Buffers follow,
 //! averaged over the shards by their samples, and then a few integers: samples, hash sum of their indexes, correct answers, the loss, and how many
 //! losses and buffers are not finite. At an epoch's end these sums must equal the dataset's own.
+//!
+//! A GPU's gradients and buffers are reduced on the device. The host waits for it once, after the
+//! last shard ([`crate::readback`]), and then reduces the integers over the ring as a CPU does.
 
 mod alone;
+mod counting;
 
 use convoy_data::Batch;
 use convoy_torch::forget_casts;
-use tch::{TchError, Tensor};
+use tch::TchError;
 
-use crate::counts::{CONTROL_ELEMENTS, Counts};
+use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::forward::Computed;
 use crate::gradients::Verdict;
 use crate::loss_scale::LossScale;
-use crate::marks::Marks;
 use crate::model::{Pass, dropout_seed};
 use crate::optimizer::UpdateTime;
 use crate::reduce::ReduceTag;
@@ -104,6 +107,7 @@ impl Trainer {
         self.comparison = 0;
         if outcome.is_err() {
             // What the last own shard made of them is no state of the job.
+            self.gradients.discard(&mut self.parameters.gradients);
             self.buffers.restore().map_err(step_failure)?;
         }
         let report = self.apply(tag, &outcome?)?;
@@ -127,12 +131,13 @@ impl Trainer {
             self.begin(runs > 1, scale).map_err(step_failure)?;
             self.gate.begin(part.tag);
             let computed = self.compute(part, scale, batches, watch);
-            // Who waits from here on waits for others, and says so.
-            let own = self.processor.finish();
+            // Who waits from here on waits for others, and says so. Without an error, the GPU was
+            // waited for already.
+            let own = computed.is_err().then(|| self.processor.finish());
             let reduced = self.gate.finish();
             watch.lap(|times| &mut times.reduction);
             computed?;
-            own?;
+            own.transpose()?;
             reduced?;
             let counts = self.reduced_counts();
             // From reduced data only: all members decide alike.
@@ -141,7 +146,7 @@ impl Trainer {
                 return Err(TrainingError::Disputed { step });
             }
             let gradients = &mut self.parameters.gradients;
-            let verdict = self.gradients.verdict(gradients, self.processor);
+            let verdict = self.gradients.verdict(gradients);
             let is_scales = verdict == Verdict::NotFinite && counts.not_finite == 0;
             if let Some(lower) = scale.lowered().filter(|_| is_scales) {
                 // Their magnitudes say nothing, so that they are measured and then computed.
@@ -176,11 +181,12 @@ impl Trainer {
 
     fn begin(&mut self, again: bool, scale: LossScale) -> Result<(), TchError> {
         let memory = &mut self.parameters.gradients;
-        self.gradients.begin(memory, again, scale.factor());
+        self.gradients
+            .begin(memory, again, scale.factor(), self.model.is_frozen);
         if let Some(clock) = &mut self.clock {
             clock.begin();
         }
-        self.begin_counts()?;
+        self.begin_counts();
         if again {
             self.buffers.begin_again()
         } else {
@@ -209,8 +215,13 @@ impl Trainer {
             let last = shard + 1 == part.shards;
             self.shard(batch, (part, scale), last, &mut counts, watch)?;
         }
-        self.gate.submit(self.buffers_reduction());
-        self.submit_counts(counts).map_err(step_failure)?;
+        self.gate.submit(match self.sums_head_only() {
+            // The last of the list.
+            true => self.reductions().len() - 1,
+            false => self.buffers_reduction(),
+        });
+        self.read_step(&mut counts)?;
+        self.submit_counts(counts);
         if let Some(magnitudes) = self.magnitudes_reduction() {
             self.gate.submit(magnitudes);
         }
@@ -235,30 +246,31 @@ impl Trainer {
         self.mark(ShardMark::Begins)?;
         let seed = dropout_seed(self.seed, tag.step, batch.request.shard);
         let pass = Pass::Training { seed };
-        let given = self.given(batch, pass)?;
+        let divisor = batch_samples as f64 / scale.factor();
+        let mut given = self.given(batch, pass)?;
+        self.attack(batch, &mut given, pass, divisor)?;
         let Computed { outputs, loss } = self.forward(batch, &given, pass)?;
-        let scaled = loss
-            .f_div_scalar(batch_samples as f64 / scale.factor())
-            .map_err(step_failure)?;
+        let scaled = loss.f_div_scalar(divisor).map_err(step_failure)?;
         self.mark(ShardMark::HasLoss)?;
         watch.lap(|times| &mut times.forward);
         self.gate.check()?;
-        if last {
+        let sends_buckets = last && !self.sums_head_only();
+        if sends_buckets {
             self.gate.open();
         }
         let backward = scaled.f_backward();
-        if last {
+        if sends_buckets {
             self.gradients.complete();
             self.gate.close();
         } else {
-            self.gradients.take_shard();
+            self.gradients.take_shard(last);
         }
         backward.map_err(step_failure)?;
         self.gradients.check()?;
         counts.hash_sum = counts.hash_sum.wrapping_add(batch.sample_hash_sum);
         let share = batch.len() as f64 / batch_samples as f64;
         let kept = self.keep_buffers(share, counts);
-        let counted = kept.and_then(|()| self.count(batch, &outputs, &given.labels, &loss, counts));
+        let counted = kept.and_then(|()| self.count(batch, &outputs, &loss, counts));
         watch.lap(|times| &mut times.backward);
         counted.map_err(step_failure)?;
         self.mark(ShardMark::IsDone)
@@ -269,43 +281,10 @@ impl Trainer {
         Ok(clock.map_or(Ok(()), |clock| clock.mark(mark))?)
     }
 
-    /// What the shard made of BatchNorm's statistics.
-    fn keep_buffers(&mut self, share: f64, counts: &mut Counts) -> Result<(), TchError> {
-        match &mut self.marks {
-            Some(marks) => marks.add_not_finite(&self.buffers.accumulate_on_gpu(share)?)?,
-            None => counts.not_finite += u64::from(!self.buffers.accumulate(share)),
-        }
-        Ok(())
-    }
-
-    pub(crate) fn begin_counts(&mut self) -> Result<(), TchError> {
-        self.marks.as_mut().map_or(Ok(()), Marks::clear)
-    }
-
-    /// Counts the right answers and the loss of a micro-batch.
-    pub(crate) fn count(
-        &mut self,
-        batch: &Batch,
-        scores: &Tensor,
-        labels: &Tensor,
-        loss: &Tensor,
-        counts: &mut Counts,
-    ) -> Result<(), TchError> {
-        let classifies = self.task().is_classifier;
-        if let Some(marks) = &mut self.marks {
-            counts.samples += batch.len() as u64;
-            return if classifies {
-                marks.add(scores, labels, loss)
-            } else {
-                marks.add_loss(loss)
-            };
-        }
-        let correct = if classifies {
-            self.accuracy.correct(scores, &batch.labels)?
-        } else {
-            0
-        };
-        counts.add(batch, correct, loss)
+    /// Whether the step leaves the buffers and all gradients but the last layer's out of its sums.
+    /// CPUs reduce them all the same, since workers of older builds do.
+    fn sums_head_only(&self) -> bool {
+        self.model.is_frozen && self.processor.is_gpu()
     }
 
     /// Everything of the step has arrived, and all members know its outcome: now, and only now, write.
@@ -359,22 +338,6 @@ impl Trainer {
             writers: counts.writers,
             held: counts.held,
         })
-    }
-
-    pub(crate) fn submit_counts(&mut self, counts: Counts) -> Result<(), TchError> {
-        self.control
-            .write(0..CONTROL_ELEMENTS, |values: &mut [i64]| {
-                values.copy_from_slice(&counts.to_control());
-            });
-        if let Some(marks) = &self.marks {
-            marks.add_to(self.control.tensor())?;
-        }
-        self.gate.submit(self.control_reduction());
-        Ok(())
-    }
-
-    pub(crate) fn reduced_counts(&self) -> Counts {
-        self.control.read(0..CONTROL_ELEMENTS, Counts::from_control)
     }
 }
 

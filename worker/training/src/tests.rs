@@ -4,6 +4,7 @@ mod alone;
 mod exported;
 mod fixed_point;
 mod formats;
+mod gpu_step;
 mod group;
 mod processors;
 mod restore;

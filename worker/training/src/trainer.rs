@@ -23,11 +23,11 @@ use crate::gradients::GradientSums;
 use crate::inputs::Inputs;
 use crate::loss::Loss;
 use crate::loss_scale::LossScale;
-use crate::marks::Marks;
 use crate::metrics::MetricSums;
 use crate::mixing::Mixing;
 use crate::model::{Model, StartingWeights};
 use crate::optimizer::{Optimizer, Segment};
+use crate::readback::Readback;
 use crate::reduce::{Reducer, Reduction};
 use crate::state::{Accounting, FlatParameters};
 use crate::times::{ShardClock, StepTimes};
@@ -127,8 +127,8 @@ pub struct Trainer {
     pub(crate) features: Option<Features>,
     /// Of the newest evaluation.
     pub(crate) evaluated: EvaluationSums,
-    /// What is counted on a GPU.
-    pub(crate) marks: Option<Marks>,
+    /// Results that are still on a GPU.
+    pub(crate) readback: Readback,
     /// Whether this member still writes a checkpoint.
     pub(crate) is_writing: bool,
     /// This member's part of a comparison in the next step.
@@ -153,11 +153,12 @@ fn gate(
     reductions.push(Reduction::sum(control.region(0..control.len())));
     reductions.extend(evaluated.metrics.as_ref().map(MetricSums::reduction));
     reductions.extend(gradients.magnitudes());
+    reductions.extend(gradients.head(parameters));
     BucketGate::new(
         parameters.layout.bucket_of.clone(),
         parameters.layout.parameters_per_bucket(),
         reductions,
-        gradients.quantizer(),
+        gradients.collector().cloned(),
     )
 }
 
@@ -179,7 +180,7 @@ impl Trainer {
         let named = &mut model.registry.parameters;
         let parameters = FlatParameters::adopt(named, spec.memory_format, processor)?;
         let buffers = FlatBuffers::adopt(&mut model.registry.buffers, processor)?;
-        let control = FlatBuffer::zeros_on(processor, CONTROL_ELEMENTS, Kind::Int64);
+        let control = FlatBuffer::zeros(CONTROL_ELEMENTS, Kind::Int64);
         let evaluated = EvaluationSums::new(&model, processor);
         let named = &model.registry.parameters;
         let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
@@ -223,7 +224,7 @@ impl Trainer {
             average: average.map_err(preparation)?,
             accuracy: Accuracy::new(spec.model.outputs()),
             evaluated,
-            marks: processor.is_gpu().then(|| Marks::new(processor.device())),
+            readback: Readback::default(),
             is_writing: false,
             comparison: 0,
             held: Generation::default(),
@@ -289,7 +290,7 @@ impl Trainer {
     }
 
     /// What a [`Reducer`] reduces: gradient buckets, then buffers, then counts, then the network's own metrics, then the magnitudes of gradients that are
-    /// integers.
+    /// integers or on a GPU, and there last the head's gradients alone.
     #[must_use]
     pub fn reductions(&self) -> &[Reduction] {
         self.gate.reductions()

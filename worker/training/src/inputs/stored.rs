@@ -1,52 +1,96 @@
 //! Crops, mirrors and normalises images where they are computed with: a few operations for a whole micro-batch.
 
+use std::sync::Arc;
+
+use convoy_common::spec::MemoryFormat;
 use convoy_data::{ImageShape, StoredImages};
 use convoy_torch::{Processor, upload};
 use tch::{Kind, TchError, Tensor};
 
 use super::signed;
+use crate::memory_format::image_strides;
 
 /// Values that a byte can have.
-const BYTES: i64 = 256;
+const BYTES: usize = 256;
 
-/// The images as `[n, channels, height, width]`, in the memory format channels_last.
-pub(super) fn images(
-    stored: &StoredImages,
-    shape: ImageShape,
+/// The float that each byte becomes, on the device.
+pub(super) struct Tables {
+    source: Arc<[f32]>,
+    values: Tensor,
+    /// Where the table of each channel begins.
+    offsets: Tensor,
     processor: Processor,
-) -> Result<Tensor, TchError> {
-    let [channels, height, width] = [shape.channels, shape.height, shape.width].map(signed);
-    let pixels = upload(processor, &stored.pixels).f_view([-1, channels, height, width])?;
-    let images = pixels.size()[0];
-    let placements = upload(processor, &stored.placements).f_view([images, 3])?;
-    let [down, right, mirrored] = [0, 1, 2].map(|column| placements.narrow(1, column, 1));
-    let count = |length: i64| Tensor::f_arange(length, (Kind::Int64, processor.device()));
-    let rows = count(height)?.f_add(&down)?;
-    let columns = count(width)?;
-    let reversed = columns.f_flip([0])?;
-    let columns = reversed.f_where_self(&mirrored.f_to_kind(Kind::Bool)?, &columns)?;
-    let columns = columns.f_add(&right)?;
-    let inside = is_inside(&rows, height)?
-        .f_unsqueeze(2)?
-        .f_logical_and(&is_inside(&columns, width)?.f_unsqueeze(1)?)?;
-    let places = [
-        Some(count(images)?.f_view([-1, 1, 1])?),
-        None,
-        Some(rows.f_clamp(0, height - 1)?.f_unsqueeze(2)?),
-        Some(columns.f_clamp(0, width - 1)?.f_unsqueeze(1)?),
-    ];
-    // Indexes around a dimension bring it to the end: pixel by pixel, each with its channels.
-    let bytes = pixels.f_index(&places)?.f_mul(&inside.f_unsqueeze(3)?)?;
-    let tables = count(channels)?.f_mul_scalar(BYTES)?.f_to_kind(Kind::Int)?;
-    let entries = bytes.f_to_kind(Kind::Int)?.f_add(&tables)?;
-    let values = upload(processor, &stored.tables).f_index_select(0, &entries.f_view([-1])?)?;
-    values
-        .f_view([images, height, width, channels])?
-        .f_permute([0, 3, 1, 2])
 }
 
-fn is_inside(places: &Tensor, length: i64) -> Result<Tensor, TchError> {
-    places.f_ge(0)?.f_logical_and(&places.f_lt(length)?)
+impl Tables {
+    pub(super) fn new(stored: &StoredImages, processor: Processor) -> Self {
+        let offsets = (0..stored.tables.len()).step_by(BYTES);
+        let offsets: Vec<i32> = offsets.map(|offset| offset as i32).collect();
+        Self {
+            source: Arc::clone(&stored.tables),
+            values: upload(processor, &stored.tables),
+            offsets: upload(processor, &offsets),
+            processor,
+        }
+    }
+
+    pub(super) fn are_those_of(&self, stored: &StoredImages) -> bool {
+        self.source == stored.tables
+    }
+
+    /// The images as `[n, channels, height, width]`.
+    pub(super) fn images(
+        &self,
+        stored: &StoredImages,
+        image: ImageShape,
+        format: MemoryFormat,
+    ) -> Result<Tensor, TchError> {
+        let (placements, _) = stored.placements.as_chunks::<3>();
+        let shape = [placements.len(), image.channels, image.height, image.width].map(signed);
+        let strides = image_strides(format, shape);
+        let pixels = upload(self.processor, &stored.pixels).f_view(shape)?;
+        let offsets = self.offsets.f_view([-1, 1, 1])?;
+        let entries = Tensor::f_empty_strided(shape, strides, (Kind::Int, pixels.device()))?;
+        let entries = if stored.placements.iter().all(|number| *number == 0) {
+            offsets.f_add_out(&entries, &pixels)?
+        } else {
+            let (moved, is_inside) = self.moved(&pixels, placements, shape)?;
+            offsets.f_addcmul_out(&entries, &moved, &is_inside)?
+        };
+        let entries = entries.f_as_strided([signed(entries.numel())], [1], 0)?;
+        let values = self.values.f_index_select(0, &entries)?;
+        values.f_as_strided(shape, strides, 0)
+    }
+
+    /// The pixels after their placements, and whether each of them comes from within its image.
+    fn moved(
+        &self,
+        pixels: &Tensor,
+        placements: &[[i64; 3]],
+        shape: [i64; 4],
+    ) -> Result<(Tensor, Tensor), TchError> {
+        let [images, _, height, width] = shape;
+        let (mut sources, mut inside) = (Vec::new(), Vec::new());
+        for &[down, right, mirrored] in placements {
+            let rows = (0..height).map(|row| (row + down, height));
+            let columns = (0..width).map(|column| match mirrored {
+                0 => (column + right, width),
+                _ => (width - 1 - column + right, width),
+            });
+            for (source, length) in rows.chain(columns) {
+                sources.push(source.clamp(0, length - 1));
+                inside.push(i64::from((0..length).contains(&source)));
+            }
+        }
+        sources.append(&mut inside);
+        let lines = upload(self.processor, &sources).f_view([2, images, 1, 1, height + width])?;
+        let rows = lines.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
+        let columns = lines.f_narrow(4, height, width)?;
+        let moved = pixels
+            .f_gather(2, &rows.f_get(0)?.f_expand(shape, false)?, false)?
+            .f_gather(3, &columns.f_get(0)?.f_expand(shape, false)?, false)?;
+        Ok((moved, rows.f_get(1)?.f_logical_and(&columns.f_get(1)?)?))
+    }
 }
 
 #[cfg(test)]
@@ -54,7 +98,7 @@ mod tests {
     use convoy_common::ids::StepIndex;
     use convoy_common::order::mix;
     use convoy_common::spec::AugmentSpec;
-    use convoy_data::{Layout, Transform};
+    use convoy_data::Transform;
     use convoy_gpu_stand_in::rerun_with_gpu;
 
     use super::*;
@@ -70,14 +114,21 @@ mod tests {
         if rerun_with_gpu() {
             return;
         }
-        let augment = AugmentSpec {
+        let moved = AugmentSpec {
             crop_padding: 4,
             flip: true,
             ..AugmentSpec::default()
         };
+        for augment in [moved, AugmentSpec::default()] {
+            check(&augment, MemoryFormat::ChannelsLast);
+            check(&augment, MemoryFormat::Contiguous);
+        }
+    }
+
+    fn check(augment: &AugmentSpec, format: MemoryFormat) {
         let (mean, std) = ([0.1, 0.5, 0.9], [0.2, 1.0, 0.05]);
-        let transform = Transform::training(SHAPE, &mean, &std, &augment, 7).unwrap();
-        let transform = transform.in_layout(Layout::Nhwc);
+        let transform = Transform::training(SHAPE, &mean, &std, augment, 7).unwrap();
+        let transform = transform.in_layout(crate::layout(format));
         let mut stored = transform.stored();
         let mut expected = Vec::new();
         for position in 0..40u64 {
@@ -89,9 +140,11 @@ mod tests {
             expected.extend(image);
             transform.store(&pixels, StepIndex(3), position, &mut stored);
         }
-        let images = images(&stored, SHAPE, Processor::Gpu).unwrap();
+        let tables = Tables::new(&stored, Processor::Gpu);
+        let images = tables.images(&stored, SHAPE, format).unwrap();
         assert_eq!(images.size(), [40, 3, 7, 5]);
-        let found = Vec::<f32>::try_from(images.permute([0, 2, 3, 1]).reshape([-1])).unwrap();
+        assert_eq!(images.stride(), image_strides(format, [40, 3, 7, 5]));
+        let found = Vec::<f32>::try_from(images.as_strided([40 * 105], [1], 0)).unwrap();
         assert_eq!(found, expected);
     }
 }

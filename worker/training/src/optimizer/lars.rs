@@ -1,7 +1,7 @@
 //! LARS: You, Gitman and Ginsburg, "Large Batch Training of Convolutional Networks", 2017, algorithm 1.
 
-use convoy_torch::FlatBuffer;
-use tch::{TchError, Tensor};
+use convoy_torch::{FlatBuffer, upload};
+use tch::{Kind, TchError, Tensor};
 
 use super::norm::{length, sum_of_squares};
 use super::segments::{Segment, Treatment};
@@ -54,7 +54,7 @@ pub(super) fn update(
     });
 }
 
-/// [`update`] of libtorch's operations, for memory on a GPU. The lengths of all parameters and gradients are read once.
+/// [`update`] of libtorch's operations, for memory on a GPU. The rates stay there too.
 pub(super) fn update_on_gpu(
     step: LarsStep,
     segments: &[Segment],
@@ -65,32 +65,38 @@ pub(super) fn update_on_gpu(
         .iter()
         .map(|segment| memories.map(|memory| part(memory, segment)))
         .collect();
-    let mut lengths = Vec::with_capacity(2 * parts.len());
-    for [w, g, _] in &parts {
-        lengths.extend([length(w)?, length(g)?]);
+    let (mut lengths, mut settings) = (Vec::new(), Vec::new());
+    // A length of zero makes the ratio 1.
+    let zero = Tensor::f_zeros([], (Kind::Double, memories[0].processor().device()))?;
+    for (segment, [w, g, _]) in segments.iter().zip(&parts) {
+        lengths.extend(match segment.norm_or_bias {
+            true => [zero.shallow_clone(), zero.shallow_clone()],
+            false => [length(w)?, length(g)?],
+        });
+        let own = treatment(segment);
+        settings.extend([own.weight_decay, step.learning_rate * own.rate_factor]);
     }
-    let lengths = Vec::<f64>::try_from(Tensor::f_stack(&lengths, 0)?)?;
-    let (pairs, _) = lengths.as_chunks();
-    for ((segment, [w, g, v]), [parameter, gradient]) in segments.iter().zip(&parts).zip(pairs) {
-        let Treatment {
-            weight_decay: decay,
-            rate_factor,
-            ..
-        } = treatment(segment);
-        let trust = if segment.norm_or_bias {
-            1.0
-        } else {
-            trust_ratio(step, decay, *parameter, *gradient)
-        };
-        let rate = step.learning_rate * rate_factor * trust;
+    let columns = |pairs: Tensor| {
+        let pairs = pairs.f_view([-1, 2])?;
+        Ok::<_, TchError>((pairs.f_select(1, 0)?, pairs.f_select(1, 1)?))
+    };
+    let (parameter, gradient) = columns(Tensor::f_stack(&lengths, 0)?)?;
+    let (decay, rate) = columns(upload(memories[0].processor(), &settings))?;
+    let gradient = gradient.f_mul_scalar(step.gradient_factor)?;
+    let rate = parameter
+        .f_mul_scalar(step.trust_coefficient)?
+        .f_div(&gradient.f_addcmul(&decay, &parameter)?)?
+        .f_mul(&rate)?
+        .f_where_self(&parameter.f_minimum(&gradient)?.f_gt(0.0)?, &rate)?;
+    let of_gradient = rate
+        .f_mul_scalar(step.gradient_factor)?
+        .f_to_kind(Kind::Float)?;
+    let of_parameter = rate.f_mul(&decay)?.f_to_kind(Kind::Float)?;
+    for (index, [mut w, g, mut v]) in (0..).zip(parts) {
         let moved = g
-            .f_mul_scalar(rate * step.gradient_factor)?
-            .f_add(&w.f_mul_scalar(rate * decay)?)?;
-        let _ = v
-            .shallow_clone()
-            .f_mul_scalar_(step.momentum)?
-            .f_add_(&moved)?;
-        let _ = w.shallow_clone().f_sub_(v)?;
+            .f_mul(&of_gradient.f_get(index)?)?
+            .f_addcmul_(&w, &of_parameter.f_get(index)?)?;
+        let _ = w.f_sub_(&v.f_mul_scalar_(step.momentum)?.f_add_(&moved)?)?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use convoy_torch::FlatBuffer;
 use tch::{Kind, TchError, Tensor};
 
-use super::Segment;
+use super::{CLIP_EPSILON, Segment};
 
 /// Sums that are kept at once: enough for the widest vectors, and part of the result's definition.
 const LANES: usize = 16;
@@ -27,18 +27,35 @@ fn add_squares(lanes: &mut [f64; LANES], values: &[f32]) {
     }
 }
 
-/// The 2-norm over all parameters, added up in the order of memory. On a GPU it is libtorch's: the same bits on GPUs of one kind.
-pub(super) fn global(gradients: &FlatBuffer, segments: &[Segment]) -> Result<f64, TchError> {
-    if gradients.processor().is_gpu() {
-        // Between parameters there are zeros.
-        return length(gradients.tensor())?.f_double_value(&[]);
-    }
-    Ok(gradients.read(0..gradients.len(), |values: &[f32]| {
+/// The 2-norm over all parameters, added up in the order of memory.
+pub(super) fn global(gradients: &FlatBuffer, segments: &[Segment]) -> f64 {
+    gradients.read(0..gradients.len(), |values: &[f32]| {
         let squares = segments
             .iter()
             .map(|segment| sum_of_squares(&values[segment.range.clone()]));
         squares.sum::<f64>().sqrt()
-    }))
+    })
+}
+
+/// Divides gradients by `factor`, or by more if their norm would then be above `limit`, without
+/// waiting for the GPU. The norm is libtorch's: the same bits on GPUs of one kind.
+pub(super) fn clip_on_gpu(
+    gradients: &FlatBuffer,
+    segments: &[Segment],
+    factor: f64,
+    limit: f64,
+) -> Result<(), TchError> {
+    let (Some(first), Some(last)) = (segments.first(), segments.last()) else {
+        return Ok(());
+    };
+    // Between parameters there are zeros.
+    let elements = (last.range.end - first.range.start) as i64;
+    let mut trained = gradients.view(first.range.start, &[elements], &[1]);
+    let divisor = length(&trained)?
+        .f_add_scalar_(CLIP_EPSILON * factor)?
+        .f_div_scalar_(limit)?
+        .f_clamp_min_(factor)?;
+    trained.f_div_(&divisor).map(drop)
 }
 
 /// The 2-norm of f32 values, added up in f64.

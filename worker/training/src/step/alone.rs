@@ -91,11 +91,17 @@ impl Trainer {
         self.gradients.complete();
         self.buffers.restore().map_err(step_failure)?;
         computed?;
+        self.read_step(&mut counts)?;
         let mut hasher = XxHash3_128::new();
         self.gradients
             .read(&self.parameters.gradients, |sums| hasher.write(sums));
         let buffers = &self.buffers.sum;
-        buffers.read(0..buffers.len(), |sums: &[i64]| {
+        let summed = if self.sums_head_only() {
+            0
+        } else {
+            buffers.len()
+        };
+        buffers.read(0..summed, |sums: &[i64]| {
             hasher.write(bytemuck::cast_slice(sums));
         });
         Ok(StateDigest(hasher.finish_128().to_be_bytes()))

@@ -1,0 +1,65 @@
+//! What steps and evaluations count of their micro-batches: at once on a CPU, on a GPU when its
+//! results are read.
+
+use convoy_data::Batch;
+use tch::{TchError, Tensor};
+
+use crate::counts::{CONTROL_ELEMENTS, Counts};
+use crate::readback::{Readback, Reading};
+use crate::trainer::Trainer;
+
+impl Trainer {
+    /// Drops what an operation that was cut off left unread.
+    pub(crate) fn begin_counts(&mut self) {
+        self.readback = Readback::default();
+    }
+
+    /// What the shard made of BatchNorm's statistics.
+    pub(super) fn keep_buffers(&mut self, share: f64, counts: &mut Counts) -> Result<(), TchError> {
+        if !self.processor.is_gpu() {
+            counts.not_finite += u64::from(!self.buffers.accumulate(share));
+        } else if !self.sums_head_only()
+            && let Some(largest) = self.buffers.accumulate_on_gpu(share)?
+        {
+            self.readback.push(Reading::BufferMagnitude, &largest)?;
+        }
+        Ok(())
+    }
+
+    /// Counts the right answers and the loss of a micro-batch.
+    pub(crate) fn count(
+        &mut self,
+        batch: &Batch,
+        scores: &Tensor,
+        loss: &Tensor,
+        counts: &mut Counts,
+    ) -> Result<(), TchError> {
+        let classifies = self.task().is_classifier;
+        if self.processor.is_gpu() {
+            counts.samples += batch.len() as u64;
+            if classifies {
+                self.readback
+                    .push(Reading::Scores(batch.labels.clone()), scores)?;
+            }
+            return self.readback.push(Reading::Loss, loss);
+        }
+        let correct = if classifies {
+            self.accuracy.correct(scores, &batch.labels)?
+        } else {
+            0
+        };
+        counts.add(batch, correct, loss)
+    }
+
+    pub(crate) fn submit_counts(&mut self, counts: Counts) {
+        self.control
+            .write(0..CONTROL_ELEMENTS, |values: &mut [i64]| {
+                values.copy_from_slice(&counts.to_control());
+            });
+        self.gate.submit(self.control_reduction());
+    }
+
+    pub(crate) fn reduced_counts(&self) -> Counts {
+        self.control.read(0..CONTROL_ELEMENTS, Counts::from_control)
+    }
+}
