@@ -2,6 +2,7 @@
 //! That has no source tree, so whatever a test needs of it is compiled in.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
+mod counts;
 mod faults;
 mod gallery;
 mod gpus;
