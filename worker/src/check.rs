@@ -21,15 +21,19 @@ pub(crate) fn library(processor: Processor) -> anyhow::Result<()> {
 /// Prints one line of JSON: build, protocol, and the libtorch and GPU that were found.
 ///
 /// # Errors
-/// As [`library`], and if there is no NCCL that connects the GPU to others.
+/// As [`library`], and if the GPU runs no kernels or there is no NCCL that connects it to others.
 pub(crate) fn check(processor: Processor) -> anyhow::Result<()> {
     library(processor)?;
+    if processor.is_gpu() {
+        convoy_torch::check_kernels(processor.device())?;
+    }
     let gpu = match processor {
         Processor::Cpu => None,
         Processor::Gpu => Some(convoy_collective::describe_gpu()?),
     };
     let facts = json!({
         "gpu": gpu,
+        "visible_gpus": processor.is_gpu().then(tch::Cuda::device_count),
         "build": BUILD,
         "protocol_version": convoy_proto::PROTOCOL_VERSION,
         "libtorch": convoy_torch::library_version(),

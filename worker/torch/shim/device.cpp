@@ -7,6 +7,7 @@
 #include <dlfcn.h>
 #include <unistd.h>
 
+#include <filesystem>
 #include <memory>
 #include <string>
 #include <vector>
@@ -19,6 +20,19 @@ namespace {
 const c10::Device GPU(c10::kCUDA, 0);
 
 c10::Stream current_stream() { return c10::impl::VirtualGuardImpl(c10::kCUDA).getStream(GPU); }
+
+// NVRTC, which compiles kernels such as `prod` at run time, opens its built-ins by name and has no
+// search path of its own. It finds them once they are loaded. They lie with NVIDIA's wheels, or
+// beside a libtorch that is no wheel; where neither has them, the dynamic linker may.
+void load_nvrtc_builtins(const std::filesystem::path& libraries) {
+  for (const auto& folder : {libraries / "../../nvidia/cu13/lib", libraries}) {
+    std::error_code missing;
+    for (const auto& file : std::filesystem::directory_iterator(folder, missing)) {
+      if (file.path().filename().string().rfind("libnvrtc-builtins.so.", 0) != 0) continue;
+      TORCH_CHECK(dlopen(file.path().c_str(), RTLD_NOW) != nullptr, dlerror());
+    }
+  }
+}
 
 }  // namespace
 
@@ -38,10 +52,13 @@ char* convoy_load_cuda() {
   if (access(path.c_str(), R_OK) != 0) {
     return convoy::copy_message(
         "there is no " + path + ", so that this libtorch is one for processors: install torch 2.11.0 for CUDA (`pip install torch==2.11.0`), "
-        "and name its `lib` folder first in LD_LIBRARY_PATH");
+        "and name its folder in CONVOY_LIBTORCH");
   }
   if (dlopen(path.c_str(), RTLD_NOW | RTLD_GLOBAL) == nullptr) return convoy::copy_message(dlerror());
-  return convoy::guarded([&] { TORCH_CHECK(at::hasCUDA(), "libtorch has its part for CUDA and finds no GPU: look whether `nvidia-smi` lists one that CUDA_VISIBLE_DEVICES allows"); });
+  return convoy::guarded([&] {
+    load_nvrtc_builtins(std::filesystem::path(path).parent_path());
+    TORCH_CHECK(at::hasCUDA(), "libtorch has its part for CUDA and finds no GPU: look whether `nvidia-smi` lists one that CUDA_VISIBLE_DEVICES allows");
+  });
 }
 
 char* convoy_use_deterministic_kernels(bool deterministic) {

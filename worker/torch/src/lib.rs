@@ -14,10 +14,13 @@ mod autocast;
 mod clock;
 #[cfg(test)]
 mod convolve;
+#[cfg(test)]
+mod cuda_wheel_tests;
 mod device_sums;
 mod fixed_point;
 mod flat;
 mod gradient;
+mod kernel_check;
 mod library;
 #[cfg(test)]
 mod normalise;
@@ -33,6 +36,7 @@ pub use device_sums::{DeviceSums, Magnitudes};
 pub use fixed_point::FixedSums;
 pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};
+pub use kernel_check::{KernelError, check_kernels};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};
 pub use processor::{Processor, load_cuda, upload, use_deterministic_kernels};
 pub use program::Program;

@@ -1,0 +1,157 @@
+//! Whether a GPU runs libtorch's kernels. Driver and libraries also load for a GPU that is too old
+//! for them, or where cuDNN or the run-time compiler is incomplete.
+
+use tch::{Device, Kind, TchError, Tensor};
+
+/// A computation of whole numbers, which every kernel gets exactly or almost so.
+struct Probe {
+    name: &'static str,
+    compute: fn(Device) -> Result<Tensor, TchError>,
+    expected: f64,
+}
+
+/// One for each source of kernels: libtorch itself, cuBLAS, cuDNN, NVRTC.
+const PROBES: [Probe; 4] = [
+    Probe {
+        name: "a sum",
+        compute: |device| ones(&[5], device)?.f_sum(Kind::Float),
+        expected: 5.0,
+    },
+    Probe {
+        name: "a matrix product",
+        compute: |device| {
+            let matrix = ones(&[8, 8], device)?;
+            matrix.f_mm(&matrix)?.f_sum(Kind::Float)
+        },
+        expected: 512.0,
+    },
+    Probe {
+        name: "a convolution with its backward pass",
+        compute: convolution,
+        // Each of 8 * 4 * 4 outputs has 8 * 3 * 3 products, and each product two factors.
+        expected: 2.0 * 128.0 * 72.0,
+    },
+    Probe {
+        name: "a kernel that is compiled at run time (prod)",
+        compute: |device| ones(&[5], device)?.f_mul_scalar(2.0)?.f_prod(Kind::Float),
+        expected: 32.0,
+    },
+];
+
+/// Convolutions by FFT or Winograd round even whole numbers.
+const RELATIVE_TOLERANCE: f64 = 1e-3;
+
+/// Cures by words in libtorch's message.
+const CURES: [(&str, &str); 3] = [
+    (
+        "no kernel image",
+        "libtorch for CUDA 13 needs compute capability 7.5 or newer (T4, RTX 20): use such a GPU, or train on CPUs",
+    ),
+    (
+        "out of memory",
+        "end the processes that `nvidia-smi` lists on it, or name another GPU in CUDA_VISIBLE_DEVICES",
+    ),
+    (
+        "busy or unavailable",
+        "end the process that has it to itself, or let processes share it with `nvidia-smi -c DEFAULT`",
+    ),
+];
+const REINSTALL: &str =
+    "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`";
+
+/// A GPU that training would fail on. The message is one line, which agents pass on.
+#[derive(Debug, thiserror::Error)]
+#[error("the GPU can't compute {probe}: {cause}; {cure}")]
+pub struct KernelError {
+    probe: &'static str,
+    cause: String,
+    cure: &'static str,
+}
+
+/// Launches a few kernels on `device`, and checks their results.
+///
+/// # Errors
+/// If one fails, or gives a wrong number.
+pub fn check_kernels(device: Device) -> Result<(), KernelError> {
+    PROBES.iter().try_for_each(|probe| probe.run(device))
+}
+
+impl Probe {
+    fn run(&self, device: Device) -> Result<(), KernelError> {
+        let found = (self.compute)(device).and_then(|result| result.f_double_value(&[]));
+        let found =
+            found.map_err(|error| KernelError::from_message(self.name, &error.to_string()))?;
+        if (found / self.expected - 1.0).abs() < RELATIVE_TOLERANCE {
+            return Ok(());
+        }
+        Err(KernelError {
+            probe: self.name,
+            cause: format!("it gives {found} instead of {}", self.expected),
+            cure: "look for hardware errors with `nvidia-smi -q`, and leave it out of CUDA_VISIBLE_DEVICES",
+        })
+    }
+}
+
+impl KernelError {
+    fn from_message(probe: &'static str, message: &str) -> Self {
+        // A failed compilation quotes the whole source before the compiler's words.
+        let lines = || message.lines().map(str::trim);
+        let cause = lines().find(|line| line.starts_with("nvrtc:"));
+        let cause = cause.or_else(|| lines().find(|line| !line.is_empty()));
+        let cause = cause.unwrap_or_default();
+        let cure = CURES.iter().find(|(words, _)| cause.contains(words));
+        Self {
+            probe,
+            cause: cause.to_owned(),
+            cure: cure.map_or(REINSTALL, |(_, cure)| cure),
+        }
+    }
+}
+
+fn ones(shape: &[i64], device: Device) -> Result<Tensor, TchError> {
+    Tensor::f_ones(shape, (Kind::Float, device))
+}
+
+/// The sum of the gradients of images and weights.
+fn convolution(device: Device) -> Result<Tensor, TchError> {
+    let images = ones(&[1, 8, 6, 6], device)?.f_set_requires_grad(true)?;
+    let weights = ones(&[8, 8, 3, 3], device)?.f_set_requires_grad(true)?;
+    let maps = images.f_conv2d(&weights, None::<Tensor>, [1, 1], [0, 0], [1, 1], 1)?;
+    maps.f_sum(Kind::Float)?.f_backward()?;
+    let of_images = images.f_grad()?.f_sum(Kind::Float)?;
+    of_images.f_add(&weights.f_grad()?.f_sum(Kind::Float)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sound_device_passes_and_a_wrong_result_is_refused() {
+        check_kernels(Device::Cpu).unwrap();
+        let wrong = Probe {
+            expected: 6.0,
+            ..PROBES[0]
+        };
+        let said = wrong.run(Device::Cpu).unwrap_err().to_string();
+        assert!(said.contains("a sum: it gives 5 instead of 6"), "{said}");
+    }
+
+    #[test]
+    fn error_names_cause_and_cure_in_one_line() {
+        let cases = [
+            (
+                "CUDA error: no kernel image is available for execution on the device\nSearch for",
+                "on the device; libtorch for CUDA 13 needs compute capability 7.5",
+            ),
+            (
+                "\n  #define POS_INFINITY\n}\nnvrtc: error: failed to open libnvrtc-builtins.so.13.0.\n",
+                "sum: nvrtc: error: failed to open libnvrtc-builtins.so.13.0.; install torch",
+            ),
+        ];
+        for (message, expected) in cases {
+            let said = KernelError::from_message("a sum", message).to_string();
+            assert!(said.contains(expected) && !said.contains('\n'), "{said}");
+        }
+    }
+}
