@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use convoy_collective::describe_gpu;
 use convoy_common::digest::{NUMERICS_VERSION, StateDigest};
-use convoy_common::spec::DataFiles;
+use convoy_common::spec::{DataFiles, Reproducibility};
 use convoy_torch::Processor;
 use convoy_training::TrainingError;
 
@@ -14,6 +14,9 @@ use super::load::Loaded;
 /// As [`NUMERICS_VERSION`] for GPUs alone. It also covers what they reduce, of which NCCL checks
 /// nothing: workers that differ in it must never form a group.
 const GPU_STEP_VERSION: u8 = 2;
+
+/// Part of the description, since the coordinators show that when canaries differ.
+const VARIES: &str = "the network's gradients vary from run to run on this GPU: set training.reproducibility = \"fast\"";
 
 /// What decides about the last bits of a worker's results.
 #[derive(Clone, Debug)]
@@ -28,8 +31,7 @@ pub(crate) struct NumericsClass {
 /// Computes the canary. With `"fast"` too: updates are each member's own, and must leave all with the same weights.
 pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, TrainingError> {
     let began = Instant::now();
-    let samples = usize::try_from(loaded.plan.largest_shard()).unwrap_or(usize::MAX);
-    let mut canary = loaded.trainer.canary(samples)?;
+    let (mut canary, varies) = compute(loaded)?;
     // For changes that no canary shows, as of augmentations. The first version leaves it as it is.
     canary
         .0
@@ -61,18 +63,47 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
             format!("{gpu}, GPU step {GPU_STEP_VERSION}")
         }
     };
-    let declared = format!(
+    let mut declared = format!(
         "libtorch {}, Convoy's numerics {NUMERICS_VERSION}, {processor}, memory format {:?}, precision {:?}",
         convoy_torch::library_version(),
         training.memory_format,
         training.precision,
     );
+    if varies {
+        tracing::warn!("{VARIES}");
+        declared = format!("{VARIES}; {declared}");
+    }
     tracing::info!(declared, %canary, took_ms = began.elapsed().as_millis(), "numerics class");
     Ok(NumericsClass {
         declared,
         canary,
         on_gpu: loaded.trainer.processor().is_gpu(),
     })
+}
+
+/// The digest, and whether it turned out to differ from run to run. Leaves libtorch with the kernels
+/// that the job trains with.
+fn compute(loaded: &mut Loaded) -> Result<(StateDigest, bool), TrainingError> {
+    let samples = usize::try_from(loaded.plan.largest_shard()).unwrap_or(usize::MAX);
+    let trainer = &mut loaded.trainer;
+    let on_gpu = trainer.processor().is_gpu();
+    match loaded.spec.training.reproducibility {
+        Reproducibility::Bitwise => {
+            let canary = trainer.canary(samples)?;
+            Ok((canary, on_gpu && trainer.canary(samples)? != canary))
+        }
+        // With the job's own kernels: fused attention needs less memory, and cuDNN's search for
+        // the fastest convolutions is over before a group waits for this worker.
+        Reproducibility::Fast if on_gpu => {
+            convoy_torch::use_deterministic_kernels(false)?;
+            Ok((trainer.update_canary(samples)?, false))
+        }
+        Reproducibility::Fast => {
+            let canary = trainer.canary(samples)?;
+            convoy_torch::use_deterministic_kernels(false)?;
+            Ok((canary, false))
+        }
+    }
 }
 
 /// CPUs of two vendors with the same instruction set compute other bits, so people need the model.

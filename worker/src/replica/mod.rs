@@ -39,11 +39,10 @@ use convoy_collective::{AbortHandle, Limits, RingListener};
 use convoy_common::best::Best;
 use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
 use convoy_common::metrics::Metric;
-use convoy_common::spec::{JobSpec, Reproducibility};
+use convoy_common::spec::JobSpec;
 use convoy_data::Fingerprint;
 use convoy_membership::Input;
 use convoy_torch::Processor;
-use convoy_training::TrainingError;
 use tokio::sync::{mpsc, watch};
 
 use background::Background;
@@ -277,9 +276,6 @@ fn run(
 ) {
     let loaded = load::load(Arc::new(spec), &files, me, processor).and_then(|mut loaded| {
         let numerics = canary::numerics_class(&mut loaded)?;
-        if loaded.spec.training.reproducibility == Reproducibility::Fast {
-            convoy_torch::use_deterministic_kernels(false).map_err(TrainingError::from)?;
-        }
         Ok((loaded, numerics))
     });
     let (mut training, numerics) = match loaded {

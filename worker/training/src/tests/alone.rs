@@ -47,6 +47,25 @@ fn canary_is_the_same_whatever_the_weights_and_leaves_them_as_they_are() {
 }
 
 #[test]
+fn canary_of_updates_depends_on_the_optimizer_alone_and_leaves_the_state_as_it_is() {
+    let folder = tempfile::tempdir().unwrap();
+    let (spec, splits) = data(folder.path());
+    let owned = owned_shards(DATA_SHARDS, 1, Rank(0));
+    let mut trainer = trainer_of(Reproducibility::Fast, small_cnn(), SEED);
+    let canary = trainer.update_canary(SHARD).unwrap();
+    let mut source = batches(&spec, &splits, &owned, 1);
+    let stepped = trainer.step(tag(0), owned.len(), GLOBAL_BATCH, &mut source);
+    stepped.unwrap();
+    let before = trainer.snapshot().unwrap();
+    assert_eq!(trainer.update_canary(SHARD + 1).unwrap(), canary);
+    assert_eq!(trainer.snapshot().unwrap(), before);
+    let shape = trainer.inputs.shape;
+    let other = trainer_spec(small_cnn(), shape, sgd(2.0 * LEARNING_RATE), SEED);
+    let other = Trainer::new(other).unwrap().update_canary(SHARD).unwrap();
+    assert_ne!(other, canary);
+}
+
+#[test]
 fn steps_after_a_canary_and_after_a_comparison_are_what_they_are_without() {
     let folder = tempfile::tempdir().unwrap();
     let (spec, splits) = data(folder.path());
