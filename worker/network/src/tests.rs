@@ -197,9 +197,10 @@ fn network_for_other_images_or_classes_says_how_to_make_the_right_one() {
 
 #[test]
 fn operators_without_a_deterministic_kernel_on_gpus_are_named() {
-    let varying = |operator: &str, values: &[Json]| {
+    let (images, weights) = (0, 1);
+    let varying_of = |input: usize, operator: &str, values: &[Json]| {
         let mut description = example::description(IMAGES, CLASSES);
-        let call = [&[json!(operator), json!({"at": 0})], values].concat();
+        let call = [&[json!(operator), json!({"at": input})], values].concat();
         description["training"]["calls"][2] = json!(call);
         let description: Description = serde_json::from_value(description).unwrap();
         description
@@ -208,12 +209,23 @@ fn operators_without_a_deterministic_kernel_on_gpus_are_named() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    let bilinear = varying("aten::upsample_bilinear2d.vec", &[]);
-    assert_eq!(bilinear, ["upsample_bilinear2d"]);
-    let pool = |side| varying("aten::adaptive_avg_pool2d", &[json!([side, side])]);
-    assert_eq!(pool(7), ["adaptive_avg_pool2d"]);
+    let varying = |operator: &str, values: &[Json]| varying_of(weights, operator, values);
+    assert_eq!(varying("aten::grid_sampler", &[]), ["grid_sampler"]);
+    assert!(varying_of(images, "aten::grid_sampler", &[]).is_empty());
+    assert_eq!(varying_of(images, "aten::histc", &[]), ["histc"]);
+    let pool = |side| varying("aten::adaptive_max_pool2d", &[json!([side, side])]);
+    assert_eq!(pool(7), ["adaptive_max_pool2d"]);
     assert!(pool(1).is_empty());
-    let pad = |mode| varying("aten::pad", &[json!([1, 1]), json!(mode)]);
-    assert_eq!(pad("reflect"), ["pad"]);
-    assert!(pad("constant").is_empty() && varying("aten::relu", &[]).is_empty());
+    let scatter = |reduce| {
+        let values = [json!(0), json!({"at": 0}), json!({"at": 0}), json!(reduce)];
+        varying("aten::scatter_reduce.two", &values)
+    };
+    assert_eq!(scatter("prod"), ["scatter_reduce"]);
+    assert!(scatter("sum").is_empty());
+    // Workers make the calls of `F.interpolate` and `F.pad` deterministic, not those below them.
+    assert!(varying("aten::upsample_bilinear2d.vec", &[]).is_empty());
+    assert!(varying("aten::pad", &[json!([1, 1]), json!("replicate")]).is_empty());
+    for name in ["upsample_bilinear2d", "replication_pad2d"] {
+        assert_eq!(varying(&format!("aten::{name}"), &[]), [name]);
+    }
 }

@@ -1,4 +1,5 @@
 // All that includes libtorch's headers, as one file: the compiler needs ten seconds to read them.
+#include "deterministic.cpp"
 #include "device.cpp"
 #include "device_sums.cpp"
 #include "fixed_point.cpp"

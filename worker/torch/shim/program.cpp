@@ -15,6 +15,7 @@
 #include <utility>
 #include <vector>
 
+#include "deterministic.h"
 #include "guarded.h"
 #include "shim.h"
 
@@ -199,6 +200,8 @@ Tensor convolve_3x3(std::vector<IValue>& taken) {
 struct Call {
   std::string name;
   std::optional<c10::OperatorHandle> op;
+  // Calls `op` instead of the dispatcher, if set.
+  convoy::BoxedCall deterministic = nullptr;
   Own own = Own::Enable;
   // What it takes, by type; nothing where a hole is.
   std::vector<IValue> taken;
@@ -248,6 +251,7 @@ struct convoy_program {
     } else {
       call.op = c10::Dispatcher::singleton().findSchema({name, overload});
       TORCH_CHECK(call.op, "libtorch has no such operator");
+      call.deterministic = convoy::deterministic_call(*call.op);
       draws = draws || call.op->hasTag(at::Tag::nondeterministic_seeded);
     }
     const convoy_value *next = values, *end = values + count;
@@ -289,7 +293,11 @@ struct convoy_program {
       }
       return;
     }
-    call.op->callBoxed(stack);
+    if (call.deterministic != nullptr) {
+      call.deterministic(*call.op, stack);
+    } else {
+      call.op->callBoxed(stack);
+    }
     if (stack.size() == 1) {
       at[call.place] = std::move(stack[0]);
     } else {

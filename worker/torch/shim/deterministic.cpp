@@ -1,0 +1,190 @@
+// Resampling and padding keep libtorch's forward kernels, which are deterministic. Both are linear
+// and work on each axis by itself, so their backward passes can be taken axis by axis.
+#include "deterministic.h"
+
+#include <ATen/ATen.h>
+#include <ATen/OpMathType.h>
+#include <torch/csrc/autograd/custom_function.h>
+
+#include <algorithm>
+#include <vector>
+
+namespace convoy {
+namespace {
+
+using at::Tensor;
+using torch::autograd::AutogradContext;
+using torch::autograd::variable_list;
+using torch::jit::Stack;
+
+// Twice the largest side of an image. The matrix of a longer axis could take gigabytes.
+constexpr int64_t MAX_RESAMPLED_LENGTH = 8192;
+
+// Arguments of the resampling operators: pooling has the first two.
+constexpr size_t OUTPUT_SIZE = 1, SCALE_FACTORS = 3;
+
+struct PendingCall {
+  const c10::OperatorHandle& op;
+  const Stack& arguments;
+
+  Tensor run() const {
+    Stack stack = arguments;
+    op.callBoxed(stack);
+    return stack.at(0).toTensor();
+  }
+};
+
+bool needs_determinism(const Tensor& input) {
+  return input.is_cuda() && input.requires_grad() && c10::GradMode::is_enabled() &&
+         at::globalContext().deterministicAlgorithms();
+}
+
+// How many of the last axes are resampled.
+int64_t resampled_axes(const Stack& arguments) {
+  const auto& list = arguments.at(arguments.at(OUTPUT_SIZE).isNone() ? SCALE_FACTORS : OUTPUT_SIZE);
+  return static_cast<int64_t>(list.toListRef().size());
+}
+
+// The weights `[input length, output length]` of one axis: what the operator makes of an identity
+// matrix. So they follow libtorch's rules for corners, scales and antialiasing.
+Tensor axis_weights(const PendingCall& call, const Tensor& output, int64_t axis) {
+  const Tensor& input = call.arguments[0].toTensor();
+  const int64_t axes = resampled_axes(call.arguments), first = input.dim() - axes;
+  const int64_t from = input.size(first + axis), to = output.size(first + axis);
+  // Kernels only copy when no axis changes its length, so the others change if any does.
+  const int64_t others = input.sizes() == output.sizes() ? 1 : 2;
+  std::vector<int64_t> shape(2 + axes, 1), sizes(axes, others);
+  shape[1] = shape[2 + axis] = from;
+  sizes[axis] = to;
+  Stack probe = call.arguments;
+  probe[0] = at::eye(from, input.options().dtype(at::toOpMathType(input.scalar_type()))).view(shape);
+  if (probe[OUTPUT_SIZE].isNone()) {
+    std::vector<double> scales(axes, static_cast<double>(others));
+    scales[axis] = probe[SCALE_FACTORS].toDoubleList().get(axis);
+    probe[SCALE_FACTORS] = scales;
+  } else {
+    probe[OUTPUT_SIZE] = sizes;
+  }
+  const Tensor made = PendingCall{call.op, probe}.run();
+  return made.movedim(2 + axis, 2).reshape({from, to, -1}).select(2, 0);
+}
+
+struct Resampling : torch::autograd::Function<Resampling> {
+  static Tensor forward(AutogradContext* context, const Tensor& input, const PendingCall& call) {
+    const Tensor output = call.run();
+    const c10::impl::ExcludeDispatchKeyGuard no_autocast(c10::autocast_dispatch_keyset);
+    variable_list weights;
+    for (int64_t axis = 0; axis < resampled_axes(call.arguments); ++axis) {
+      weights.push_back(axis_weights(call, output, axis));
+    }
+    context->saved_data["weights"] = weights;
+    context->saved_data["format"] = input.suggest_memory_format();
+    return output;
+  }
+
+  static variable_list backward(AutogradContext* context, const variable_list& gradients) {
+    const c10::impl::ExcludeDispatchKeyGuard no_autocast(c10::autocast_dispatch_keyset);
+    const variable_list weights = context->saved_data["weights"].toTensorVector();
+    Tensor gradient = gradients[0].to(weights.at(0).scalar_type());
+    int64_t axis = gradient.dim() - static_cast<int64_t>(weights.size());
+    for (const Tensor& matrix : weights) {
+      gradient = at::tensordot(gradient, matrix, {axis}, {1}).movedim(-1, axis);
+      ++axis;
+    }
+    return {gradient.contiguous(context->saved_data["format"].toMemoryFormat()), Tensor()};
+  }
+};
+
+void resample(const c10::OperatorHandle& op, Stack& stack) {
+  const Tensor input = stack.at(0).toTensor();
+  if (!needs_determinism(input)) return op.callBoxed(stack);
+  const int64_t axes = resampled_axes(stack);
+  TORCH_CHECK(axes > 0 && axes < input.dim(), "has ", axes, " sizes for ", input.dim(), " axes");
+  const auto lengths = input.sizes().slice(input.dim() - axes);
+  if (*std::max_element(lengths.begin(), lengths.end()) > MAX_RESAMPLED_LENGTH) {
+    return op.callBoxed(stack);
+  }
+  stack = {Resampling::apply(input, PendingCall{op, stack})};
+}
+
+void pool(const c10::OperatorHandle& op, Stack& stack) {
+  const auto sizes = stack.at(OUTPUT_SIZE).toListRef();
+  // One value for a whole image is a mean, which is deterministic.
+  const auto is_one = [](const c10::IValue& size) { return size.toInt() == 1; };
+  if (std::all_of(sizes.begin(), sizes.end(), is_one)) return op.callBoxed(stack);
+  resample(op, stack);
+}
+
+// Adds the gradient of the borders of one axis to that of the values which they repeat.
+Tensor fold_borders(Tensor gradient, int64_t axis, int64_t before, int64_t after, bool reflects) {
+  if (before < 0 || after < 0) {
+    // Negative padding crops: those values get no gradient.
+    const int64_t left = std::max<int64_t>(-before, 0), right = std::max<int64_t>(-after, 0);
+    gradient = at::constant_pad_nd(gradient.movedim(axis, -1), {left, right}).movedim(-1, axis);
+    before += left;
+    after += right;
+  }
+  const int64_t length = gradient.size(axis) - before - after;
+  const Tensor inner = gradient.narrow(axis, before, length).clone();
+  const auto add = [&](const Tensor& border, int64_t reflected_start, int64_t edge) {
+    if (border.size(axis) == 0) return;
+    const Tensor folded = reflects ? border.flip(axis) : border.sum(axis, /*keepdim=*/true);
+    inner.narrow(axis, reflects ? reflected_start : edge, folded.size(axis)).add_(folded);
+  };
+  add(gradient.narrow(axis, 0, before), 1, 0);
+  add(gradient.narrow(axis, before + length, after), length - 1 - after, length - 1);
+  return inner;
+}
+
+struct Padding : torch::autograd::Function<Padding> {
+  static Tensor forward(AutogradContext* context, const Tensor&, const PendingCall& call) {
+    context->saved_data["widths"] = call.arguments.at(1);
+    context->saved_data["reflects"] = call.arguments.at(2).toStringRef() == "reflect";
+    return call.run();
+  }
+
+  static variable_list backward(AutogradContext* context, const variable_list& gradients) {
+    const bool reflects = context->saved_data["reflects"].toBool();
+    // In pairs, from the last axis backwards.
+    const std::vector<int64_t> widths = context->saved_data["widths"].toIntVector();
+    Tensor gradient = gradients[0];
+    int64_t axis = gradient.dim();
+    for (size_t pair = 0; pair + 1 < widths.size(); pair += 2) {
+      gradient = fold_borders(gradient, --axis, widths[pair], widths[pair + 1], reflects);
+    }
+    return {gradient, Tensor()};
+  }
+};
+
+void pad(const c10::OperatorHandle& op, Stack& stack) {
+  const Tensor input = stack.at(0).toTensor();
+  const std::string& mode = stack.at(2).toStringRef();
+  const bool repeats = mode == "reflect" || mode == "replicate";
+  if (!repeats || !needs_determinism(input)) return op.callBoxed(stack);
+  stack = {Padding::apply(input, PendingCall{op, stack})};
+}
+
+constexpr std::pair<const char*, BoxedCall> DETERMINISTIC_CALLS[] = {
+    {"aten::_upsample_bicubic2d_aa.vec", resample},
+    {"aten::_upsample_bilinear2d_aa.vec", resample},
+    {"aten::adaptive_avg_pool1d", pool},
+    {"aten::adaptive_avg_pool2d", pool},
+    {"aten::adaptive_avg_pool3d", pool},
+    {"aten::pad", pad},
+    {"aten::upsample_bicubic2d.vec", resample},
+    {"aten::upsample_bilinear2d.vec", resample},
+    {"aten::upsample_linear1d.vec", resample},
+    {"aten::upsample_trilinear3d.vec", resample},
+};
+
+}  // namespace
+
+BoxedCall deterministic_call(const c10::OperatorHandle& op) {
+  const std::string name = c10::toString(op.operator_name());
+  for (const auto& [known, call] : DETERMINISTIC_CALLS) {
+    if (name == known) return call;
+  }
+  return nullptr;
+}
+
+}  // namespace convoy
