@@ -8,7 +8,7 @@ macro_rules! files {
 }
 
 /// Its files by name, each module after those that it imports.
-pub const EXPORTER: [(&str, &str); 10] = files!(
+pub const EXPORTER: [(&str, &str); 11] = files!(
     "__main__.py",
     "convoy_export/__init__.py",
     "convoy_export/problems.py",
@@ -16,6 +16,7 @@ pub const EXPORTER: [(&str, &str); 10] = files!(
     "convoy_export/tasks.py",
     "convoy_export/calls.py",
     "convoy_export/bits.py",
+    "convoy_export/layouts.py",
     "convoy_export/sums.py",
     "convoy_export/file.py",
     "convoy_export/main.py"

@@ -26,6 +26,7 @@ NUMBERS = {operator.add: "add", operator.sub: "sub", operator.mul: "mul", operat
            torch.sym_int: "int"}
 # They check while exporting what is true of every batch.
 CHECKS = ("aten::_assert_scalar", "aten::_assert_tensor_metadata", "aten::sym_constrain_range", "aten::sym_constrain_range_for_size")
+RESHAPES = {torch.ops.aten.view.default: "aten::reshape", torch.ops.aten.view_as.default: "aten::reshape_as"}
 OPERATORS = torch.library.Library("convoy", "FRAGMENT")
 
 
@@ -113,7 +114,7 @@ class Calls:
             value = node.args[index] if index < len(node.args) else node.kwargs.get(argument.name, argument.default_value)
             arguments.append(self.value(value, places))
         # A view of images whose channels lie side by side may need a copy.
-        name = "aten::reshape" if schema.name == "aten::view" and not schema.overload_name else schema.name.replace("convoy::", "aten::")
+        name = RESHAPES.get(target, schema.name.replace("convoy::", "aten::"))
         places[node] = self.write(f"{name}.{schema.overload_name}" if schema.overload_name else name, arguments)
 
     def write(self, name: str, arguments: list[Json]) -> Json:

@@ -16,6 +16,7 @@ from torch.export import ExportedProgram
 from .bits import compare, compare_evaluation
 from .calls import Calls, follow
 from .file import roles, write
+from .layouts import for_any_layout
 from .problems import Refused, explaining, refuse
 from .sources import (
     Loaded,
@@ -52,7 +53,13 @@ def export(arguments: argparse.Namespace) -> None:
     every = [*network.named_parameters(remove_duplicate=False), *network.named_buffers(remove_duplicate=False)]
     names = {name: first[id(one)].removeprefix("module.") for name, one in every}
     constants: dict[str, Tensor] = {}
-    calls = computations(network, lambda program: Calls(program, names, constants, counters).json(), path)
+
+    def written(program: ExportedProgram) -> Json:
+        computation = Calls(program, names, constants, counters).json()
+        own = {name.removeprefix("module."): one for name, one in held.items()}
+        return for_any_layout(computation, own | constants, program.example_inputs[0])
+
+    calls = computations(network, written, path)
     # In the order of the module's own state, what it does not save at the end.
     saved = network.state_dict()
     order = [name for name in saved if name in held] + [name for name in held if name not in saved]

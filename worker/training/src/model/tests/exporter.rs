@@ -5,7 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use convoy_common::spec::{ModelName, ModelSpec};
+use convoy_data::ImageShape;
 use convoy_network::{BuiltIn, NetworkFile, StateEntry, python_of};
+use tch::Kind;
+
+use super::noise;
+use crate::model::{Pass, build};
 
 const NETWORK: &str = "\
 import torch
@@ -123,6 +128,44 @@ fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
     check_refused(folder.path(), &refused);
     let said = export(folder.path(), NETWORK, &["--classes=5"]).unwrap_err();
     assert!(said.contains("takes no images of 3x224x224"), "{said}");
+}
+
+/// Lines whose meaning depends on the strides of `x`, unless the exporter mends them.
+const LAYOUT_DEPENDENT: &str = "\
+x = self.body(images).contiguous() * 1
+        n = x.shape[0]
+        x.view(n, -1)[:, :500].mul_(0)
+        y = self.body(images)
+        copy = y.permute(0, 2, 3, 1).reshape(n, -1, 8)
+        copy += 1
+        flat = self.body(images).contiguous().view_as(x.flatten(1))
+        strided = self.body(images).as_strided(x.shape, (8 * 169, 169, 1, 13))
+        x = (x + y + flat.view(x.shape)) * strided";
+
+#[test]
+fn exported_network_computes_the_same_in_both_memory_formats() {
+    if !has_torch() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let text = NETWORK
+        .replace("x = self.body(images)", LAYOUT_DEPENDENT)
+        .replace("Conv2d(1,", "Conv2d(3,");
+    export(folder.path(), &text, &["--classes=5", "--size=28"]).unwrap();
+    let shape = ImageShape {
+        channels: 3,
+        height: 28,
+        width: 28,
+    };
+    let spec = ModelSpec::own(folder.path().join("net.graph"), 5);
+    let model = build(&spec, shape, 0).unwrap();
+    let channels_last = noise(&[2, 28, 28, 3], Kind::Float).permute([0, 3, 1, 2]);
+    let [expected, found] = [channels_last.contiguous(), channels_last]
+        .map(|images| model.forward(&images, &[], Pass::Evaluation).unwrap());
+    assert!(
+        found.allclose(&expected, 1e-4, 1e-6, false),
+        "{found} {expected}"
+    );
 }
 
 /// Changes one thing of the file each time: what, to what, and what is said of it.
