@@ -44,6 +44,9 @@ pub(crate) struct PredictArguments {
     /// Boxes with a lower score are left out.
     #[arg(long, default_value_t = 0.0)]
     min_score: f32,
+    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
+    #[arg(long)]
+    gpu: bool,
     /// The process that must outlive this one.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
@@ -51,6 +54,7 @@ pub(crate) struct PredictArguments {
 
 struct Predictor<'a> {
     arguments: &'a PredictArguments,
+    processor: Processor,
     model: Model,
     trained: TrainedModel,
     pictures: Option<Pictures>,
@@ -68,6 +72,7 @@ pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
 
 impl<'a> Predictor<'a> {
     fn load(arguments: &'a PredictArguments) -> anyhow::Result<Self> {
+        let processor = prepare_processor(arguments.gpu)?;
         let file = &arguments.model;
         let trained = WeightsFile::open(file)?.trained_model()?;
         let classes = u32::try_from(trained.classes.len())?;
@@ -87,20 +92,22 @@ impl<'a> Predictor<'a> {
             },
             None => ImageReader::new(&trained.images)?.shape(),
         };
-        let model = model::build(&spec, shape, 0)?;
+        let mut model = model::build(&spec, shape, 0)?;
+        model.registry.move_to(processor.device())?;
         let is_whole = model.start.iter().all(|start| start.fit.anew.is_none());
         ensure!(
             is_whole,
             "{} lacks weights of its last layer",
             file.display()
         );
-        let custom = MetricSums::of(&model, Processor::Cpu).filter(|_| arguments.evaluate);
+        let custom = MetricSums::of(&model, processor).filter(|_| arguments.evaluate);
         check(arguments, &model, custom.is_some())?;
         Ok(Self {
             pictures: arguments.draw.as_deref().map(Pictures::new).transpose()?,
             tally: arguments.evaluate.then(|| Tally::new(&model.task)),
             custom,
             arguments,
+            processor,
             model,
             trained,
         })
@@ -190,7 +197,8 @@ impl<'a> Predictor<'a> {
 
     fn tensor(&self, images: &[f32]) -> anyhow::Result<Tensor> {
         let [channels, height, width] = self.model.task.images.map(|side| side as i64);
-        Ok(Tensor::f_from_slice(images)?.f_view([-1, channels, height, width])?)
+        let images = Tensor::f_from_slice(images)?.f_view([-1, channels, height, width])?;
+        Ok(images.f_to_device(self.processor.device())?)
     }
 
     /// Saves what the network saw, with Grad-CAM over it.
@@ -205,6 +213,17 @@ impl<'a> Predictor<'a> {
         }
         Ok(())
     }
+}
+
+/// A GPU computes as in `"bitwise"`: in full f32, with the same answers each time.
+fn prepare_processor(gpu: bool) -> anyhow::Result<Processor> {
+    if !gpu {
+        return Ok(Processor::Cpu);
+    }
+    crate::check::library(Processor::Gpu)?;
+    convoy_torch::use_deterministic_kernels(true)?;
+    convoy_torch::check_kernels(Processor::Gpu.device())?;
+    Ok(Processor::Gpu)
 }
 
 /// Whether the model can do what is asked.

@@ -56,11 +56,14 @@ pub(crate) struct NetworkArguments {
     pub(crate) python: Option<PathBuf>,
 }
 
-/// A model, wherever it is.
+/// A model, wherever it is, and what runs it.
 #[derive(Debug, Args)]
 pub(crate) struct ModelArgument {
     /// A file of `convoy checkpoint export`, the folder of a job's checkpoints, or the id of a job in a cluster.
     pub(crate) model: PathBuf,
+    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
+    #[arg(long)]
+    pub(crate) gpu: bool,
     #[command(flatten)]
     pub(crate) coordinators: Coordinators,
 }

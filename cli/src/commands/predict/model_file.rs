@@ -21,6 +21,7 @@ impl ModelFile {
         let ModelArgument {
             model,
             coordinators,
+            gpu: _,
         } = named;
         if model.is_file() && !model.ends_with(MANIFEST_FILE) {
             let path = model.clone();

@@ -35,11 +35,12 @@ impl Results {
         options: &[OsString],
         data: &[PathBuf],
     ) -> anyhow::Result<Self> {
+        let gpu = model.gpu.then_some("--gpu");
         let model = ModelFile::find(model)?;
         let (output, for_output) = pipe().context("cannot make a pipe")?;
         let mut command = WorkerProgram::ready()?.command();
         command.args(["predict", "--model"]).arg(model.path());
-        command.args(options);
+        command.args(options).args(gpu);
         command.args(data.iter().map(|path| option("--data=", path)));
         command.stdout(Stdio::from(for_output));
         let spawner = Spawner::start()?;

@@ -105,6 +105,18 @@ impl Registry {
         Ok(())
     }
 
+    /// Moves all tensors, for a model that is not trained: a trainer lays them out itself.
+    ///
+    /// # Errors
+    /// If the device has no memory for them.
+    pub fn move_to(&mut self, device: Device) -> Result<(), TchError> {
+        for NamedTensor { tensor, .. } in self.parameters.iter_mut().chain(&mut self.buffers) {
+            let there = tensor.f_detach()?.f_to_device(device)?;
+            tensor.f_set_data(&there)?;
+        }
+        self.move_constants(device)
+    }
+
     /// Has constants lie where the network computes.
     pub(crate) fn move_constants(&mut self, device: Device) -> Result<(), TchError> {
         for Constant { tensor, .. } in &mut self.constants {
