@@ -36,6 +36,8 @@ pub(crate) struct Node<'a> {
     pub(crate) slots: u32,
     /// Whether they compute on GPUs.
     pub(crate) gpus: bool,
+    /// Whether other nodes use the same GPUs. A node that is alone leaves NCCL its fastest transports.
+    pub(crate) shares_gpus: bool,
     /// Where it runs.
     pub(crate) host: &'a Host,
     /// Holds a folder of its name for its jobs, and its log.
@@ -66,8 +68,10 @@ impl Node<'_> {
             .args(more)
             .env(LOG_VARIABLE, LOG_FILTER);
         if self.gpus {
+            command.arg("--gpus");
+        }
+        if self.gpus && self.shares_gpus {
             command
-                .arg("--gpus")
                 .env("NCCL_HOSTID", self.name)
                 .envs(NCCL_AS_BETWEEN_HOSTS);
         }

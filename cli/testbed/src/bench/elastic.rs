@@ -103,6 +103,7 @@ impl ElasticJob {
             name: node,
             slots: 1,
             gpus: false,
+            shares_gpus: false,
             host,
             folder,
         };

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::scenario::{ClusterSize, Scenario};
+use convoy_common::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::notice;
 use convoy_process::Spawner;
 use tokio::time::{Instant, interval};
@@ -44,6 +44,8 @@ pub(super) struct OwnCluster {
     slots: u32,
     /// Whether workers compute on GPUs.
     gpus: bool,
+    /// Whether it ever has more than one node.
+    has_several_nodes: bool,
     /// When those that have ended start again.
     restarts: BTreeMap<Ended, Instant>,
     /// Those that the scenario kills.
@@ -91,6 +93,8 @@ impl OwnCluster {
             spawner,
             slots: size.slots,
             gpus: arguments.gpus,
+            has_several_nodes: size.nodes > 1
+                || scenario.faults().any(|fault| fault.action == Action::Add),
             restarts: BTreeMap::new(),
             expected: BTreeSet::new(),
             crashes: Vec::new(),
@@ -139,6 +143,7 @@ impl OwnCluster {
             name,
             slots: self.slots,
             gpus: self.gpus,
+            shares_gpus: self.has_several_nodes,
             host: &host,
             folder: self.folder.path(),
         };
