@@ -1,10 +1,17 @@
 //! libtorch, driver, GPUs and NCCL, as a real worker finds them.
 
+use std::fs::File;
+use std::io::{self, Read, Seek};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
 use convoy_cli::worker_program::WorkerProgram;
+use convoy_process::Spawner;
 use convoy_setup::libtorch::{self, CURE, VERSION};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 use serde_json::Value;
+use tempfile::tempfile;
 
 use super::Report;
 
@@ -12,8 +19,12 @@ const DRIVER: &str =
     "install NVIDIA's driver 580 or newer (CUDA 13), until `nvidia-smi` lists the GPUs";
 /// As the driver counts CUDA 13.0, which libtorch is built for.
 const LEAST_CUDA: i32 = 13_000;
+const CUDA_CURE: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
+/// CUDA's libraries take tens of seconds from a cold disk; a broken driver may never answer.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn check(report: &mut Report) {
+/// Returns how many GPUs a worker sees, if it can use the first.
+pub(super) fn check(report: &mut Report) -> Option<u32> {
     match ask_worker(&["--check"]) {
         Ok(_) => {
             let place = libtorch::find()
@@ -31,12 +42,31 @@ pub(super) fn check(report: &mut Report) {
         Err(reason) => report.problem("libtorch", &reason, CURE),
     }
     match Nvml::init().and_then(|driver| gpus(report, &driver)) {
-        Ok(()) => match ask_worker(&["--check", "--gpu"]) {
-            Ok(facts) => report.fine("NCCL", facts["gpu"].as_str().unwrap_or_default()),
-            Err(reason) => report.problem("NCCL", &reason, "`pip install 'convoy-train[torch]'` brings CUDA and NCCL; or name a torch for CUDA in CONVOY_LIBTORCH"),
-        },
-        Err(NvmlError::LibloadingError(_)) => report.note("GPUs", "no NVIDIA driver: jobs train on processors, without NCCL", &format!("for GPUs, {DRIVER}")),
+        Ok(()) => return kernels(report),
+        Err(NvmlError::LibloadingError(_)) => report.note(
+            "GPUs",
+            "no NVIDIA driver: jobs train on processors, without NCCL",
+            &format!("for GPUs, {DRIVER}"),
+        ),
         Err(error) => report.problem("driver", &error.to_string(), DRIVER),
+    }
+    None
+}
+
+fn kernels(report: &mut Report) -> Option<u32> {
+    match ask_worker(&["--check", "--gpu"]) {
+        Ok(facts) => {
+            report.fine(
+                "kernels",
+                "of libtorch, cuBLAS, cuDNN and NVRTC run on the first GPU",
+            );
+            report.fine("NCCL", facts["gpu"].as_str().unwrap_or_default());
+            facts["visible_gpus"].as_u64()?.try_into().ok()
+        }
+        Err(reason) => {
+            report.problem("CUDA", &reason, CUDA_CURE);
+            None
+        }
     }
 }
 
@@ -57,9 +87,12 @@ fn gpus(report: &mut Report, driver: &Nvml) -> Result<(), NvmlError> {
         let memory = gpu
             .memory_info()
             .map(|memory| format!(", {} of {} MiB free", memory.free >> 20, memory.total >> 20));
+        let capability = gpu
+            .cuda_compute_capability()
+            .map(|found| format!(", compute capability {}.{}", found.major, found.minor));
         report.fine(
             &format!("GPU {index}"),
-            &(gpu.name()? + &memory.unwrap_or_default()),
+            &(gpu.name()? + &capability.unwrap_or_default() + &memory.unwrap_or_default()),
         );
     }
     Ok(())
@@ -70,16 +103,34 @@ fn ask_worker(arguments: &[&str]) -> Result<Value, String> {
     if worker.lacks_libtorch() {
         return Err(format!("libtorch {VERSION} was not found"));
     }
-    let ran = worker
-        .command()
-        .args(arguments)
-        .output()
-        .map_err(|error| error.to_string())?;
-    serde_json::from_slice(&ran.stdout).map_err(|_| {
-        format!(
-            "a test worker failed ({}): {}",
-            ran.status,
-            String::from_utf8_lossy(&ran.stderr).trim()
-        )
-    })
+    let ran = || -> anyhow::Result<Value> {
+        let (mut answer, mut errors) = (tempfile()?, tempfile()?);
+        let mut command = worker.command();
+        command.args(arguments);
+        command
+            .stdout(answer.try_clone()?)
+            .stderr(errors.try_clone()?);
+        let child = Spawner::start()?.spawn(command, |_| {})?;
+        let Some(exit) = child.wait_for(WORKER_TIMEOUT) else {
+            child.begin_stop(Duration::ZERO);
+            bail!(
+                "a test worker gave no answer within {} s",
+                WORKER_TIMEOUT.as_secs()
+            );
+        };
+        // CUDA's libraries may log to the same stream.
+        let (answer, errors) = (read(&mut answer)?, read(&mut errors)?);
+        let facts = answer
+            .lines()
+            .find_map(|line| serde_json::from_str(line).ok());
+        facts.with_context(|| format!("a test worker failed ({exit}): {}", errors.trim()))
+    };
+    ran().map_err(|error| format!("{error:#}"))
+}
+
+fn read(file: &mut File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
