@@ -30,7 +30,9 @@ struct PendingCall {
   Tensor run() const {
     Stack stack = arguments;
     op.callBoxed(stack);
-    return stack.at(0).toTensor();
+    const Tensor output = stack.at(0).toTensor();
+    // Autograd forbids changes in place to a view that a custom function returns.
+    return output.is_view() ? output.clone() : output;
   }
 };
 
