@@ -2,11 +2,14 @@
 //! That has no source tree, so whatever a test needs of it is compiled in.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
+mod checks;
 mod counts;
 mod faults;
 mod gallery;
 mod gpus;
+mod inference;
 mod options;
 mod pytorch;
 mod step;
 mod training;
+mod varying;

@@ -16,6 +16,8 @@ mod clock;
 mod convolve;
 #[cfg(test)]
 mod cuda_wheel_tests;
+#[cfg(test)]
+mod deterministic_tests;
 mod device_sums;
 mod fixed_point;
 mod flat;

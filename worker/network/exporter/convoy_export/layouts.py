@@ -27,7 +27,7 @@ ARITHMETIC: dict[str, Callable[..., Any]] = {
     "number::getitem": operator.getitem,
     **{f"number::{name}": function for function, name in NUMBERS.items()},
 }
-CURE = "write `x = x * y` instead of `x.mul_(y)`, and `reshape` instead of `as_strided`"
+CURE = "change no parameter or other tensor in place through a view of it, and leave `as_strided` out"
 
 
 def references(value: Json) -> Iterator[int]:

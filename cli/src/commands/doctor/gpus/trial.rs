@@ -21,9 +21,9 @@ use super::report_file::{Logs, collect_logs};
 /// Each further worker loads CUDA's libraries, which must fit into the time limit.
 const MAX_WORKERS: u32 = 8;
 
-/// So many steps outlast the report of progress at which a worker is killed.
+/// The job outlasts the 50 ms in which `convoy chaos` notices its first step and kills a worker.
 const EPOCHS: u32 = 6;
-const STEPS_PER_EPOCH: u32 = 50;
+const STEPS_PER_EPOCH: u32 = 20;
 const SAMPLES_PER_WORKER: u32 = 4;
 const TEST_IMAGES: u32 = 96;
 const SIDE_PX: u32 = 8;

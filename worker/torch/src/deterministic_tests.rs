@@ -1,0 +1,123 @@
+//! The backward passes of `shim/deterministic.cpp` on a GPU, beside libtorch's own on the CPU.
+
+use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
+use tch::{Device, Kind, Tensor};
+
+use crate::{Autocast, CastTo, Processor, Program, use_deterministic_kernels};
+use convoy_network::Value::{self, Bool, Float, Integer, List, Place, Text};
+
+/// An operator, the shape of its input, and its other arguments.
+type Case = (&'static str, &'static [i64], Vec<Value>);
+
+const LINE: &[i64] = &[2, 3, 7];
+const IMAGE: &[i64] = &[2, 3, 5, 7];
+const VOLUME: &[i64] = &[2, 2, 3, 4, 5];
+
+fn integers(values: &[i64]) -> Value {
+    List(values.iter().copied().map(Integer).collect())
+}
+
+fn cases() -> Vec<Case> {
+    let to = |size: &[i64], corners| vec![integers(size), Bool(corners), Value::None];
+    let by = |rows, columns| {
+        vec![
+            Value::None,
+            Bool(false),
+            List(vec![Float(rows), Float(columns)]),
+        ]
+    };
+    let pad = |widths: &[i64], mode: &str| vec![integers(widths), Text(mode.into()), Value::None];
+    let bilinear = "aten::upsample_bilinear2d.vec";
+    vec![
+        (bilinear, IMAGE, to(&[11, 9], false)),
+        (bilinear, IMAGE, to(&[3, 16], true)),
+        (bilinear, IMAGE, to(&[5, 7], false)),
+        (bilinear, &[2, 3, 1, 1], to(&[4, 4], false)),
+        (bilinear, IMAGE, by(1.7, 2.0)),
+        (bilinear, IMAGE, by(1.1, 0.6)),
+        ("aten::upsample_bicubic2d.vec", IMAGE, to(&[9, 12], false)),
+        (
+            "aten::_upsample_bilinear2d_aa.vec",
+            IMAGE,
+            to(&[2, 3], false),
+        ),
+        (
+            "aten::_upsample_bicubic2d_aa.vec",
+            IMAGE,
+            to(&[3, 4], false),
+        ),
+        ("aten::upsample_linear1d.vec", LINE, to(&[12], false)),
+        (
+            "aten::upsample_trilinear3d.vec",
+            VOLUME,
+            to(&[5, 3, 8], true),
+        ),
+        ("aten::adaptive_avg_pool1d", LINE, vec![integers(&[3])]),
+        ("aten::adaptive_avg_pool2d", IMAGE, vec![integers(&[3, 1])]),
+        ("aten::adaptive_avg_pool2d", LINE, vec![integers(&[2, 4])]),
+        (
+            "aten::adaptive_avg_pool3d",
+            VOLUME,
+            vec![integers(&[2, 3, 2])],
+        ),
+        ("aten::pad", LINE, pad(&[6, 2], "reflect")),
+        ("aten::pad", IMAGE, pad(&[1, 3, 0, 2], "reflect")),
+        ("aten::pad", IMAGE, pad(&[-2, 3, 2, -1], "reflect")),
+        ("aten::pad", IMAGE, pad(&[9, 1, 2, 0], "replicate")),
+        ("aten::pad", IMAGE, pad(&[-2, 3, 2, -1], "replicate")),
+        ("aten::pad", VOLUME, pad(&[1, 1, 2, 0, 0, 3], "replicate")),
+    ]
+}
+
+fn waves(shape: &[i64], device: Device) -> Tensor {
+    let indexes = Tensor::arange(shape.iter().product::<i64>(), (Kind::Float, device));
+    (indexes * 1.3).sin().view(shape)
+}
+
+/// The gradient of the input, on the host. The output is changed in place, as networks do.
+fn gradient((operator, shape, arguments): &Case, device: Device) -> Tensor {
+    let mut program = Program::new(1).unwrap();
+    let values = [&[Place(0)], arguments.as_slice()].concat();
+    program.call(operator, &values, &[]).unwrap();
+    program.call("aten::neg_", &[Place(1)], &[]).unwrap();
+    // The channels lie side by side.
+    let input = waves(shape, device)
+        .movedim(1, -1)
+        .contiguous()
+        .movedim(-1, 1);
+    let input = input.set_requires_grad(true);
+    let output = program.run(0..2, [(0, &input)], 2).unwrap();
+    (&output * waves(&output.size(), device))
+        .sum(Kind::Float)
+        .backward();
+    input.grad().to_device(Device::Cpu)
+}
+
+/// Whether the GPU ran one of libtorch's backward kernels, which add atomically.
+fn adds_atomically(work: impl FnOnce()) -> bool {
+    let counts = counts_of(work);
+    let is_atomic = |name: &String| name.contains("_backward");
+    counts.by_operator.keys().any(is_atomic)
+}
+
+#[test]
+fn resampling_and_padding_have_libtorchs_gradients_without_its_atomic_kernels() {
+    if rerun_with_gpu() {
+        return;
+    }
+    let gpu = Processor::Gpu.device();
+    for case in &cases() {
+        let expected = gradient(case, Device::Cpu);
+        let check = || {
+            let found = gradient(case, gpu);
+            assert!(found.allclose(&expected, 1e-4, 1e-5, false), "{case:?}");
+        };
+        use_deterministic_kernels(true).unwrap();
+        assert!(!adds_atomically(check), "{case:?}");
+        let autocast = Autocast::new(Processor::Gpu, CastTo::Bf16).unwrap();
+        check();
+        drop(autocast);
+        use_deterministic_kernels(false).unwrap();
+        assert!(adds_atomically(check), "\"fast\" keeps them: {case:?}");
+    }
+}
