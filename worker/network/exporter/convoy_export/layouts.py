@@ -71,7 +71,7 @@ class Replay:
         if name in ARITHMETIC:
             return ARITHMETIC[name](*given)
         target, positional, named = overload(name), [], {}
-        for parameter, argument, value in zip(target._schema.arguments, arguments, given):
+        for parameter, argument, value in zip(target._schema.arguments, arguments, given, strict=True):
             if parameter.alias_info and parameter.alias_info.is_write:
                 self.writes += [(index, written) for written in references(argument)]
             if parameter.kwarg_only:
@@ -112,7 +112,7 @@ class Replay:
     def behaviour(self) -> tuple[list[list[int]], list[Any]]:
         """All that a memory format can change, apart from rounding."""
         strided = [self.values[one] for one in self.first_arguments(READ_STRIDES).values()]
-        strides = [[step for step, size in zip(one.stride(), one.shape) if size > 1] for one in strided]
+        strides = [[step for step, size in zip(one.stride(), one.shape, strict=True) if size > 1] for one in strided]
         return [self.observers(call, written) for call, written in self.writes], strides
 
 
@@ -173,7 +173,7 @@ def for_any_layout(computation: Json, tensors: dict[str, Tensor], given: Batch) 
         # Workers lay out images, outputs and parameters in the job's format.
         follows = [one.ndim == 4 and (one is given[0] or one.requires_grad) for one in inputs]
         return Replay(calls, [one.detach().clone(memory_format=layout if does else torch.preserve_format)
-                              for one, does in zip(inputs, follows)])
+                              for one, does in zip(inputs, follows, strict=True)])
 
     with explaining("the exported calls fail", None):
         traced = replay(computation, torch.preserve_format)

@@ -132,14 +132,14 @@ fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
 
 /// Lines whose meaning depends on the strides of `x`, unless the exporter mends them.
 const LAYOUT_DEPENDENT: &str = "\
-x = self.body(images).contiguous() * 1
+x = self.body[0](images).contiguous() * 1
         n = x.shape[0]
         x.view(n, -1)[:, :500].mul_(0)
-        y = self.body(images)
+        y = self.body[0](images)
         copy = y.permute(0, 2, 3, 1).reshape(n, -1, 8)
         copy += 1
-        flat = self.body(images).contiguous().view_as(x.flatten(1))
-        strided = self.body(images).as_strided(x.shape, (8 * 169, 169, 1, 13))
+        flat = self.body[0](images).contiguous().view_as(x.flatten(1))
+        strided = self.body[0](images).as_strided(x.shape, (8 * 169, 169, 1, 13))
         x = (x + y + flat.view(x.shape)) * strided";
 
 #[test]
