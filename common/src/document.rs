@@ -46,6 +46,10 @@ pub trait Document: DeserializeOwned + JsonSchema + Validate<Context = ()> {
     /// Every path in it: a new key that holds one belongs here.
     fn paths_mut(&mut self) -> Vec<&mut PathBuf>;
 
+    /// Sets the defaults that follow from other keys. `is_written` says whether the document has a
+    /// key in a table.
+    fn derive_defaults(&mut self, _is_written: impl Fn(&str, &str) -> bool) {}
+
     /// Every rule between keys that the values break. Values may be out of range: each rule bears that.
     fn rules(&self) -> Vec<Finding>;
 }
@@ -79,7 +83,11 @@ pub fn parse<D: Document>(
     let mut findings = check_shape(document.get_ref(), &shape);
     let read = D::deserialize(toml::de::Deserializer::from(document.clone()));
     match read {
-        Ok(value) => {
+        Ok(mut value) => {
+            value.derive_defaults(|table, key| {
+                let table = document.get_ref().get(table);
+                table.is_some_and(|table| table.get_ref().get(key).is_some())
+            });
             findings.push_new(findings_of(&value));
             if findings.is_empty() {
                 return Ok(value);

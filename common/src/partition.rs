@@ -28,28 +28,6 @@ pub enum PlanError {
         /// Samples of an epoch.
         samples: u64,
     },
-    /// Some shard of some step would be too small.
-    #[error(
-        "{samples} samples in batches of {global_batch} make {steps} steps per epoch, the smallest with {smallest_batch} samples; \
-         cut into {data_shards} data shards, one gets {smallest_shard}, fewer than the {MIN_SHARD_SAMPLES} that BatchNorm needs: \
-         raise training.global_batch to {least_batch} or more, or lower training.data_shards"
-    )]
-    ShardTooSmall {
-        /// Samples of an epoch.
-        samples: u64,
-        /// As the spec says it.
-        global_batch: u64,
-        /// Steps of an epoch.
-        steps: u64,
-        /// Samples of the smallest step.
-        smallest_batch: u64,
-        /// As the spec says it.
-        data_shards: u32,
-        /// Samples of the smallest shard.
-        smallest_shard: u64,
-        /// The smallest batch that would do; every larger one does too.
-        least_batch: u64,
-    },
     /// Not even one step with all samples would do.
     #[error(
         "{samples} samples cannot be cut into {data_shards} data shards of at least {MIN_SHARD_SAMPLES} samples, which \
@@ -64,38 +42,24 @@ pub enum PlanError {
 }
 
 impl EpochPlan {
-    /// Cuts an epoch of `samples` samples into `ceil(samples / global_batch)` steps of `data_shards` shards each.
+    /// Cuts an epoch of `samples` samples into `ceil(samples / global_batch)` steps of `data_shards` shards each. Where a shard
+    /// would then have fewer than [`MIN_SHARD_SAMPLES`], there are fewer steps, with larger batches: one step fewer for a valid spec.
     ///
     /// # Errors
-    /// If a shard of a step would have fewer than [`MIN_SHARD_SAMPLES`].
+    /// If even a single step would have such a shard.
     pub fn new(samples: u64, global_batch: u64, data_shards: u32) -> Result<Self, PlanError> {
         if samples < MIN_SHARD_SAMPLES {
             return Err(PlanError::NoBatch { samples });
         }
         let (global_batch, data_shards) = (global_batch.max(1), data_shards.max(1));
-        let steps = samples.div_ceil(global_batch);
-        let smallest_batch = samples / steps;
-        let smallest_shard = smallest_batch / u64::from(data_shards);
-        if smallest_shard < MIN_SHARD_SAMPLES {
-            // A batch is large enough if it makes no more steps than there are samples for.
-            let most_steps = samples / (MIN_SHARD_SAMPLES * u64::from(data_shards));
-            if most_steps == 0 {
-                return Err(PlanError::TooFewSamples {
-                    samples,
-                    data_shards,
-                });
-            }
-            let least_batch = samples.div_ceil(most_steps);
-            return Err(PlanError::ShardTooSmall {
+        let max_steps = samples / (MIN_SHARD_SAMPLES * u64::from(data_shards));
+        if max_steps == 0 {
+            return Err(PlanError::TooFewSamples {
                 samples,
-                global_batch,
-                steps,
-                smallest_batch,
                 data_shards,
-                smallest_shard,
-                least_batch,
             });
         }
+        let steps = samples.div_ceil(global_batch).min(max_steps);
         Ok(Self {
             samples,
             steps,

@@ -124,7 +124,8 @@ pub struct ElasticSpec {
     /// With fewer workers left, the job waits.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub min_workers: u32,
-    /// The largest `--workers` that is accepted. A job never grows beyond its `--workers`.
+    /// The largest `--workers` that is accepted. A job never grows beyond its `--workers`. The
+    /// default is lowered to `training.data_shards`, or without that to half of `training.global_batch`.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub max_workers: u32,
     /// A worker that makes no progress for this many seconds while others wait for it is ended, and

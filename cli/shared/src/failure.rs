@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn wrong_spec_and_other_trouble_have_different_codes() {
-        let wrong = EpochPlan::new(10, 4, 4)
+        let wrong = EpochPlan::new(7, 8, 4)
             .context("cannot cut the epochs")
             .unwrap_err();
         assert_eq!(exit_code(&wrong), USAGE);

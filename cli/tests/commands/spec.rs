@@ -134,8 +134,8 @@ fn more_workers_than_shards_are_refused_with_both_numbers() {
 }
 
 #[test]
-fn batch_that_is_too_small_for_the_shards_is_refused() {
-    // 320 samples make 81 steps, of which the smallest has 3.
+fn smallest_possible_batch_works_whatever_the_number_of_samples() {
+    // Of 80 steps, the smallest would have 3 samples for 2 shards.
     let place = Place::new().with("global_batch = 64", "global_batch = 4");
     let images = fs::read(place.path().join("data/train-images-idx3-ubyte")).unwrap();
     let labels = fs::read(place.path().join("data/train-labels-idx1-ubyte")).unwrap();
@@ -155,12 +155,8 @@ fn batch_that_is_too_small_for_the_shards_is_refused() {
     )
     .unwrap();
     let ran = place.convoy(&["validate", "job.toml"]);
-    assert_eq!(ran.code, Some(2));
-    assert!(
-        ran.err.starts_with("error: 319 samples in batches of 4 make 80 steps per epoch, the smallest with 3 samples"),
-        "{}",
-        ran.err
-    );
+    assert_eq!(ran.code, Some(0), "{}", ran.err);
+    assert!(ran.out.contains(" of 79 steps"), "{}", ran.out);
 }
 
 #[test]

@@ -6,7 +6,8 @@ use crate::property_tests::reproducible;
 /// Any epoch that a spec can describe and that may be cut.
 fn plans() -> impl Strategy<Value = (u64, u64, u32)> {
     (2u64..5_000, 1u64..600, 1u32..40).prop_filter("can be cut", |(samples, batch, shards)| {
-        EpochPlan::new(*samples, *batch, *shards).is_ok()
+        *batch >= MIN_SHARD_SAMPLES * u64::from(*shards)
+            && EpochPlan::new(*samples, *batch, *shards).is_ok()
     })
 }
 
@@ -24,7 +25,9 @@ proptest! {
     #[test]
     fn batches_tile_the_epoch_and_shards_tile_the_batch((samples, batch, shards) in plans()) {
         let plan = EpochPlan::new(samples, batch, shards).unwrap();
-        prop_assert_eq!(plan.steps(), samples.div_ceil(batch));
+        let steps = samples.div_ceil(batch);
+        let is_enough = samples / steps / u64::from(shards) >= MIN_SHARD_SAMPLES;
+        prop_assert_eq!(plan.steps(), steps - u64::from(!is_enough));
         let mut next = 0;
         for step in 0..plan.steps() {
             prop_assert_eq!(plan.batch(step).start, next);
@@ -43,7 +46,7 @@ proptest! {
         let plan = EpochPlan::new(samples, batch, shards).unwrap();
         let (least, most) = least_and_most((0..plan.steps()).map(|step| size(plan.batch(step))));
         prop_assert!(most - least <= 1);
-        prop_assert!(most <= batch);
+        prop_assert!(most <= batch || plan.steps() < samples.div_ceil(batch));
         for step in 0..plan.steps() {
             let (least, most) = least_and_most((0..shards).map(|shard| size(plan.shard(step, ShardIndex(shard)))));
             prop_assert!(most - least <= 1);
@@ -53,7 +56,7 @@ proptest! {
     }
 
     #[test]
-    fn a_refused_plan_says_what_would_do(samples in 0u64..3_000, batch in 0u64..200, shards in 0u32..40, more in 0u64..500) {
+    fn a_refused_plan_says_what_would_do(samples in 0u64..3_000, batch in 0u64..200, shards in 0u32..40) {
         let retry = |batch, shards| EpochPlan::new(samples, batch, shards);
         match retry(batch, shards) {
             Ok(_) => {}
@@ -63,11 +66,6 @@ proptest! {
                 let most = u32::try_from(samples / MIN_SHARD_SAMPLES).unwrap();
                 prop_assert!(retry(samples, most).is_ok());
                 prop_assert!(retry(samples, most + 1).is_err());
-            }
-            Err(PlanError::ShardTooSmall { least_batch, .. }) => {
-                prop_assert!(retry(least_batch, shards).is_ok());
-                prop_assert!(retry(least_batch + more, shards).is_ok());
-                prop_assert!(retry(least_batch - 1, shards).is_err());
             }
         }
     }
@@ -105,17 +103,18 @@ fn fashion_mnist_in_batches_of_128_is_cut_as_the_design_says() {
 }
 
 #[test]
+fn epoch_whose_shards_would_be_too_small_has_one_step_fewer() {
+    let plan = EpochPlan::new(244, 16, 8).unwrap();
+    assert_eq!((plan.steps(), plan.largest_shard()), (15, 3));
+}
+
+#[test]
 fn refusals_name_the_numbers_and_the_way_out() {
     let refused = |samples, batch, shards| {
         EpochPlan::new(samples, batch, shards)
             .unwrap_err()
             .to_string()
     };
-    assert_eq!(
-        refused(100, 16, 8),
-        "100 samples in batches of 16 make 7 steps per epoch, the smallest with 14 samples; cut into 8 data shards, one gets 1, \
-         fewer than the 2 that BatchNorm needs: raise training.global_batch to 17 or more, or lower training.data_shards"
-    );
     assert_eq!(
         refused(15, 16, 8),
         "15 samples cannot be cut into 8 data shards of at least 2 samples, which BatchNorm needs, whatever the batch: \

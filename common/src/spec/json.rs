@@ -27,8 +27,10 @@ impl JobSpec {
                 format!("{} bytes, of at most {MAX_MESSAGE_BYTES}", json.len()),
             ));
         }
-        let spec: Self = serde_json::from_str(json)
-            .map_err(|error| SpecErrors::whole(ORIGIN, error.to_string()))?;
+        let unreadable = |error: serde_json::Error| SpecErrors::whole(ORIGIN, error.to_string());
+        let mut spec: Self = serde_json::from_str(json).map_err(unreadable)?;
+        let written: serde_json::Value = serde_json::from_str(json).map_err(unreadable)?;
+        document::Document::derive_defaults(&mut spec, |table, key| !written[table][key].is_null());
         spec.check()?;
         Ok(spec)
     }

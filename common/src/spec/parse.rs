@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::rules::check_rules;
 use super::{JobSpec, SpecErrors, WeightsSource};
 use crate::document::{self, Document, Finding};
+use crate::partition::MIN_SHARD_SAMPLES;
 
 impl Document for JobSpec {
     const KIND: &'static str = "job spec";
@@ -22,6 +23,19 @@ impl Document for JobSpec {
         paths.push(&mut self.checkpoints.folder);
         paths.extend(&mut self.logging.tensorboard);
         paths
+    }
+
+    /// Only lowers `elastic.max_workers` where its default would have the spec refused.
+    fn derive_defaults(&mut self, is_written: impl Fn(&str, &str) -> bool) {
+        if is_written("elastic", "max_workers") {
+            return;
+        }
+        let possible = self.training.global_batch / MIN_SHARD_SAMPLES as u32;
+        let shards = self.training.data_shards.unwrap_or(possible);
+        let elastic = &mut self.elastic;
+        elastic.max_workers = elastic
+            .max_workers
+            .min(shards.max(elastic.min_workers).max(1));
     }
 
     fn rules(&self) -> Vec<Finding> {

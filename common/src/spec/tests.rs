@@ -316,11 +316,25 @@ fn more_workers_than_shards_are_refused_with_the_numbers() {
         &with("max_workers = 4", "max_workers = 8"),
         &[&format!("35:15 elastic.max_workers: {reason}")],
     );
-    // The bound is a default that the file does not have: shown at the key that it has.
-    check(
-        &with("[elastic]\nmax_workers = 4\n", ""),
-        &[&format!("20:15 training.data_shards: {reason}")],
-    );
+}
+
+#[test]
+fn default_of_max_workers_follows_shards_and_batch_only_where_it_would_be_refused() {
+    for (training, expected) in [
+        ("global_batch = 128\ndata_shards = 2", (2, 2)),
+        ("global_batch = 128\ndata_shards = 16", (8, 16)),
+        ("global_batch = 16", (8, 8)),
+        ("global_batch = 7", (3, 3)),
+    ] {
+        let text = with("[elastic]\nmax_workers = 4\n", "")
+            .replace("data_shards = 4\n", "")
+            .replace("global_batch = 128", training);
+        let spec = parse(&text).unwrap();
+        assert_eq!((spec.elastic.max_workers, spec.data_shards()), expected);
+        let mut json = serde_json::to_value(&spec).unwrap();
+        json.as_object_mut().unwrap().remove("elastic");
+        assert_eq!(JobSpec::from_json(&json.to_string()).unwrap(), spec);
+    }
 }
 
 #[test]

@@ -33,10 +33,12 @@ pub struct TrainingSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub best_is: BestIs,
-    /// Samples of one optimizer update, over all workers.
+    /// Samples of one optimizer update, over all workers. An epoch is cut into equal steps of at most this size; if that leaves a data
+    /// shard fewer than two samples, into one step fewer.
     #[garde(range(min = 2, max = 1_048_576))]
     pub global_batch: u32,
-    /// Logical streams of samples: each step takes one micro-batch from each. Default: `elastic.max_workers`.
+    /// Logical streams of samples: each step takes one micro-batch from each. BatchNorm sees one shard at a time, and a job can't have more
+    /// workers than shards. Default: `elastic.max_workers`.
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub data_shards: Option<u32>,
