@@ -188,6 +188,9 @@ pub enum Precision {
     /// 32-bit floats throughout.
     #[default]
     F32,
+    /// As `"f32"`, but GPUs from Ampere on multiply in TensorFloat-32, with 10 bits of mantissa, as PyTorch's convolutions do by
+    /// default. On other devices it is `"f32"`.
+    Tf32,
     /// Convolutions and matrix products in bfloat16 by libtorch's autocast; weights, BatchNorm's statistics, the loss and the
     /// update stay in 32 bits.
     Bf16,

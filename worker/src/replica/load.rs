@@ -10,7 +10,7 @@ use convoy_common::metrics;
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
 use convoy_common::schedule::Schedule;
-use convoy_common::spec::{Balance, ClassWeightsDiffer, JobSpec, NetworkSource};
+use convoy_common::spec::{Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision};
 use convoy_common::trained::TrainedModel;
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_torch::Processor;
@@ -154,6 +154,9 @@ fn trainer(
     course: Course,
     processor: Processor,
 ) -> Result<Trainer, LoadError> {
+    if processor.is_gpu() && spec.training.precision == Precision::Tf32 {
+        convoy_torch::allow_tf32(true).map_err(TrainingError::from)?;
+    }
     let model = spec.model_for(splits.train.classes())?;
     let mut trainer = Trainer::new(TrainerSpec {
         processor,

@@ -66,8 +66,6 @@ char* convoy_use_deterministic_kernels(bool deterministic) {
     auto& context = at::globalContext();
     context.setBenchmarkCuDNN(!deterministic);
     context.setDeterministicCuDNN(deterministic);
-    // libtorch's default for convolutions has 10 bits where f32 promises 23; who wants speed asks for bf16.
-    context.setAllowTF32CuDNN(false);
     // A kernel without a deterministic form is told once, and shown by the canary: to refuse it would refuse networks that are fine.
     context.setDeterministicAlgorithms(deterministic, /*warn_only=*/true);
     if (at::hasCUDA()) {
@@ -78,6 +76,13 @@ char* convoy_use_deterministic_kernels(bool deterministic) {
     }
     // All that is read was written before.
     context.setDeterministicFillUninitializedMemory(false);
+  });
+}
+
+char* convoy_allow_tf32(bool allowed) {
+  return convoy::guarded([&] {
+    at::globalContext().setAllowTF32CuDNN(allowed);
+    at::globalContext().setAllowTF32CuBLAS(allowed);
   });
 }
 

@@ -63,6 +63,8 @@ char* convoy_fixed_sums_to_floats(convoy_fixed_sums* sums);
 char* convoy_load_cuda();
 // Whether kernels are chosen that give the same bits each time, or those that are found to be fastest.
 char* convoy_use_deterministic_kernels(bool deterministic);
+// Whether convolutions and matrix products of f32 may round their factors to TensorFloat-32.
+char* convoy_allow_tf32(bool allowed);
 // Returns when the GPU has done all that it was told on the current stream.
 char* convoy_wait_for_gpu(void);
 

@@ -56,7 +56,20 @@ impl Processor {
 /// If it is not there, or finds no GPU that it can use.
 pub fn load_cuda() -> Result<(), TorchError> {
     // SAFETY: no arguments; loads a library, whose constructors are libtorch's.
-    sys::check("use a GPU", unsafe { sys::convoy_load_cuda() })
+    sys::check("use a GPU", unsafe { sys::convoy_load_cuda() })?;
+    // libtorch's default for convolutions has 10 bits of mantissa where f32 promises 23.
+    allow_tf32(false)
+}
+
+/// Whether a GPU's convolutions and matrix products of f32 use TensorFloat-32; for the whole process.
+///
+/// # Errors
+/// If libtorch refuses.
+pub fn allow_tf32(allowed: bool) -> Result<(), TorchError> {
+    // SAFETY: no pointers.
+    sys::check("choose a precision", unsafe {
+        sys::convoy_allow_tf32(allowed)
+    })
 }
 
 /// Whether kernels of GPUs are chosen that give the same bits each time, or those that turn out to be fastest; for the whole process.

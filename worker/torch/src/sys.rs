@@ -83,6 +83,7 @@ unsafe extern "C" {
     pub(crate) fn convoy_autocast_forget() -> *mut c_char;
     pub(crate) fn convoy_load_cuda() -> *mut c_char;
     pub(crate) fn convoy_use_deterministic_kernels(deterministic: bool) -> *mut c_char;
+    pub(crate) fn convoy_allow_tf32(allowed: bool) -> *mut c_char;
     pub(crate) fn convoy_wait_for_gpu() -> *mut c_char;
     pub(crate) fn convoy_host_memory(
         like: *mut C_tensor,

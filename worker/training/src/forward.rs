@@ -120,7 +120,7 @@ impl Trainer {
     /// While it lives, the network computes in the job's precision.
     pub(crate) fn autocast(&self) -> Result<Option<Autocast>, TrainingError> {
         let autocast = match self.precision {
-            Precision::F32 => None,
+            Precision::F32 | Precision::Tf32 => None,
             Precision::Bf16 => Some(Autocast::new(self.processor, CastTo::Bf16)?),
             Precision::F16 => Some(Autocast::new(self.processor, CastTo::F16)?),
         };
