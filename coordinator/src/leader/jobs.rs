@@ -7,6 +7,7 @@
 mod activity;
 mod attempts;
 mod beginning;
+mod breaks;
 mod collective;
 mod comparisons;
 mod context;
@@ -34,6 +35,7 @@ use super::sessions::Sessions;
 use crate::config::ms;
 use activity::Activities;
 use attempts::Attempts;
+use breaks::{BreakWatch, Standing};
 use comparisons::Comparisons;
 use deaths::DeathWatch;
 use ending::Ending;
@@ -63,6 +65,7 @@ pub(super) struct LiveJob {
     activities: Activities,
     /// What its members said of what should be the same for all.
     comparisons: Comparisons,
+    breaks: BreakWatch,
     deaths: DeathWatch,
     hardware: HardwareWait,
     progress: LiveProgress,
@@ -225,6 +228,10 @@ impl LiveJob {
         self.progress.newest()
     }
 
+    fn standing(&self, job: &Job) -> Standing {
+        Standing::new(job, self.progress.newest())
+    }
+
     /// Shows what is known beyond the state.
     pub(super) fn look_at<T>(
         &self,
@@ -233,7 +240,9 @@ impl LiveJob {
         inputs: &Inputs,
         look: impl FnOnce(Live<'_>) -> T,
     ) -> T {
+        let repeated_breaks = self.breaks.describe(|| self.standing(job));
         look(Live {
+            repeated_breaks: repeated_breaks.as_deref(),
             attached: &sessions.attached(&job.id),
             loaded: &sessions.loaded(&job.id),
             broken: self.recovery.broken(),

@@ -67,6 +67,8 @@ pub struct JobView {
     pub comparable_until: Option<StepIndex>,
     /// What somebody should do something about while it goes on.
     pub warnings: Vec<String>,
+    /// See [`Live::repeated_breaks`].
+    pub repeated_breaks: Option<String>,
     /// What it is bound to.
     pub inputs: Vec<InputView>,
     /// While a node stages its inputs.
@@ -82,6 +84,8 @@ pub struct Live<'a> {
     pub loaded: &'a BTreeSet<WorkerId>,
     /// Why the collective of the newest generation is broken, if it is.
     pub broken: Option<&'a str>,
+    /// How often and why the group broke, while it keeps breaking without progress.
+    pub repeated_breaks: Option<&'a str>,
     /// Workers that are done with every step, evaluation and checkpoint.
     pub trained: &'a BTreeSet<WorkerId>,
     /// The attempt that is going on.
@@ -133,6 +137,10 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
         checkpoints: written.cloned().collect(),
         annotations: job.annotations.clone(),
         barred: job.barred.clone(),
+        repeated_breaks: live
+            .repeated_breaks
+            .filter(|_| !job.phase.is_over())
+            .map(str::to_owned),
         comparable_until: job.comparable_until(),
         warnings: warnings(job, live),
         inputs: live.inputs.views(job),
@@ -215,6 +223,10 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
         JobPhase::Training => {
             let reason = trouble
                 .or_else(|| Search::new(cluster, job, &[])?.waits_for())
+                .or_else(|| {
+                    live.repeated_breaks
+                        .map(|breaks| format!("{breaks}; tries again"))
+                })
                 .or_else(|| recovery_reason(cluster, job, live))
                 .unwrap_or_else(|| training_reason(cluster, job, live));
             if live.unwritten.is_empty() {

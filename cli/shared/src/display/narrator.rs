@@ -25,6 +25,7 @@ pub(crate) struct Narrator {
     ended: BTreeSet<(u32, u64)>,
     /// Those that hold.
     warnings: Vec<String>,
+    repeated_breaks: Option<String>,
     comparable_until: Option<u64>,
 }
 
@@ -39,6 +40,7 @@ impl Narrator {
             started: BTreeSet::new(),
             ended: BTreeSet::new(),
             warnings: Vec::new(),
+            repeated_breaks: None,
             comparable_until: None,
         }
     }
@@ -48,6 +50,7 @@ impl Narrator {
         let mut lines = Vec::new();
         lines.extend(self.workers(view));
         lines.extend(self.hardware(view));
+        lines.extend(self.repeated_breaks(view));
         lines.extend(self.generation(view));
         lines.extend(self.evaluations(view));
         lines.extend(self.checkpoints(view));
@@ -66,6 +69,12 @@ impl Narrator {
             lines.push("checkpoints can be written again".to_owned());
         }
         lines
+    }
+
+    fn repeated_breaks(&mut self, view: &v1::JobView) -> Option<String> {
+        let before = std::mem::replace(&mut self.repeated_breaks, view.repeated_breaks.clone());
+        let breaks = self.repeated_breaks.as_ref()?;
+        (before.as_ref() != Some(breaks)).then(|| format!("warning: {}", one_line(breaks)))
     }
 
     fn hardware(&mut self, view: &v1::JobView) -> Option<String> {

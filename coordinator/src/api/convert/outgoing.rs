@@ -267,6 +267,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         annotations: view.annotations.clone(),
         goodput: view.goodput.as_ref().map(goodput),
         barred_nodes: view.barred.iter().map(numerics::barred).collect(),
+        repeated_breaks: view.repeated_breaks.clone(),
         comparable_until_step: view.comparable_until.map(|step| step.0),
         times: Some(times(view.times)),
         workers_wanted: view.wanted,

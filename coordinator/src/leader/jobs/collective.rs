@@ -28,6 +28,7 @@ impl LiveJob {
                 return tracing::info!(%worker, given = %attempt, reason, "a collective of another attempt broke");
             }
             tracing::warn!(%worker, %attempt, reason, "an attempt failed");
+            self.count_break(cx, attempt, &reason);
             return self.attempt_failed(cx, attempt, unreachable);
         }
         let job = cx.job;
@@ -37,6 +38,7 @@ impl LiveJob {
         let is_saving = job.saving_attempt() == Some(attempt);
         if job.current_attempt() == attempt || is_planned || is_saving {
             tracing::warn!(%worker, %attempt, reason, "the collective broke");
+            self.count_break(cx, attempt, &reason);
             self.recovery.breaks(reason);
             cx.changed();
         } else if generation != Generation::default()
@@ -48,7 +50,15 @@ impl LiveJob {
         }
     }
 
-    /// The same, where the job fails with its first worker: somebody's end will explain it.
+    /// Fails the job if its group keeps breaking.
+    pub(super) fn count_break(&mut self, cx: &mut Context<'_>, attempt: Attempt, reason: &str) {
+        let standing = self.standing(cx.job);
+        if let Some(failure) = self.breaks.broke(standing, attempt, reason, cx.now) {
+            self.note(cx, Cause::Decided(failure));
+        }
+    }
+
+    /// As [`Self::broken`], where the job fails with its first worker: somebody's end will explain it.
     fn broken_for_good(
         &mut self,
         cx: &mut Context<'_>,

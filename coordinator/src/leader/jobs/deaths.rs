@@ -7,7 +7,7 @@ use super::Context;
 
 /// A burst of losses, as when a rack goes down node by node, fails no job: deaths of other causes
 /// than memory have to go on for so long without new progress.
-const MIN_STALL_MS: u64 = 60_000;
+pub(super) const MIN_STALL_MS: u64 = 60_000;
 
 /// What a leader has seen of a job's deaths.
 #[derive(Debug, Default)]

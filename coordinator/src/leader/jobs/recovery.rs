@@ -227,6 +227,7 @@ impl LiveJob {
             Standstill::Stuck { .. } => None,
             Standstill::Deadlock { reason } => {
                 tracing::warn!(job = %job.id, reason, "a new group is formed");
+                self.count_break(cx, newest.attempt, &reason);
                 self.recovery.breaks(reason);
                 cx.mark();
                 None
@@ -251,8 +252,9 @@ impl LiveJob {
     fn may_begin(&mut self, cx: &Context<'_>, crew: &Crew) -> bool {
         let job = cx.job;
         let is_forming = self.attempts.current().is_some();
+        let is_pausing = self.breaks.is_pausing(|| self.standing(job), cx.now);
         let recovery = &mut self.recovery;
-        if is_forming || cx.now < recovery.retry_at || !self.evidence.is_empty() {
+        if is_forming || is_pausing || cx.now < recovery.retry_at || !self.evidence.is_empty() {
             return false;
         }
         let least = job.least_members() as usize;

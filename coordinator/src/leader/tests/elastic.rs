@@ -301,6 +301,57 @@ fn neighbour_that_cannot_be_reached_again_and_again_is_left_out() {
     assert_eq!(members(&scene), [0]);
 }
 
+/// Both members report a break, and form the next group after `step` once they are told to stop.
+/// Returns how long that took, or none if the job failed.
+fn break_and_form(scene: &mut Scene<InMemoryLog>, step: u64) -> Option<u64> {
+    let (attempt, generation) = (scene.attempt, scene.generation().number);
+    scene.report(0, broken(attempt));
+    scene.report(1, broken(attempt));
+    let mut waited_ms = 0;
+    let attempt = loop {
+        if let Some(WorkerDirective::Stop { attempt }) = scene.read_all(0).pop() {
+            break attempt;
+        }
+        if scene.phase().is_over() {
+            return None;
+        }
+        assert!(waited_ms < 60_000, "{}", scene.reason());
+        scene.pass_ms(100, &[0, 1]);
+        waited_ms += 100;
+    };
+    for index in [0, 1] {
+        scene.stopped_at(index, attempt, position(generation.0, step, Phase::Train));
+    }
+    [0, 1]
+        .into_iter()
+        .for_each(|index| scene.ready(index, attempt));
+    [0, 1].into_iter().for_each(|index| scene.entered(index));
+    scene.attempt = attempt;
+    Some(waited_ms)
+}
+
+#[test]
+fn group_that_keeps_breaking_backs_off_says_why_and_fails_the_job() {
+    let mut scene = training();
+    let waits_ms = Vec::from_iter((0..6).filter_map(|_| break_and_form(&mut scene, 3)));
+    assert_eq!(waits_ms, [0, 0, 100, 200, 400, 800]);
+    let reason = scene.reason();
+    let expected = "broke 6 times in a row after step 3: lost rank 1";
+    assert!(reason.contains(expected), "{reason}");
+    let more = (0..100).map_while(|_| break_and_form(&mut scene, 3));
+    assert!((4..30).contains(&more.count()));
+    scene.failed_with(&["times in a row after step 3: lost rank 1", "then resume"]);
+}
+
+#[test]
+fn group_that_gets_further_between_breaks_is_formed_at_once_however_often() {
+    let mut scene = training();
+    for step in 4..30 {
+        assert_eq!(break_and_form(&mut scene, step), Some(0));
+        scene.pass_ms(5_000, &[0, 1]);
+    }
+}
+
 #[test]
 fn worker_that_never_answers_stop_is_evicted() {
     let mut scene = training();

@@ -52,6 +52,7 @@ pub(super) fn with_nobody<T>(look: impl FnOnce(Live<'_>) -> T) -> T {
         attached: &nobody,
         loaded: &nobody,
         broken: None,
+        repeated_breaks: None,
         trained: &nobody,
         forming: None,
         planning: None,

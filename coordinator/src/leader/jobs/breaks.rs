@@ -1,0 +1,113 @@
+//! A group whose collective breaks again and again although no member is lost: it is formed ever
+//! more slowly, and then the job fails. A new leader counts from the start.
+
+use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
+use convoy_state_machine::job::Job;
+use convoy_state_machine::records::Progress;
+use convoy_state_machine::time::{Moment, Seconds};
+
+use super::deaths::MIN_STALL_MS;
+use super::recovery::doubled;
+
+/// A lost worker may break the running group and the next attempt before its loss is known, and
+/// recovery from that must not wait.
+const FREE_BREAKS: u32 = 2;
+/// The first pause; doubled with each break.
+const PAUSE_MS: u64 = 100;
+/// Bounds how long a job idles after a network is mended.
+const MAX_PAUSE_MS: u64 = 5_000;
+/// Breaks that fail the job, if they go on for [`MIN_STALL_MS`].
+const MAX_BREAKS: u32 = 10;
+
+/// The breaks since the job last got further or its workers changed.
+#[derive(Debug, Default)]
+pub(super) struct BreakWatch(Option<Streak>);
+
+#[derive(Debug)]
+struct Streak {
+    standing: Standing,
+    count: u32,
+    first: Moment,
+    last: Moment,
+    /// The one that broke last. Each of its members reports that; the first report names the cause.
+    attempt: Attempt,
+    reason: String,
+}
+
+/// Where a job stands, and with whom.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Standing {
+    step: StepIndex,
+    workers: Vec<WorkerRef>,
+}
+
+impl Standing {
+    pub(super) fn new(job: &Job, progress: Option<&Progress>) -> Self {
+        let start = job.newest_generation().map(|newest| newest.start);
+        let reported = progress.map(|progress| progress.position.step);
+        Self {
+            step: start.max(reported).unwrap_or_default(),
+            workers: job.live_workers().collect(),
+        }
+    }
+}
+
+impl BreakWatch {
+    /// Counts a break. Returns why the job fails, if it does.
+    pub(super) fn broke(
+        &mut self,
+        standing: Standing,
+        attempt: Attempt,
+        reason: &str,
+        now: Moment,
+    ) -> Option<String> {
+        let before = self.0.take().filter(|streak| streak.standing == standing);
+        if let Some(same) = before.as_ref()
+            && same.attempt == attempt
+        {
+            self.0 = before;
+            return None;
+        }
+        let streak = self.0.insert(Streak {
+            standing,
+            count: before.as_ref().map_or(1, |before| before.count + 1),
+            first: before.map_or(now, |before| before.first),
+            last: now,
+            attempt,
+            reason: reason.to_owned(),
+        });
+        let ms = now.ms_since(streak.first);
+        (streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
+            format!(
+                "{}; that went on for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
+                streak.describe(),
+                Seconds { ms }
+            )
+        })
+    }
+
+    /// Whether the next attempt has to wait.
+    pub(super) fn is_pausing(&self, standing: impl FnOnce() -> Standing, now: Moment) -> bool {
+        self.repeated(standing).is_some_and(|streak| {
+            let pause_ms = doubled(PAUSE_MS, streak.count - FREE_BREAKS - 1, MAX_PAUSE_MS);
+            now.ms_since(streak.last) < pause_ms
+        })
+    }
+
+    /// For views, while the group keeps breaking.
+    pub(super) fn describe(&self, standing: impl FnOnce() -> Standing) -> Option<String> {
+        self.repeated(standing).map(Streak::describe)
+    }
+
+    fn repeated(&self, standing: impl FnOnce() -> Standing) -> Option<&Streak> {
+        let streak = self.0.as_ref();
+        streak.filter(|streak| streak.count > FREE_BREAKS && streak.standing == standing())
+    }
+}
+
+impl Streak {
+    fn describe(&self) -> String {
+        let (count, step, reason) = (self.count, self.standing.step, &self.reason);
+        format!("the group broke {count} times in a row after step {step}: {reason}")
+    }
+}
