@@ -39,7 +39,7 @@ pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 const AFTER_HELP: &str = "\
 First steps:
   convoy demo                          train a first network on this machine
-  convoy new photos                    write photos.toml for a folder of images
+  convoy new photos --workers 2        write photos.toml for a folder of images
   convoy run job.toml --workers 2      train on this machine
   convoy submit job.toml --workers 2   hand a job to a cluster
   convoy top                           watch the cluster
@@ -187,6 +187,9 @@ pub(crate) struct ValidateArguments {
     /// Also check that it can run with this number of workers.
     #[arg(long)]
     pub(crate) workers: Option<u32>,
+    /// Also check that its data shards are large enough for GPUs.
+    #[arg(long)]
+    pub(crate) gpus: bool,
     /// Don't check the data files and the file of model.init.
     #[arg(long)]
     pub(crate) no_data: bool,

@@ -6,6 +6,7 @@
 mod arguments;
 mod commands;
 mod run;
+mod shards;
 mod starting_weights;
 mod top;
 mod version;

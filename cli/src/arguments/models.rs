@@ -15,6 +15,12 @@ pub(crate) struct NewArguments {
     /// Train this network of `convoy model export` instead of a pretrained ResNet-18.
     #[arg(long, value_name = "FILE")]
     pub(crate) network: Option<PathBuf>,
+    /// Choose data shards, batch and learning rate for this many workers; the job can't have more.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(convoy_common::limits::MAX_DATA_SHARDS)))]
+    pub(crate) workers: Option<u32>,
+    /// Choose batch and precision for one GPU on each worker.
+    #[arg(long, requires = "workers")]
+    pub(crate) gpus: bool,
 }
 
 #[derive(Debug, Subcommand)]

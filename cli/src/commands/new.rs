@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use convoy_cli::spec_file;
+use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::count;
+use convoy_common::partition::MIN_SHARD_SAMPLES;
 use convoy_common::spec::{JobSpec, is_remote};
 use convoy_data::{FoundSplits, find_splits, image_files};
 use convoy_files::Created;
@@ -14,6 +15,7 @@ use convoy_output::answer;
 
 use super::spec::class_list;
 use crate::arguments::NewArguments;
+use crate::shards::{BASE_BATCH, Workers};
 use crate::starting_weights;
 
 /// Fewer leave no test split, or no full batch.
@@ -44,27 +46,24 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         Some(file) => Some(own_network(file, is_beside)?),
         None => None,
     };
-    let text = spec(
-        &name,
-        if is_beside { folder } else { &absolute },
-        network.as_ref(),
-    )?;
-    // Those in archives and of manifests are counted when they are opened.
-    let images = match folder.is_dir() {
-        true => image_files(folder)?.len(),
-        false => 0,
-    };
-    anyhow::ensure!(
-        images == 0 || images >= LEAST_IMAGES,
-        "{} holds {}: {LEAST_IMAGES} are the least to learn from and to test with",
-        folder.display(),
-        count(images as u64, "image")
-    );
-    let mut spec = JobSpec::parse(&text, &out.display().to_string())?;
-    spec.resolve_paths(&std::env::current_dir()?);
-    let workload = spec_file::check_data(&spec)?;
+    let data = if is_beside { folder } else { &absolute };
+    let mut text = spec(&name, data, network.as_ref(), None)?;
+    check_enough_images(folder)?;
+    let (first, workload) = checked(&text, &out)?;
     if arguments.network.is_some() {
-        starting_weights::check(&spec, &workload)?;
+        starting_weights::check(&first, &workload)?;
+    }
+    let on_gpus = arguments.gpus;
+    let workers = arguments.workers.map(|count| Workers { count, on_gpus });
+    if let Some(workers) = workers {
+        let samples = workload.plan.samples();
+        anyhow::ensure!(
+            samples >= MIN_SHARD_SAMPLES * u64::from(workers.count),
+            "{samples} training images are too few for {} workers: ask for {} or fewer",
+            workers.count,
+            samples / MIN_SHARD_SAMPLES
+        );
+        text = spec(&name, data, network.as_ref(), Some((workers, samples)))?;
     }
     match convoy_files::create_new(&out, |writer| writer.write_all(text.as_bytes()))? {
         Created::New => {}
@@ -79,11 +78,47 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         workload.splits(),
         class_list(&workload.class_names)
     ));
-    answer(format_args!(
-        "next: convoy run {} --workers 2",
-        out.display()
-    ));
+    answer(next_steps(&out, workers));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Those in archives and of manifests are counted when they are opened.
+fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
+    let images = match folder.is_dir() {
+        true => image_files(folder)?.len(),
+        false => 0,
+    };
+    anyhow::ensure!(
+        images == 0 || images >= LEAST_IMAGES,
+        "{} holds {}: {LEAST_IMAGES} are the least to learn from and to test with",
+        folder.display(),
+        count(images as u64, "image")
+    );
+    Ok(())
+}
+
+fn checked(text: &str, out: &Path) -> anyhow::Result<(JobSpec, Workload)> {
+    let mut spec = JobSpec::parse(text, &out.display().to_string())?;
+    spec.resolve_paths(&std::env::current_dir()?);
+    let workload = spec_file::check_data(&spec)?;
+    Ok((spec, workload))
+}
+
+fn next_steps(out: &Path, workers: Option<Workers>) -> String {
+    let out = out.display();
+    let Some(workers) = workers else {
+        return format!(
+            "it has 8 data shards of 4 images, for up to 8 workers; `convoy new --workers N [--gpus]` writes larger ones, which are faster\n\
+             next: convoy run {out} --workers 2"
+        );
+    };
+    format!(
+        "it has {}, so the job can never have more than {}\nnext: convoy run {out} --workers {}{}",
+        count(workers.count.into(), "data shard"),
+        count(workers.count.into(), "worker"),
+        workers.count,
+        if workers.on_gpus { " --gpus" } else { "" }
+    )
 }
 
 /// The name of the folder, as a job may have it.
@@ -130,22 +165,55 @@ impl Recipe {
         }
     }
 
-    /// The line about augmentation, and a comment on the learning rate.
-    fn lines(self) -> (&'static str, &'static str) {
+    fn augment(self) -> &'static str {
         match self {
-            Self::Task => (
-                "# augment = { flip = true, random_resized_crop = [0.5, 1.0] }   # masks and boxes follow",
-                "",
-            ),
-            Self::LastLayer => (
-                "# augment = { preset = \"fine_tuning\" }   # when all layers are trained",
-                "                  # 0.005 when all layers are trained",
-            ),
-            Self::Classifier => (
-                "augment = { preset = \"scratch\" }        # random changes to training images",
-                "",
-            ),
+            Self::Task => {
+                "# augment = { flip = true, random_resized_crop = [0.5, 1.0] }   # masks and boxes follow"
+            }
+            Self::LastLayer => {
+                "# augment = { preset = \"fine_tuning\" }   # when all layers are trained"
+            }
+            Self::Classifier => {
+                "augment = { preset = \"scratch\" }        # random changes to training images"
+            }
         }
+    }
+
+    /// The tables from `[training]` on, for these workers and so many training samples.
+    fn training(self, sized_for: Option<(Workers, u64)>) -> String {
+        let (mut batch, mut keys, mut tables) = (BASE_BATCH, String::new(), String::new());
+        if let Some((workers, samples)) = sized_for {
+            let shards = workers.count;
+            batch = workers.suitable_batch(samples, matches!(self, Self::Task));
+            keys = format!(
+                "\ndata_shards = {shards}   # the most workers that the job can have; BatchNorm sees one shard"
+            );
+            if workers.on_gpus {
+                keys += "\nprecision = \"bf16\"   # \"f16\" on GPUs before Ampere, such as the T4";
+            }
+            if batch > BASE_BATCH {
+                tables += "\n[schedule]\nwarmup_epochs = 1\n";
+            }
+            tables += &format!("\n[elastic]\nmax_workers = {shards}\n");
+        }
+        // By the square root: runs are short, and the linear rule needs a long warm-up.
+        let thousandths = (50.0 * (f64::from(batch) / f64::from(BASE_BATCH)).sqrt()).round();
+        let rate = thousandths / 1e3;
+        let comment = match self {
+            Self::LastLayer => format!("   # {} when all layers are trained", thousandths / 1e4),
+            Self::Classifier | Self::Task => String::new(),
+        };
+        format!(
+            r#"[training]
+epochs = 10
+global_batch = {batch}{keys}
+
+[optimizer]
+name = "sgd"
+learning_rate = {rate:?}{comment}
+momentum = 0.9
+{tables}"#
+        )
     }
 }
 
@@ -215,7 +283,12 @@ pub(super) fn quoted(path: &Path) -> anyhow::Result<String> {
 const FREEZE: &str = "
 freeze = \"backbone\"                   # trains the last layer only: quick without a GPU";
 
-fn spec(name: &str, folder: &Path, network: Option<&Lines>) -> anyhow::Result<String> {
+fn spec(
+    name: &str,
+    folder: &Path,
+    network: Option<&Lines>,
+    sized_for: Option<(Workers, u64)>,
+) -> anyhow::Result<String> {
     let FoundSplits {
         train,
         test,
@@ -246,7 +319,7 @@ fn spec(name: &str, folder: &Path, network: Option<&Lines>) -> anyhow::Result<St
         data,
         recipe,
     } = network.unwrap_or(&usual);
-    let (augment, rate) = recipe.lines();
+    let (augment, training) = (recipe.augment(), recipe.training(sized_for));
     Ok(format!(
         r#"name = "{name}"
 
@@ -259,15 +332,7 @@ train = {train}
 {test}{validation}{data}
 {augment}
 
-[training]
-epochs = 10
-global_batch = 32
-
-[optimizer]
-name = "sgd"
-learning_rate = 0.05{rate}
-momentum = 0.9
-
+{training}
 [checkpoints]
 folder = "checkpoints"
 keep_best = 1   # the best epoch stays, beside the newest ones
@@ -291,7 +356,7 @@ mod tests {
             let text = description.to_string();
             convoy_network::example::write_described(&file, &text, 3, 4).unwrap();
             let lines = own_network(&file, false).unwrap();
-            let text = spec("x", folder.path(), Some(&lines)).unwrap();
+            let text = spec("x", folder.path(), Some(&lines), None).unwrap();
             let model = JobSpec::parse(&text, "x.toml").unwrap().model;
             assert_eq!(model.file.as_deref(), Some(file.as_path()));
             assert_eq!(model.freeze == Freeze::Backbone, is_trained, "{text}");
@@ -310,7 +375,7 @@ mod tests {
         ] {
             let name = name(Path::new(folder));
             assert_eq!(name, expected);
-            let text = spec(&name, Path::new(folder), None).unwrap();
+            let text = spec(&name, Path::new(folder), None, None).unwrap();
             let mut read = JobSpec::parse(&text, "job.toml").unwrap();
             read.resolve_paths(Path::new("/elsewhere"));
             assert!(text.contains("test_share"), "{text}");

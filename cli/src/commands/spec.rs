@@ -9,6 +9,7 @@ use convoy_output::{answer, notice};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
+use crate::shards::{self, Workers};
 use crate::starting_weights;
 
 /// Checks a spec and, unless told otherwise, its data.
@@ -27,6 +28,11 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         let weights = starting_weights::check(&spec, &workload)?;
         (Some(workload), weights)
     };
+    let workers = Workers {
+        count: arguments.workers.unwrap_or(spec.elastic.min_workers),
+        on_gpus: arguments.gpus,
+    };
+    shards::warning(&spec, workers).iter().for_each(notice);
     let facts = facts(&spec, workload.as_ref());
     answer(format_args!(
         "{} is valid: {facts}",

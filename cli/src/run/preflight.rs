@@ -13,6 +13,7 @@ use convoy_common::spec::{JobSpec, check_message};
 
 use super::job_number::{self, Claim};
 use crate::arguments::RunArguments;
+use crate::shards::{self, Workers};
 use crate::starting_weights;
 
 /// A run that can start as far as that can be told.
@@ -27,6 +28,8 @@ pub(crate) struct Checked {
     pub(crate) workload: Workload,
     /// What the weights start from, if that is a file.
     pub(crate) weights: Option<String>,
+    /// A warning, if its data shards are too small.
+    small_shards: Option<String>,
     /// Set if the job has a network of the user's own.
     pub(crate) network: Option<NetworkToSend>,
     pub(crate) workers: u32,
@@ -80,6 +83,11 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
     spec.resolve_paths(&specs_from);
     let workload = spec_file::check_data(&spec)?;
     let weights = starting_weights::check(&spec, &workload)?;
+    let workers = Workers {
+        count: arguments.workers,
+        on_gpus: arguments.gpus,
+    };
+    let small_shards = shards::warning(&spec, workers);
     let network = spec_file::pin_network(&mut as_written, &specs_from)?;
     spec.model.file.clone_from(&as_written.model.file);
     let spec_json = as_written.to_json()?;
@@ -105,6 +113,7 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
         specs_from,
         workload,
         weights,
+        small_shards,
         network,
         workers: arguments.workers,
         listen: arguments.listen,
@@ -170,6 +179,8 @@ pub(crate) fn summary(checked: &Checked) -> Vec<String> {
     ];
     lines.extend(workload.notes.clone());
     lines.extend(weights.clone());
+    // The spec of a run that goes on can't be changed.
+    lines.extend(checked.small_shards.clone().filter(|_| !checked.resumes));
     if let Some(job) = &checked.unfinished {
         lines.push(format!(
             "job {job} did not finish: unless its run still goes on, --resume={job} continues it"

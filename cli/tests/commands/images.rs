@@ -24,6 +24,28 @@ fn with_photos() -> Place {
 }
 
 #[test]
+fn spec_for_gpus_has_a_shard_for_each_and_the_one_without_workers_is_warned_of() {
+    let place = with_photos();
+    let validate = |file| place.convoy(&["validate", file, "--no-data", "--workers=2", "--gpus"]);
+    let ran = place.convoy(&["new", "photos", "--workers=2", "--gpus", "--out=two.toml"]);
+    let expected = "never have more than 2 workers\nnext: convoy run two.toml --workers 2 --gpus";
+    assert!(ran.out.contains(expected), "{}{}", ran.out, ran.err);
+    let text = fs::read_to_string(place.path().join("two.toml")).unwrap();
+    assert!(text.contains("\nprecision = \"bf16\""), "{text}");
+    let ran = validate("two.toml");
+    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    assert!(ran.out.contains("2 data shards"), "{}", ran.out);
+
+    place.convoy(&["new", "photos"]);
+    let ran = validate("photos.toml");
+    assert_eq!(ran.code, Some(0), "{}", ran.err);
+    assert!(ran.err.contains("`data_shards = 2`"), "{}", ran.err);
+    let ran = place.convoy(&["new", "photos", "--workers=64", "--out=many.toml"]);
+    assert!(ran.err.contains("too few for 64 workers"), "{}", ran.err);
+    assert!(!place.path().join("many.toml").exists());
+}
+
+#[test]
 fn spec_is_written_for_a_folder_of_images_and_never_over_another() {
     let place = with_photos();
     let ran = place.convoy(&["new", "photos"]);
