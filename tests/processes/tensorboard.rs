@@ -95,6 +95,7 @@ fn tensorboard_shows_the_curves_of_a_run() {
             "images_per_second",
             "learning_rate",
             "test/accuracy",
+            "test/f1",
             "test/loss",
             "train/accuracy",
             "train/loss"
