@@ -2,6 +2,8 @@
 //! fail, and a member that dies while it hands its state over.
 #![expect(clippy::unwrap_used, reason = "a test that can not go on should panic")]
 
+#[path = "../src/replica/announcement.rs"]
+mod announcement;
 #[expect(dead_code, reason = "only what a handover carries is used")]
 #[path = "../src/replica/epoch_end.rs"]
 mod epoch_end;

@@ -3,6 +3,7 @@
 //! **Boundary:** the only thread of a worker that calls libtorch. It blocks in training for as long as its group lasts; what must
 //! end that sooner goes through the collective's abort handle, what is to follow lies ready in `next`, never in the queue of commands.
 
+mod announcement;
 mod background;
 mod batches;
 mod canary;
