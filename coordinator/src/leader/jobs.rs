@@ -228,8 +228,8 @@ impl LiveJob {
         self.progress.newest()
     }
 
-    fn standing(&self, job: &Job) -> Standing {
-        Standing::new(job, self.progress.newest())
+    fn standing(&self, job: &Job, sessions: &Sessions) -> Standing {
+        Standing::new(job, sessions, self.progress.newest())
     }
 
     /// Shows what is known beyond the state.
@@ -240,7 +240,7 @@ impl LiveJob {
         inputs: &Inputs,
         look: impl FnOnce(Live<'_>) -> T,
     ) -> T {
-        let repeated_breaks = self.breaks.describe(|| self.standing(job));
+        let repeated_breaks = self.breaks.describe(|| self.standing(job, sessions));
         look(Live {
             repeated_breaks: repeated_breaks.as_deref(),
             attached: &sessions.attached(&job.id),

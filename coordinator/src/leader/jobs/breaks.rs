@@ -8,6 +8,7 @@ use convoy_state_machine::time::{Moment, Seconds};
 
 use super::deaths::MIN_STALL_MS;
 use super::recovery::doubled;
+use crate::leader::sessions::Sessions;
 
 /// A lost worker may break the running group and the next attempt before its loss is known, and
 /// recovery from that must not wait.
@@ -18,6 +19,9 @@ const PAUSE_MS: u64 = 100;
 const MAX_PAUSE_MS: u64 = 5_000;
 /// Breaks that fail the job, if they go on for [`MIN_STALL_MS`].
 const MAX_BREAKS: u32 = 10;
+/// Reports of one break that are kept. The first may be that of a neighbour, which only saw its
+/// connection close.
+const MAX_REASONS: usize = 3;
 
 /// The breaks since the job last got further or its workers changed.
 #[derive(Debug, Default)]
@@ -29,25 +33,32 @@ struct Streak {
     count: u32,
     first: Moment,
     last: Moment,
-    /// The one that broke last. Each of its members reports that; the first report names the cause.
+    /// The newest that broke.
     attempt: Attempt,
-    reason: String,
+    /// What its members have reported so far.
+    reasons: Vec<String>,
+    /// The same of the break before, which all have reported. These are shown.
+    earlier_reasons: Vec<String>,
 }
 
 /// Where a job stands, and with whom.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Standing {
     step: StepIndex,
+    /// Those that have loaded the job: a replacement that never gets so far changes nothing.
     workers: Vec<WorkerRef>,
 }
 
 impl Standing {
-    pub(super) fn new(job: &Job, progress: Option<&Progress>) -> Self {
+    pub(super) fn new(job: &Job, sessions: &Sessions, progress: Option<&Progress>) -> Self {
         let start = job.newest_generation().map(|newest| newest.start);
         let reported = progress.map(|progress| progress.position.step);
         Self {
             step: start.max(reported).unwrap_or_default(),
-            workers: job.live_workers().collect(),
+            workers: job
+                .live_workers()
+                .filter(|worker| sessions.is_present(worker))
+                .collect(),
         }
     }
 }
@@ -61,23 +72,27 @@ impl BreakWatch {
         reason: &str,
         now: Moment,
     ) -> Option<String> {
-        let before = self.0.take().filter(|streak| streak.standing == standing);
-        if let Some(same) = before.as_ref()
-            && same.attempt == attempt
-        {
-            self.0 = before;
-            return None;
-        }
-        let streak = self.0.insert(Streak {
+        self.0.take_if(|streak| streak.standing != standing);
+        let streak = self.0.get_or_insert(Streak {
             standing,
-            count: before.as_ref().map_or(1, |before| before.count + 1),
-            first: before.map_or(now, |before| before.first),
+            count: 1,
+            first: now,
             last: now,
             attempt,
-            reason: reason.to_owned(),
+            reasons: Vec::new(),
+            earlier_reasons: Vec::new(),
         });
+        let is_new = attempt > streak.attempt;
+        if is_new {
+            (streak.count, streak.last, streak.attempt) = (streak.count + 1, now, attempt);
+            streak.earlier_reasons = std::mem::take(&mut streak.reasons);
+        }
+        let reasons = &mut streak.reasons;
+        if reasons.len() < MAX_REASONS && reasons.iter().all(|known| known != reason) {
+            reasons.push(reason.to_owned());
+        }
         let ms = now.ms_since(streak.first);
-        (streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
+        (is_new && streak.count >= MAX_BREAKS && ms >= MIN_STALL_MS).then(|| {
             format!(
                 "{}; that went on for {}, and no worker was lost: check the workers' logs and the network between their nodes (`convoy doctor`), then resume the job",
                 streak.describe(),
@@ -107,7 +122,8 @@ impl BreakWatch {
 
 impl Streak {
     fn describe(&self) -> String {
-        let (count, step, reason) = (self.count, self.standing.step, &self.reason);
+        let (count, step) = (self.count, self.standing.step);
+        let reason = self.earlier_reasons.join("; ");
         format!("the group broke {count} times in a row after step {step}: {reason}")
     }
 }

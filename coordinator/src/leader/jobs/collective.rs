@@ -52,7 +52,7 @@ impl LiveJob {
 
     /// Fails the job if its group keeps breaking.
     pub(super) fn count_break(&mut self, cx: &mut Context<'_>, attempt: Attempt, reason: &str) {
-        let standing = self.standing(cx.job);
+        let standing = self.standing(cx.job, cx.sessions);
         if let Some(failure) = self.breaks.broke(standing, attempt, reason, cx.now) {
             self.note(cx, Cause::Decided(failure));
         }

@@ -252,7 +252,9 @@ impl LiveJob {
     fn may_begin(&mut self, cx: &Context<'_>, crew: &Crew) -> bool {
         let job = cx.job;
         let is_forming = self.attempts.current().is_some();
-        let is_pausing = self.breaks.is_pausing(|| self.standing(job), cx.now);
+        let is_pausing = self
+            .breaks
+            .is_pausing(|| self.standing(job, cx.sessions), cx.now);
         let recovery = &mut self.recovery;
         if is_forming || is_pausing || cx.now < recovery.retry_at || !self.evidence.is_empty() {
             return false;

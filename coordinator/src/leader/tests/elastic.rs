@@ -306,7 +306,13 @@ fn neighbour_that_cannot_be_reached_again_and_again_is_left_out() {
 fn break_and_form(scene: &mut Scene<InMemoryLog>, step: u64) -> Option<u64> {
     let (attempt, generation) = (scene.attempt, scene.generation().number);
     scene.report(0, broken(attempt));
-    scene.report(1, broken(attempt));
+    let cause = WorkerReport::Broken {
+        attempt,
+        generation,
+        reason: "refused".to_owned(),
+        unreachable: Vec::new(),
+    };
+    scene.report(1, cause);
     let mut waited_ms = 0;
     let attempt = loop {
         if let Some(WorkerDirective::Stop { attempt }) = scene.read_all(0).pop() {
@@ -340,7 +346,7 @@ fn group_that_keeps_breaking_backs_off_says_why_and_fails_the_job() {
     assert!(reason.contains(expected), "{reason}");
     let more = (0..100).map_while(|_| break_and_form(&mut scene, 3));
     assert!((4..30).contains(&more.count()));
-    scene.failed_with(&["times in a row after step 3: lost rank 1", "then resume"]);
+    scene.failed_with(&["in a row after step 3: lost rank 1", "then resume"]);
 }
 
 #[test]

@@ -35,12 +35,12 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
         JobPhase::Training => {
             let reason = trouble
                 .or_else(|| Search::new(cluster, job, &[])?.waits_for())
-                .or_else(|| {
-                    live.repeated_breaks
-                        .map(|breaks| format!("{breaks}; tries again"))
-                })
                 .or_else(|| recovery_reason(cluster, job, live))
                 .unwrap_or_else(|| training_reason(cluster, job, live));
+            let reason = match live.repeated_breaks {
+                Some(breaks) => format!("{reason}; {breaks}"),
+                None => reason,
+            };
             if live.unwritten.is_empty() {
                 reason
             } else {
