@@ -398,7 +398,7 @@ fn hand_over_all(
         let own = Holding {
             place: place(member.step),
             state_digest: member.trainer.state_digest(),
-            history: history(group.rank(), plan.metric_count),
+            history: history(group.rank(), plan.metric_count.min(2)),
         };
         let handed = hand_over(&*group, plan, &mut member.trainer, &own)?;
         member.step = handed.place.step.0;
@@ -497,7 +497,8 @@ fn newcomer_learns_the_metrics_of_the_networks_own() {
     let mut members = [bench.ahead(FATAL), bench.member(SEED + 1)];
     for source in [0, 1] {
         let plan = Handover {
-            metric_count: 2,
+            // The evaluation lacks one, as after an upgrade.
+            metric_count: 3,
             ..handover(source, &[1 - source])
         };
         for handed in hand_over_all(&mut members, &[Fate::None; 2], &plan) {

@@ -1,11 +1,12 @@
 //! What came of an epoch.
 
-use std::iter::repeat;
-
 use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
 use convoy_common::metrics::{ACCURACY, LOSS, Metric};
 use convoy_training::EvaluationCounts;
+
+/// In the place of a metric that an older group did not measure: a NaN that no computation gives.
+const UNMEASURED: u64 = 0x7ff8_0000_dead_0000;
 
 /// The evaluation at an epoch's end, and what the epoch took. Every member knows the newest, also from whom it has the state: whoever
 /// evaluated may be gone before a coordinator heard of it.
@@ -67,12 +68,12 @@ impl EpochEnd {
         self.validation.as_ref().map_or([0; COUNTS], numbers)
     }
 
-    /// The first `count` metrics of the test split, then of the validation split; NaN for those
-    /// that were not measured.
+    /// The first `count` metrics of the test split, then of the validation split.
     pub(super) fn metric_bits(&self, count: usize) -> Vec<u64> {
         let bits = |values: &[f64]| {
-            let padded = values.iter().copied().chain(repeat(f64::NAN));
-            Vec::from_iter(padded.take(count).map(f64::to_bits))
+            let mut bits = Vec::from_iter(values.iter().map(|value| value.to_bits()));
+            bits.resize(count, UNMEASURED);
+            bits
         };
         let validation = self.validation.as_ref();
         let validation = validation.map_or(vec![0; count], |counts| bits(&counts.metrics));
@@ -112,6 +113,10 @@ fn counts([samples, correct, loss]: [u64; COUNTS], metrics: &[u64]) -> Evaluatio
         samples,
         correct,
         loss: f64::from_bits(loss),
-        metrics: metrics.iter().copied().map(f64::from_bits).collect(),
+        metrics: metrics
+            .iter()
+            .take_while(|bits| **bits != UNMEASURED)
+            .map(|bits| f64::from_bits(*bits))
+            .collect(),
     }
 }
