@@ -4,8 +4,10 @@ use std::path::Path;
 
 use anyhow::Context;
 use convoy_checkpoint::WeightsFile;
+use convoy_cli::failure::Misuse;
 use convoy_cli::spec_file::Workload;
 use convoy_common::best::{Best, UnknownMetric, is_reserved};
+use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
 use convoy_common::spec::{Freeze, JobSpec, ModelSpec, NetworkSource, Reproducibility};
 use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile};
@@ -15,8 +17,8 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
     let path = match model.network() {
-        NetworkSource::BuiltIn(name) => {
-            best(spec, &BuiltIn::new(name, model, shape).network)?;
+        NetworkSource::BuiltIn(_) => {
+            check_built_in_metric(spec, model)?;
             return start(model, shape);
         }
         NetworkSource::File(path) => path,
@@ -46,6 +48,23 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
         told += &format!("; {weights}");
     }
     Ok(Some(told))
+}
+
+/// Refuses a `training.best_by` that a built-in network lacks. Needs no data: where `model` does
+/// not say how many classes there are, there may be many.
+pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), Misuse> {
+    let NetworkSource::BuiltIn(name) = model.network() else {
+        return Ok(());
+    };
+    let model = ModelSpec {
+        classes: model.classes.or(Some(MAX_CLASSES)),
+        ..model.clone()
+    };
+    // The metrics don't depend on the images.
+    let network = BuiltIn::new(name, &model, [3, 32, 32]).network;
+    best(spec, &network)
+        .map(drop)
+        .map_err(|error| Misuse(error.to_string()))
 }
 
 fn best(spec: &JobSpec, network: &Description) -> Result<Best, UnknownMetric> {

@@ -24,6 +24,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let mut spec: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
     spec.check_workers(arguments.workers)?;
+    crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = convoy_documents::folder_of(&arguments.spec)?;
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::of(caller.clone());

@@ -160,6 +160,16 @@ fn smallest_possible_batch_works_whatever_the_number_of_samples() {
 }
 
 #[test]
+fn built_in_network_is_ranked_by_a_standard_metric_and_by_no_unknown_one() {
+    for (name, code) in [("f1", 0), ("acuracy", 2)] {
+        let place = Place::new().with("[training]", &format!("[training]\nbest_by = {name:?}"));
+        let ran = place.convoy(&["validate", "job.toml", "--no-data"]);
+        assert_eq!(ran.code, Some(code), "{}", ran.err);
+        assert_eq!(ran.err.contains("set one of"), code == 2, "{}", ran.err);
+    }
+}
+
+#[test]
 fn missing_data_file_is_named_with_its_key() {
     let place = Place::new();
     let file = place.path().join("data/train-labels-idx1-ubyte");
