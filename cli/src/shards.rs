@@ -25,17 +25,35 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
+    /// The most that the spec's batch has large enough shards for: for advice where nobody said
+    /// how many there will be.
+    pub(crate) fn most(spec: &JobSpec, on_gpus: bool) -> Self {
+        let most = spec.training.global_batch / min_shard(on_gpus);
+        let count = most
+            .min(spec.elastic.max_workers)
+            .max(spec.elastic.min_workers);
+        Self { count, on_gpus }
+    }
+
     /// The global batch for one shard on each worker. Tasks have larger images, or outputs.
     pub(crate) fn suitable_batch(self, samples: u64, is_task: bool) -> u32 {
-        let (min, wanted) = match (self.on_gpus, is_task) {
-            (true, false) => (MIN_GPU_SHARD, GPU_SHARD),
-            (true, true) => (MIN_GPU_SHARD, MIN_GPU_SHARD),
-            (false, _) => (MIN_BATCH_NORM_SHARD, 2 * MIN_BATCH_NORM_SHARD),
+        let wanted = match (self.on_gpus, is_task) {
+            (true, false) => GPU_SHARD,
+            (true, true) => MIN_GPU_SHARD,
+            (false, _) => 2 * MIN_BATCH_NORM_SHARD,
         };
         let available = samples / (MIN_STEPS * u64::from(self.count));
         let available = u32::try_from(available).unwrap_or(u32::MAX);
-        let shard = (1 << available.max(1).ilog2()).clamp(min, wanted);
+        let shard = (1 << available.max(1).ilog2()).clamp(min_shard(self.on_gpus), wanted);
         shard.max(BASE_BATCH.div_ceil(self.count)) * self.count
+    }
+}
+
+/// The fewest samples that a shard should have.
+pub(crate) fn min_shard(on_gpus: bool) -> u32 {
+    match on_gpus {
+        true => MIN_GPU_SHARD,
+        false => MIN_BATCH_NORM_SHARD,
     }
 }
 
@@ -45,12 +63,13 @@ pub(crate) fn warning(spec: &JobSpec, workers: Workers) -> Option<String> {
     let size = batch / shards;
     let starves_gpu = workers.on_gpus && size < MIN_GPU_SHARD;
     let is_noisy = size < MIN_BATCH_NORM_SHARD && trains_batch_norm(spec);
-    let (min, why) = match (starves_gpu, is_noisy) {
+    let why = match (starves_gpu, is_noisy) {
         (false, false) => return None,
-        (false, true) => (MIN_BATCH_NORM_SHARD, "for BatchNorm, which sees one shard"),
-        (true, false) => (MIN_GPU_SHARD, "to keep a GPU busy"),
-        (true, true) => (MIN_GPU_SHARD, "for BatchNorm and to keep a GPU busy"),
+        (false, true) => "for BatchNorm, which sees one shard",
+        (true, false) => "to keep a GPU busy",
+        (true, true) => "for BatchNorm and to keep a GPU busy",
     };
+    let min = min_shard(workers.on_gpus);
     let fewer = workers.count;
     let mut lines = Vec::new();
     if fewer < shards {
@@ -61,7 +80,7 @@ pub(crate) fn warning(spec: &JobSpec, workers: Workers) -> Option<String> {
         lines.push(format!("`global_batch = {}` in [training]", min * fewer));
     }
     Some(format!(
-        "warning: a batch of {batch} in {} leaves {} in each, too few {why}; for {}, write {}",
+        "warning: a batch of {batch} in {} leaves {} in each, too few {why}; for up to {}, write {}",
         count(shards.into(), "data shard"),
         count(size.into(), "sample"),
         count(fewer.into(), "worker"),
@@ -107,8 +126,9 @@ mod tests {
         check(&spec(32, 8), 2, false, Some(fewer));
         check(&spec(64, 8), 2, false, None);
         check(&spec(64, 8), 2, true, Some(fewer));
-        let larger = "for 8 workers, write `global_batch = 128` in [training]";
+        let larger = "for up to 8 workers, write `global_batch = 128` in [training]";
         check(&spec(64, 8), 8, true, Some(larger));
+        assert_eq!(Workers::most(&spec(32, 8), true).count, 2);
         let mut frozen = spec(32, 8);
         frozen.model.freeze = Freeze::Backbone;
         check(&frozen, 2, false, None);

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::count;
-use convoy_common::partition::MIN_SHARD_SAMPLES;
 use convoy_common::spec::{JobSpec, is_remote};
 use convoy_data::{FoundSplits, find_splits, image_files};
 use convoy_files::Created;
@@ -15,7 +14,7 @@ use convoy_output::answer;
 
 use super::spec::class_list;
 use crate::arguments::NewArguments;
-use crate::shards::{BASE_BATCH, Workers};
+use crate::shards::{BASE_BATCH, Workers, min_shard};
 use crate::starting_weights;
 
 /// Fewer leave no test split, or no full batch.
@@ -57,13 +56,14 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let workers = arguments.workers.map(|count| Workers { count, on_gpus });
     if let Some(workers) = workers {
         let samples = workload.plan.samples();
+        let (count, min) = (workers.count, min_shard(on_gpus));
+        let most = (samples / u64::from(min)).max(1);
         anyhow::ensure!(
-            samples >= MIN_SHARD_SAMPLES * u64::from(workers.count),
-            "{samples} training images are too few for {} workers: ask for {} or fewer",
-            workers.count,
-            samples / MIN_SHARD_SAMPLES
+            u64::from(count) <= most,
+            "{samples} training images are too few for {count} workers, which need {min} each: use --workers {most} or fewer"
         );
         text = spec(&name, data, network.as_ref(), Some((workers, samples)))?;
+        JobSpec::parse(&text, &out.display().to_string())?;
     }
     match convoy_files::create_new(&out, |writer| writer.write_all(text.as_bytes()))? {
         Created::New => {}

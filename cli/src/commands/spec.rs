@@ -29,10 +29,10 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         let weights = starting_weights::check(&spec, &workload)?;
         (Some(workload), weights)
     };
-    let workers = Workers {
-        count: arguments.workers.unwrap_or(spec.elastic.min_workers),
-        on_gpus: arguments.gpus,
-    };
+    let most = Workers::most(&spec, arguments.gpus);
+    let workers = arguments
+        .workers
+        .map_or(most, |count| Workers { count, ..most });
     shards::warning(&spec, workers).iter().for_each(notice);
     let facts = facts(&spec, workload.as_ref());
     answer(format_args!(
