@@ -58,6 +58,24 @@ fn collective_that_hangs_or_breaks_costs_no_bit() {
 }
 
 #[test]
+#[ignore = "long: the job tries for a minute"]
+fn long_collective_that_always_fails_ends_the_job_with_its_error_after_few_generations() {
+    let always = StandIn::new().fail_collective_always(1, CollectiveFault::Refused);
+    let Some(gpus) = Gpus::stand_in(always) else {
+        return;
+    };
+    let bench = Bench::new();
+    let ended = gpus
+        .start(&bench, &bench.spec(1, |text| text), 2)
+        .wait_long();
+    assert_eq!(ended.code, Some(1), "{}", ended.text);
+    for words in ["warning: the group broke", "error: the group broke", "NCCL"] {
+        assert!(ended.text.contains(words), "{}", ended.text);
+    }
+    assert!(!ended.text.contains("generation 30 "), "{}", ended.text);
+}
+
+#[test]
 fn job_that_is_out_of_gpu_memory_names_a_cure_with_which_it_fits() {
     let Some(gpus) = Gpus::stand_in(StandIn::new().memory_bytes(32 << 20)) else {
         return;

@@ -9,8 +9,9 @@ use serde_json::Value;
 use crate::gpus::Gpus;
 
 /// Lines under `[training]` that choose kernels.
-const MODES: [&str; 4] = [
+const MODES: [&str; 5] = [
     "precision = \"f32\"",
+    "precision = \"tf32\"",
     "precision = \"bf16\"",
     "precision = \"f16\"",
     "reproducibility = \"fast\"",
