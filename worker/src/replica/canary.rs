@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use convoy_collective::describe_gpu;
 use convoy_common::digest::{NUMERICS_VERSION, StateDigest};
+use convoy_common::order::mix;
 use convoy_common::spec::{DataFiles, Reproducibility};
 use convoy_torch::Processor;
 use convoy_training::TrainingError;
@@ -89,14 +90,24 @@ fn compute(loaded: &mut Loaded) -> Result<(StateDigest, bool), TrainingError> {
     let on_gpu = trainer.processor().is_gpu();
     match loaded.spec.training.reproducibility {
         Reproducibility::Bitwise => {
-            let canary = trainer.canary(samples)?;
-            Ok((canary, on_gpu && trainer.canary(samples)? != canary))
+            let mut canary = trainer.canary(samples)?;
+            let varies = on_gpu && trainer.canary(samples)? != canary;
+            // The cache pads short shards, which may change their bits.
+            canary.0[14] ^= u8::from(trainer.caches_features_on_gpu());
+            Ok((canary, varies))
         }
         // With the job's own kernels: fused attention needs less memory, and cuDNN's search for
         // the fastest convolutions is over before a group waits for this worker.
         Reproducibility::Fast if on_gpu => {
-            convoy_torch::use_deterministic_kernels(false)?;
-            Ok((trainer.update_canary(samples)?, false))
+            let mut canary = trainer.update_canary(samples)?;
+            // The order in which norms are summed depends on the model, and two updates rarely show it.
+            let model = describe_gpu().unwrap_or_default();
+            let hash = model
+                .bytes()
+                .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+            let bytes = canary.0.iter_mut().zip(hash.to_le_bytes());
+            bytes.for_each(|(byte, hash)| *byte ^= hash);
+            Ok((canary, false))
         }
         Reproducibility::Fast => {
             let canary = trainer.canary(samples)?;

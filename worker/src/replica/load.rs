@@ -10,7 +10,9 @@ use convoy_common::metrics;
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
 use convoy_common::schedule::Schedule;
-use convoy_common::spec::{Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision};
+use convoy_common::spec::{
+    Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision, Reproducibility,
+};
 use convoy_common::trained::TrainedModel;
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_torch::Processor;
@@ -91,8 +93,10 @@ pub(crate) fn load(
 ) -> Result<Loaded, LoadError> {
     let threads = i32::try_from(spec.training.threads_per_worker).unwrap_or(i32::MAX);
     tch::set_num_threads(threads);
-    // Until the canary has told what this processor computes.
-    convoy_torch::use_deterministic_kernels(true).map_err(TrainingError::from)?;
+    // A CPU's canary needs them in any job. A GPU in "fast" must never run unfused attention,
+    // which may not fit where the job does.
+    let is_fast_gpu = processor.is_gpu() && spec.training.reproducibility == Reproducibility::Fast;
+    convoy_torch::use_deterministic_kernels(!is_fast_gpu).map_err(TrainingError::from)?;
     let splits = splits(&spec, files)?;
     let samples = splits.train.len() as u64;
     let plan = EpochPlan::new(

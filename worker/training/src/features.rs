@@ -138,6 +138,14 @@ impl Trainer {
         self.forget_computed()
     }
 
+    /// Whether [`Trainer::cache_features`] turned the cache on.
+    #[must_use]
+    pub fn caches_features_on_gpu(&self) -> bool {
+        self.features
+            .as_ref()
+            .is_some_and(|features| features.gpu_batch > 0)
+    }
+
     /// Whether random images have the same features in a batch that is shifted by one.
     fn trial(&self, samples: usize) -> Result<bool, TchError> {
         let image = self.inputs.shape;
