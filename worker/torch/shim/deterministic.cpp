@@ -17,8 +17,8 @@ using torch::autograd::AutogradContext;
 using torch::autograd::variable_list;
 using torch::jit::Stack;
 
-// Twice the largest side of an image. The matrix of a longer axis could take gigabytes.
-constexpr int64_t MAX_RESAMPLED_LENGTH = 8192;
+// Of the matrix of one axis, and of the identity that it is made from: 256 MB, or 8,192 x 8,192.
+constexpr double MAX_WEIGHTS = 1 << 26;
 
 // Arguments of the resampling operators: pooling has the first two.
 constexpr size_t OUTPUT_SIZE = 1, SCALE_FACTORS = 3;
@@ -102,9 +102,12 @@ void resample(const c10::OperatorHandle& op, Stack& stack) {
   if (!needs_determinism(input)) return op.callBoxed(stack);
   const int64_t axes = resampled_axes(stack);
   TORCH_CHECK(axes > 0 && axes < input.dim(), "has ", axes, " sizes for ", input.dim(), " axes");
-  const auto lengths = input.sizes().slice(input.dim() - axes);
-  if (*std::max_element(lengths.begin(), lengths.end()) > MAX_RESAMPLED_LENGTH) {
-    return op.callBoxed(stack);
+  for (int64_t axis = 0; axis < axes; ++axis) {
+    const double from = input.size(input.dim() - axes + axis);
+    const double to = stack.at(OUTPUT_SIZE).isNone()
+                          ? from * stack.at(SCALE_FACTORS).toListRef()[axis].toDouble()
+                          : stack.at(OUTPUT_SIZE).toListRef()[axis].toInt();
+    if (from * std::max(from, to) > MAX_WEIGHTS) return op.callBoxed(stack);
   }
   stack = {Resampling::apply(input, PendingCall{op, stack})};
 }
