@@ -61,7 +61,7 @@ pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(folder.is_dir(), "there is no folder {}", folder.display());
     }
     let mut report = Report::default();
-    libraries::check(&mut report);
+    libraries::check(&mut report, None);
     host::check(&mut report, arguments);
     super::block_on(async {
         cluster::check(&mut report, endpoints).await;

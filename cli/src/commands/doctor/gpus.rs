@@ -39,7 +39,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<ExitCode> {
     let (mut report, mut logs) = (Report::default(), String::new());
     let mut interrupt = None;
     notice("checking driver, libraries and kernels");
-    match libraries::check(&mut report) {
+    match libraries::check(&mut report, Some(deadline)) {
         Some(gpus) => crate::commands::block_on(async {
             let mut trial = Trial::prepare(gpus, deadline, Interrupts::listen()?)?;
             if let Some(weights) = train_alone(&mut report, &mut trial).await {

@@ -2,7 +2,9 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::time::Duration;
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use convoy_cli::worker_program::WorkerProgram;
@@ -22,10 +24,25 @@ const LEAST_CUDA: i32 = 13_000;
 const CUDA_CURE: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
 /// CUDA's libraries take tens of seconds from a cold disk; a broken driver may never answer.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
+/// NVML has no timeout of its own.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What NVML reports.
+struct Driver {
+    version: String,
+    /// As [`LEAST_CUDA`].
+    cuda: i32,
+    /// A description of each.
+    gpus: Vec<Result<String, NvmlError>>,
+}
 
 /// Returns how many GPUs a worker sees, if it can use the first.
-pub(super) fn check(report: &mut Report) -> Option<u32> {
-    match ask_worker(&["--check"]) {
+pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u32> {
+    let limited = |timeout: Duration| {
+        let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        left.map_or(timeout, |left| left.min(timeout))
+    };
+    match ask_worker(&["--check"], limited(WORKER_TIMEOUT)) {
         Ok(_) => {
             let place = libtorch::find()
                 .ok()
@@ -41,20 +58,30 @@ pub(super) fn check(report: &mut Report) -> Option<u32> {
         }
         Err(reason) => report.problem("libtorch", &reason, CURE),
     }
-    match Nvml::init().and_then(|driver| gpus(report, &driver)) {
-        Ok(()) => return kernels(report),
-        Err(NvmlError::LibloadingError(_)) => report.note(
+    let (sender, answer) = mpsc::channel();
+    thread::spawn(move || sender.send(Driver::ask()));
+    match answer.recv_timeout(DRIVER_TIMEOUT) {
+        Ok(Ok(driver)) => {
+            driver.report(report);
+            return kernels(report, limited(WORKER_TIMEOUT));
+        }
+        Ok(Err(NvmlError::LibloadingError(_))) => report.note(
             "GPUs",
             "no NVIDIA driver: jobs train on processors, without NCCL",
             &format!("for GPUs, {DRIVER}"),
         ),
-        Err(error) => report.problem("driver", &error.to_string(), DRIVER),
+        Ok(Err(error)) => report.problem("driver", &error.to_string(), DRIVER),
+        Err(_) => report.problem(
+            "driver",
+            &format!("no answer within {} s", DRIVER_TIMEOUT.as_secs()),
+            "if `nvidia-smi` hangs too, reset the GPUs or restart the machine",
+        ),
     }
     None
 }
 
-fn kernels(report: &mut Report) -> Option<u32> {
-    match ask_worker(&["--check", "--gpu"]) {
+fn kernels(report: &mut Report, timeout: Duration) -> Option<u32> {
+    match ask_worker(&["--check", "--gpu"], timeout) {
         Ok(facts) => {
             report.fine(
                 "kernels",
@@ -70,35 +97,46 @@ fn kernels(report: &mut Report) -> Option<u32> {
     }
 }
 
-fn gpus(report: &mut Report, driver: &Nvml) -> Result<(), NvmlError> {
-    let cuda = driver.sys_cuda_driver_version()?;
-    let found = format!(
-        "{}, for CUDA up to {}.{}",
-        driver.sys_driver_version()?,
-        cuda / 1_000,
-        cuda % 1_000 / 10
-    );
-    match cuda >= LEAST_CUDA {
-        true => report.fine("driver", &found),
-        false => report.problem("driver", &found, DRIVER),
+impl Driver {
+    fn ask() -> Result<Self, NvmlError> {
+        let nvml = Nvml::init()?;
+        let describe = |index| {
+            let gpu = nvml.device_by_index(index)?;
+            let memory = gpu.memory_info().map(|memory| {
+                format!(", {} of {} MiB free", memory.free >> 20, memory.total >> 20)
+            });
+            let capability = gpu
+                .cuda_compute_capability()
+                .map(|found| format!(", compute capability {}.{}", found.major, found.minor));
+            Ok(gpu.name()? + &capability.unwrap_or_default() + &memory.unwrap_or_default())
+        };
+        // A GPU that is lost must not hide the driver and the others.
+        let gpus = (0..nvml.device_count()?).map(describe);
+        Ok(Self {
+            version: nvml.sys_driver_version()?,
+            cuda: nvml.sys_cuda_driver_version()?,
+            gpus: gpus.collect(),
+        })
     }
-    for index in 0..driver.device_count()? {
-        let gpu = driver.device_by_index(index)?;
-        let memory = gpu
-            .memory_info()
-            .map(|memory| format!(", {} of {} MiB free", memory.free >> 20, memory.total >> 20));
-        let capability = gpu
-            .cuda_compute_capability()
-            .map(|found| format!(", compute capability {}.{}", found.major, found.minor));
-        report.fine(
-            &format!("GPU {index}"),
-            &(gpu.name()? + &capability.unwrap_or_default() + &memory.unwrap_or_default()),
-        );
+
+    fn report(&self, report: &mut Report) {
+        let (major, minor) = (self.cuda / 1_000, self.cuda % 1_000 / 10);
+        let found = format!("{}, for CUDA up to {major}.{minor}", self.version);
+        match self.cuda >= LEAST_CUDA {
+            true => report.fine("driver", &found),
+            false => report.problem("driver", &found, DRIVER),
+        }
+        for (index, gpu) in self.gpus.iter().enumerate() {
+            let name = format!("GPU {index}");
+            match gpu {
+                Ok(found) => report.fine(&name, found),
+                Err(error) => report.problem(&name, &error.to_string(), DRIVER),
+            }
+        }
     }
-    Ok(())
 }
 
-fn ask_worker(arguments: &[&str]) -> Result<Value, String> {
+fn ask_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
     let worker = WorkerProgram::find().map_err(|error| format!("{error:#}"))?;
     if worker.lacks_libtorch() {
         return Err(format!("libtorch {VERSION} was not found"));
@@ -111,11 +149,11 @@ fn ask_worker(arguments: &[&str]) -> Result<Value, String> {
             .stdout(answer.try_clone()?)
             .stderr(errors.try_clone()?);
         let child = Spawner::start()?.spawn(command, |_| {})?;
-        let Some(exit) = child.wait_for(WORKER_TIMEOUT) else {
+        let Some(exit) = child.wait_for(timeout) else {
             child.begin_stop(Duration::ZERO);
             bail!(
                 "a test worker gave no answer within {} s",
-                WORKER_TIMEOUT.as_secs()
+                timeout.as_secs()
             );
         };
         // CUDA's libraries may log to the same stream.
