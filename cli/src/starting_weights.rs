@@ -9,7 +9,9 @@ use convoy_cli::spec_file::Workload;
 use convoy_common::best::{Best, UnknownMetric, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
-use convoy_common::spec::{Freeze, JobSpec, ModelSpec, NetworkSource, Reproducibility};
+use convoy_common::spec::{
+    Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility,
+};
 use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile};
 
 /// Opens the files, if the spec names any, and says in one line what will be taken from them.
@@ -40,6 +42,10 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
         told += &format!(
             "; GPUs have no deterministic kernel for {names}: set training.reproducibility = \"fast\" for them"
         );
+    }
+    let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
+    if is_channels_last && file.network.writes_through_reshape() {
+        told += "; warning: it writes to a tensor through a reshape, which may be lost in channels_last: export it again, or set training.memory_format = \"contiguous\"";
     }
     if !is_reserved(&metric) {
         told += &format!("; the epoch with the {} {metric} is the best", is.name());

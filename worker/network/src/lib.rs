@@ -20,6 +20,7 @@
 //!
 //! **Invariant:** nothing in a file is believed before it is checked, and what [`NetworkFile::open`] returns refers to nothing that is not there.
 
+mod aliasing;
 mod built_in;
 mod check;
 mod description;

@@ -1,0 +1,96 @@
+//! In-place calls that reach a tensor only through a `reshape` of it. In channels_last that
+//! `reshape` may copy, and the write is lost. Today's exporter makes such tensors contiguous first;
+//! files of older ones still have them.
+
+use crate::description::{Call, Computation, Description, Value};
+
+const RESHAPES: [&str; 3] = ["reshape", "reshape_as", "flatten"];
+/// Their result always shares memory with their first argument.
+const VIEWS: [&str; 7] = [
+    "narrow",
+    "permute",
+    "select",
+    "slice",
+    "squeeze",
+    "transpose",
+    "unsqueeze",
+];
+/// What the exporter inserts.
+const COPIES: [&str; 2] = ["clone", "contiguous"];
+
+impl Description {
+    /// Whether it may compute something else in channels_last than its module did.
+    #[must_use]
+    pub fn writes_through_reshape(&self) -> bool {
+        writes_through_reshape(&self.training) || writes_through_reshape(&self.evaluation)
+    }
+}
+
+fn writes_through_reshape(computation: &Computation) -> bool {
+    let maker = |index: usize| {
+        computation
+            .calls
+            .get(index.checked_sub(computation.inputs.len())?)
+    };
+    let mut last_read = vec![0; computation.place(computation.calls.len())];
+    // For each value, the tensor that it is a reshaped view of.
+    let mut bases = vec![None; last_read.len()];
+    for (index, call) in computation.calls.iter().enumerate() {
+        call.places(|read| last_read[read] = index);
+        bases[computation.place(index)] = match (name(call), first_argument(call)) {
+            (name, Some(first)) if RESHAPES.contains(&name) => bases[first].or(Some(first)),
+            (name, Some(first)) if VIEWS.contains(&name) => bases[first],
+            _ => None,
+        };
+    }
+    last_read[computation.output] = usize::MAX;
+    let is_lost = |(index, call): (usize, &Call)| {
+        let written = first_argument(call).filter(|_| name(call).ends_with('_'));
+        written
+            .and_then(|written| bases[written])
+            .is_some_and(|base| {
+                let is_mended = maker(base).is_some_and(|call| COPIES.contains(&name(call)));
+                last_read[base] > index && !is_mended
+            })
+    };
+    computation.calls.iter().enumerate().any(is_lost)
+}
+
+/// Without `aten::` and overload.
+fn name(call: &Call) -> &str {
+    let name = call.operator.trim_start_matches("aten::");
+    name.split('.').next().unwrap_or(name)
+}
+
+fn first_argument(call: &Call) -> Option<usize> {
+    let Value::Place(first) = call.values.first()? else {
+        return None;
+    };
+    Some(*first)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn write_is_lost_only_if_the_reshaped_tensor_is_read_later_and_was_not_made_contiguous() {
+        for (first, output, expected) in [
+            ("aten::relu", 1, true),
+            ("aten::relu", 4, false),
+            ("aten::contiguous", 1, false),
+        ] {
+            let calls = json!([
+                [first, {"at": 0}],
+                ["aten::reshape", {"at": 1}, [2, -1]],
+                ["aten::slice.Tensor", {"at": 2}, 1, 0, 512, 1],
+                ["aten::mul_.Tensor", {"at": 3}, 0],
+            ]);
+            let computation = json!({"inputs": [null], "calls": calls, "output": output});
+            let computation = serde_json::from_value(computation).unwrap();
+            assert_eq!(writes_through_reshape(&computation), expected, "{first}");
+        }
+    }
+}
