@@ -15,12 +15,12 @@ use crate::starting_weights;
 /// Checks a spec and, unless told otherwise, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
     let spec: JobSpec = convoy_documents::read(&arguments.spec)?;
-    starting_weights::check_built_in_metric(&spec, &spec.model)?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
         check_message(&spec.to_json()?, workers)?;
     }
     let (workload, weights) = if arguments.no_data {
+        starting_weights::check_built_in_metric(&spec, &spec.model)?;
         (None, None)
     } else {
         check_images(&spec)?;
