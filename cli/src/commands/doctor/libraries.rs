@@ -133,6 +133,13 @@ impl Driver {
                 Err(error) => report.problem(&name, &error.to_string(), DRIVER),
             }
         }
+        if let Some(visible) = std::env::var_os("CUDA_VISIBLE_DEVICES") {
+            report.note(
+                "GPUs",
+                &format!("only those of CUDA_VISIBLE_DEVICES={visible:?} are tried"),
+                "unset it to try all",
+            );
+        }
     }
 }
 
