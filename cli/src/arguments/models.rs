@@ -18,7 +18,7 @@ pub(crate) struct NewArguments {
     /// Choose data shards, batch and learning rate for this many workers; the job can't have more.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(convoy_common::limits::MAX_DATA_SHARDS)))]
     pub(crate) workers: Option<u32>,
-    /// Choose batch and precision for one GPU on each worker.
+    /// Choose batch and precision for one GPU on each of --workers.
     #[arg(long, requires = "workers")]
     pub(crate) gpus: bool,
 }
