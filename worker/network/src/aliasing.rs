@@ -37,29 +37,26 @@ fn writes_through_reshape(computation: &Computation) -> bool {
     let mut bases = vec![None; last_read.len()];
     for (index, call) in computation.calls.iter().enumerate() {
         call.places(|read| last_read[read] = index);
-        bases[computation.place(index)] = match (name(call), first_argument(call)) {
-            (name, Some(first)) if RESHAPES.contains(&name) => bases[first].or(Some(first)),
-            (name, Some(first)) if VIEWS.contains(&name) => bases[first],
+        bases[computation.place(index)] = match (call.aten_name(), first_argument(call)) {
+            (Some(name), Some(first)) if RESHAPES.contains(&name) => bases[first].or(Some(first)),
+            (Some(name), Some(first)) if VIEWS.contains(&name) => bases[first],
             _ => None,
         };
     }
     last_read[computation.output] = usize::MAX;
     let is_lost = |(index, call): (usize, &Call)| {
-        let written = first_argument(call).filter(|_| name(call).ends_with('_'));
+        let is_in_place = call.aten_name().is_some_and(|name| name.ends_with('_'));
+        let written = first_argument(call).filter(|_| is_in_place);
         written
             .and_then(|written| bases[written])
             .is_some_and(|base| {
-                let is_mended = maker(base).is_some_and(|call| COPIES.contains(&name(call)));
+                let is_mended = maker(base)
+                    .and_then(Call::aten_name)
+                    .is_some_and(|name| COPIES.contains(&name));
                 last_read[base] > index && !is_mended
             })
     };
     computation.calls.iter().enumerate().any(is_lost)
-}
-
-/// Without `aten::` and overload.
-fn name(call: &Call) -> &str {
-    let name = call.operator.trim_start_matches("aten::");
-    name.split('.').next().unwrap_or(name)
 }
 
 fn first_argument(call: &Call) -> Option<usize> {

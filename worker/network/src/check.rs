@@ -8,7 +8,7 @@ use convoy_common::limits::{MAX_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::spec::MAX_IMAGE_SIZE_PX;
 use convoy_common::task::Task;
 
-use crate::description::{Computation, Description, Metric, Metrics, Role};
+use crate::description::{AUTOCAST, Computation, Description, Metric, Metrics, Role};
 
 /// What begins so reads and writes files, or memory that is not its own; no module needs it.
 const REFUSED: [&str; 4] = [
@@ -149,7 +149,8 @@ fn check_metrics(each: &[Metric]) -> Result<(), String> {
 /// Whether an operator does nothing but compute.
 fn is_allowed(operator: &str) -> bool {
     let begins_with_one_of = |names: &[&str]| names.iter().any(|name| operator.starts_with(name));
-    begins_with_one_of(&["aten::", "number::", "grad::"]) && !begins_with_one_of(&REFUSED)
+    let is_known = begins_with_one_of(&["aten::", "number::", "grad::"]) || operator == AUTOCAST;
+    is_known && !begins_with_one_of(&REFUSED)
 }
 
 fn check_calls(

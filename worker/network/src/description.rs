@@ -7,6 +7,9 @@ use convoy_metrics::Tally;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
+/// The operator that turns autocast off, and back to the job's precision.
+pub(crate) const AUTOCAST: &str = "autocast::enable";
+
 /// A network.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -61,16 +64,26 @@ impl Description {
         let custom = self.metrics.iter().flat_map(|metrics| &metrics.each);
         let mut names = Vec::from_iter(custom.map(|metric| metric.name.clone()));
         let task = self.task();
-        let mut standard = Tally::new(&task).names();
+        let mut standard = standard_metric_names(&task);
         if task.is_classifier {
-            // `top1` is its accuracy. Its custom metrics may have any name, and be as many as fit.
-            let is_trivial = |name: &str| name == "top1" || (name == "top5" && task.classes <= 5);
-            standard.retain(|name| !is_trivial(name) && !names.contains(name));
+            // Its custom metrics may have any name, and be as many as fit.
+            standard.retain(|name| !names.contains(name));
             standard.truncate(MAX_METRICS.saturating_sub(names.len()));
         }
         names.extend(standard);
         names
     }
+}
+
+/// The metrics of a task's predictions, besides accuracy and loss.
+#[must_use]
+pub fn standard_metric_names(task: &Task) -> Vec<String> {
+    let mut names = Tally::new(task).names();
+    if task.is_classifier {
+        // `top1` is its accuracy.
+        names.retain(|name| name != "top1" && (name != "top5" || task.classes > 5));
+    }
+    names
 }
 
 /// Custom metrics.
@@ -250,6 +263,11 @@ impl Value {
 }
 
 impl Call {
+    /// Of an ATen operator, without `aten::` and overload: `add` of `aten::add.Tensor`.
+    pub(crate) fn aten_name(&self) -> Option<&str> {
+        self.operator.strip_prefix("aten::")?.split('.').next()
+    }
+
     /// Tells every place that it reads.
     pub fn places(&self, mut tell: impl FnMut(usize)) {
         self.values.iter().for_each(|value| value.places(&mut tell));

@@ -8,12 +8,13 @@ macro_rules! files {
 }
 
 /// Its files by name, each module after those that it imports.
-pub const EXPORTER: [(&str, &str); 11] = files!(
+pub const EXPORTER: [(&str, &str); 12] = files!(
     "__main__.py",
     "convoy_export/__init__.py",
     "convoy_export/problems.py",
     "convoy_export/sources.py",
     "convoy_export/tasks.py",
+    "convoy_export/autocast.py",
     "convoy_export/calls.py",
     "convoy_export/bits.py",
     "convoy_export/layouts.py",

@@ -1,6 +1,6 @@
 //! Where a network's backbone ends and its last layer begins.
 
-use crate::description::{Computation, Description};
+use crate::description::{AUTOCAST, Call, Computation, Description};
 
 /// The calls before `first_call` are the backbone's. All that the others need of them is what `place` holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,10 +26,8 @@ impl Split {
             computation.calls[*index].places(|place| found |= is_own(place));
             found
         };
-        let mut first_call = (0..computation.calls.len()).find(reads_own)?;
-        while first_call > 0 && is_dropout(&computation.calls[first_call - 1].operator) {
-            first_call -= 1;
-        }
+        let last_layer = (0..computation.calls.len()).find(reads_own)?;
+        let first_call = with_dropout(&computation.calls[..last_layer]);
         let place = needed(computation, first_call)?;
         Some(Self { first_call, place })
     }
@@ -67,8 +65,22 @@ pub fn poolings(computation: &Computation) -> Vec<Split> {
         .collect()
 }
 
-fn is_dropout(operator: &str) -> bool {
-    operator == "aten::dropout"
+/// Where the dropout at the end of `calls` begins, or their number if there is none. Entering a
+/// region without autocast, with its cast to f32, does not separate it from the last layer.
+fn with_dropout(calls: &[Call]) -> usize {
+    let before = |end: usize, operators: &[&str]| {
+        let is_other = |call: &Call| !operators.contains(&call.operator.as_str());
+        calls[..end]
+            .iter()
+            .rposition(is_other)
+            .map_or(0, |index| index + 1)
+    };
+    let entry = before(calls.len(), &[AUTOCAST, "aten::to.dtype"]);
+    let enters_region = calls[entry..].iter().any(|call| call.operator == AUTOCAST);
+    let end = if enters_region { entry } else { calls.len() };
+    Some(before(end, &["aten::dropout"]))
+        .filter(|first| *first < end)
+        .unwrap_or(calls.len())
 }
 
 /// The one place that the calls from `first` on read of those before it.

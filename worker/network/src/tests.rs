@@ -52,6 +52,26 @@ fn network_is_read_with_its_tensors_and_the_place_where_its_last_layer_begins() 
 }
 
 #[test]
+fn dropout_belongs_to_a_last_layer_that_runs_without_autocast() {
+    let (_folder, file) = opened();
+    for (entry, first_call) in [
+        (json!(["autocast::enable", false]), 1),
+        (json!(["grad::enable", true]), 4),
+    ] {
+        let calls = json!([
+            ["aten::relu", {"at": 0}],
+            ["aten::dropout", {"at": 2}, {"float": "0.5"}, true],
+            entry,
+            ["aten::to.dtype", {"at": 3}, 6, false, false, null],
+            ["aten::linear", {"at": 5}, {"at": 1}, null],
+        ]);
+        let computation = json!({"inputs": [null, "fc.weight"], "calls": calls, "output": 6});
+        let split = Split::of(&file.network, &serde_json::from_value(computation).unwrap());
+        assert_eq!(split.unwrap().first_call, first_call);
+    }
+}
+
+#[test]
 fn values_of_calls_keep_their_bits() {
     let call = json!(["aten::x", null, true, -3, {"float": "0.1"}, {"float": "-inf"}, "tanh", [1, {"at": 2}], {"device": true}]);
     let call: Call = serde_json::from_value(call).unwrap();

@@ -87,8 +87,7 @@ impl Description {
 }
 
 fn varying(call: &Call, has_gradient: bool, has_mask: bool) -> Option<&str> {
-    let name = call.operator.strip_prefix("aten::")?;
-    let (name, overload) = name.split_once('.').unwrap_or((name, ""));
+    let name = call.aten_name()?;
     let varies = match (name, call.values.as_slice()) {
         // With one value for a whole image no windows overlap.
         ("adaptive_max_pool1d" | "adaptive_max_pool2d", [_, Value::List(size)]) => {
@@ -106,7 +105,7 @@ fn varying(call: &Call, has_gradient: bool, has_mask: bool) -> Option<&str> {
         }
         // `F.interpolate` calls the overload `vec`.
         _ if name.contains("upsample_") => {
-            has_gradient && overload != "vec" && !name.contains("nearest")
+            has_gradient && !call.operator.ends_with(".vec") && !name.contains("nearest")
         }
         _ => {
             VARYING_FORWARD.contains(&name)

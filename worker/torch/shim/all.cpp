@@ -6,6 +6,7 @@
 #include "normalise.cpp"
 #include "normalise_autograd.cpp"
 #include "program.cpp"
+#include "recurrent.cpp"
 #include "shim.cpp"
 #include "winograd.cpp"
 #include "winograd_autograd.cpp"

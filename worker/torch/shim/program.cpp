@@ -17,6 +17,7 @@
 
 #include "deterministic.h"
 #include "guarded.h"
+#include "recurrent.h"
 #include "shim.h"
 
 namespace {
@@ -108,13 +109,14 @@ IValue typed(IValue value, const c10::TypePtr& type) {
   }
 }
 
-enum class Own { Nothing, NormRelu, NormPoolRelu, Convolve3x3, Enable, Item, Add, Sub, Mul, FloorDiv, TrueDiv, Mod, Neg, Pow, Max, Min, Float, Int };
+enum class Own { Nothing, NormRelu, NormPoolRelu, Convolve3x3, Autocast, Enable, Item, Add, Sub, Mul, FloorDiv, TrueDiv, Mod, Neg, Pow, Max, Min, Float, Int };
 
 constexpr std::pair<const char*, Own> OWN[] = {
     {"convoy::nothing", Own::Nothing},
     {"convoy::norm_relu", Own::NormRelu},
     {"convoy::norm_pool_relu", Own::NormPoolRelu},
     {"convoy::convolve_3x3", Own::Convolve3x3},
+    {"autocast::enable", Own::Autocast},
     {"grad::enable", Own::Enable},  {"number::getitem", Own::Item},      {"number::add", Own::Add},         {"number::sub", Own::Sub},
     {"number::mul", Own::Mul},      {"number::floordiv", Own::FloorDiv}, {"number::truediv", Own::TrueDiv}, {"number::mod", Own::Mod},
     {"number::neg", Own::Neg},      {"number::pow", Own::Pow},           {"number::max", Own::Max},         {"number::min", Own::Min},
@@ -201,8 +203,10 @@ struct Call {
   std::string name;
   std::optional<c10::OperatorHandle> op;
   // Calls `op` instead of the dispatcher, if set.
-  convoy::BoxedCall deterministic = nullptr;
+  convoy::BoxedCall replacement = nullptr;
   Own own = Own::Enable;
+  // Kept with each call, since a run may begin or end inside a region without autocast.
+  bool follows_autocast = true;
   // What it takes, by type; nothing where a hole is.
   std::vector<IValue> taken;
   // Arguments that earlier calls make.
@@ -251,7 +255,8 @@ struct convoy_program {
     } else {
       call.op = c10::Dispatcher::singleton().findSchema({name, overload});
       TORCH_CHECK(call.op, "libtorch has no such operator");
-      call.deterministic = convoy::deterministic_call(*call.op);
+      call.replacement = convoy::deterministic_call(*call.op);
+      if (call.replacement == nullptr) call.replacement = convoy::recurrent_call(*call.op);
       draws = draws || call.op->hasTag(at::Tag::nondeterministic_seeded);
     }
     const convoy_value *next = values, *end = values + count;
@@ -267,6 +272,11 @@ struct convoy_program {
       }
     }
     TORCH_CHECK(!call.op || call.taken.size() == call.op->schema().arguments().size(), "takes more values");
+    call.follows_autocast = calls.empty() || calls.back().follows_autocast;
+    if (call.own == Own::Autocast) {
+      TORCH_CHECK(call.taken.size() == 1 && call.taken[0].isBool(), "takes true or false");
+      call.follows_autocast = call.taken[0].toBool();
+    }
     call.place = at.size();
     at.emplace_back();
     held.push_back(false);
@@ -279,11 +289,13 @@ struct convoy_program {
   }
 
   void make(const Call& call) {
+    const c10::impl::ExcludeDispatchKeyGuard autocast(call.follows_autocast ? c10::DispatchKeySet() : c10::autocast_dispatch_keyset);
     stack.assign(call.taken.begin(), call.taken.end());
     for (const auto& [index, given] : call.holes) stack[index] = resolve(given, type_of(call, index));
     if (!call.op) {
       switch (call.own) {
-        case Own::Nothing: break;
+        case Own::Nothing:
+        case Own::Autocast: break;
         // What runs without gradients as a whole stays so.
         case Own::Enable: c10::GradMode::set_enabled(stack.at(0).toBool() && learns); break;
         case Own::NormRelu: at[call.place] = norm_relu(stack, false); break;
@@ -293,8 +305,8 @@ struct convoy_program {
       }
       return;
     }
-    if (call.deterministic != nullptr) {
-      call.deterministic(*call.op, stack);
+    if (call.replacement != nullptr) {
+      call.replacement(*call.op, stack);
     } else {
       call.op->callBoxed(stack);
     }

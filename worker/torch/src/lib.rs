@@ -28,6 +28,8 @@ mod library;
 mod normalise;
 mod processor;
 mod program;
+#[cfg(test)]
+mod recurrent_tests;
 mod region;
 mod sys;
 mod update;

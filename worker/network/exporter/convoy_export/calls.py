@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from torch.export import Dim, ExportedProgram
 from torch.export.graph_signature import InputKind, OutputKind
 
+from .autocast import AUTOCAST, recording_autocast
 from .problems import explaining, refuse
 from .tasks import Batch, Json
 
@@ -33,7 +34,7 @@ OPERATORS = torch.library.Library("convoy", "FRAGMENT")
 def follow(network: nn.Module, example: Batch, path: Path | None) -> ExportedProgram:
     shapes = (tuple({0: Dim.DYNAMIC} for _ in example),)
     # Of what goes wrong it prints the whole graph.
-    with explaining("torch.export can't trace the network", path), contextlib.redirect_stderr(io.StringIO()), whole_ctc():
+    with explaining("torch.export can't trace the network", path), contextlib.redirect_stderr(io.StringIO()), whole_ctc(), recording_autocast():
         return torch.export.export(network, example, dynamic_shapes=shapes, strict=False)
 
 
@@ -91,6 +92,8 @@ class Calls:
             self.write("grad::enable", [bool(enabled)])
             places[node] = self.add(body, own)
             self.write("grad::enable", [not enabled])
+        elif target is AUTOCAST:
+            self.write("autocast::enable", list(node.args))
         elif target is operator.getitem and isinstance(places.get(node.args[0]), list):
             places[node] = places[node.args[0]][node.args[1]]
         elif target is operator.getitem:

@@ -65,7 +65,7 @@ class Replay:
         self.storages = [storages(value) for value in self.values]
 
     def call(self, index: int, name: str, arguments: list[Json]) -> Any:
-        if name == "grad::enable":
+        if name in ("grad::enable", "autocast::enable"):
             return None
         given = [self.resolve(argument) for argument in arguments]
         if name in ARITHMETIC:

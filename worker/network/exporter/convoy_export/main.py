@@ -13,6 +13,7 @@ import torch
 from torch import Tensor
 from torch.export import ExportedProgram
 
+from .autocast import autocast_as_written
 from .bits import compare, compare_evaluation
 from .calls import Calls, follow
 from .file import roles, write
@@ -140,7 +141,7 @@ def main() -> None:
     try:
         given = arguments()
         print("exporting the network, which takes up to a minute", file=sys.stderr, flush=True)
-        with explaining("the network can't be exported", Path(given.source)):
+        with explaining("the network can't be exported", Path(given.source)), autocast_as_written():
             export(given)
     except Refused as refused:
         sys.exit(f"error: {refused}")

@@ -131,6 +131,7 @@ fn calls_that_do_not_fit_an_operator_are_refused_by_its_name() {
     let refused = [
         ("aten::no_such_thing", vec![], "no such operator"),
         ("aten::relu", vec![], "takes more values"),
+        ("autocast::enable", vec![Place(0)], "takes true or false"),
         ("aten::relu", vec![Place(0), Place(0)], "takes fewer values"),
         ("aten::relu", vec![Place(1)], "made later"),
         ("aten::relu", vec![List(vec![Place(0)])], ""),

@@ -7,6 +7,7 @@ use std::process::Command;
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::ImageShape;
 use convoy_network::{BuiltIn, NetworkFile, StateEntry, python_of};
+use convoy_torch::{Autocast, CastTo, Processor};
 use tch::Kind;
 
 use super::noise;
@@ -166,6 +167,50 @@ fn exported_network_computes_the_same_in_both_memory_formats() {
         found.allclose(&expected, 1e-4, 1e-6, false),
         "{found} {expected}"
     );
+}
+
+/// Nested, for a device that the trace does not run on, and with a part without gradients.
+const WITHOUT_AUTOCAST: &str = "\
+with torch.autocast('cuda', enabled=False):
+            with torch.autocast(images.device.type, enabled=False):
+                images = images.float() * 2
+            x = self.body(images)
+            with torch.no_grad():
+                scale = x.mean(1, keepdim=True)
+            x = x * scale";
+
+#[test]
+fn region_without_autocast_is_exported_and_one_with_it_is_refused() {
+    if !has_torch() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let line = "x = self.body(images)";
+    export(
+        folder.path(),
+        &NETWORK.replace(line, WITHOUT_AUTOCAST),
+        &USUAL,
+    )
+    .unwrap();
+    let shape = ImageShape {
+        channels: 1,
+        height: 28,
+        width: 28,
+    };
+    let spec = ModelSpec::own(folder.path().join("net.graph"), 5);
+    let model = build(&spec, shape, 0).unwrap();
+    let (images, pass) = (noise(&[2, 1, 28, 28], Kind::Float), Pass::Evaluation);
+    let expected = model.backbone(&images, pass).unwrap();
+    let _autocast = Autocast::new(Processor::Cpu, CastTo::Bf16).unwrap();
+    let features = model.backbone(&images, pass).unwrap();
+    assert!(features.kind() == Kind::Float && features.equal(&expected));
+    assert_eq!(
+        model.head(features, &[], pass).unwrap().kind(),
+        Kind::BFloat16
+    );
+
+    let enabled = "with torch.autocast('cuda'): x = self.body(images)";
+    check_refused(folder.path(), &[(line, enabled, "only with enabled=False")]);
 }
 
 /// Changes one thing of the file each time: what, to what, and what is said of it.
