@@ -141,9 +141,8 @@ impl Trainer {
         }
         given.images = given.images.detach().set_requires_grad(true);
         let Computed { loss, .. } = self.forward(batch, given, pass)?;
-        // Without the loss scale, small gradients of images become 0 in f16. CPUs do without it:
-        // it would change the results of their jobs.
-        let loss = match self.precision == Precision::F16 && self.processor.is_gpu() {
+        // Without the loss scale, small gradients of images become 0 in f16.
+        let loss = match self.precision == Precision::F16 {
             true => loss.f_div_scalar(divisor).map_err(failure)?,
             false => loss,
         };

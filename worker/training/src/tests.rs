@@ -6,6 +6,7 @@ mod fixed_point;
 mod formats;
 mod gpu_step;
 mod group;
+mod precision;
 mod processors;
 mod restore;
 mod slices;

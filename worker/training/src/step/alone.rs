@@ -4,6 +4,7 @@ use convoy_common::digest::StateDigest;
 use convoy_common::ids::{EpochIndex, Generation, Phase, ShardIndex, StepIndex};
 use convoy_common::order::SplitMix64;
 use convoy_common::partition::MIN_SHARD_SAMPLES;
+use convoy_common::spec::Precision;
 use convoy_data::{AlignedFloats, Batch, BatchRequest, Split};
 use convoy_torch::{FlatBuffer, forget_casts};
 use tch::Tensor;
@@ -36,7 +37,11 @@ impl Trainer {
     /// # Errors
     /// If libtorch fails.
     pub fn canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
-        self.with_fixed_weights(|trainer| trainer.make_of_fixed_images(samples))
+        let mut canary =
+            self.with_fixed_weights(|trainer| trainer.make_of_fixed_images(samples))?;
+        // Older builds attack with the unscaled loss, which fixed images need not show.
+        canary.0[13] ^= u8::from(self.adversary.is_some() && self.precision == Precision::F16);
+        Ok(canary)
     }
 
     /// As [`Trainer::canary`], but the digest is that of optimizer updates from fixed gradients,

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::fields::Fields;
-use crate::model::Pass;
 
 /// Its last layer's bias has an odd length.
 const CLASSES: u32 = 5;
@@ -88,36 +87,6 @@ fn features_are_not_cached_if_they_depend_on_the_batch() {
         });
         assert_eq!(again.by_operator.contains_key("convolution"), depends);
     }
-}
-
-#[test]
-fn attack_in_f16_moves_images_whose_gradients_are_tiny() {
-    if rerun_with_gpu() {
-        return;
-    }
-    let folder = tempfile::tempdir().unwrap();
-    let (spec, splits) = data(folder.path());
-    let mut trainer = Trainer::new(TrainerSpec {
-        precision: Precision::F16,
-        class_weights: vec![1e-6; 4],
-        ..on_gpu(&small_cnn(), splits.train.shape())
-    })
-    .unwrap();
-    // Black and white are far from every pixel, so that nothing is clamped.
-    trainer.train_adversarially(0.001, &[0.5], &[0.01]).unwrap();
-    let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)
-        .next_batch()
-        .unwrap();
-    let pass = Pass::Training { seed: SEED };
-    let mut moved_share = |divisor: f64| {
-        let mut given = trainer.given(&batch, pass).unwrap();
-        let before = given.images.copy();
-        trainer.attack(&batch, &mut given, pass, divisor).unwrap();
-        let moved = given.images.ne_tensor(&before);
-        moved.mean(tch::Kind::Double).double_value(&[])
-    };
-    let (unscaled, scaled) = (moved_share(1.0), moved_share(40.0 / 65_536.0));
-    assert!(unscaled < 0.5 && scaled > 0.9, "{unscaled} and {scaled}");
 }
 
 #[test]

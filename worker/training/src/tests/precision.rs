@@ -1,0 +1,142 @@
+//! What must not be lost to 16 bits, on a CPU and on the stand-in for a GPU.
+
+use convoy_common::spec::Freeze;
+use convoy_gpu_stand_in::rerun_with_gpu;
+use convoy_network::example;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::model::Pass;
+
+#[test]
+fn attack_in_f16_moves_images_whose_gradients_are_tiny() {
+    check_attack(Processor::Cpu);
+}
+
+#[test]
+fn attack_in_f16_moves_images_whose_gradients_are_tiny_on_a_gpu() {
+    if !rerun_with_gpu() {
+        check_attack(Processor::Gpu);
+    }
+}
+
+fn check_attack(processor: Processor) {
+    let folder = tempfile::tempdir().unwrap();
+    let (spec, splits) = data(folder.path());
+    let mut trainer = Trainer::new(TrainerSpec {
+        precision: Precision::F16,
+        class_weights: vec![1e-6; 4],
+        processor,
+        ..trainer_spec(small_cnn(), splits.train.shape(), sgd(LEARNING_RATE), SEED)
+    })
+    .unwrap();
+    // Black and white are far from every pixel, so that nothing is clamped.
+    trainer.train_adversarially(0.001, &[0.5], &[0.01]).unwrap();
+    let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)
+        .next_batch()
+        .unwrap();
+    let pass = Pass::Training { seed: SEED };
+    let mut moved_share = |divisor: f64| {
+        let mut given = trainer.given(&batch, pass).unwrap();
+        let before = given.images.copy();
+        trainer.attack(&batch, &mut given, pass, divisor).unwrap();
+        let moved = given.images.ne_tensor(&before);
+        moved.mean(tch::Kind::Double).double_value(&[])
+    };
+    let (unscaled, scaled) = (moved_share(1.0), moved_share(40.0 / 65_536.0));
+    assert!(unscaled < 0.5 && scaled > 0.9, "{unscaled} and {scaled}");
+}
+
+#[test]
+fn regions_without_autocast_stay_in_f32_when_fused_and_split() {
+    check_regions(Processor::Cpu);
+}
+
+#[test]
+fn regions_without_autocast_stay_in_f32_when_fused_and_split_on_a_gpu() {
+    if !rerun_with_gpu() {
+        check_regions(Processor::Gpu);
+    }
+}
+
+/// For the tensors of [`example`]. The first region ends between a BatchNorm and the ReLU that it
+/// is fused with; the second holds the end of the backbone and the last layer.
+fn calls_with_regions(is_training: bool, autocast: [bool; 2]) -> Value {
+    let at = |index: usize| json!({ "at": index });
+    let number = |text: &str| json!({ "float": text });
+    json!([
+        ["autocast::enable", autocast[0]],
+        [
+            "aten::conv2d",
+            at(0),
+            at(1),
+            null,
+            [1, 1],
+            [1, 1],
+            [1, 1],
+            1
+        ],
+        [
+            "aten::batch_norm",
+            at(11),
+            at(2),
+            at(3),
+            at(4),
+            at(5),
+            is_training,
+            number("0.1"),
+            number("1e-05"),
+            true
+        ],
+        ["autocast::enable", true],
+        ["aten::relu", at(12)],
+        ["autocast::enable", autocast[1]],
+        ["aten::to.dtype", at(14), 6, false, false, null],
+        ["aten::mean.dim", at(16), [2, 3], false, null],
+        ["aten::linear", at(17), at(8), at(9)],
+        ["autocast::enable", true],
+    ])
+}
+
+fn check_regions(processor: Processor) {
+    let folder = tempfile::tempdir().unwrap();
+    let (spec, splits) = data(folder.path());
+    let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)
+        .next_batch()
+        .unwrap();
+    let scores = |precision, freeze, autocast| {
+        let mut description = example::description([1, 12, 12], 4);
+        for (name, is_training) in [("training", true), ("evaluation", false)] {
+            description[name]["calls"] = calls_with_regions(is_training, autocast);
+            description[name]["output"] = json!(18);
+        }
+        let path = folder.path().join("net.graph");
+        example::write_described(&path, &description.to_string(), 1, 4).unwrap();
+        let model = ModelSpec {
+            freeze,
+            ..ModelSpec::own(path, 4)
+        };
+        let mut trainer = Trainer::new(TrainerSpec {
+            precision,
+            processor,
+            ..trainer_spec(model, splits.train.shape(), sgd(LEARNING_RATE), SEED)
+        })
+        .unwrap();
+        trainer.cache_features(batch.len()).unwrap();
+        let pass = Pass::Training { seed: SEED };
+        let given = trainer.given(&batch, pass).unwrap();
+        trainer.forward(&batch, &given, pass).unwrap().outputs
+    };
+    for freeze in [Freeze::None, Freeze::Backbone] {
+        let expected = scores(Precision::F32, freeze, [true, true]);
+        for autocast in [[false, false], [false, true], [true, false]] {
+            let found = scores(Precision::Bf16, freeze, autocast);
+            let error = (found - &expected).abs().max().double_value(&[]);
+            assert_eq!(
+                error < 2e-6,
+                autocast == [false, false],
+                "{freeze:?}, {autocast:?}: {error}"
+            );
+        }
+    }
+}
