@@ -6,13 +6,14 @@ use anyhow::Context;
 use convoy_checkpoint::WeightsFile;
 use convoy_cli::failure::Misuse;
 use convoy_cli::spec_file::Workload;
-use convoy_common::best::{Best, UnknownMetric, is_reserved};
+use convoy_common::best::{Best, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
 use convoy_common::spec::{
-    Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility,
+    BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility,
 };
-use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile};
+use convoy_common::task::Task;
+use convoy_network::{Description, Fit, NetworkError, NetworkFile, standard_metric_names};
 
 /// Opens the files, if the spec names any, and says in one line what will be taken from them.
 pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
@@ -59,23 +60,37 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
 /// Refuses a `training.best_by` that a built-in network lacks. Needs no data: where `model` does
 /// not say how many classes there are, there may be many.
 pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result<(), Misuse> {
-    let NetworkSource::BuiltIn(name) = model.network() else {
+    let NetworkSource::BuiltIn(_) = model.network() else {
         return Ok(());
     };
-    let model = ModelSpec {
-        classes: model.classes.or(Some(MAX_CLASSES)),
-        ..model.clone()
-    };
     // The metrics don't depend on the images.
-    let network = BuiltIn::new(name, &model, [3, 32, 32]).network;
-    best(spec, &network)
-        .map(drop)
-        .map_err(|error| Misuse(error.to_string()))
+    let task = Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
+    let names = metrics::names(&task, standard_metric_names(&task));
+    let best = Best::of(&spec.training, &names).map_err(|error| Misuse(error.to_string()))?;
+    check_direction(&best)
 }
 
-fn best(spec: &JobSpec, network: &Description) -> Result<Best, UnknownMetric> {
-    let names = metrics::names(&network.task(), network.metric_names());
-    Best::of(&spec.training, &names)
+fn best(spec: &JobSpec, network: &Description) -> anyhow::Result<Best> {
+    let task = network.task();
+    let best = Best::of(
+        &spec.training,
+        &metrics::names(&task, network.metric_names()),
+    )?;
+    let mut custom = network.metrics.iter().flat_map(|metrics| &metrics.each);
+    if task.is_classifier && !custom.any(|metric| metric.name == best.metric) {
+        check_direction(&best)?;
+    }
+    Ok(best)
+}
+
+/// Of a classifier's standard metrics, only the loss is better when it is lower.
+fn check_direction(Best { metric, is }: &Best) -> Result<(), Misuse> {
+    match *is == BestIs::Lowest && metric != metrics::LOSS {
+        true => Err(Misuse(format!(
+            "training.best_is: the highest {metric} is the best; leave the key out"
+        ))),
+        false => Ok(()),
+    }
 }
 
 /// The network, if it fits the data and the rest of the spec.

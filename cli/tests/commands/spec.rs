@@ -170,6 +170,24 @@ fn built_in_network_is_ranked_by_a_standard_metric_and_by_no_unknown_one() {
 }
 
 #[test]
+fn lowest_value_of_a_standard_score_is_not_the_best() {
+    let ranked = |name: &str| {
+        let keys = format!("[training]\nbest_by = {name:?}\nbest_is = \"lowest\"");
+        Place::new().with("[training]", &keys)
+    };
+    for (name, code) in [("f1", 2), ("loss", 0)] {
+        let ran = ranked(name).convoy(&["validate", "job.toml", "--no-data"]);
+        assert_eq!(ran.code, Some(code), "{}", ran.err);
+        assert_eq!(
+            ran.err.contains("the highest f1 is the best"),
+            code == 2,
+            "{}",
+            ran.err
+        );
+    }
+}
+
+#[test]
 fn missing_data_file_is_named_with_its_key() {
     let place = Place::new();
     let file = place.path().join("data/train-labels-idx1-ubyte");
