@@ -121,3 +121,39 @@ fn resampling_and_padding_have_libtorchs_gradients_without_its_atomic_kernels() 
         assert!(adds_atomically(check), "\"fast\" keeps them: {case:?}");
     }
 }
+
+#[test]
+fn axis_whose_matrix_would_be_too_large_keeps_libtorchs_kernel() {
+    if rerun_with_gpu() {
+        return;
+    }
+    use_deterministic_kernels(true).unwrap();
+    let to = |size| vec![integers(&[size]), Bool(false), Value::None];
+    let by = |factor| vec![Value::None, Bool(false), List(vec![Float(factor)])];
+    let linear = "aten::upsample_linear1d.vec";
+    let cases: [(Case, bool); 5] = [
+        // The identity matrix is too large.
+        ((linear, &[1, 1, 8_193], to(2)), true),
+        (
+            (
+                "aten::adaptive_avg_pool1d",
+                &[1, 1, 8_193],
+                vec![integers(&[2])],
+            ),
+            true,
+        ),
+        // The weights are.
+        ((linear, &[1, 1, 4_096], to(16_385)), true),
+        ((linear, &[1, 1, 4_096], by(4.5)), true),
+        // The bound is on their product, not on one length.
+        ((linear, &[1, 1, 4], to(16_385)), false),
+    ];
+    for (case, is_too_large) in &cases {
+        let expected = gradient(case, Device::Cpu);
+        let check = || {
+            let found = gradient(case, Processor::Gpu.device());
+            assert!(found.allclose(&expected, 1e-3, 1e-3, false), "{case:?}");
+        };
+        assert_eq!(adds_atomically(check), *is_too_large, "{case:?}");
+    }
+}
