@@ -3,11 +3,10 @@
 
 use std::time::Instant;
 
-use convoy_collective::describe_gpu;
+use convoy_collective::{CollectiveError, describe_gpu};
 use convoy_common::digest::{NUMERICS_VERSION, StateDigest};
 use convoy_common::order::mix;
 use convoy_common::spec::{DataFiles, Reproducibility};
-use convoy_torch::Processor;
 use convoy_training::TrainingError;
 
 use super::load::Loaded;
@@ -15,6 +14,10 @@ use super::load::Loaded;
 /// As [`NUMERICS_VERSION`] for GPUs alone. It also covers what they reduce, of which NCCL checks
 /// nothing: workers that differ in it must never form a group.
 const GPU_STEP_VERSION: u8 = 2;
+
+/// The bytes of the canary that these facts change. Those of all other facts begin at 0.
+const FEATURE_CACHE_OFFSET: usize = 14;
+const GPU_STEP_OFFSET: usize = 15;
 
 /// Part of the description, since the coordinators show that when canaries differ.
 const VARIES: &str = "the network's gradients vary from run to run on this GPU: set training.reproducibility = \"fast\"";
@@ -31,38 +34,37 @@ pub(crate) struct NumericsClass {
 
 /// Computes the canary. With `"fast"` too: updates are each member's own, and must leave all with the same weights.
 pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, TrainingError> {
+    let gpu = loaded.trainer.processor().is_gpu().then(describe_gpu);
+    numerics_class_on(loaded, gpu)
+}
+
+/// `gpu` is the description of the worker's GPU, if it computes on one.
+pub(super) fn numerics_class_on(
+    loaded: &mut Loaded,
+    gpu: Option<Result<String, CollectiveError>>,
+) -> Result<NumericsClass, TrainingError> {
     let began = Instant::now();
-    let (mut canary, varies) = compute(loaded)?;
+    let gpu_model = gpu.as_ref().map(|gpu| gpu.as_deref().unwrap_or_default());
+    let (mut canary, varies) = compute(loaded, gpu_model)?;
     // For changes that no canary shows, as of augmentations. The first version leaves it as it is.
-    canary
-        .0
-        .iter_mut()
-        .zip((NUMERICS_VERSION - 1).to_le_bytes())
-        .for_each(|(byte, version)| *byte ^= version);
-    if loaded.trainer.processor().is_gpu() {
-        canary.0[15] ^= GPU_STEP_VERSION - 1;
+    xor(&mut canary, 0, (NUMERICS_VERSION - 1).to_le_bytes());
+    if gpu.is_some() {
+        xor(&mut canary, GPU_STEP_OFFSET, [GPU_STEP_VERSION - 1]);
     }
     if let DataFiles::Images(_) = loaded.spec.data.files {
         // Pixels that differ make weights that differ.
-        let pixels = convoy_data::decoding_digest();
-        canary
-            .0
-            .iter_mut()
-            .zip(pixels)
-            .for_each(|(byte, pixels)| *byte ^= pixels);
+        xor(&mut canary, 0, convoy_data::decoding_digest());
     }
     let training = &loaded.spec.training;
-    let processor = match loaded.trainer.processor() {
-        Processor::Cpu => format!(
+    let processor = match &gpu {
+        None => format!(
             "{}, instruction set {}, threads {}",
             cpu_model(),
             convoy_torch::cpu_capability(),
             training.threads_per_worker
         ),
-        Processor::Gpu => {
-            let gpu = describe_gpu().unwrap_or_else(|error| format!("a GPU without NCCL: {error}"));
-            format!("{gpu}, GPU step {GPU_STEP_VERSION}")
-        }
+        Some(Ok(gpu)) => format!("{gpu}, GPU step {GPU_STEP_VERSION}"),
+        Some(Err(error)) => format!("a GPU without NCCL: {error}, GPU step {GPU_STEP_VERSION}"),
     };
     let mut declared = format!(
         "libtorch {}, Convoy's numerics {NUMERICS_VERSION}, {processor}, memory format {:?}, precision {:?}",
@@ -78,42 +80,50 @@ pub(super) fn numerics_class(loaded: &mut Loaded) -> Result<NumericsClass, Train
     Ok(NumericsClass {
         declared,
         canary,
-        on_gpu: loaded.trainer.processor().is_gpu(),
+        on_gpu: gpu.is_some(),
     })
 }
 
 /// The digest, and whether it turned out to differ from run to run. Leaves libtorch with the kernels
 /// that the job trains with.
-fn compute(loaded: &mut Loaded) -> Result<(StateDigest, bool), TrainingError> {
+fn compute(
+    loaded: &mut Loaded,
+    gpu_model: Option<&str>,
+) -> Result<(StateDigest, bool), TrainingError> {
     let samples = usize::try_from(loaded.plan.largest_shard()).unwrap_or(usize::MAX);
     let trainer = &mut loaded.trainer;
-    let on_gpu = trainer.processor().is_gpu();
-    match loaded.spec.training.reproducibility {
-        Reproducibility::Bitwise => {
+    match (loaded.spec.training.reproducibility, gpu_model) {
+        (Reproducibility::Bitwise, _) => {
             let mut canary = trainer.canary(samples)?;
-            let varies = on_gpu && trainer.canary(samples)? != canary;
+            let varies = gpu_model.is_some() && trainer.canary(samples)? != canary;
             // The cache pads short shards, which may change their bits.
-            canary.0[14] ^= u8::from(trainer.caches_features_on_gpu());
+            let caches = u8::from(trainer.caches_features_on_gpu());
+            xor(&mut canary, FEATURE_CACHE_OFFSET, [caches]);
             Ok((canary, varies))
         }
         // With the job's own kernels: fused attention needs less memory, and cuDNN's search for
         // the fastest convolutions is over before a group waits for this worker.
-        Reproducibility::Fast if on_gpu => {
+        (Reproducibility::Fast, Some(model)) => {
             let mut canary = trainer.update_canary(samples)?;
             // The order in which norms are summed depends on the model, and two updates rarely show it.
-            let model = describe_gpu().unwrap_or_default();
             let hash = model
                 .bytes()
                 .fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
-            let bytes = canary.0.iter_mut().zip(hash.to_le_bytes());
-            bytes.for_each(|(byte, hash)| *byte ^= hash);
+            xor(&mut canary, 0, hash.to_le_bytes());
             Ok((canary, false))
         }
-        Reproducibility::Fast => {
+        (Reproducibility::Fast, None) => {
             let canary = trainer.canary(samples)?;
             convoy_torch::use_deterministic_kernels(false)?;
             Ok((canary, false))
         }
+    }
+}
+
+/// Makes the canary depend on a fact. Zeros leave it as it is.
+fn xor(canary: &mut StateDigest, offset: usize, fact: impl IntoIterator<Item = u8>) {
+    for (byte, fact) in canary.0[offset..].iter_mut().zip(fact) {
+        *byte ^= fact;
     }
 }
 

@@ -152,7 +152,7 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
 }
 
 /// The replica's model and optimizer.
-fn trainer(
+pub(super) fn trainer(
     spec: &JobSpec,
     splits: &Splits,
     course: Course,

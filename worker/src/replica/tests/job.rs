@@ -1,5 +1,6 @@
 //! A job, and its workers without their sessions.
 
+mod loading;
 mod switch;
 
 pub(super) use switch::Planned;
