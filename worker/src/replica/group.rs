@@ -211,7 +211,9 @@ impl Training {
         let handed = self
             .liveness
             .meet(handover.generation, || -> Result<_, JoinError> {
-                // Not before: a GPU that trains in one group can't wait for others in the next.
+                // Not beside the running group, as the ring is: NCCL can deadlock unless all ranks
+                // use their communicators in one order, and setting one up or aborting it may wait
+                // for the kernels of the other.
                 ring.connect_devices()?;
                 Ok(hand_over(ring, handover, trainer, &own)?)
             })?;
