@@ -8,7 +8,7 @@ use harness::{Bench, SIDE};
 use image::GrayImage;
 use serde_json::Value;
 
-use crate::gpus::Gpus;
+use crate::gpus::{Gpus, lacks_stand_in};
 
 const EVALUATE: [&str; 3] = ["evaluate", "--data", "pictures"];
 const EXPLAIN: [&str; 3] = ["predict", "--explain", "pictures/0"];
@@ -88,4 +88,24 @@ fn model_runs_on_the_gpu_only_if_that_is_asked_for() {
             "{said}"
         );
     }
+}
+
+#[test]
+fn machine_without_a_driver_is_told_to_install_one() {
+    if lacks_stand_in() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    // These hide the driver that the machine may have.
+    for name in ["libcuda.so", "libcuda.so.1", "model.safetensors"] {
+        fs::write(folder.path().join(name), "").unwrap();
+    }
+    let mut command = harness::convoy();
+    command.args(["predict", "model.safetensors", ".", "--gpu"]);
+    command.env("LD_LIBRARY_PATH", folder.path());
+    let asked = command.current_dir(&folder).output().unwrap();
+    let said = String::from_utf8_lossy(&asked.stderr);
+    assert_eq!(asked.status.code(), Some(1), "{said}");
+    assert!(said.contains("there is no NVIDIA driver"), "{said}");
+    assert!(!said.contains("pip install"), "{said}");
 }

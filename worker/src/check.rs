@@ -12,8 +12,12 @@ pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 /// # Errors
 /// If it is not the one that the program was built for, or finds no GPU where one is needed.
 pub(crate) fn library(processor: Processor) -> anyhow::Result<()> {
-    if processor == Processor::Gpu {
-        convoy_torch::load_cuda()?;
+    if processor == Processor::Gpu
+        && let Err(error) = convoy_torch::load_cuda()
+    {
+        // Without a driver, no other libtorch would help.
+        convoy_collective::check_driver()?;
+        return Err(error.into());
     }
     Ok(convoy_torch::check_library()?)
 }

@@ -31,13 +31,7 @@ impl Device {
     /// # Errors
     /// If there is no driver or no device, or it can't be used.
     pub(super) fn open() -> Result<Arc<Self>, CollectiveError> {
-        if !driver_is_there() {
-            return Err(Failure::Device {
-                operation: "use a GPU".to_owned(),
-                what: "there is no NVIDIA driver (libcuda.so) on this machine".to_owned(),
-            }
-            .into());
-        }
+        check_driver()?;
         result::init().map_err(|error| failed("start the driver", error))?;
         let device = result::device::get(ORDINAL).map_err(|error| failed("find the GPU", error))?;
         // SAFETY: `device` comes from the driver. The context is released once, in `drop`.
@@ -69,10 +63,23 @@ impl Drop for Device {
     }
 }
 
-fn driver_is_there() -> bool {
+/// Whether NVIDIA's driver is installed.
+///
+/// # Errors
+/// If its library can't be loaded.
+pub fn check_driver() -> Result<(), CollectiveError> {
     static THERE: OnceLock<bool> = OnceLock::new();
     // SAFETY: loads the driver's library, whose constructors are NVIDIA's.
-    *THERE.get_or_init(|| unsafe { sys::is_culib_present() })
+    if *THERE.get_or_init(|| unsafe { sys::is_culib_present() }) {
+        return Ok(());
+    }
+    Err(Failure::Device {
+        operation: "use a GPU".to_owned(),
+        what: "there is no NVIDIA driver (libcuda.so) on this machine: install it until `nvidia-smi` lists the GPUs, \
+               or compute on the CPU"
+            .to_owned(),
+    }
+    .into())
 }
 
 /// Work that is done in order, before that of others wherever the device can choose.

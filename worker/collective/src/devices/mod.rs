@@ -33,6 +33,7 @@ use crate::ring::TcpRing;
 use crate::verify::{CHECKSUM_TAG, check, contributions};
 use crate::wake::WakeEvent;
 
+pub use driver::check_driver;
 use driver::{Device, Event, Events, Memory, Stream};
 use nccl::{Communicator, Nccl, Progress, UniqueId};
 use pump::{Pump, Queued, in_time};
