@@ -58,13 +58,20 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         }
         Err(reason) => report.problem("libtorch", &reason, CURE),
     }
+    driver(report, Driver::ask, DRIVER_TIMEOUT)?.report(report);
+    kernels(report, limited(WORKER_TIMEOUT))
+}
+
+/// The answer of `ask`; if there is none, it reports why. A call that hangs is left behind.
+fn driver(
+    report: &mut Report,
+    ask: impl FnOnce() -> Result<Driver, NvmlError> + Send + 'static,
+    timeout: Duration,
+) -> Option<Driver> {
     let (sender, answer) = mpsc::channel();
-    thread::spawn(move || sender.send(Driver::ask()));
-    match answer.recv_timeout(DRIVER_TIMEOUT) {
-        Ok(Ok(driver)) => {
-            driver.report(report);
-            return kernels(report, limited(WORKER_TIMEOUT));
-        }
+    thread::spawn(move || sender.send(ask()));
+    match answer.recv_timeout(timeout) {
+        Ok(Ok(driver)) => return Some(driver),
         Ok(Err(NvmlError::LibloadingError(_))) => report.note(
             "GPUs",
             "no NVIDIA driver: jobs train on processors, without NCCL",
@@ -73,7 +80,7 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         Ok(Err(error)) => report.problem("driver", &error.to_string(), DRIVER),
         Err(_) => report.problem(
             "driver",
-            &format!("no answer within {} s", DRIVER_TIMEOUT.as_secs()),
+            &format!("no answer within {} s", timeout.as_secs()),
             "if `nvidia-smi` hangs too, reset the GPUs or restart the machine",
         ),
     }
@@ -178,4 +185,24 @@ fn read(file: &mut File) -> io::Result<String> {
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn driver_that_hangs_is_a_problem_and_is_not_waited_for() {
+        let (_release, released) = mpsc::channel::<()>();
+        let hang = move || {
+            let _ = released.recv();
+            Err(NvmlError::Unknown)
+        };
+        let mut report = Report::default();
+        assert!(driver(&mut report, hang, Duration::from_millis(1)).is_none());
+        assert_eq!(report.problems, 1);
+        let lines = report.lines.borrow();
+        assert!(lines.starts_with("PROBLEM driver    no answer"), "{lines}");
+        assert!(lines.contains("reset the GPUs"), "{lines}");
+    }
 }
