@@ -1,8 +1,10 @@
 //! How large data shards should be: the sizes that `convoy new` writes, and the warning about
 //! shards that are too small.
 
+use convoy_cli::spec_file::{Workload, has_batch_norm};
 use convoy_cli::words::count;
-use convoy_common::spec::{Freeze, JobSpec, NetworkSource};
+use convoy_common::partition::EpochPlan;
+use convoy_common::spec::{Freeze, JobSpec};
 use convoy_network::NetworkFile;
 
 /// With fewer samples, BatchNorm's statistics are so noisy that accuracy falls quickly (Wu and He,
@@ -10,7 +12,7 @@ use convoy_network::NetworkFile;
 const MIN_BATCH_NORM_SHARD: u32 = 8;
 /// With fewer, a GPU mostly waits for its kernels to be launched.
 const MIN_GPU_SHARD: u32 = 16;
-/// A classifier's shard on a GPU: ResNet-18 at 224x224 then takes about 2 GB.
+/// A classifier's shard on a GPU.
 const GPU_SHARD: u32 = 64;
 /// The batch for which learning rates are written, and the smallest that is chosen.
 pub(crate) const BASE_BATCH: u32 = 32;
@@ -27,7 +29,7 @@ pub(crate) struct Workers {
 impl Workers {
     /// The most that the spec's batch has large enough shards for: for advice where nobody said
     /// how many there will be.
-    pub(crate) fn most(spec: &JobSpec, on_gpus: bool) -> Self {
+    pub(crate) fn max_for_batch(spec: &JobSpec, on_gpus: bool) -> Self {
         let most = spec.training.global_batch / min_shard(on_gpus);
         let count = most
             .min(spec.elastic.max_workers)
@@ -45,7 +47,21 @@ impl Workers {
         let available = samples / (MIN_STEPS * u64::from(self.count));
         let available = u32::try_from(available).unwrap_or(u32::MAX);
         let shard = (1 << available.max(1).ilog2()).clamp(min_shard(self.on_gpus), wanted);
-        shard.max(BASE_BATCH.div_ceil(self.count)) * self.count
+        let batch = shard.max(BASE_BATCH.div_ceil(self.count)) * self.count;
+        self.sufficient_batch(batch, Some(samples))
+    }
+
+    /// The smallest batch from `batch` on that gives each worker a large enough shard, or else
+    /// takes the whole epoch.
+    fn sufficient_batch(self, batch: u32, samples: Option<u64>) -> u32 {
+        let min = min_shard(self.on_gpus);
+        let suffices = |batch: &u32| {
+            shard_size(*batch, self.count, samples) >= min
+                || samples.is_some_and(|samples| samples <= u64::from(*batch))
+        };
+        // Steps are more than half as large as the batch, so this ends before twice the start.
+        let start = batch.max(min * self.count);
+        (start..u32::MAX).find(suffices).unwrap_or(start)
     }
 }
 
@@ -57,50 +73,95 @@ pub(crate) fn min_shard(on_gpus: bool) -> u32 {
     }
 }
 
-/// Why the spec's shards are too small, with the lines to write. Its paths are absolute.
-pub(crate) fn warning(spec: &JobSpec, workers: Workers) -> Option<String> {
+/// What a command knows of a job beyond its spec.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Known {
+    /// Of the training split; None where the data were not opened.
+    pub(crate) samples: Option<u64>,
+    pub(crate) has_batch_norm: bool,
+}
+
+impl Known {
+    pub(crate) fn from_workload(workload: &Workload) -> Self {
+        Self {
+            samples: Some(workload.plan.samples()),
+            has_batch_norm: workload.has_batch_norm,
+        }
+    }
+
+    /// For a command that opens nothing else. The spec's paths are absolute; a `model.file` that
+    /// can't be read is reported by whoever needs it.
+    pub(crate) fn without_data(spec: &JobSpec) -> Self {
+        let path = spec.model.file.as_deref();
+        let file = path.and_then(|path| NetworkFile::open(path).ok());
+        Self {
+            samples: None,
+            has_batch_norm: has_batch_norm(&spec.model, file.as_ref()),
+        }
+    }
+}
+
+/// Why the spec's shards are too small, with the lines to write.
+pub(crate) fn warning(spec: &JobSpec, known: Known, wanted: Workers) -> Option<String> {
     let (batch, shards) = (spec.training.global_batch, spec.data_shards());
-    let size = batch / shards;
-    let starves_gpu = workers.on_gpus && size < MIN_GPU_SHARD;
-    let is_noisy = size < MIN_BATCH_NORM_SHARD && trains_batch_norm(spec);
+    let size = shard_size(batch, shards, known.samples);
+    // A frozen backbone normalises with its stored statistics.
+    let is_frozen = spec.model.freeze == Freeze::Backbone && spec.model.freeze_epochs.is_none();
+    let is_noisy = size < MIN_BATCH_NORM_SHARD && known.has_batch_norm && !is_frozen;
+    let starves_gpu = wanted.on_gpus && size < MIN_GPU_SHARD;
     let why = match (starves_gpu, is_noisy) {
         (false, false) => return None,
         (false, true) => "for BatchNorm, which sees one shard",
         (true, false) => "to keep a GPU busy",
         (true, true) => "for BatchNorm and to keep a GPU busy",
     };
-    let min = min_shard(workers.on_gpus);
-    let fewer = workers.count;
-    let mut lines = Vec::new();
-    if fewer < shards {
-        lines.push(format!("`data_shards = {fewer}` in [training]"));
-        lines.push(format!("`max_workers = {fewer}` in [elastic]"));
-    }
-    if batch < min * fewer {
-        lines.push(format!("`global_batch = {}` in [training]", min * fewer));
-    }
+    let cure = cure(spec, known.samples, wanted)?;
+    let step = match known.samples {
+        Some(samples) if size < batch / shards => format!(
+            "an epoch of {samples} samples in {} of",
+            count(samples.div_ceil(batch.into()), "step")
+        ),
+        Some(_) | None => format!("a batch of {batch} in"),
+    };
     Some(format!(
-        "warning: a batch of {batch} in {} leaves {} in each, too few {why}; for up to {}, write {}",
+        "warning: {step} {} leaves {} in each, too few {why}; {cure}",
         count(shards.into(), "data shard"),
         count(size.into(), "sample"),
-        count(fewer.into(), "worker"),
-        lines.join(" and ")
     ))
 }
 
-/// A frozen backbone normalises with its stored statistics. A file that can't be read is reported
-/// by whoever needs it.
-fn trains_batch_norm(spec: &JobSpec) -> bool {
-    if spec.model.freeze == Freeze::Backbone && spec.model.freeze_epochs.is_none() {
-        return false;
+/// The lines that give large enough shards to as many of the workers as the data allow. None if
+/// all data are in one shard already.
+fn cure(spec: &JobSpec, samples: Option<u64>, wanted: Workers) -> Option<String> {
+    let full_shards = samples.map(|samples| samples / u64::from(min_shard(wanted.on_gpus)));
+    let full_shards = full_shards.and_then(|shards| u32::try_from(shards).ok());
+    let workers = full_shards.map_or(wanted.count, |shards| shards.clamp(1, wanted.count));
+    let mut lines = Vec::new();
+    if workers < spec.data_shards() {
+        lines.push(format!("`data_shards = {workers}` in [training]"));
+        lines.push(format!("`max_workers = {workers}` in [elastic]"));
     }
-    match spec.model.network() {
-        NetworkSource::BuiltIn(_) => true,
-        NetworkSource::File(path) => NetworkFile::open(path).is_ok_and(|file| {
-            let mut calls = file.network.training.calls.iter();
-            calls.any(|call| call.operator.contains("batch_norm"))
-        }),
+    if workers < spec.elastic.min_workers {
+        lines.push(format!("`min_workers = {workers}` in [elastic]"));
     }
+    let possible = Workers {
+        count: workers,
+        ..wanted
+    };
+    let batch = possible.sufficient_batch(spec.training.global_batch, samples);
+    if spec.training.global_batch < batch {
+        lines.push(format!("`global_batch = {batch}` in [training]"));
+    }
+    let (workers, lines) = (count(workers.into(), "worker"), lines.join(" and "));
+    (!lines.is_empty()).then(|| format!("for up to {workers}, write {lines}"))
+}
+
+/// The steps of an epoch are equal, so those of a small dataset can be far below `batch`. Their
+/// largest shard counts: nearly every dataset has some that lack one sample.
+fn shard_size(batch: u32, shards: u32, samples: Option<u64>) -> u32 {
+    let plan = samples.and_then(|samples| EpochPlan::new(samples, batch.into(), shards).ok());
+    let largest = plan.and_then(|plan| u32::try_from(plan.largest_shard()).ok());
+    largest.unwrap_or(u32::MAX).min(batch / shards)
 }
 
 #[cfg(test)]
@@ -114,10 +175,17 @@ mod tests {
         spec
     }
 
+    fn known(samples: Option<u64>) -> Known {
+        Known {
+            samples,
+            has_batch_norm: true,
+        }
+    }
+
     #[test]
     fn small_shards_are_warned_of_with_the_lines_that_cure_them() {
         let check = |spec: &JobSpec, count, on_gpus, expected: Option<&str>| {
-            let found = warning(spec, Workers { count, on_gpus });
+            let found = warning(spec, known(None), Workers { count, on_gpus });
             assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
             let (found, expected) = (found.unwrap_or_default(), expected.unwrap_or_default());
             assert!(found.ends_with(expected), "{found}");
@@ -128,7 +196,7 @@ mod tests {
         check(&spec(64, 8), 2, true, Some(fewer));
         let larger = "for up to 8 workers, write `global_batch = 128` in [training]";
         check(&spec(64, 8), 8, true, Some(larger));
-        assert_eq!(Workers::most(&spec(32, 8), true).count, 2);
+        assert_eq!(Workers::max_for_batch(&spec(32, 8), true).count, 2);
         let mut frozen = spec(32, 8);
         frozen.model.freeze = Freeze::Backbone;
         check(&frozen, 2, false, None);
@@ -137,12 +205,34 @@ mod tests {
     }
 
     #[test]
+    fn small_steps_of_a_small_dataset_are_warned_of_with_lines_that_work() {
+        let (count, on_gpus) = (2, true);
+        let warn = |batch, shards, samples| {
+            let workers = Workers {
+                count: shards,
+                on_gpus,
+            };
+            warning(&spec(batch, shards), known(Some(samples)), workers)
+        };
+        assert_eq!(warn(32, count, 50_001), None);
+        let expected = "warning: an epoch of 40 samples in 2 steps of 2 data shards leaves 10 samples in each, \
+                        too few to keep a GPU busy; for up to 2 workers, write `global_batch = 40` in [training]";
+        assert_eq!(warn(32, count, 40).unwrap(), expected);
+        assert_eq!(warn(40, count, 40), None);
+        let one = "for up to 1 worker, write `data_shards = 1` in [training] and `max_workers = 1` in [elastic]";
+        assert!(warn(32, count, 20).unwrap().ends_with(one));
+        assert_eq!(warn(32, 1, 20), None);
+        assert_eq!(warn(32, 1, 5), None, "no line would help");
+    }
+
+    #[test]
     fn suitable_batches_are_never_warned_of() {
-        for (count, samples) in [(1, 40), (2, 244), (3, 5_000), (8, 244), (64, 1_281_167)] {
+        for (count, samples) in [(1, 40), (2, 40), (3, 100), (8, 244), (64, 1_281_167)] {
             for (on_gpus, is_task) in [(false, false), (true, false), (true, true)] {
                 let workers = Workers { count, on_gpus };
                 let batch = workers.suitable_batch(samples, is_task);
-                assert_eq!(warning(&spec(batch, count), workers), None);
+                let found = warning(&spec(batch, count), known(Some(samples)), workers);
+                assert_eq!(found, None);
             }
         }
         let (count, on_gpus) = (4, true);

@@ -11,5 +11,6 @@ mod inference;
 mod options;
 mod pytorch;
 mod step;
+mod submit;
 mod training;
 mod varying;

@@ -21,7 +21,7 @@ use convoy_network::NetworkFile;
 use convoy_proto::v1;
 
 use crate::display::TransferBar;
-use crate::spec_file::pin_network;
+use crate::spec_file::{has_batch_norm, pin_network};
 use crate::words::{count, printable, size};
 use nodes::Nodes;
 
@@ -44,6 +44,15 @@ pub struct Shipping<'a> {
     pub say: &'a dyn Fn(&str),
 }
 
+/// What shipping found out about network and cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Shipped {
+    /// As [`has_batch_norm`].
+    pub has_batch_norm: bool,
+    /// Whether some node reports a GPU.
+    pub has_gpus: bool,
+}
+
 /// One submission.
 struct Shipment<'a> {
     how: &'a Shipping<'a>,
@@ -62,13 +71,14 @@ impl Shipping<'_> {
     ///
     /// # Errors
     /// If files that are to be uploaded can't be used or don't fit, or no node takes them.
-    pub async fn ship(&self, spec: &mut JobSpec) -> anyhow::Result<()> {
+    pub async fn ship(&self, spec: &mut JobSpec) -> anyhow::Result<Shipped> {
         let data = DataSource::new(spec, self.folder);
         let network = pin_network(spec, self.folder)?;
         let opened = network
             .as_ref()
             .map(|network| NetworkFile::open(&network.path));
         let opened = opened.transpose().context("model.file can't be used")?;
+        let has_batch_norm = has_batch_norm(&spec.model, opened.as_ref());
         let mut shipment = Shipment {
             how: self,
             nodes: Nodes::connect(self.caller, data.origin().key()).await?,
@@ -87,7 +97,11 @@ impl Shipping<'_> {
             Some(WeightsSource::Hub(address)) => shipment.hub_weights(address).await?,
             None => {}
         }
-        shipment.confirm().await
+        shipment.confirm().await?;
+        Ok(Shipped {
+            has_batch_norm,
+            has_gpus: shipment.nodes.has_gpus(),
+        })
     }
 }
 

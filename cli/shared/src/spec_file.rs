@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_common::partition::EpochPlan;
-use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, is_remote};
+use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote};
+use convoy_common::task::Task;
 use convoy_data::{Files, ImageShape, Splits, Transform};
 use convoy_files::sha256_of;
 use convoy_inputs::Store;
+use convoy_network::NetworkFile;
 
 use crate::display::TransferBar;
 use crate::words::grouped;
@@ -26,6 +28,8 @@ pub struct Workload {
     pub images: ImageShape,
     /// The network for as many classes as the data have.
     pub model: ModelSpec,
+    /// As [`has_batch_norm`].
+    pub has_batch_norm: bool,
     /// Names of the classes, if the data name any.
     pub class_names: Vec<String>,
     /// What may be a mistake in the data, a line each.
@@ -97,15 +101,34 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 /// With the inputs and targets that the network declares.
 pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
     let task = convoy_network::task_of(model).context("model.file can't be used")?;
+    open_splits(data, model, task.as_ref())
+}
+
+fn open_splits(data: &DataSpec, model: &ModelSpec, task: Option<&Task>) -> anyhow::Result<Splits> {
     let bar = TransferBar::start(false);
     let files = Files::new(None, Arc::clone(bar.progress()));
-    Ok(files.open(data, model.classes, task.as_ref())?)
+    Ok(files.open(data, model.classes, task)?)
+}
+
+/// Whether the network is known to use BatchNorm. `file` is `model.file`, if that is open.
+#[must_use]
+pub fn has_batch_norm(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
+    match model.network() {
+        NetworkSource::BuiltIn(_) => true,
+        NetworkSource::File(_) => file.is_some_and(|file| {
+            let mut calls = file.network.training.calls.iter();
+            calls.any(|call| call.operator.contains("batch_norm"))
+        }),
+    }
 }
 
 /// Opens both splits, checks everything but the pixels, also against the network, and cuts the epochs.
 pub fn check_data(spec: &JobSpec) -> anyhow::Result<Workload> {
     let (data, seed) = (&spec.data, spec.training.seed);
-    let splits = open_data(data, &spec.model)?;
+    let file = spec.model.file.as_deref().map(NetworkFile::open);
+    let file = file.transpose().context("model.file can't be used")?;
+    let task = file.as_ref().and_then(|file| file.network.task.as_ref());
+    let splits = open_splits(data, &spec.model, task)?;
     let shape = splits.train.shape();
     spec.model.check_images(shape.height, shape.width)?;
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
@@ -132,6 +155,7 @@ pub fn check_data(spec: &JobSpec) -> anyhow::Result<Workload> {
         validation_samples: splits.validation.map_or(0, |split| split.len() as u64),
         images: shape,
         model: spec.model_for(splits.train.classes())?,
+        has_batch_norm: has_batch_norm(&spec.model, file.as_ref()),
         class_names: splits.train.class_names().to_vec(),
     })
 }

@@ -9,7 +9,7 @@ use convoy_output::{answer, notice};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
-use crate::shards::{self, Workers};
+use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
 /// Checks a spec and, unless told otherwise, its data.
@@ -29,11 +29,15 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         let weights = starting_weights::check(&spec, &workload)?;
         (Some(workload), weights)
     };
-    let most = Workers::most(&spec, arguments.gpus);
+    let most = Workers::max_for_batch(&spec, arguments.gpus);
     let workers = arguments
         .workers
         .map_or(most, |count| Workers { count, ..most });
-    shards::warning(&spec, workers).iter().for_each(notice);
+    let known = workload
+        .as_ref()
+        .map_or_else(|| Known::without_data(&spec), Known::from_workload);
+    let warning = shards::warning(&spec, known, workers);
+    warning.iter().for_each(notice);
     let facts = facts(&spec, workload.as_ref());
     answer(format_args!(
         "{} is valid: {facts}",

@@ -17,7 +17,7 @@ use convoy_output::{answer, notice};
 use super::block_on;
 use crate::arguments::SubmitArguments;
 use crate::run::{Run, WorkersAt, conclude};
-use crate::shards::{self, Workers};
+use crate::shards::{self, Known, Workers};
 
 /// Checks the spec, except for what only a node can know, uploads what only this machine has, hands the job over, prints the job's id and, if asked to, follows it.
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
@@ -36,14 +36,17 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             plain: arguments.plain,
             say: &|line| notice(line),
         };
-        let mut resolved = spec.clone();
-        resolved.resolve_paths(&folder);
-        shipping.ship(&mut spec).await?;
+        let shipped = shipping.ship(&mut spec).await?;
         let workers = Workers {
             count: arguments.workers,
-            on_gpus: has_gpus(&jobs).await,
+            on_gpus: shipped.has_gpus,
         };
-        shards::warning(&resolved, workers).iter().for_each(notice);
+        let known = Known {
+            samples: None,
+            has_batch_norm: shipped.has_batch_norm,
+        };
+        let warning = shards::warning(&spec, known, workers);
+        warning.iter().for_each(notice);
         let spec_json = spec.to_json()?;
         // As many as one agent may be told to run.
         check_message(&spec_json, arguments.workers.min(MAX_SLOTS))?;
@@ -56,13 +59,6 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             Some(interrupts) => follow(jobs, job, interrupts, arguments.plain, started).await,
         }
     })
-}
-
-/// Whether some node reports a GPU. It only decides a warning, so no answer counts as none.
-async fn has_gpus(jobs: &JobsClient) -> bool {
-    let nodes = jobs.list_nodes().await.unwrap_or_default();
-    let mut loads = nodes.iter().filter_map(|node| node.load.as_ref());
-    loads.any(|load| !load.devices.is_empty())
 }
 
 async fn follow(

@@ -13,7 +13,7 @@ use convoy_common::spec::{JobSpec, check_message};
 
 use super::job_number::{self, Claim};
 use crate::arguments::RunArguments;
-use crate::shards::{self, Workers};
+use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
 /// A run that can start as far as that can be told.
@@ -87,7 +87,7 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
         count: arguments.workers,
         on_gpus: arguments.gpus,
     };
-    let small_shards = shards::warning(&spec, workers);
+    let small_shards = shards::warning(&spec, Known::from_workload(&workload), workers);
     let network = spec_file::pin_network(&mut as_written, &specs_from)?;
     spec.model.file.clone_from(&as_written.model.file);
     let spec_json = as_written.to_json()?;

@@ -30,6 +30,8 @@ pub(super) struct Nodes<'a> {
     has_old_agent: bool,
     /// Whether a node has no address for its store: it is old, or the cluster has only just begun.
     lacks_address: bool,
+    /// Whether some node of the cluster reports a GPU.
+    has_gpus: bool,
 }
 
 impl<'a> Nodes<'a> {
@@ -52,6 +54,8 @@ impl<'a> Nodes<'a> {
 
     async fn as_they_are(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
         let mut nodes = JobsClient::of(caller.clone()).list_nodes().await?;
+        let mut loads = nodes.iter().filter_map(|node| node.load.as_ref());
+        let has_gpus = loads.any(|load| !load.devices.is_empty());
         nodes.retain(|node| node.lost.is_none());
         // One without a session has just been killed, or looks for a new leader.
         let outdated = nodes
@@ -72,6 +76,7 @@ impl<'a> Nodes<'a> {
             outdated,
             has_old_agent: false,
             lacks_address: false,
+            has_gpus,
         };
         for (store, Source { node, address }) in join_all(sources.map(connect)).await {
             match store {
@@ -95,6 +100,10 @@ impl<'a> Nodes<'a> {
     /// Those that answered.
     pub(super) fn stores(&self) -> &[RemoteStore] {
         &self.stores
+    }
+
+    pub(super) fn has_gpus(&self) -> bool {
+        self.has_gpus
     }
 
     /// Whether no node is too old to be asked what it has.
