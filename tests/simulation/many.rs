@@ -139,16 +139,19 @@ pub(crate) fn run_many(seeds: Vec<u64>, run: impl Fn(u64) -> Ran + Sync) -> (Sum
     (total.into_inner().expect("nobody panics"), first)
 }
 
-/// Errors that are put in on purpose: one of so many schedules has to fail.
+/// Errors that are put in on purpose: one of so many schedules has to fail. `base` is the first
+/// seed, and the others are drawn from it. The seed that finds the error is printed: where the
+/// search has become long, make that the base.
 ///
 /// # Panics
 /// If none does.
 pub(crate) fn is_found(error: &str, base: u64, schedules: u64, run: impl Fn(u64) -> Ran + Sync) {
-    let seeds = seeds(base, schedules);
+    let seeds = [vec![base], seeds(base, schedules)].concat();
     let (_, failed) = run_many(seeds.clone(), &run);
     let place = failed.and_then(|failed| seeds.iter().position(|seed| *seed == failed));
     let what = failed.map(|seed| run(seed).expect_err("it fails again").what);
-    println!("{error} is found by schedule {place:?}: {what:?}");
+    let seed = failed.unwrap_or_default();
+    println!("{error} is found by schedule {place:?}, seed {seed:#x}: {what:?}");
     assert!(
         failed.is_some(),
         "{schedules} schedules did not find {error}"
