@@ -35,7 +35,7 @@ use super::sessions::Sessions;
 use crate::config::ms;
 use activity::Activities;
 use attempts::Attempts;
-use breaks::{BreakWatch, Standing};
+use breaks::{BreakWatch, GroupState};
 use comparisons::Comparisons;
 use deaths::DeathWatch;
 use ending::Ending;
@@ -228,8 +228,8 @@ impl LiveJob {
         self.progress.newest()
     }
 
-    fn standing(&self, job: &Job, sessions: &Sessions) -> Standing {
-        Standing::new(job, sessions, self.progress.newest())
+    fn group_state(&self, job: &Job, sessions: &Sessions) -> GroupState {
+        GroupState::new(job, sessions, self.progress.newest())
     }
 
     /// Shows what is known beyond the state.
@@ -240,7 +240,7 @@ impl LiveJob {
         inputs: &Inputs,
         look: impl FnOnce(Live<'_>) -> T,
     ) -> T {
-        let repeated_breaks = self.breaks.describe(|| self.standing(job, sessions));
+        let repeated_breaks = self.breaks.describe(|| self.group_state(job, sessions));
         look(Live {
             repeated_breaks: repeated_breaks.as_deref(),
             attached: &sessions.attached(&job.id),

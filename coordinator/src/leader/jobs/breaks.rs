@@ -29,7 +29,7 @@ pub(super) struct BreakWatch(Option<Streak>);
 
 #[derive(Debug)]
 struct Streak {
-    standing: Standing,
+    group_state: GroupState,
     count: u32,
     first: Moment,
     last: Moment,
@@ -43,13 +43,13 @@ struct Streak {
 
 /// Where a job stands, and with whom.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct GroupState {
     step: StepIndex,
     /// Those that have loaded the job: a replacement that never gets so far changes nothing.
     workers: Vec<WorkerRef>,
 }
 
-impl Standing {
+impl GroupState {
     pub(super) fn new(job: &Job, sessions: &Sessions, progress: Option<&Progress>) -> Self {
         let start = job.newest_generation().map(|newest| newest.start);
         let reported = progress.map(|progress| progress.position.step);
@@ -67,14 +67,14 @@ impl BreakWatch {
     /// Counts a break. Returns why the job fails, if it does.
     pub(super) fn broke(
         &mut self,
-        standing: Standing,
+        group_state: GroupState,
         attempt: Attempt,
         reason: &str,
         now: Moment,
     ) -> Option<String> {
-        self.0.take_if(|streak| streak.standing != standing);
+        self.0.take_if(|streak| streak.group_state != group_state);
         let streak = self.0.get_or_insert(Streak {
-            standing,
+            group_state,
             count: 1,
             first: now,
             last: now,
@@ -102,27 +102,27 @@ impl BreakWatch {
     }
 
     /// Whether the next attempt has to wait.
-    pub(super) fn is_pausing(&self, standing: impl FnOnce() -> Standing, now: Moment) -> bool {
-        self.repeated(standing).is_some_and(|streak| {
+    pub(super) fn is_pausing(&self, group_state: impl FnOnce() -> GroupState, now: Moment) -> bool {
+        self.repeated(group_state).is_some_and(|streak| {
             let pause_ms = doubled(PAUSE_MS, streak.count - FREE_BREAKS - 1, MAX_PAUSE_MS);
             now.ms_since(streak.last) < pause_ms
         })
     }
 
     /// For views, while the group keeps breaking.
-    pub(super) fn describe(&self, standing: impl FnOnce() -> Standing) -> Option<String> {
-        self.repeated(standing).map(Streak::describe)
+    pub(super) fn describe(&self, group_state: impl FnOnce() -> GroupState) -> Option<String> {
+        self.repeated(group_state).map(Streak::describe)
     }
 
-    fn repeated(&self, standing: impl FnOnce() -> Standing) -> Option<&Streak> {
+    fn repeated(&self, group_state: impl FnOnce() -> GroupState) -> Option<&Streak> {
         let streak = self.0.as_ref();
-        streak.filter(|streak| streak.count > FREE_BREAKS && streak.standing == standing())
+        streak.filter(|streak| streak.count > FREE_BREAKS && streak.group_state == group_state())
     }
 }
 
 impl Streak {
     fn describe(&self) -> String {
-        let (count, step) = (self.count, self.standing.step);
+        let (count, step) = (self.count, self.group_state.step);
         let reason = self.earlier_reasons.join("; ");
         format!("the group broke {count} times in a row after step {step}: {reason}")
     }

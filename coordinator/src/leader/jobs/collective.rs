@@ -52,8 +52,8 @@ impl LiveJob {
 
     /// Fails the job if its group keeps breaking.
     pub(super) fn count_break(&mut self, cx: &mut Context<'_>, attempt: Attempt, reason: &str) {
-        let standing = self.standing(cx.job, cx.sessions);
-        if let Some(failure) = self.breaks.broke(standing, attempt, reason, cx.now) {
+        let group_state = self.group_state(cx.job, cx.sessions);
+        if let Some(failure) = self.breaks.broke(group_state, attempt, reason, cx.now) {
             self.note(cx, Cause::Decided(failure));
         }
     }

@@ -254,7 +254,7 @@ impl LiveJob {
         let is_forming = self.attempts.current().is_some();
         let is_pausing = self
             .breaks
-            .is_pausing(|| self.standing(job, cx.sessions), cx.now);
+            .is_pausing(|| self.group_state(job, cx.sessions), cx.now);
         let recovery = &mut self.recovery;
         if is_forming || is_pausing || cx.now < recovery.retry_at || !self.evidence.is_empty() {
             return false;
