@@ -23,7 +23,7 @@ pub(crate) use checkpoint::{
     CheckpointCommand, ExportArguments, FetchArguments, LsArguments, ShowArguments,
 };
 pub(crate) use cluster::{ClusterArguments, ClusterCommand};
-pub(crate) use data::{CheckArguments, DataCommand, PackArguments};
+pub(crate) use data::{CheckArguments, DataCommand, PackArguments, ReadingArguments};
 pub(crate) use jobs::{
     AuditArguments, CancelArguments, DescribeArguments, DrainArguments, EventsArguments,
     ForgetArguments, LogsArguments, NodesArguments, PauseArguments, PsArguments, ResubmitArguments,

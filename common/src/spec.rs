@@ -8,11 +8,13 @@ mod checks;
 mod data;
 mod images;
 mod json;
+mod layout;
 mod logging;
 mod message;
 mod model;
 mod optimizer;
 mod parse;
+mod pixels;
 mod rules;
 mod schedule;
 #[cfg(test)]
@@ -37,12 +39,15 @@ pub use augment::{AugmentPreset, AugmentSpec};
 pub use checks::ChecksSpec;
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
 pub use images::{
-    HeldOut, ImagesSpec, Interpolation, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, OnBroken, is_remote,
+    HeldOut, ImagesSpec, Interpolation, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, OnBroken, SplitFolders,
+    is_remote,
 };
+pub use layout::{BoxFormat, DataLayout, DecimalMark, LabelsSpec, RunOrder};
 pub use logging::LoggingSpec;
 pub use message::{SpecTooLong, check_message};
 pub use model::{Freeze, ImagesTooSmall, ModelName, ModelSpec, NetworkSource, Stem, is_sha256};
 pub use optimizer::{OptimizerName, OptimizerSpec};
+pub use pixels::{MasksSpec, PixelsSpec};
 pub use schedule::{ScheduleName, ScheduleSpec};
 pub use training::{
     Balance, BestIs, LossName, MemoryFormat, Precision, Reproducibility, TrainingSpec,

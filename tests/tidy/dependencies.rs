@@ -154,6 +154,7 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-collective",
             "convoy-common",
             "convoy-data",
+            "convoy-documents",
             "convoy-files",
             "convoy-inputs",
             "convoy-membership",

@@ -7,13 +7,13 @@ use anyhow::Context;
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote};
 use convoy_common::task::Task;
-use convoy_data::{Files, ImageShape, Splits, Transform};
+use convoy_data::{Choices, Files, ImageShape, Recognised, Splits, Transform};
 use convoy_files::sha256_of;
 use convoy_inputs::Store;
 use convoy_network::NetworkFile;
 
 use crate::display::TransferBar;
-use crate::words::grouped;
+use crate::words::{grouped, printable};
 
 /// How much work the data of a spec makes.
 #[derive(Clone, Debug)]
@@ -101,13 +101,9 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 /// With the inputs and targets that the network declares.
 pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
     let task = convoy_network::task_of(model).context("model.file can't be used")?;
-    open_splits(data, model, task.as_ref())
-}
-
-fn open_splits(data: &DataSpec, model: &ModelSpec, task: Option<&Task>) -> anyhow::Result<Splits> {
     let bar = TransferBar::start(false);
     let files = Files::new(None, Arc::clone(bar.progress()));
-    Ok(files.open(data, model.classes, task)?)
+    Ok(files.open(data, model.classes, task.as_ref())?)
 }
 
 /// Whether the network is known to use BatchNorm. `file` is `model.file`, if that is open.
@@ -122,13 +118,39 @@ pub fn has_batch_norm(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
     }
 }
 
+/// Finds the layout of the data at `path`, for a network with this task or for a classifier.
+pub fn recognise(
+    path: &Path,
+    task: Option<&Task>,
+    choices: &Choices,
+) -> anyhow::Result<Recognised> {
+    let bar = TransferBar::start(false);
+    let files = Files::new(None, Arc::clone(bar.progress()));
+    let classifier = Task::classifier([3, 0, 0], 0);
+    Ok(files.recognise(path, task.unwrap_or(&classifier), choices)?)
+}
+
+/// Opens the data as [`Files::inspect`] does, with a line for each kind of file or row that is not used.
+pub fn inspect_data(
+    data: &DataSpec,
+    classes: Option<u32>,
+    task: Option<&Task>,
+    is_new: bool,
+) -> anyhow::Result<(Splits, Vec<String>)> {
+    let bar = TransferBar::start(false);
+    let files = Files::new(None, Arc::clone(bar.progress()));
+    let (splits, notes) = files.inspect(data, classes, task, is_new)?;
+    Ok((splits, notes.iter().map(|note| printable(note)).collect()))
+}
+
 /// Opens both splits, checks everything but the pixels, also against the network, and cuts the epochs.
-pub fn check_data(spec: &JobSpec) -> anyhow::Result<Workload> {
+/// `is_new` is false for a job that may have begun already.
+pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
     let (data, seed) = (&spec.data, spec.training.seed);
     let file = spec.model.file.as_deref().map(NetworkFile::open);
     let file = file.transpose().context("model.file can't be used")?;
     let task = file.as_ref().and_then(|file| file.network.task.as_ref());
-    let splits = open_splits(data, &spec.model, task)?;
+    let (splits, unused) = inspect_data(data, spec.model.classes, task, is_new)?;
     let shape = splits.train.shape();
     spec.model.check_images(shape.height, shape.width)?;
     Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?;
@@ -149,6 +171,7 @@ pub fn check_data(spec: &JobSpec) -> anyhow::Result<Workload> {
                     .into_iter()
                     .map(move |note| format!("note: {name} split: {note}"))
             })
+            .chain(unused)
             .collect(),
         plan,
         test_samples: splits.test.len() as u64,

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use convoy_common::spec::DataLayout;
+use convoy_data::Choices;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
@@ -12,16 +14,45 @@ pub(crate) enum DataCommand {
     Pack(PackArguments),
 }
 
+/// Chooses among several ways to read a dataset.
+#[derive(Debug, Args)]
+pub(crate) struct ReadingArguments {
+    /// Read the data in this layout, such as class_folders, table, coco or yolo.
+    #[arg(long, value_name = "NAME")]
+    layout: Option<DataLayout>,
+    /// Take the training labels from this file or folder.
+    #[arg(long, value_name = "PATH")]
+    labels: Option<PathBuf>,
+    /// Take the target from this column of a table; repeat it for a target in several columns.
+    #[arg(long, value_name = "NAME")]
+    column: Vec<String>,
+}
+
+impl ReadingArguments {
+    pub(crate) fn choices(&self) -> Choices {
+        Choices {
+            layout: self.layout,
+            labels: self.labels.clone(),
+            columns: self.column.clone(),
+            is_exact: false,
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct CheckArguments {
-    /// Images as `data.train` takes them, or a folder with `train` and `test` in it.
+    /// The dataset, as `convoy new` takes it.
     pub(crate) folder: PathBuf,
+    #[command(flatten)]
+    pub(crate) reading: ReadingArguments,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PackArguments {
-    /// Images as `data.train` takes them, or a folder with `train` and `test` in it.
+    /// The dataset, as `convoy new` takes it.
     pub(crate) folder: PathBuf,
+    #[command(flatten)]
+    pub(crate) reading: ReadingArguments,
     /// Folder to write the shards to.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) out: PathBuf,

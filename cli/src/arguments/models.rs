@@ -7,7 +7,7 @@ use convoy_cli::arguments::Coordinators;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
-    /// A folder of images for each class, with or without `train` and `test` around them, or with a manifest; with --network also masks or boxes.
+    /// The dataset: a folder, a zip or tar archive, a table or annotation file, or an address. Its layout is recognised.
     pub(crate) folder: PathBuf,
     /// File to write; by default one of the folder's name, in the current folder.
     #[arg(long, value_name = "FILE")]
@@ -15,6 +15,11 @@ pub(crate) struct NewArguments {
     /// Train this network of `convoy model export` instead of a pretrained ResNet-18.
     #[arg(long, value_name = "FILE")]
     pub(crate) network: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) reading: super::ReadingArguments,
+    /// Leave out the samples whose files are missing or can't be decoded.
+    #[arg(long)]
+    pub(crate) skip_broken: bool,
     /// Choose data shards, batch and learning rate for this many workers; the job can't have more.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(convoy_common::limits::MAX_DATA_SHARDS)))]
     pub(crate) workers: Option<u32>,
@@ -99,7 +104,7 @@ pub(crate) struct PredictArguments {
 pub(crate) struct EvaluateArguments {
     #[command(flatten)]
     pub(crate) model: ModelArgument,
-    /// Whatever `data.test` takes: class folders, a manifest, or data of COCO, Pascal VOC or YOLO, of which the test split is measured.
+    /// A dataset as `convoy new` takes it, or a job spec. Of one with splits, the test split is measured.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
     /// Output format; csv has a line for each image of a classifier, and else for each metric.

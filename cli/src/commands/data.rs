@@ -3,9 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
+use convoy_cli::spec_file;
 use convoy_cli::words::count;
-use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec, OnBroken};
-use convoy_data::{Packing, Splits, find_splits, pack, spec_lines};
+use convoy_common::spec::{DataLayout, ImagesSpec, OnBroken};
+use convoy_common::task::Task;
+use convoy_data::{ImagesError, Packing, Splits, pack, spec_lines};
 use convoy_output::{answer, notice};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -15,25 +17,21 @@ use crate::arguments::{CheckArguments, PackArguments};
 
 /// Decodes every image, and names those that can't be.
 pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
-    let found = find_splits(&arguments.folder);
-    let has_test = found.test.is_some();
-    // Nothing is set apart: without a test split the images are looked at once.
-    let test = found.test.unwrap_or_else(|| found.train.clone());
-    let images = ImagesSpec {
-        validation: found.validation,
-        ..ImagesSpec::new(found.train, Some(test))
-    };
-    let spec = DataSpec {
-        files: DataFiles::Images(images),
-        mean: Vec::new(),
-        std: Vec::new(),
-        augment: AugmentSpec::default(),
-    };
+    let (mut images, task) = labelled_or_all(arguments)?;
+    let has_test = images.test.is_some();
+    if !has_test {
+        // Nothing is set apart: the images are looked at once.
+        images.test = Some(images.train.clone());
+        images.folders[1] = images.folders[0].clone();
+        images.labels.test_subset = images.labels.train_subset.clone();
+    }
+    let (splits, unused) = spec_file::inspect_data(&images.into(), None, task.as_ref(), true)?;
+    unused.iter().filter(|_| task.is_none()).for_each(notice);
     let Splits {
         train,
         test,
         validation,
-    } = convoy_data::open(&spec, None)?;
+    } = splits;
     let names = train.class_names().to_vec();
     let test = has_test.then_some(test);
     let splits: Vec<_> = [train].into_iter().chain(test).chain(validation).collect();
@@ -41,7 +39,9 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     let broken = BrokenSamples::find(&splits);
     broken.list(usize::MAX);
     broken.causes(OnBroken::Fail).iter().for_each(notice);
-    answer(class_list(&names));
+    if task.is_none() {
+        answer(class_list(&names));
+    }
     answer(format_args!(
         "{} can be decoded, {} can't",
         count(images - broken.len() as u64, "image"),
@@ -53,15 +53,40 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     })
 }
 
+/// The images with their classes, or else all images of the folder for a task without targets.
+fn labelled_or_all(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Option<Task>)> {
+    let folder = &arguments.folder;
+    let error = match spec_file::recognise(folder, None, &arguments.reading.choices()) {
+        Ok(found) => return Ok((found.images, None)),
+        Err(error) => error,
+    };
+    let is_unlabelled = matches!(error.downcast_ref(), Some(ImagesError::Unrecognised { .. }));
+    if !is_unlabelled || !folder.is_dir() || convoy_data::image_files(folder)?.is_empty() {
+        return Err(error);
+    }
+    notice(
+        "note: the images have no one class each, so labels are not checked; `convoy validate` checks those of a spec",
+    );
+    let mut images = ImagesSpec::new(folder.clone(), None);
+    (images.layout, images.folders[0].labels) =
+        (Some(DataLayout::PairedFiles), Some(folder.clone()));
+    let task = Task {
+        images: [3, 32, 32],
+        ..Task::default()
+    };
+    Ok((images, Some(task)))
+}
+
 /// Writes shards, and says how to train on them.
 pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     let packing = Packing {
         shard_bytes: arguments.shard_mb * 1_000_000,
         longest_side: arguments.longest_side,
     };
+    let found = spec_file::recognise(&arguments.folder, None, &arguments.reading.choices())?;
     // It draws nothing where there is no terminal.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    let splits = pack(&arguments.folder, &arguments.out, packing, &|| bar.inc(1));
+    let splits = pack(&found.images, &arguments.out, packing, &|| bar.inc(1));
     bar.finish_and_clear();
     let splits = splits?;
     for split in &splits {

@@ -1,20 +1,26 @@
-//! `convoy new`: a job spec for a folder of images.
+//! `convoy new`: a job spec for a dataset.
+
+mod data_keys;
+mod recipe;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use convoy_cli::spec_file::{self, Workload};
-use convoy_cli::words::count;
-use convoy_common::spec::{JobSpec, is_remote};
-use convoy_data::{FoundSplits, find_splits, image_files};
+use convoy_cli::words::{count, printable};
+use convoy_common::spec::{JobSpec, OnBroken, is_remote};
+use convoy_common::task::Task;
+use convoy_data::image_files;
 use convoy_files::Created;
 use convoy_network::{NetworkFile, Preparation, Split};
-use convoy_output::answer;
+use convoy_output::{answer, notice};
 
+use self::data_keys::DataKeys;
+use self::recipe::Recipe;
 use super::spec::class_list;
 use crate::arguments::NewArguments;
-use crate::shards::{BASE_BATCH, Workers, min_shard};
+use crate::shards::{Workers, min_shard};
 use crate::starting_weights;
 
 /// Fewer leave no test split, or no full batch.
@@ -46,8 +52,14 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         None => None,
     };
     let data = if is_beside { folder } else { &absolute };
-    let mut text = spec(&name, data, network.as_ref(), None)?;
     check_enough_images(folder)?;
+    let task = network.as_ref().and_then(|lines| lines.task.as_ref());
+    let mut found = spec_file::recognise(data, task, &arguments.reading.choices())?;
+    if arguments.skip_broken {
+        found.images.on_broken = OnBroken::Skip;
+    }
+    let data = &DataKeys::new(&found.images)?;
+    let mut text = spec(&name, data, network.as_ref(), None);
     let (first, workload) = checked(&text, &out)?;
     if arguments.network.is_some() {
         starting_weights::check(&first, &workload)?;
@@ -56,13 +68,8 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let workers = arguments.workers.map(|count| Workers { count, on_gpus });
     if let Some(workers) = workers {
         let samples = workload.plan.samples();
-        let (count, min) = (workers.count, min_shard(on_gpus));
-        let most = (samples / u64::from(min)).max(1);
-        anyhow::ensure!(
-            u64::from(count) <= most,
-            "{samples} training images are too few for {count} workers, which need {min} each: use --workers {most} or fewer"
-        );
-        text = spec(&name, data, network.as_ref(), Some((workers, samples)))?;
+        check_enough_for(workers, samples)?;
+        text = spec(&name, data, network.as_ref(), Some((workers, samples)));
         JobSpec::parse(&text, &out.display().to_string())?;
     }
     match convoy_files::create_new(&out, |writer| writer.write_all(text.as_bytes()))? {
@@ -72,19 +79,53 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
             out.display()
         ),
     }
+    let layout = found
+        .images
+        .layout
+        .map(|layout| layout.name())
+        .unwrap_or_default();
+    answer(format_args!(
+        "layout {layout}: {}",
+        printable(&found.evidence)
+    ));
+    let guesses = found
+        .notes
+        .iter()
+        .map(|note| format!("note: {}", printable(note)));
+    guesses.chain(workload.notes.clone()).for_each(notice);
     answer(format_args!(
         "{} has {} images; {}",
         out.display(),
         workload.splits(),
         class_list(&workload.class_names)
     ));
-    answer(next_steps(&out, workers));
+    answer(next_steps(&out, &first, workers));
     Ok(ExitCode::SUCCESS)
+}
+
+fn check_enough_for(Workers { count, on_gpus }: Workers, samples: u64) -> anyhow::Result<()> {
+    let min = min_shard(on_gpus);
+    let most = (samples / u64::from(min)).max(1);
+    anyhow::ensure!(
+        u64::from(count) <= most,
+        "{samples} training images are too few for {count} workers, which need {min} each: use --workers {most} or fewer"
+    );
+    Ok(())
 }
 
 /// Those in archives and of manifests are counted when they are opened.
 fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
-    let images = match folder.is_dir() {
+    let has_archives = |entries: std::fs::ReadDir| {
+        let mut names = entries.flatten().map(|entry| entry.path());
+        names.any(|name| {
+            name.extension()
+                .is_some_and(|own| ["zip", "tar", "parquet"].iter().any(|one| own == *one))
+        })
+    };
+    let images = match folder
+        .read_dir()
+        .is_ok_and(|entries| !has_archives(entries))
+    {
         true => image_files(folder)?.len(),
         false => 0,
     };
@@ -100,15 +141,17 @@ fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
 fn checked(text: &str, out: &Path) -> anyhow::Result<(JobSpec, Workload)> {
     let mut spec = JobSpec::parse(text, &out.display().to_string())?;
     spec.resolve_paths(&std::env::current_dir()?);
-    let workload = spec_file::check_data(&spec)?;
+    let workload = spec_file::check_data(&spec, true)?;
     Ok((spec, workload))
 }
 
-fn next_steps(out: &Path, workers: Option<Workers>) -> String {
+fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>) -> String {
     let out = out.display();
     let Some(workers) = workers else {
+        let shards = spec.data_shards();
+        let images = spec.training.global_batch / shards;
         return format!(
-            "it has 8 data shards of 4 images, for up to 8 workers; `convoy new --workers N [--gpus]` writes larger ones, which are faster\n\
+            "it has {shards} data shards of {images} images, for up to {shards} workers; `convoy new --workers N [--gpus]` writes larger ones, which are faster\n\
              next: convoy run {out} --workers 2"
         );
     };
@@ -146,75 +189,7 @@ struct Lines {
     /// In `[data]`.
     data: String,
     recipe: Recipe,
-}
-
-/// What is trained.
-#[derive(Clone, Copy)]
-enum Recipe {
-    LastLayer,
-    Classifier,
-    /// A network with named inputs or targets, of which nobody knows which changes they bear.
-    Task,
-}
-
-impl Recipe {
-    fn splits(self, folder: &Path) -> FoundSplits {
-        match self {
-            Self::Task => convoy_data::find_task_splits(folder),
-            Self::LastLayer | Self::Classifier => find_splits(folder),
-        }
-    }
-
-    fn augment(self) -> &'static str {
-        match self {
-            Self::Task => {
-                "# augment = { flip = true, random_resized_crop = [0.5, 1.0] }   # masks and boxes follow"
-            }
-            Self::LastLayer => {
-                "# augment = { preset = \"fine_tuning\" }   # when all layers are trained"
-            }
-            Self::Classifier => {
-                "augment = { preset = \"scratch\" }        # random changes to training images"
-            }
-        }
-    }
-
-    /// The tables from `[training]` on, for these workers and so many training samples.
-    fn training(self, sized_for: Option<(Workers, u64)>) -> String {
-        let (mut batch, mut keys, mut tables) = (BASE_BATCH, String::new(), String::new());
-        if let Some((workers, samples)) = sized_for {
-            let shards = workers.count;
-            batch = workers.suitable_batch(samples, matches!(self, Self::Task));
-            keys = format!(
-                "\ndata_shards = {shards}   # the most workers that the job can have; BatchNorm sees one shard"
-            );
-            if workers.on_gpus {
-                keys += "\nprecision = \"bf16\"   # \"f16\" on GPUs before Ampere, such as the T4";
-            }
-            if batch > BASE_BATCH {
-                tables += "\n[schedule]\nwarmup_epochs = 1\n";
-            }
-            tables += &format!("\n[elastic]\nmax_workers = {shards}\n");
-        }
-        // By the square root: runs are short, and the linear rule needs a long warm-up.
-        let thousandths = (50.0 * (f64::from(batch) / f64::from(BASE_BATCH)).sqrt()).round();
-        let rate = thousandths / 1e3;
-        let comment = match self {
-            Self::LastLayer => format!("   # {} when all layers are trained", thousandths / 1e4),
-            Self::Classifier | Self::Task => String::new(),
-        };
-        format!(
-            r#"[training]
-epochs = 10
-global_batch = {batch}{keys}
-
-[optimizer]
-name = "sgd"
-learning_rate = {rate:?}{comment}
-momentum = 0.9
-{tables}"#
-        )
-    }
+    task: Option<Task>,
 }
 
 fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
@@ -229,6 +204,7 @@ fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
             model,
             data: String::new(),
             recipe: Recipe::Task,
+            task: network.task,
         });
     }
     let [channels, height, width] = network.images;
@@ -270,6 +246,7 @@ fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
         } else {
             Recipe::Classifier
         },
+        task: None,
     })
 }
 
@@ -285,66 +262,53 @@ freeze = \"backbone\"                   # trains the last layer only: quick with
 
 fn spec(
     name: &str,
-    folder: &Path,
+    keys: &DataKeys,
     network: Option<&Lines>,
     sized_for: Option<(Workers, u64)>,
-) -> anyhow::Result<String> {
-    let FoundSplits {
-        train,
-        test,
-        validation,
-    } = network
-        .map_or(Recipe::LastLayer, |lines| lines.recipe)
-        .splits(folder);
-    let train = quoted(&train)?;
-    let test = match test {
-        Some(test) => format!("test = {}", quoted(&test)?),
-        None => {
-            "test_share = 0.1                      # of these images, never trained on".to_owned()
-        }
-    };
-    let validation = match validation {
-        Some(split) => format!("\nvalidation = {}", quoted(&split)?),
-        None => String::new(),
-    };
+) -> String {
+    let DataKeys { lines, tables } = keys;
     let usual = Lines {
         model: format!(
             "name = \"resnet18\"\ninit = \"hf://timm/resnet18.a1_in1k\"   # pretrained on ImageNet{FREEZE}"
         ),
         data: String::new(),
         recipe: Recipe::LastLayer,
+        task: None,
     };
     let Lines {
         model,
         data,
         recipe,
+        ..
     } = network.unwrap_or(&usual);
     let (augment, training) = (recipe.augment(), recipe.training(sized_for));
-    Ok(format!(
+    format!(
         r#"name = "{name}"
 
 [model]
 {model}
 
 [data]
-format = "images"
-train = {train}
-{test}{validation}{data}
+format = "images"{lines}{data}
 {augment}
-
+{tables}
 {training}
 [checkpoints]
 folder = "checkpoints"
 keep_best = 1   # the best epoch stays, beside the newest ones
 "#
-    ))
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use convoy_common::spec::Freeze;
+    use convoy_common::spec::{Freeze, ImagesSpec};
 
     use super::*;
+
+    fn keys(folder: &Path) -> DataKeys {
+        DataKeys::new(&ImagesSpec::new(folder.into(), None)).unwrap()
+    }
 
     #[test]
     fn a_network_of_ones_own_is_named_with_its_images_and_keeps_no_random_weights() {
@@ -356,7 +320,7 @@ mod tests {
             let text = description.to_string();
             convoy_network::example::write_described(&file, &text, 3, 4).unwrap();
             let lines = own_network(&file, false).unwrap();
-            let text = spec("x", folder.path(), Some(&lines), None).unwrap();
+            let text = spec("x", &keys(folder.path()), Some(&lines), None);
             let model = JobSpec::parse(&text, "x.toml").unwrap().model;
             assert_eq!(model.file.as_deref(), Some(file.as_path()));
             assert_eq!(model.freeze == Freeze::Backbone, is_trained, "{text}");
@@ -375,7 +339,7 @@ mod tests {
         ] {
             let name = name(Path::new(folder));
             assert_eq!(name, expected);
-            let text = spec(&name, Path::new(folder), None, None).unwrap();
+            let text = spec(&name, &keys(Path::new(folder)), None, None);
             let mut read = JobSpec::parse(&text, "job.toml").unwrap();
             read.resolve_paths(Path::new("/elsewhere"));
             assert!(text.contains("test_share"), "{text}");

@@ -24,7 +24,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         (None, None)
     } else {
         check_images(&spec)?;
-        let workload = spec_file::check_data(&spec)?;
+        let workload = spec_file::check_data(&spec, true)?;
         workload.notes.iter().for_each(notice);
         let weights = starting_weights::check(&spec, &workload)?;
         (Some(workload), weights)

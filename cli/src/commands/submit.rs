@@ -1,6 +1,7 @@
 //! `convoy submit`: a job for a cluster that runs already.
 
 use std::env::current_dir;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -8,10 +9,13 @@ use anyhow::Context;
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
 use convoy_cli::inputs::Shipping;
+use convoy_cli::spec_file;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
+use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
-use convoy_common::spec::{JobSpec, check_message};
+use convoy_common::spec::{DataFiles, JobSpec, check_message};
+use convoy_data::DataSource;
 use convoy_output::{answer, notice};
 
 use super::block_on;
@@ -36,7 +40,13 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             plain: arguments.plain,
             say: &|line| notice(line),
         };
+        let as_written = spec.clone();
         let shipped = shipping.ship(&mut spec).await?;
+        check_local_data(
+            as_written,
+            &folder,
+            spec.inputs.contains_key(&InputKind::Data),
+        )?;
         let workers = Workers {
             count: arguments.workers,
             on_gpus: shipped.has_gpus,
@@ -59,6 +69,27 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             Some(interrupts) => follow(jobs, job, interrupts, arguments.plain, started).await,
         }
     })
+}
+
+/// Says what would be misread or left out, if this machine has the data. Unless they were
+/// uploaded, the nodes may have other files.
+fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> anyhow::Result<()> {
+    let source = DataSource::new(&spec, folder);
+    let is_local = source.local_paths().count() == spec.data.files.locations().len();
+    let is_here = are_uploaded || source.missing_on_node().is_none();
+    if !(is_local && is_here && matches!(spec.data.files, DataFiles::Images(_))) {
+        return Ok(());
+    }
+    spec.resolve_paths(folder);
+    let Ok(task) = convoy_network::task_of(&spec.model) else {
+        return Ok(());
+    };
+    match spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), true) {
+        Ok((_, notes)) => notes.iter().for_each(notice),
+        Err(error) if are_uploaded => return Err(error),
+        Err(error) => notice(format_args!("warning: on this machine, {error:#}")),
+    }
+    Ok(())
 }
 
 async fn follow(

@@ -81,7 +81,8 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
     let specs_from = convoy_documents::folder_of(&arguments.spec)?;
     let mut spec = as_written.clone();
     spec.resolve_paths(&specs_from);
-    let workload = spec_file::check_data(&spec)?;
+    let is_new = arguments.resume.is_none() && !arguments.resume_or_start;
+    let workload = spec_file::check_data(&spec, is_new)?;
     let weights = starting_weights::check(&spec, &workload)?;
     let workers = Workers {
         count: arguments.workers,

@@ -57,6 +57,8 @@ pub(crate) struct Field {
 pub(crate) struct OnlyWith {
     pub(super) key: String,
     pub(super) names: Vec<String>,
+    /// Those of them with which a required key may be left out.
+    pub(super) optional: Vec<String>,
 }
 
 impl Shape {
@@ -204,9 +206,12 @@ fn only_with(key: &str, cases: &[Case<'_>]) -> Option<OnlyWith> {
     let accepting = cases
         .iter()
         .filter(|case| case.key == refusing.key && !case.refused.contains(&key));
+    let name = |case: &Case<'_>| case.name.to_owned();
+    let is_optional = |case: &&Case<'_>| !case.required.contains(&key);
     Some(OnlyWith {
         key: refusing.key.to_owned(),
-        names: accepting.map(|case| case.name.to_owned()).collect(),
+        names: accepting.clone().map(name).collect(),
+        optional: accepting.filter(is_optional).map(name).collect(),
     })
 }
 

@@ -46,6 +46,7 @@ impl ShapeCheck<'_> {
         for (key, field) in fields {
             // A required key that was misspelt has been reported as such.
             if field.required
+                && !is_optional_here(field, table)
                 && belonging(field, table, fields) == Belonging::Certain
                 && !table.contains_key(key.as_str())
                 && !misspelt.contains(key.as_str())
@@ -65,7 +66,7 @@ impl ShapeCheck<'_> {
 
     /// Reports a key that goes with another name of the key that decides.
     fn misplaced_key(&mut self, path: KeyPath, only_with: &OnlyWith, name: &str, here: &[&str]) {
-        let OnlyWith { key, names } = only_with;
+        let OnlyWith { key, names, .. } = only_with;
         let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
         let reason = format!(
             "goes with {key} = {}, not with {name:?}",
@@ -168,6 +169,14 @@ fn belonging<'a>(
         }
         (_, _) => Belonging::Unknown,
     }
+}
+
+fn is_optional_here(field: &Field, table: &DeTable<'_>) -> bool {
+    field.only_with.as_ref().is_some_and(|only_with| {
+        let decides = table.get(only_with.key.as_str());
+        let name = decides.and_then(|value| value.get_ref().as_str());
+        only_with.optional.iter().any(|own| Some(&**own) == name)
+    })
 }
 
 /// The keys that a table may have, as far as that can be told.

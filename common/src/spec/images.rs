@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::layout::{DataLayout, LabelsSpec};
+use super::pixels::{MasksSpec, PixelsSpec};
+
 /// Longest side of what a network gets, in pixels.
 pub const MAX_IMAGE_SIZE_PX: u32 = 4_096;
 /// Longest shorter side to which images are scaled, in pixels.
@@ -27,7 +30,11 @@ pub fn is_remote(path: &Path) -> bool {
 /// The keys of `[data]` that go with `format = "images"`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ImagesSpec {
-    /// Class folders, or a manifest.
+    /// The folder, archive or address that all other paths start from.
+    pub root: Option<PathBuf>,
+    /// Without one, each split's path says how it is read.
+    pub layout: Option<DataLayout>,
+    /// A folder of images, or a file that lists them.
     pub train: PathBuf,
     /// The same for the test split.
     pub test: Option<PathBuf>,
@@ -45,6 +52,23 @@ pub struct ImagesSpec {
     pub interpolation: Interpolation,
     /// What is done about a file that can't be decoded.
     pub on_broken: OnBroken,
+    /// Of the training, test and validation split.
+    pub folders: Box<[SplitFolders; 3]>,
+    /// How labels are written.
+    pub labels: Box<LabelsSpec>,
+    /// What the values in image files mean.
+    pub pixels: Box<PixelsSpec>,
+    /// What the values in mask files mean.
+    pub masks: Box<MasksSpec>,
+}
+
+/// Where the files of a split lie, if its own path does not say it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SplitFolders {
+    /// The images that its table, list or annotation file names.
+    pub images: Option<PathBuf>,
+    /// The masks or label files of its images.
+    pub labels: Option<PathBuf>,
 }
 
 /// How images are scaled: both as Pillow does it, with antialiasing.
@@ -84,6 +108,8 @@ impl ImagesSpec {
     #[must_use]
     pub fn new(train: PathBuf, test: Option<PathBuf>) -> Self {
         Self {
+            root: None,
+            layout: None,
             train,
             test,
             test_share: None,
@@ -93,6 +119,27 @@ impl ImagesSpec {
             resize: None,
             interpolation: Interpolation::default(),
             on_broken: OnBroken::default(),
+            folders: Box::default(),
+            labels: Box::default(),
+            pixels: Box::default(),
+            masks: Box::default(),
+        }
+    }
+
+    /// All paths but the root, which they start from if there is one. The splits come first.
+    pub fn members_mut(&mut self) -> Vec<&mut PathBuf> {
+        let splits = self.test.iter_mut().chain(&mut self.validation);
+        let folders = self.folders.iter_mut();
+        let folders = folders.flat_map(|split| split.images.iter_mut().chain(&mut split.labels));
+        let others = splits.chain(folders).chain(&mut self.labels.class_names);
+        [&mut self.train].into_iter().chain(others).collect()
+    }
+
+    /// The root, or else all other paths and addresses.
+    pub fn locations_mut(&mut self) -> Vec<&mut PathBuf> {
+        match self.root.is_some() {
+            true => self.root.iter_mut().collect(),
+            false => self.members_mut(),
         }
     }
 

@@ -85,7 +85,7 @@ fn shard(classes: &[Vec<u8>], longest_side: Option<u32>) -> Vec<u8> {
         shard_bytes: 1 << 20,
         longest_side,
     };
-    pack(&images, &shards, packing, &|| {}).expect("two images");
+    pack(&ImagesSpec::new(images, None), &shards, packing, &|| {}).expect("two images");
     fs::read(shards.join("train-000000.tar")).expect("a shard")
 }
 

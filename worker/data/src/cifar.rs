@@ -252,6 +252,7 @@ impl Dataset for CifarDataset {
             pixels: pixels.into(),
             label: Some(label.into()),
             fields: Vec::new(),
+            flaws: crate::Flaws::default(),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::draws::Draws;
 use crate::error::DataError;
@@ -41,6 +41,17 @@ pub struct Sample<'a> {
     pub label: Option<u32>,
     /// The values of each of [`Task::fields`](convoy_common::task::Task::fields), where the network declares any.
     pub fields: Vec<Vec<f32>>,
+    /// What was wrong with it.
+    pub flaws: Flaws,
+}
+
+/// What reading a sample had to make up for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flaws {
+    /// It can't be read, and a blank sample stands in for it (`data.on_broken = "skip"`).
+    pub is_skipped: bool,
+    /// Its boxes that reach beyond its image.
+    pub clipped_boxes: u32,
 }
 
 /// A split of a dataset: a fixed number of samples with random access from any thread.
@@ -81,6 +92,11 @@ pub trait Dataset: Send + Sync {
     /// As [`Dataset::get`].
     fn label(&self, index: usize) -> Result<Option<u32>, DataError> {
         Ok(self.get(index, None)?.label)
+    }
+
+    /// The image file of a sample, where it has one.
+    fn path(&self, _index: usize) -> Option<PathBuf> {
+        None
     }
 
     /// Visits the files that [`Dataset::get`] reads, beyond those that were opened with the split.

@@ -3,7 +3,10 @@
 //! Readers call the functions of this module in place of `std::fs`. What these do is set for a
 //! thread by [`Files::scope`], as a subscriber is for `tracing`. To pin a data set, it is opened
 //! once while every answer is recorded. Opened from that list later, it has the same samples,
-//! whatever was added to its folders.
+//! whatever was added to its folders. An archive may stand for a folder.
+
+pub(crate) mod archive;
+pub(crate) mod audit;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,6 +19,8 @@ use convoy_common::spec::DataSpec;
 use convoy_common::task::Task;
 use convoy_inputs::{EntryKind, PinnedFiles, Progress, entry_name};
 
+use self::archive::{Archive, Format};
+use self::audit::Audit;
 use crate::error::DataError;
 use crate::splits::{Splits, open_for};
 
@@ -25,7 +30,30 @@ thread_local! {
 
 /// A source of files; by default the disk. Clones are the same one.
 #[derive(Clone, Debug, Default)]
-pub struct Files(Arc<Shared>);
+pub struct Files {
+    shared: Arc<Shared>,
+    archives: Option<Arc<Archives>>,
+    audit: Option<Arc<Audit>>,
+    /// See [`audit::refuse`].
+    is_strict: bool,
+}
+
+/// The archives that stand for folders, each indexed when it is first looked into.
+#[derive(Debug)]
+struct Archives {
+    /// Zip archives always do.
+    includes_tar: bool,
+    indexes: Mutex<BTreeMap<PathBuf, Arc<Archive>>>,
+}
+
+impl From<Shared> for Files {
+    fn from(shared: Shared) -> Self {
+        Self {
+            shared: Arc::new(shared),
+            ..Self::default()
+        }
+    }
+}
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -50,21 +78,21 @@ impl Files {
     /// The files of a list, or else those on the disk. Work on them counts as `progress`.
     #[must_use]
     pub fn new(pinned: Option<PinnedFiles>, progress: Arc<Progress>) -> Self {
-        Self(Arc::new(Shared {
+        Self::from(Shared {
             pinned,
             progress,
             ..Shared::default()
-        }))
+        })
     }
 
     /// The disk beside what was `downloaded`, with a record of what is asked of it.
     pub(crate) fn recording(downloaded: PinnedFiles, progress: Arc<Progress>) -> Self {
-        Self(Arc::new(Shared {
+        Self::from(Shared {
             pinned: Some(downloaded),
             seen: Some(Mutex::default()),
             progress,
             ..Shared::default()
-        }))
+        })
     }
 
     /// As [`open_for`], from this source. With a list, its paths replace those of `spec`.
@@ -79,7 +107,7 @@ impl Files {
     ) -> Result<Splits, DataError> {
         let mut spec = spec.clone();
         let roots = self
-            .0
+            .shared
             .pinned
             .iter()
             .flat_map(|pinned| &pinned.list().origin().roots);
@@ -87,6 +115,80 @@ impl Files {
             location.clone_from(&root.path);
         }
         self.scope(|| open_for(&spec, classes, task))
+    }
+
+    /// The same files, with archives as folders.
+    pub(crate) fn with_archives(self, includes_tar: bool) -> Self {
+        let archives = Archives {
+            includes_tar,
+            indexes: Mutex::default(),
+        };
+        Self {
+            archives: Some(Arc::new(archives)),
+            ..self
+        }
+    }
+
+    /// The same files, of which readers refuse what they would misread.
+    pub(crate) fn strict(self, is_strict: bool) -> Self {
+        Self {
+            is_strict: self.is_strict || is_strict,
+            ..self
+        }
+    }
+
+    /// The archive that `path` is or lies in, and the name within it.
+    pub(crate) fn archive_around(&self, path: &Path) -> Option<(PathBuf, PathBuf)> {
+        let archives = self.archives.as_ref()?;
+        let is_archive = |above: &&Path| {
+            Format::of(above).is_some_and(|format| format == Format::Zip || archives.includes_tar)
+                && (locked(&archives.indexes).contains_key(*above)
+                    || self.look_outside(above) == Some(Seen::Unread))
+        };
+        let archive = path.ancestors().filter(is_archive).last()?;
+        let name = archive::normalised(path.strip_prefix(archive).ok()?)?;
+        Some((archive.to_path_buf(), name))
+    }
+
+    /// Passes on the files that lie in no archive, which is a file of its own in a list.
+    pub(crate) fn outside_archives<'a>(
+        &'a self,
+        visit: &'a mut dyn FnMut(&Path),
+    ) -> impl FnMut(&Path) + 'a {
+        move |path| {
+            if self.archive_around(path).is_none() {
+                visit(path);
+            }
+        }
+    }
+
+    fn member(&self, path: &Path) -> io::Result<Option<(Arc<Archive>, PathBuf)>> {
+        let Some(((path, name), archives)) = self.archive_around(path).zip(self.archives.as_ref())
+        else {
+            return Ok(None);
+        };
+        if let Some(known) = locked(&archives.indexes).get(&path) {
+            return Ok(Some((Arc::clone(known), name)));
+        }
+        let format = Format::of(&path).unwrap_or(Format::Zip);
+        let archive = Arc::new(Archive::open(locate(&path)?, format)?);
+        locked(&archives.indexes).insert(path, Arc::clone(&archive));
+        Ok(Some((archive, name)))
+    }
+
+    /// A folder or a regular file that is in no archive.
+    fn look_outside(&self, path: &Path) -> Option<Seen> {
+        let seen = |is_folder| match is_folder {
+            true => Seen::Folder,
+            false => Seen::Unread,
+        };
+        if let Some(pinned) = self.list_for(path) {
+            return Some(seen(pinned.list().find(path)? == EntryKind::Folder));
+        }
+        let found = fs::metadata(path).ok();
+        let found = found.filter(|found| found.is_dir() || found.is_file())?;
+        self.note(path, seen(found.is_dir()));
+        Some(seen(found.is_dir()))
     }
 
     /// The source of this thread.
@@ -108,16 +210,16 @@ impl Files {
 
     /// Whether addresses have yet to be downloaded.
     pub(crate) fn is_disk(&self) -> bool {
-        self.0.pinned.is_none()
+        self.shared.pinned.is_none()
     }
 
     pub(crate) fn progress(&self) -> &Progress {
-        &self.0.progress
+        &self.shared.progress
     }
 
     /// Adds to the record, if there is one and `path` is on the disk.
     pub(crate) fn note(&self, path: &Path, how: Seen) {
-        if let Some(seen) = self.0.seen.as_ref().filter(|_| path.is_absolute()) {
+        if let Some(seen) = self.shared.seen.as_ref().filter(|_| path.is_absolute()) {
             let mut seen = locked(seen);
             let known = seen.entry(entry_name(path)).or_insert(how);
             *known = how.max(*known);
@@ -125,15 +227,15 @@ impl Files {
     }
 
     pub(crate) fn take_record(&self) -> BTreeMap<Vec<u8>, Seen> {
-        let seen = self.0.seen.as_ref();
+        let seen = self.shared.seen.as_ref();
         seen.map_or_else(BTreeMap::new, |seen| std::mem::take(&mut *locked(seen)))
     }
 
     /// The list that answers for `path`. Names of downloads are not absolute.
     fn list_for(&self, path: &Path) -> Option<&PinnedFiles> {
-        let _ = self.0.progress.advance(0);
-        let is_recorded = self.0.seen.is_some() && path.is_absolute();
-        self.0.pinned.as_ref().filter(|_| !is_recorded)
+        let _ = self.shared.progress.advance(0);
+        let is_recorded = self.shared.seen.is_some() && path.is_absolute();
+        self.shared.pinned.as_ref().filter(|_| !is_recorded)
     }
 }
 
@@ -164,21 +266,19 @@ pub(crate) fn exists(path: &Path) -> bool {
 /// A folder or a regular file.
 fn look(path: &Path) -> Option<Seen> {
     let files = Files::current();
-    if let Some(pinned) = files.list_for(path) {
-        let is_folder = pinned.list().find(path)? == EntryKind::Folder;
-        return Some(if is_folder {
-            Seen::Folder
-        } else {
-            Seen::Unread
-        });
+    match files.member(path).ok()? {
+        Some((archive, name)) if archive.has_file(&name) => Some(Seen::Unread),
+        Some((archive, name)) => archive.children(&name).map(|_| Seen::Folder),
+        None => files.look_outside(path),
     }
-    let found = fs::metadata(path).ok()?;
-    let seen = match found.is_dir() {
-        true => Seen::Folder,
-        false => found.is_file().then_some(Seen::Unread)?,
-    };
-    files.note(path, seen);
-    Some(seen)
+}
+
+/// Indexes the archive that `path` is or lies in, if there is one.
+///
+/// # Errors
+/// If it is damaged: other functions would only find nothing in it.
+pub(crate) fn check_archive(path: &Path) -> io::Result<()> {
+    Files::current().member(path).map(drop)
 }
 
 /// Those names in `folder` that `keep` accepts, each with whether it is a folder.
@@ -188,6 +288,15 @@ pub(crate) fn entries(
 ) -> io::Result<Vec<(PathBuf, bool)>> {
     let files = Files::current();
     advance()?;
+    if let Some((archive, name)) = files.member(folder)? {
+        let children = archive.children(&name).ok_or(io::ErrorKind::NotFound)?;
+        let kept = children.iter().filter(|(name, is)| keep(name, **is));
+        return Ok(kept.map(|(name, is)| (name.clone(), *is)).collect());
+    }
+    let folder = match folder.as_os_str().is_empty() {
+        true => Path::new("."),
+        false => folder,
+    };
     if let Some(pinned) = files.list_for(folder) {
         if !is_dir(folder) {
             return Err(io::ErrorKind::NotFound.into());
@@ -220,7 +329,13 @@ pub(crate) fn entries(
 /// Where a file is opened that is mapped or read in parts.
 pub(crate) fn locate(path: &Path) -> io::Result<PathBuf> {
     let files = Files::current();
-    if let Some(unpacked) = locked(&files.0.unpacked).get(path) {
+    audit::mark_used(path);
+    let around = files.archive_around(path);
+    if around.is_some_and(|(_, name)| name != Path::new("")) {
+        let reason = "it lies in an archive itself; unpack that one, and name the folder";
+        return Err(io::Error::other(reason));
+    }
+    if let Some(unpacked) = locked(&files.shared.unpacked).get(path) {
         return Ok(unpacked.clone());
     }
     if let Some(pinned) = files.list_for(path) {
@@ -239,20 +354,42 @@ pub(crate) fn unpacked(source: &Path, beside: &Path) -> PathBuf {
         Some(pinned) => pinned.unpacked(source, beside),
         None => beside.to_path_buf(),
     };
-    locked(&files.0.unpacked).insert(beside.to_path_buf(), path.clone());
+    locked(&files.shared.unpacked).insert(beside.to_path_buf(), path.clone());
     path
+}
+
+/// A file to be read from start to end, and its length. Pinned content was verified when it was
+/// staged.
+pub(crate) fn stream(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
+    if let Some((archive, name)) = Files::current().member(path)? {
+        audit::mark_used(path);
+        return archive.stream(&name);
+    }
+    let file = File::open(locate(path)?)?;
+    let bytes = file.metadata()?.len();
+    Ok((Box::new(file), bytes))
 }
 
 /// All bytes of a file, or the first `max_bytes` of a longer one.
 pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+    /// An archive may claim any length.
+    const MAX_RESERVED_BYTES: u64 = 16 << 20;
     let files = Files::current();
-    if let Some(pinned) = files.list_for(path) {
-        return pinned.read(path, max_bytes);
-    }
-    let file = File::open(path)?;
-    let length = file.metadata()?.len().min(max_bytes);
-    let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
-    file.take(max_bytes).read_to_end(&mut bytes)?;
-    files.note(path, Seen::Read);
+    audit::mark_used(path);
+    let (content, length) = match (files.member(path)?, files.list_for(path)) {
+        (Some((archive, name)), _) => {
+            let (content, length) = archive.stream(&name)?;
+            (content, length.min(MAX_RESERVED_BYTES))
+        }
+        (None, Some(pinned)) => return pinned.read(path, max_bytes),
+        (None, None) => {
+            let file = File::open(path)?;
+            let length = file.metadata()?.len();
+            files.note(path, Seen::Read);
+            (Box::new(file) as Box<dyn Read>, length)
+        }
+    };
+    let mut bytes = Vec::with_capacity(usize::try_from(length.min(max_bytes)).unwrap_or(0));
+    content.take(max_bytes).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

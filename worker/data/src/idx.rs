@@ -125,6 +125,7 @@ impl Dataset for IdxDataset {
             pixels,
             label: Some(label),
             fields: Vec::new(),
+            flaws: crate::Flaws::default(),
         })
     }
 

@@ -36,15 +36,15 @@ mod transform;
 pub use aligned::{ALIGNMENT_BYTES, AlignedFloats};
 pub use balance::{BalancedEpochs, balanced_weights};
 pub use batch::{Batch, BatchMaker, BatchRequest, NO_LABEL, SampleOrdering, Split};
-pub use dataset::{Dataset, ImageShape, Sample};
+pub use dataset::{Dataset, Flaws, ImageShape, Sample};
 pub use draws::Draws;
 pub use error::DataError;
 pub use files::Files;
 pub use idx::MAX_IMAGE_SIDE_PX;
-pub use images::tasks::{TaskDataset, find_task_splits};
+pub use images::tasks::TaskDataset;
 pub use images::{
-    Defect, Drawing, FoundSplits, ImageReader, ImagesError, PackedSplit, Packing, RemoteFiles,
-    decoding_digest, find_splits, image_files, image_input, labelled_images, pack, remote_files,
+    Choices, Defect, Drawing, ImageReader, ImagesError, PackedSplit, Packing, Recognised,
+    RemoteFiles, decoding_digest, image_files, image_input, labelled_images, pack, remote_files,
     remote_files_with, spec_lines,
 };
 pub use normalisation::mean_and_std;

@@ -4,12 +4,13 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
+use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
-    DataError, Dataset, Drawing, FoundSplits, ImageReader, ImagesError, TaskDataset,
-    find_task_splits, image_files, labelled_images,
+    Choices, DataError, Dataset, Drawing, Files, ImageReader, ImagesError, Split, TaskDataset,
+    image_files, labelled_images,
 };
 use convoy_output::notice;
 
@@ -46,7 +47,8 @@ impl Samples {
         let mut files = Vec::new();
         for path in data {
             if *evaluate {
-                let labelled = labelled_images("--data", path, &model.classes)?.into_iter();
+                let (spec, split) = measured(path, task)?;
+                let labelled = labelled_images(&spec, split, &model.classes)?.into_iter();
                 files.extend(labelled.map(|(file, label)| (file, Some(label))));
             } else {
                 files.extend(image_files(path)?.into_iter().map(|file| (file, None)));
@@ -67,7 +69,7 @@ impl Samples {
     pub(super) fn path(&self, index: usize) -> PathBuf {
         match self {
             Self::Images(_, files) => files[index].0.clone(),
-            Self::Table(table) => table.path(index),
+            Self::Table(table) => table.file(index),
         }
     }
 
@@ -144,7 +146,6 @@ fn reason(error: DataError) -> String {
     error.to_string()
 }
 
-/// An evaluation of a dataset with splits takes its test split, so that no training sample counts.
 fn table(
     path: &Path,
     evaluate: bool,
@@ -153,25 +154,55 @@ fn table(
 ) -> anyhow::Result<Samples> {
     if !evaluate {
         task.targets.clear();
-        let table = TaskDataset::for_model("IMAGE", path, task, model)?;
+        let table = TaskDataset::for_model(
+            &ImagesSpec::new(path.into(), None),
+            Split::Train,
+            task,
+            model,
+        )?;
         return Ok(Samples::Table(table.into()));
     }
-    let FoundSplits { train, test, .. } = find_task_splits(path);
-    ensure!(
-        test.is_some() || train == path,
-        "{} has a training split and no test split: to measure that, name {} in --data",
-        path.display(),
-        train.display()
-    );
-    if let Some(test) = &test {
-        let (path, test) = (path.display(), test.display());
-        notice(format_args!(
-            "note: {path} has splits: measuring {test}; name another with --data"
-        ));
-    }
-    let table = TaskDataset::for_model("--data", test.as_deref().unwrap_or(path), task, model)?;
+    let (spec, split) = measured(path, &task)?;
+    let table = TaskDataset::for_model(&spec, split, task, model)?;
     for note in table.notes() {
         notice(format_args!("note: {note}"));
     }
     Ok(Samples::Table(table.into()))
+}
+
+/// Of a job spec or a dataset with splits, an evaluation takes the test split, so that no training
+/// sample counts.
+fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
+    let shown = path.display();
+    if path.extension().is_some_and(|own| own == "toml") {
+        let spec: JobSpec = convoy_documents::read(path)?;
+        let DataFiles::Images(images) = spec.data.files else {
+            bail!("{shown} has no data.format = \"images\": name a folder of images in --data");
+        };
+        return Ok((images, Split::Test));
+    }
+    let choices = Choices {
+        is_exact: true,
+        ..Choices::default()
+    };
+    let found = Files::default().recognise(path, task, &choices);
+    let found =
+        found.context("--data can't be read by itself, though a job spec for it can be named")?;
+    let Some(test) = &found.images.test else {
+        let train = &found.images.train;
+        ensure!(
+            !found.is_training_split,
+            "{shown} has a training split and no test split: to measure that, name {} in --data",
+            path.join(train).display()
+        );
+        return Ok((found.images, Split::Train));
+    };
+    let subset = found.images.labels.test_subset.as_ref();
+    let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
+    let test = path.join(test);
+    notice(format_args!(
+        "note: {shown} has splits: measuring {}{subset}; name another with --data",
+        test.display()
+    ));
+    Ok((found.images, Split::Test))
 }

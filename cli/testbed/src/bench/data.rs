@@ -8,7 +8,7 @@ use comfy_table::Cell;
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
-use convoy_data::{Packing, Pipeline, SampleOrdering, Transform, pack, spec_lines};
+use convoy_data::{Choices, Packing, Pipeline, SampleOrdering, Transform, pack, spec_lines};
 use convoy_output::{answer, notice};
 use convoy_process::Spawner;
 use serde::{Deserialize, Serialize};
@@ -80,7 +80,8 @@ pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow:
         shard_bytes: ARCHIVE_BYTES,
         longest_side: Some(LONGEST_SIDE_PX),
     };
-    let splits = pack(&arguments.images, &packed, packing, &|| {})?;
+    let found = convoy_cli::spec_file::recognise(&arguments.images, None, &Choices::default())?;
+    let splits = pack(&found.images, &packed, packing, &|| {})?;
     let shards = spec_lines(&packed, &splits);
     let (_, shards) = shards.first().context("there are no images")?;
     let outcome = |contender| Outcome {

@@ -47,6 +47,17 @@ impl DataFormat {
         match self {
             Self::Idx | Self::Cifar10 | Self::Cifar100 => &[],
             Self::Images => &[
+                "root",
+                "layout",
+                "train_images",
+                "train_labels",
+                "test_images",
+                "test_labels",
+                "validation_images",
+                "validation_labels",
+                "labels",
+                "pixels",
+                "masks",
                 "test",
                 "test_share",
                 "validation",

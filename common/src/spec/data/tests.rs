@@ -135,7 +135,7 @@ fn a_missing_key_is_one_of_the_format() {
 fn a_key_of_another_format_is_told_where_it_goes() {
     check(
         &format!("{CIFAR10}\ntrain_images = \"a\""),
-        &["10:1 data.train_images: goes with format = \"idx\", not with \"cifar10\""],
+        &["10:1 data.train_images: goes with format = \"idx\" or \"images\", not with \"cifar10\""],
     );
     let errors =
         JobSpec::parse(&source(&format!("{IDX}\nfolder = \"a\"")), "job.toml").unwrap_err();
@@ -152,10 +152,10 @@ fn files_of_one_format_under_the_name_of_another_are_all_told() {
         &IDX.replace("\"idx\"", "\"cifar10\""),
         &[
             "5:1 data.folder: this key is missing",
-            "7:1 data.train_images: goes with format = \"idx\", not with \"cifar10\"",
-            "8:1 data.train_labels: goes with format = \"idx\", not with \"cifar10\"",
-            "9:1 data.test_images: goes with format = \"idx\", not with \"cifar10\"",
-            "10:1 data.test_labels: goes with format = \"idx\", not with \"cifar10\"",
+            "7:1 data.train_images: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
+            "8:1 data.train_labels: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
+            "9:1 data.test_images: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
+            "10:1 data.test_labels: goes with format = \"idx\" or \"images\", not with \"cifar10\"",
         ],
     );
 }

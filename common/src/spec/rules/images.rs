@@ -2,7 +2,7 @@
 
 use super::path;
 use crate::document::Finding;
-use crate::spec::{DataFiles, DataSpec, HeldOut, ImagesSpec};
+use crate::spec::{DataFiles, DataSpec, HeldOut, ImagesSpec, is_remote};
 
 /// Of the images in one folder.
 const MOST_HELD_OUT: f64 = 0.9;
@@ -16,6 +16,7 @@ pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
         two_validation_splits(images),
         nothing_left(images),
         crop_beyond_image(images),
+        address_below_root(images),
     ];
     found.into_iter().flatten().collect()
 }
@@ -60,5 +61,17 @@ fn crop_beyond_image(images: &ImagesSpec) -> Option<Finding> {
         Finding::value(path("data.resize"), reason)
             .or_at(path("data.image_size"))
             .note(format!("set data.resize to {size} or more"))
+    })
+}
+
+fn address_below_root(images: &ImagesSpec) -> Option<Finding> {
+    let has_address = images
+        .clone()
+        .members_mut()
+        .iter()
+        .any(|one| is_remote(one));
+    (images.root.is_some() && has_address).then(|| {
+        let reason = "the other paths of [data] start from data.root, and one is an address";
+        Finding::value(path("data.root"), reason).note("put the address into data.root")
     })
 }

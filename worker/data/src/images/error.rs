@@ -41,7 +41,7 @@ pub enum ImagesError {
     },
     /// An archive of a format that is not read.
     #[error(
-        "{key} = {path:?}: unpack this archive and name its folder; only .tar files are read as they are"
+        "{key} = {path:?}: unpack this archive and name its folder; only .zip and .tar files are read as they are"
     )]
     Archive {
         /// Where the job spec names it.
@@ -156,6 +156,14 @@ pub enum ImagesError {
         /// Why not, and what to do.
         reason: String,
     },
+    /// The layout of a dataset can't be told.
+    #[error("{path:?}: {reason}", path = redacted_path(.path))]
+    Unrecognised {
+        /// What the user named.
+        path: PathBuf,
+        /// What was found, and how to choose.
+        reason: String,
+    },
     /// A network with a task, and data that have nothing but classes.
     #[error("a network that declares inputs or targets needs data.format = \"images\"")]
     TaskNeedsImages,
@@ -176,6 +184,13 @@ pub enum ImagesError {
         /// Why not.
         defect: Defect,
     },
+}
+
+impl ImagesError {
+    pub(crate) fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_path_buf();
+        |source| Self::Io { path, source }
+    }
 }
 
 /// What is wrong with the content of one file.
@@ -215,7 +230,7 @@ impl Defect {
         }
     }
 
-    pub(super) fn at(self, path: &Path) -> ImagesError {
+    pub(crate) fn at(self, path: &Path) -> ImagesError {
         let path = path.to_path_buf();
         ImagesError::Broken { path, defect: self }
     }
@@ -228,9 +243,9 @@ impl From<String> for Defect {
 }
 
 /// The first of `names` as a list in a sentence.
-pub(super) fn listed(names: &[String]) -> String {
+pub(crate) fn listed(names: &[String]) -> String {
     const MOST: usize = 10;
-    let shown = names.iter().take(MOST).map(|name| format!("{name:?}"));
+    let shown = names.iter().take(MOST).map(|name| cut(name));
     let mut text = shown.collect::<Vec<_>>().join(", ");
     if names.len() > MOST {
         text += &format!(" and {} more", names.len() - MOST);
@@ -238,9 +253,26 @@ pub(super) fn listed(names: &[String]) -> String {
     text
 }
 
-pub(super) fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
+pub(crate) fn unusable(path: &Path, reason: impl ToString) -> ImagesError {
     ImagesError::Unusable {
         path: path.to_path_buf(),
         reason: reason.to_string(),
+    }
+}
+
+pub(crate) fn wrong(path: &Path, line: u64, reason: String) -> ImagesError {
+    ImagesError::Manifest {
+        path: path.to_path_buf(),
+        line,
+        reason,
+    }
+}
+
+/// What may be no name at all, short enough for a message.
+pub(crate) fn cut(name: &str) -> String {
+    const SHOWN: usize = 80;
+    match name.char_indices().nth(SHOWN) {
+        Some((end, _)) => format!("{:?}...", &name[..end]),
+        None => format!("{name:?}"),
     }
 }

@@ -7,16 +7,19 @@ use std::thread;
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::order::SampleOrder;
-use convoy_common::spec::Interpolation;
+use convoy_common::spec::{ImagesSpec, Interpolation};
 use image::RgbImage;
 use jpeg_encoder::{ColorType, Encoder, SamplingFactor};
 use serde_json::{Map, Value, json};
 use tar::Builder;
 
 use super::error::{Defect, ImagesError};
-use super::folders::{FoundSplits, find_splits};
-use super::listing::{Found, Listing};
-use super::{decode, find, folders, shards, view};
+use super::layouts::webdataset;
+use super::listing::Listing;
+use super::located::Located;
+use super::{classified, decode, folders, view};
+use crate::batch::Split;
+use crate::files::Files;
 
 /// As FFCV and others advise for training: smaller files, no difference to be seen.
 const JPEG_QUALITY: u8 = 90;
@@ -55,23 +58,19 @@ impl PackedSplit {
     }
 }
 
-/// Packs the images in `folder`, whose splits may lie in folders of their own, into shards below `into`. Each is in a random order, as loaders
+/// Packs the splits that have paths in `spec` into shards below `into`. Each is in a random order, as loaders
 /// want it that read one after the other. `packed` is told of every image.
 ///
 /// # Errors
 /// If an image or a label can't be read, or a shard can't be written: then no shard is left.
 pub fn pack(
-    folder: &Path,
+    spec: &ImagesSpec,
     into: &Path,
     packing: Packing,
     packed: &dyn Fn(),
 ) -> Result<Vec<PackedSplit>, ImagesError> {
-    let FoundSplits {
-        train,
-        test,
-        validation,
-    } = find_splits(folder);
-    let Found { files, classes } = find("FOLDER", &train, None)?;
+    let located = Located::new(spec)?;
+    let (files, classes) = classified(&located, Split::Train, None)?;
     convoy_files::ensure_folder(into)?;
     if !folders::entries(into)?.packed.is_empty() {
         return Err(ImagesError::Unusable {
@@ -81,14 +80,20 @@ pub fn pack(
         });
     }
     let mut found = vec![("train", files)];
-    for (name, split) in [("test", test), ("validation", validation)] {
-        if let Some(split) = split {
-            found.push((name, find("FOLDER", &split, Some(&classes))?.files));
+    for (name, split, path) in [
+        ("test", Split::Test, &spec.test),
+        ("validation", Split::Validation, &spec.validation),
+    ] {
+        if path.is_some() {
+            found.push((name, classified(&located, split, Some(&classes))?.0));
         }
     }
-    let splits = found
-        .iter()
-        .map(|(name, files)| pack_split(name, files, into, packing, packed));
+    let pack = |name, files| {
+        located
+            .files
+            .scope(|| pack_split(name, files, into, packing, packed))
+    };
+    let splits = found.iter().map(|(name, files)| pack(name, files));
     let splits: Vec<PackedSplit> = match splits.collect() {
         Ok(splits) => splits,
         Err(error) => {
@@ -102,7 +107,7 @@ pub fn pack(
     let write = |name: &str, text: String| {
         convoy_files::replace(&into.join(name), |writer| writer.write_all(text.as_bytes()))
     };
-    write(shards::CLASSES, classes.join("\n") + "\n")?;
+    write(webdataset::CLASSES, classes.join("\n") + "\n")?;
     write("_info.json", format!("{:#}\n", info(&splits)))?;
     Ok(splits)
 }
@@ -198,7 +203,7 @@ impl<'a> Shard<'a> {
             ("cls", label.as_bytes()),
         ] {
             let name = format!("{number:08}.{ending}");
-            shards::append(&mut self.archive, &name, bytes)?;
+            webdataset::append(&mut self.archive, &name, bytes)?;
         }
         self.bytes += image.bytes.len() as u64;
         Ok(())
@@ -216,9 +221,10 @@ fn images(
     threads: usize,
     packing: Packing,
 ) -> Vec<Result<Prepared, ImagesError>> {
+    let source = &Files::current();
     let read = |samples: &[usize]| -> Vec<_> {
         let packed = samples.iter().map(|sample| image(files, *sample, packing));
-        packed.collect()
+        source.scope(|| packed.collect())
     };
     thread::scope(|scope| {
         let portion = samples.len().div_ceil(threads).max(1);

@@ -1,19 +1,18 @@
 //! Image files for a model that was trained.
 
-use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
 
-use convoy_common::spec::{DataFiles, DataSpec, Interpolation};
+use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec, Interpolation};
 use convoy_common::trained::ImageInput;
 
 use super::error::ImagesError;
-use super::listing::Place;
+use super::located::Located;
 use super::view::View;
-use super::{decode, find, folders, shards};
+use super::{classified, decode, folders};
+use crate::batch::Split;
 use crate::dataset::ImageShape;
 use crate::error::DataError;
+use crate::files::Files;
 use crate::normalisation;
 use crate::transform::Transform;
 
@@ -42,8 +41,8 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
 pub struct ImageReader {
     view: View,
     transform: Transform,
-    /// Where the images of archives lie that were asked for.
-    archives: Mutex<BTreeMap<PathBuf, Arc<BTreeMap<PathBuf, Place>>>>,
+    /// An image in an archive is named as if that were a folder.
+    files: Files,
 }
 
 impl ImageReader {
@@ -57,7 +56,7 @@ impl ImageReader {
         Ok(Self {
             view,
             transform,
-            archives: Mutex::default(),
+            files: Files::default().with_archives(true),
         })
     }
 
@@ -72,36 +71,10 @@ impl ImageReader {
     /// # Errors
     /// Why the file can't be read, or is no image.
     pub fn read(&self, path: &Path) -> Result<Vec<f32>, String> {
-        let bytes = self.bytes(path)?;
+        let bytes = self.files.scope(|| decode::read(path));
+        let bytes = bytes.map_err(|error| error.to_string())?;
         let pixels = self.view.of_file(&bytes, None)?;
         Ok(self.transform.normalised(&pixels))
-    }
-
-    /// Of a file, or of an image in an archive, as if that were a folder.
-    fn bytes(&self, path: &Path) -> Result<Vec<u8>, String> {
-        let archive = path.ancestors().skip(1).find(|above| above.is_file());
-        let Some(archive) = archive else {
-            return decode::read(path).map_err(|error| error.to_string());
-        };
-        let place = self.index(archive)?.get(path).copied();
-        let place = place.ok_or_else(|| format!("there is no such image in {archive:?}"))?;
-        let read = File::open(archive).and_then(|file| place.read(&file));
-        read.map_err(|error| error.to_string())
-    }
-
-    fn index(&self, archive: &Path) -> Result<Arc<BTreeMap<PathBuf, Place>>, String> {
-        let mut known = self.archives.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(index) = known.get(archive) {
-            return Ok(Arc::clone(index));
-        }
-        let mut images = Vec::new();
-        shards::scan(archive, 0, &mut images).map_err(|error| error.to_string())?;
-        let images = images
-            .into_iter()
-            .map(|image| (archive.join(image.name), image.place));
-        let index = Arc::new(images.collect());
-        known.insert(archive.to_path_buf(), Arc::clone(&index));
-        Ok(index)
     }
 }
 
@@ -111,7 +84,8 @@ impl ImageReader {
 /// If there is nothing, or a folder can't be read.
 pub fn image_files(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     if path.is_dir() {
-        return folders::images_below(path);
+        let images = folders::images_within(path)?;
+        return Ok(images.iter().map(|image| path.join(image)).collect());
     }
     match path.exists() {
         true => Ok(vec![path.to_path_buf()]),
@@ -122,16 +96,16 @@ pub fn image_files(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     }
 }
 
-/// Images with the indexes of their classes, of a folder or manifest as [`DataFiles::Images`] has them; `key` names the path in messages.
+/// The images of a split of `spec`, with the indexes of their classes.
 ///
 /// # Errors
 /// If they can't be found, or are of other classes.
 pub fn labelled_images(
-    key: &'static str,
-    path: &Path,
+    spec: &ImagesSpec,
+    split: Split,
     classes: &[String],
 ) -> Result<Vec<(PathBuf, u32)>, ImagesError> {
-    let files = find(key, path, Some(classes))?.files;
+    let (files, _) = classified(&Located::new(spec)?, split, Some(classes))?;
     let images = (0..files.len()).map(|index| (files.path(index), files.label(index)));
     Ok(images.collect())
 }

@@ -8,8 +8,12 @@ use std::path::{Path, PathBuf};
 use convoy_stores::{Environment, Remote, RemoteFile, StoreError, file_name, relative_name};
 
 use super::error::ImagesError;
-use super::folders::{is_image, is_left_behind};
-use super::{manifest, shards, sources, tables};
+use super::folders::{has_extension, is_image, is_left_behind};
+use super::layouts::{parquet, webdataset};
+use super::sheet::{self, FILES, Sheet};
+use super::sources;
+use super::unused::LABEL_FILES;
+use crate::files::archive::Format;
 
 /// A Parquet file ends with the length of its footer and four magic bytes.
 const PARQUET_TAIL_BYTES: u64 = 8;
@@ -45,7 +49,8 @@ pub fn remote_files_with(
 ) -> Result<RemoteFiles, ImagesError> {
     let name = file_name(address)?;
     let numbered = sources::numbered(&name);
-    let is_file = sources::is_manifest(&name) || sources::is_packed(&name);
+    let is_zip = Format::of(Path::new(&name)) == Some(Format::Zip);
+    let is_file = sources::is_manifest(&name) || sources::is_packed(&name) || is_zip;
     let (remote, entry) = match numbered.is_some() || name.contains('*') || is_file {
         true => (
             Remote::open_parent_with(address, environment)?,
@@ -71,7 +76,9 @@ pub fn remote_files_with(
 /// The files of a folder or a pattern, whose names all begin with `start`.
 fn listed(remote: &Remote, start: &str, entry: &str) -> Result<Vec<RemoteFile>, StoreError> {
     let mut files = remote.list_starting_with(start)?;
-    files.retain(|file| is_meant(entry, &file.name));
+    // Beside loose images, a zip archive is what they were unpacked from.
+    let has_images = files.iter().any(|file| is_image(Path::new(&file.name)));
+    files.retain(|file| is_meant(entry, &file.name, has_images));
     if files.is_empty() {
         let address = format!("{}/{entry}", remote.address());
         return Err(StoreError::Missing { address });
@@ -80,15 +87,15 @@ fn listed(remote: &Remote, start: &str, entry: &str) -> Result<Vec<RemoteFile>, 
 }
 
 /// Whether a file of a listing belongs to a pattern, or to the folder if `entry` is empty.
-fn is_meant(entry: &str, file: &str) -> bool {
+fn is_meant(entry: &str, file: &str, has_images: bool) -> bool {
     if !entry.is_empty() {
         return !file.contains('/') && sources::fits(entry, file);
     }
     let name = file.rsplit('/').next().unwrap_or(file);
     let is_data = is_image(Path::new(file))
         || sources::is_packed(name)
-        || name == shards::CLASSES
-        || manifest::NAMES.contains(&name);
+        || has_extension(Path::new(name), &LABEL_FILES)
+        || (!has_images && has_extension(Path::new(name), &["zip"]));
     is_data && !file.split('/').any(is_left_behind)
 }
 
@@ -97,7 +104,7 @@ fn with_classes(
     remote: &Remote,
     mut files: Vec<RemoteFile>,
 ) -> Result<Vec<RemoteFile>, StoreError> {
-    match remote.stat(shards::CLASSES) {
+    match remote.stat(webdataset::CLASSES) {
         Ok(classes) => files.push(classes),
         // S3 reports a missing file as forbidden to a client that may not list its bucket.
         Err(StoreError::Missing { .. } | StoreError::Forbidden { .. }) => {}
@@ -108,7 +115,7 @@ fn with_classes(
 
 /// An archive or a table of images, or a manifest with the files that it lists.
 fn one_file(remote: &Remote, file: RemoteFile) -> Result<Vec<RemoteFile>, ImagesError> {
-    let is_table = manifest::has_ending(Path::new(&file.name), &["parquet"]);
+    let is_table = has_extension(Path::new(&file.name), &["parquet"]);
     if !is_table && !sources::is_manifest(&file.name) {
         return Ok(with_classes(remote, vec![file])?);
     }
@@ -136,7 +143,7 @@ fn manifest_names(
     let copy = copy.map_err(temporary_file_error)?;
     if let Some(bytes) = file.bytes.filter(|_| is_table) {
         copy_footer(remote, file, bytes, copy.as_file())?;
-        if !tables::is_manifest(copy.path())? {
+        if !parquet::is_manifest(copy.path())? {
             return Ok(None);
         }
     }
@@ -149,12 +156,24 @@ fn manifest_names(
         }
         copied => copied?,
     }
-    if is_table && !tables::is_manifest(copy.path())? {
+    if is_table && !parquet::is_manifest(copy.path())? {
         return Ok(None);
     }
-    // Manifests from Windows have other slashes.
-    let rows = manifest::rows(copy.path())?.into_iter();
-    Ok(Some(rows.map(|row| row.file.replace('\\', "/")).collect()))
+    let (sheet, mut names) = (Sheet::open(copy.path(), true)?, Vec::new());
+    let column = sheet.find_column(&FILES).ok_or_else(|| {
+        let reason = format!(
+            "there is no column {:?}; the columns are {}; for other columns, name the folder in its bucket, or an archive",
+            FILES[0],
+            super::error::listed(&sheet.header)
+        );
+        super::error::wrong(copy.path(), 1, reason)
+    })?;
+    sheet.each_row(&mut |_, row| {
+        // Manifests from Windows have other slashes.
+        names.extend(sheet::scalar(&row[&column]).map(|name| name.replace('\\', "/")));
+        Ok(())
+    })?;
+    Ok(Some(names))
 }
 
 /// Writes the footer of a Parquet file of so many `bytes` to the same offset of a sparse `copy`.
@@ -188,7 +207,7 @@ fn copy_from(
         .map_err(temporary_file_error)?;
     let mut sink = Limited {
         file: copy,
-        bytes_left: manifest::MOST_BYTES,
+        bytes_left: sheet::MAX_BYTES,
     };
     Ok(remote.read(file, offset, &mut sink)?)
 }
@@ -202,7 +221,7 @@ struct Limited<'a> {
 impl Write for Limited<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() as u64 > self.bytes_left {
-            let reason = format!("a manifest has at most {} bytes", manifest::MOST_BYTES);
+            let reason = format!("a manifest has at most {} bytes", sheet::MAX_BYTES);
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
         }
         let written = self.file.write(bytes)?;

@@ -4,9 +4,15 @@ use std::path::{Path, PathBuf};
 
 use super::error::{ImagesError, listed};
 use super::folders::{self, Entries};
-use super::manifest;
 use crate::files;
 
+/// Names of a manifest beside its images.
+pub(crate) const MANIFESTS: [&str; 4] = [
+    "metadata.csv",
+    "metadata.tsv",
+    "metadata.jsonl",
+    "metadata.parquet",
+];
 /// Folders around files, as downloads have them.
 const MOST_LEVELS: usize = 4;
 /// The most files of a pattern in braces.
@@ -14,7 +20,7 @@ const MOST_FILES: u64 = 1_000_000;
 
 /// Images with their labels.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(crate) enum Source {
     /// A folder for each class.
     Folders(PathBuf),
     /// A table of files.
@@ -26,7 +32,7 @@ pub(super) enum Source {
 }
 
 /// What of `path` there is.
-pub(super) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError> {
+pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError> {
     if files::is_dir(path) {
         return inside(key, path, 0);
     }
@@ -50,13 +56,18 @@ pub(super) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
 
 fn is_other_archive(file: &Path) -> bool {
     let ending = file.extension().unwrap_or_default();
-    ["zip", "7z", "rar", "xz", "bz2"]
+    ["7z", "rar", "xz", "bz2"]
         .iter()
         .any(|known| ending.eq_ignore_ascii_case(known))
 }
 
+pub(crate) fn manifest_inside(folder: &Path) -> Option<PathBuf> {
+    let mut paths = MANIFESTS.iter().map(|name| folder.join(name));
+    paths.find(|path| files::is_file(path))
+}
+
 fn inside(key: &'static str, folder: &Path, level: usize) -> Result<Source, ImagesError> {
-    if let Some(manifest) = manifest::inside(folder) {
+    if let Some(manifest) = manifest_inside(folder) {
         return Ok(match Container::of(&manifest) {
             Some(container) => container.source(vec![manifest]),
             None => Source::Manifest(manifest),
@@ -119,13 +130,13 @@ impl Container {
 }
 
 /// Whether a file holds many images.
-pub(super) fn is_packed(name: &str) -> bool {
+pub(crate) fn is_packed(name: &str) -> bool {
     // The second was unpacked from the first.
     Container::of(Path::new(name)).is_some() && !name.to_lowercase().ends_with(".parquet.tar")
 }
 
 /// Patterns for the files of each split, if their names say which they are of: `train*.tar`.
-pub(super) fn splits(packed: &[PathBuf]) -> Vec<String> {
+fn splits(packed: &[PathBuf]) -> Vec<String> {
     let mut splits = Vec::new();
     for name in packed {
         let name = name.to_string_lossy();
@@ -141,18 +152,23 @@ pub(super) fn splits(packed: &[PathBuf]) -> Vec<String> {
 }
 
 /// Whether this is a table of files by its ending, if it is a file at all.
-pub(super) fn is_manifest(name: &str) -> bool {
+pub(crate) fn is_manifest(name: &str) -> bool {
     let ending = Path::new(name).extension().unwrap_or_default();
     let ending = ending.to_string_lossy().to_lowercase();
     ["csv", "tsv", "jsonl", "ndjson"].contains(&&*ending)
 }
 
-/// Whether the name of a file fits a pattern with one `*`.
-pub(super) fn fits(pattern: &str, name: &str) -> bool {
+/// What the `*` of a pattern stands for in a name that fits it.
+pub(crate) fn wildcard<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
     let Some((before, after)) = pattern.split_once('*') else {
-        return pattern == name;
+        return (pattern == name).then_some("");
     };
-    name.len() >= before.len() + after.len() && name.starts_with(before) && name.ends_with(after)
+    name.strip_prefix(before)?.strip_suffix(after)
+}
+
+/// Whether the name of a file fits a pattern with one `*`.
+pub(crate) fn fits(pattern: &str, name: &str) -> bool {
+    wildcard(pattern, name).is_some()
 }
 
 /// The files of a pattern: `train-{0000..0127}.tar`, `train-*.tar`.
@@ -172,12 +188,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
         return Ok(Vec::new());
     }
     let fits = |file: &&PathBuf| fits(&name, &file.to_string_lossy());
-    let folder_entries = if folder.as_os_str().is_empty() {
-        folders::entries(Path::new("."))
-    } else {
-        folders::entries(folder)
-    };
-    let packed = folder_entries?.packed;
+    let packed = folders::entries(folder)?.packed;
     Ok(packed
         .iter()
         .filter(fits)
@@ -186,7 +197,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
 }
 
 /// `a{08..11}b` is `a08b`, `a09b`, `a10b` and `a11b`.
-pub(super) fn numbered(name: &str) -> Option<impl Iterator<Item = String>> {
+pub(crate) fn numbered(name: &str) -> Option<impl Iterator<Item = String>> {
     let (before, rest) = name.split_once('{')?;
     let (range, after) = rest.split_once('}')?;
     let (first, last) = range.split_once("..")?;

@@ -12,13 +12,13 @@ use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::StepIndex;
-use convoy_common::spec::{AugmentSpec, DataFiles};
+use convoy_common::spec::{AugmentSpec, DataFiles, OnBroken};
 use image::{DynamicImage, ImageFormat, Rgb};
 use tempfile::TempDir;
 
 use super::decode::decode;
 use super::*;
-use crate::{Splits, open};
+use crate::{Choices, Draws, ImageShape, Splits, open};
 
 const RED: Rgb<u8> = Rgb([200, 40, 20]);
 const BLUE: Rgb<u8> = Rgb([10, 30, 220]);
@@ -67,6 +67,12 @@ fn images(spec: &mut DataSpec) -> &mut ImagesSpec {
         unreachable!("`spec` makes no other");
     };
     images
+}
+
+fn recognised(path: &Path) -> ImagesSpec {
+    let task = Task::classifier([3, 8, 8], 0);
+    let found = Files::default().recognise(path, &task, &Choices::default());
+    found.unwrap().images
 }
 
 #[track_caller]
@@ -123,18 +129,9 @@ fn share_of_the_files_is_the_test_split_and_stays_so_when_others_come() {
     let mut spec = spec(folder.path().to_path_buf(), None);
     images(&mut spec).test_share = Some(0.5);
     let files = || {
-        let all = find("data.train", folder.path(), None).unwrap().files;
-        let Listed { train, test, .. } = split(
-            images(&mut spec.clone()),
-            all,
-            |_, _| unreachable!(),
-            Listing::split,
-            Listing::len,
-        )
-        .unwrap();
-        let paths =
-            |set: &Listing| -> Vec<_> { (0..set.len()).map(|index| set.path(index)).collect() };
-        (paths(&train), paths(&test))
+        let Splits { train, test, .. } = open(&spec, None).unwrap();
+        let paths = |set: &dyn Dataset| Vec::from_iter((0..set.len()).map(|index| set.path(index)));
+        (paths(&*train), paths(&*test))
     };
     let (train, test) = files();
     assert_eq!(train.len() + test.len(), 20);

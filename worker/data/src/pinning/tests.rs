@@ -156,7 +156,13 @@ fn archives_and_compressed_files_travel_and_are_unpacked_in_the_store() {
         longest_side: None,
     };
     let path = |name| here.0.path().join(name);
-    crate::pack(&path("set"), &path("packed"), packing, &|| ()).unwrap();
+    crate::pack(
+        &ImagesSpec::new(path("set"), None),
+        &path("packed"),
+        packing,
+        &|| (),
+    )
+    .unwrap();
     assert_travels(here, &spec("packed/train-*.tar"), None, 3);
 
     let here = Folder::new(&[]);

@@ -64,6 +64,7 @@ impl Dataset for Counting {
             pixels: self.pixels[index].as_slice().into(),
             label: Some(index as u32),
             fields: Vec::new(),
+            flaws: crate::Flaws::default(),
         })
     }
 

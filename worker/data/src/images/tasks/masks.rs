@@ -2,14 +2,20 @@
 
 use std::io::Cursor;
 
-use convoy_common::task::{Kind, MISSING};
+use convoy_common::spec::MasksSpec;
+use convoy_common::task::{Field, Kind, MISSING, Task};
 use png::{ColorType, Decoder};
 
-use crate::images::decode::most_decoded;
-use crate::images::error::Defect;
+use super::samples::Samples;
+use crate::images::decode::{most_decoded, read};
+use crate::images::error::{Defect, ImagesError, unusable};
+use crate::images::samples::cells::Cell;
 
 /// Each takes six bytes on its way.
 const MOST_PIXELS: u64 = 1 << 27;
+
+/// Masks that are looked at when a dataset is opened.
+const MASKS_TRIED: usize = 32;
 
 /// The foreground of a black and white mask.
 pub(super) const WHITE: u16 = 255;
@@ -20,6 +26,7 @@ pub(super) fn values(
     image: (u32, u32),
     kind: &Kind,
     classes: u32,
+    _spec: &MasksSpec,
 ) -> Result<Vec<f32>, Defect> {
     let (size, numbers) = decode(bytes).map_err(Defect::Mask)?;
     if size != image {
@@ -89,4 +96,40 @@ pub(super) fn decode(bytes: &[u8]) -> Result<((u32, u32), Vec<u16>), String> {
         }
     }
     Ok(((frame.width, frame.height), numbers))
+}
+
+/// Black and white masks would train in silence with all of their foreground ignored.
+pub(super) fn check_foreground(
+    samples: &Samples,
+    task: &Task,
+    _spec: &MasksSpec,
+) -> Result<(), ImagesError> {
+    let ignores_white = |(_, field): &(usize, &Field)| {
+        field.kind
+            == Kind::Mask {
+                ignore: Some(WHITE),
+            }
+    };
+    for (index, Field { name, .. }) in task.fields().enumerate().filter(ignores_white) {
+        let numbers = |sample: usize| {
+            let Cell::File(name) = &samples.cells(sample)[index] else {
+                return None;
+            };
+            Some(decode(&read(&samples.folder.join(name)).ok()?).ok()?.1)
+        };
+        let count = samples.files.len();
+        let tried = (0..count).step_by(count.div_ceil(MASKS_TRIED));
+        let mut foreground = tried
+            .filter_map(numbers)
+            .flatten()
+            .filter(|number| *number != 0)
+            .peekable();
+        if foreground.peek().is_some() && foreground.all(|number| number == WHITE) {
+            let reason = format!(
+                "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks declare \"ignore\": None, and export the network with --classes 2"
+            );
+            return Err(unusable(&samples.folder, reason));
+        }
+    }
+    Ok(())
 }

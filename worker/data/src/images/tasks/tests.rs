@@ -1,13 +1,15 @@
 use std::fs;
+use std::path::PathBuf;
 
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::ImagesSpec;
 use convoy_common::task::MISSING;
-use image::{GrayImage, Luma, Rgb};
+use image::{GrayImage, Luma, Rgb, RgbImage};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::*;
+use crate::{Dataset, Draws, Sample};
 
 /// Of files, and of what the network gets.
 const SOURCE: (u32, u32) = (80, 40);
@@ -270,7 +272,7 @@ fn wrong_targets_are_refused_with_their_place_and_the_cure() {
             "labels/a.txt",
             "0 20 10 30 16",
             boxes(),
-            "a.txt\": line 1 is \"0 20 10 30 16\"; YOLO's lines",
+            "a.txt\" can't be used: line 1 is \"0 20 10 30 16\"; YOLO's lines",
         ),
         (
             "labels/a.txt",
@@ -341,10 +343,6 @@ fn classes_go_by_their_names_and_never_become_others() {
         let data = Data::new(&["images/train/a.png"])
             .text("labels/train/a.txt", "1 0.5 0.5 0.1 0.1")
             .text("data.yaml", yaml);
-        assert_eq!(
-            find_task_splits(data.0.path()).train,
-            data.path("images/train")
-        );
         let set = data.open(
             "images/train",
             json!({"class_names": names, "targets": [boxes()]}),

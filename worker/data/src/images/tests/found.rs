@@ -34,16 +34,15 @@ fn splits_are_found_by_what_people_call_them() {
     let folder = TempDir::new().unwrap();
     let root = folder.path();
     let found = |train: &str, test: Option<&str>, validation: Option<&str>| {
-        let path = |name: &str| root.join(name);
-        let expected = FoundSplits {
-            train: path(train),
-            test: test.map(path),
-            validation: validation.map(path),
-        };
-        assert_eq!(find_splits(root), expected);
+        let own = recognised(root);
+        let expected = (
+            train.into(),
+            test.map(PathBuf::from),
+            validation.map(PathBuf::from),
+        );
+        assert_eq!((own.train, own.test, own.validation), expected);
     };
-    let add = |name: &str| fs::create_dir(root.join(name)).unwrap();
-    found("", None, None);
+    let add = |name: &str| two_classes(&root.join(name));
     add("Train");
     found("Train", None, None);
     add(".git");
@@ -56,10 +55,10 @@ fn splits_are_found_by_what_people_call_them() {
 #[test]
 fn class_may_be_called_as_a_split_is() {
     let folder = TempDir::new().unwrap();
-    for class in ["bus", "car", "train"] {
-        fs::create_dir(folder.path().join(class)).unwrap();
+    for class in ["bus", "car", "train", "test_tube", "van"] {
+        write(folder.path(), &format!("{class}/1.png"), b"");
     }
-    assert_eq!(find_splits(folder.path()).train, folder.path());
+    assert_eq!(recognised(folder.path()).train, Path::new("."));
 }
 
 #[test]

@@ -97,7 +97,9 @@ fn archives_that_cannot_be_used_are_told_with_the_cure() {
     fs::write(path("packed.tar"), [0x1f, 0x8b, 8, 0]).unwrap();
     refused(path("packed.tar"), "gunzip it first");
     fs::write(path("photos.ZIP"), b"PK\x03\x04").unwrap();
-    refused(path("photos.ZIP"), "unpack this archive");
+    refused(path("photos.ZIP"), "it is no whole zip archive");
+    fs::write(path("photos.7z"), b"7z").unwrap();
+    refused(path("photos.7z"), "unpack this archive");
     let whole = fs::read(path("train-0000.tar")).unwrap();
     fs::write(path("cut.tar"), &whole[..600]).unwrap();
     refused(path("cut.tar"), "cut off");
@@ -174,8 +176,11 @@ fn packed_images_are_the_same_images_and_smaller_where_that_is_wanted() {
         longest_side,
     };
     let told = std::cell::Cell::new(0);
-    let pack =
-        |out: &Path, packing| crate::pack(&photos, out, packing, &|| told.set(told.get() + 1));
+    let pack = |out: &Path, packing| {
+        crate::pack(&recognised(&photos), out, packing, &|| {
+            told.set(told.get() + 1)
+        })
+    };
     let splits = pack(&out, packing(1, None)).unwrap();
     assert_eq!(told.get(), 40);
     assert_eq!(
@@ -190,8 +195,7 @@ fn packed_images_are_the_same_images_and_smaller_where_that_is_wanted() {
     assert_eq!(info["splits"]["train"]["num_samples"], 20);
     let first = &info["splits"]["test"]["filenames"][0];
     assert_eq!(first, "test-000000.tar");
-    let found = crate::find_splits(&out);
-    let packed = opened(found.train, found.test.unwrap());
+    let packed = open(&recognised(&out).into(), None).unwrap();
     assert_eq!(packed.train.class_names(), ["blue", "red"]);
     for index in 0..20 {
         let sample = packed.train.get(index, None).unwrap();

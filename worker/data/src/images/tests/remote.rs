@@ -99,7 +99,7 @@ impl Server {
                 b"file,label\nmore\\c.png,x\n./a.png,y\na.png,y\n".to_vec(),
             ),
             ("listed/outside.csv", b"file,label\n../a.png,x\n".to_vec()),
-            ("listed/wrong.csv", b"file\na.png\n".to_vec()),
+            ("listed/wrong.csv", b"name\na.png\n".to_vec()),
             ("listed/list.parquet", bytes(MANIFEST)),
             ("listed/images.parquet", bytes(TABLE)),
             ("listed/wrong.parquet", b"no Parquet file".to_vec()),

@@ -7,35 +7,58 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use convoy_common::document::text_of;
+use convoy_common::spec::DataLayout;
 use serde_json::Value;
 use tar::{Archive, Builder, Header};
 
-use super::classes::Classes;
-use super::error::ImagesError;
-use super::folders::{is_image, is_left_behind, is_split};
-use super::listing::{Found, Listing, Place};
-use super::manifest;
-use crate::files;
+use super::Request;
+use crate::files::{self, audit};
+use crate::images::error::{ImagesError, unusable};
+use crate::images::folders::{is_image, is_left_behind, is_split};
+use crate::images::listing::{Listing, Place};
+use crate::images::recognition::{Part, Survey};
+use crate::images::samples::SampleList;
+use crate::images::sheet::{LABELS, MAX_BYTES, scalar};
+use crate::images::sources::{self, Source};
 
 /// Names of the classes, one in a line, beside shards whose labels are numbers.
-pub(super) const CLASSES: &str = "classes.txt";
+pub(crate) const CLASSES: &str = "classes.txt";
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// A label is a number or a name, or an entry of some JSON.
 const MOST_LABEL_BYTES: u64 = 1 << 20;
 
 /// An image in an archive.
-pub(super) struct Member {
-    pub(super) name: PathBuf,
-    pub(super) place: Place,
+pub(crate) struct Member {
+    pub(crate) name: PathBuf,
+    pub(crate) place: Place,
     label: Option<String>,
+    /// Whether that is of a file with more dots in its name than WebDataset allows.
+    has_dots: bool,
 }
 
-/// All images of these archives, in their order.
-pub(super) fn read(
-    key: &'static str,
-    archives: &[PathBuf],
-    known: Option<&[String]>,
-) -> Result<Found, ImagesError> {
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
+    survey.packed_parts(DataLayout::Webdataset, &["tar"], are_shards)
+}
+
+/// Whether archives have a label beside each image, or are several with class folders. Any other
+/// is read as a folder.
+pub(crate) fn are_shards(archives: &[PathBuf]) -> bool {
+    let mut images = Vec::new();
+    let first = archives
+        .first()
+        .filter(|first| scan(first, 0, &mut images).is_ok());
+    let has_labels = images.iter().any(|image| image.label.is_some());
+    let has_folders = |first: &PathBuf| label_by_folder("", first, &mut images).is_ok();
+    has_labels || (archives.len() > 1 && first.is_some_and(has_folders))
+}
+
+/// All images of the archives, in their order.
+pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+    request.check_only_classes()?;
+    let key = request.key;
+    let Source::Shards(archives) = &sources::find(key, request.path)? else {
+        return Err(unusable(request.path, "it names no tar archives"));
+    };
     let mut images = Vec::new();
     for (number, archive) in (0..).zip(archives) {
         scan(archive, number, &mut images)?;
@@ -44,16 +67,27 @@ pub(super) fn read(
     if images.is_empty() {
         return Err(ImagesError::NoImages { key, path: first() });
     }
+    for image in images
+        .iter_mut()
+        .filter(|image| image.has_dots && !request.is_declared())
+    {
+        let reason = format!(
+            "the label of {:?} is passed over, because of the dots in its name; set data.layout = \"webdataset\"",
+            image.name
+        );
+        audit::refuse(unusable(&first(), reason))?;
+        image.label = None;
+    }
     if images.iter().all(|image| image.label.is_none()) {
         label_by_folder(key, &first(), &mut images)?;
     }
-    let labels = images.iter().filter_map(|image| image.label.as_deref());
-    let classes = Classes::new(known, names_beside(&first())?, labels);
-    let mut files = Listing::of_archives(archives).map_err(|source| ImagesError::Io {
-        path: first(),
-        source,
-    })?;
-    for Member { name, place, label } in images {
+    let mut list = request.list(request.path);
+    list.class_names = names_beside(&first())?;
+    list.files = Listing::of_archives(archives).map_err(ImagesError::io(&first()))?;
+    for Member {
+        name, place, label, ..
+    } in images
+    {
         let archive = &archives[place.archive as usize];
         let Some(label) = label else {
             return Err(ImagesError::Unusable {
@@ -63,12 +97,11 @@ pub(super) fn read(
                 ),
             });
         };
-        files.push_packed(&name, classes.number(archive, &label)?, place);
+        list.labels.file.clone_from(archive);
+        list.push_class(&label, request.task);
+        list.files.push_packed(&name, 0, place);
     }
-    Ok(Found {
-        files,
-        classes: classes.into_names(),
-    })
+    Ok(list)
 }
 
 fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
@@ -76,7 +109,7 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
     if !files::is_file(&file) {
         return Ok(Vec::new());
     }
-    let bytes = files::read(&file, u64::MAX).map_err(|source| ImagesError::Io {
+    let bytes = files::read(&file, MAX_BYTES).map_err(|source| ImagesError::Io {
         path: file.clone(),
         source,
     })?;
@@ -96,7 +129,7 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
 }
 
 /// Adds the images of one archive. Only headers and labels are read.
-pub(super) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result<(), ImagesError> {
+pub(crate) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result<(), ImagesError> {
     let wrong = |reason: String| ImagesError::Unusable {
         path: path.to_path_buf(),
         reason,
@@ -119,36 +152,45 @@ pub(super) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result
         let (sample, ending) = sample(&name);
         if is_image(&name) {
             samples.entry(sample).or_insert(images.len());
+            samples
+                .entry(name.with_extension(""))
+                .or_insert(images.len());
             let place = Place {
                 archive: number,
                 offset,
                 bytes,
             };
-            let label = None;
-            images.push(Member { name, place, label });
-        } else if let Some(read) = label_of(&ending) {
+            images.push(Member {
+                name,
+                place,
+                label: None,
+                has_dots: false,
+            });
+        } else if let Some((sample, read)) = label_file(&name, sample, &ending) {
             let mut text = String::new();
             let read_all = entry
                 .by_ref()
                 .take(MOST_LABEL_BYTES)
                 .read_to_string(&mut text);
             read_all.map_err(|error| wrong(format!("{name:?} can't be read: {error}")))?;
-            labels.push((sample, read(&text)));
+            labels.push((sample, read(&text), ending.contains('.')));
         }
     }
-    for (sample, label) in labels {
+    for (sample, label, has_dots) in labels {
         let image = samples
             .get(&sample)
             .and_then(|index| images.get_mut(*index));
-        if let Some(image) = image {
-            image.label = label.or(image.label.take());
+        if let Some(image) =
+            image.filter(|image| label.is_some() && !(has_dots && image.label.is_some()))
+        {
+            (image.label, image.has_dots) = (label, has_dots);
         }
     }
     Ok(())
 }
 
 /// Adds a file to an archive.
-pub(super) fn append(
+pub(crate) fn append(
     archive: &mut Builder<impl Write>,
     name: &str,
     bytes: &[u8],
@@ -190,6 +232,15 @@ fn sample(name: &Path) -> (PathBuf, String) {
     (name.with_file_name(sample), ending.to_lowercase())
 }
 
+/// The sample that a file labels. A name with more dots than WebDataset allows counts up to its last.
+fn label_file(name: &Path, sample: PathBuf, ending: &str) -> Option<(PathBuf, ReadLabel)> {
+    if let Some(read) = label_of(ending) {
+        return Some((sample, read));
+    }
+    let read = label_of(ending.rsplit('.').next()?)?;
+    Some((name.with_extension(""), read))
+}
+
 type ReadLabel = fn(&str) -> Option<String>;
 
 /// How the label is read from a file with this ending, if it has one.
@@ -198,7 +249,7 @@ fn label_of(ending: &str) -> Option<ReadLabel> {
         "cls" => Some(|text| Some(text.trim().to_owned()).filter(|label| !label.is_empty())),
         "json" => Some(|text| {
             let values: Value = serde_json::from_str(text).ok()?;
-            manifest::value(&values, &manifest::LABELS)
+            LABELS.iter().find_map(|name| scalar(&values[*name]))
         }),
         _ => None,
     }

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
+use convoy_common::spec::DataLayout;
 use parquet::basic::{ConvertedType, Type};
 use parquet::column::reader::ColumnReader;
 use parquet::errors::ParquetError;
@@ -14,12 +15,14 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use serde_json::Value;
 use tar::Builder;
 
-use super::classes::Classes;
-use super::error::{ImagesError, listed};
-use super::listing::{Found, Listing};
-use super::manifest::{self, Row};
-use super::shards;
+use super::{Request, table, webdataset};
 use crate::files;
+use crate::images::error::{ImagesError, listed};
+use crate::images::listing::Listing;
+use crate::images::recognition::{Part, Survey};
+use crate::images::samples::SampleList;
+use crate::images::sheet::{FILES, LABELS, column_name};
+use crate::images::sources::{self, Source};
 
 /// Images that are in memory at a time.
 const IMAGES_AT_A_TIME: usize = 16;
@@ -33,10 +36,27 @@ struct Table {
     reader: SerializedFileReader<File>,
 }
 
-/// All images of these files; `known` are the classes that there may be.
-pub(super) fn read(tables: &[PathBuf], known: Option<&[String]>) -> Result<Found, ImagesError> {
+pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
+    survey.packed_parts(DataLayout::Parquet, &["parquet"], hold_images)
+}
+
+pub(crate) fn hold_images(tables: &[PathBuf]) -> bool {
+    let first = tables.first();
+    first.is_some_and(|first| is_manifest(first).is_ok_and(|lists_images| !lists_images))
+}
+
+/// All images of the files, or those that they list.
+pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
+    let Source::Tables(tables) = sources::find(request.key, request.path)? else {
+        return Err(wrong(request.path, "it names no Parquet files".to_owned()));
+    };
     let path = tables.first().cloned().unwrap_or_default();
-    guarded(&path, || read_trusted(tables, known))
+    if is_manifest(&path)? {
+        let path = &path;
+        return table::read_all(&Request { path, ..*request }, &tables);
+    }
+    request.check_only_classes()?;
+    guarded(&path, || read_trusted(request, &tables))
 }
 
 /// The reader of Parquet files is others' code, and files may be anything.
@@ -51,7 +71,7 @@ fn guarded<T>(
     })
 }
 
-fn read_trusted(tables: &[PathBuf], known: Option<&[String]>) -> Result<Found, ImagesError> {
+fn read_trusted(request: &Request<'_>, tables: &[PathBuf]) -> Result<SampleList, ImagesError> {
     let tables: Vec<Table> = tables
         .iter()
         .map(|path| Table::open(path))
@@ -59,57 +79,45 @@ fn read_trusted(tables: &[PathBuf], known: Option<&[String]>) -> Result<Found, I
     let Some(first) = tables.first() else {
         unreachable!("a source has files");
     };
-    if first.images().is_none() {
-        let rows = tables.iter().map(Table::rows);
-        let rows: Vec<Vec<Row>> = rows.collect::<Result<_, _>>()?;
-        let rows = rows.into_iter().flatten().collect();
-        return manifest::listed_files(&first.path, rows, known);
-    }
+    let named = request.spec.labels.columns.values().flatten().next();
+    let wanted = named.map_or(LABELS.to_vec(), |name| vec![name.as_str()]);
     let mut labels = Vec::new();
     for table in &tables {
-        labels.push(table.values(table.column(&manifest::LABELS)?)?);
+        labels.push(table.values(table.column(&wanted)?)?);
     }
-    let texts = labels.iter().flatten().map(String::as_str);
-    let classes = Classes::new(known, first.class_names(), texts);
+    let mut list = request.list(request.path);
+    list.class_names = first.class_names(&wanted);
     let archives: Vec<PathBuf> = tables
         .iter()
         .map(Table::unpacked)
         .collect::<Result<_, _>>()?;
-    let mut files = Listing::of_archives(&archives).map_err(|source| ImagesError::Io {
-        path: first.path.clone(),
-        source,
-    })?;
+    list.files = Listing::of_archives(&archives).map_err(ImagesError::io(&first.path))?;
     for ((number, archive), (table, labels)) in (0..).zip(&archives).zip(tables.iter().zip(&labels))
     {
         let mut images = Vec::new();
-        shards::scan(archive, number, &mut images)?;
+        webdataset::scan(archive, number, &mut images)?;
         if images.len() != labels.len() {
             let (images, labels) = (images.len(), labels.len());
             let reason =
                 format!("{images} images were unpacked from {labels} rows: delete {archive:?}");
             return Err(table.wrong(reason));
         }
+        list.labels.file.clone_from(&table.path);
         for (image, label) in images.iter().zip(labels) {
-            files.push_packed(
-                &image.name,
-                classes.number(&table.path, label)?,
-                image.place,
-            );
+            list.push_class(label, request.task);
+            list.files.push_packed(&image.name, 0, image.place);
         }
     }
-    Ok(Found {
-        files,
-        classes: classes.into_names(),
-    })
+    Ok(list)
 }
 
 /// Whether the file lists images, and holds none.
-pub(super) fn is_manifest(path: &Path) -> Result<bool, ImagesError> {
+pub(crate) fn is_manifest(path: &Path) -> Result<bool, ImagesError> {
     guarded(path, || Ok(Table::open(path)?.images().is_none()))
 }
 
-/// The lines of a manifest.
-pub(super) fn rows(path: &Path) -> Result<Vec<Row>, ImagesError> {
+/// The header and the rows of a file that lists images.
+pub(crate) fn rows(path: &Path) -> Result<(Vec<String>, Vec<Value>), ImagesError> {
     guarded(path, || Table::open(path)?.rows())
 }
 
@@ -169,18 +177,27 @@ impl Table {
         })
     }
 
-    /// As a manifest has them.
-    fn rows(&self) -> Result<Vec<Row>, ImagesError> {
-        let files = self.values(self.column(&manifest::FILES)?)?;
-        let labels = self.values(self.column(&manifest::LABELS)?)?;
-        let rows = (1..).zip(files).zip(labels);
-        Ok(rows
-            .map(|((line, file), label)| Row { line, file, label })
-            .collect())
+    /// Of the columns that have a text or a whole number in every row.
+    fn rows(&self) -> Result<(Vec<String>, Vec<Value>), ImagesError> {
+        let (mut header, mut rows) = (Vec::new(), Vec::new());
+        for (index, written) in self.columns().into_iter().enumerate() {
+            let name = column_name(&written);
+            let values = match self.values(index) {
+                Ok(values) => values,
+                Err(error) if [FILES[0], LABELS[0]].contains(&&*name) => return Err(error),
+                Err(_) => continue,
+            };
+            rows.resize(values.len(), Value::Null);
+            for (row, value) in rows.iter_mut().zip(values) {
+                row[&name] = value.into();
+            }
+            header.push(written);
+        }
+        Ok((header, rows))
     }
 
     /// What Hugging Face says that labels stand for.
-    fn class_names(&self) -> Vec<String> {
+    fn class_names(&self, columns: &[&str]) -> Vec<String> {
         let metadata = self.reader.metadata().file_metadata().key_value_metadata();
         let entry = metadata
             .into_iter()
@@ -191,7 +208,7 @@ impl Table {
             .unwrap_or_default();
         let known: Value = serde_json::from_str(text).unwrap_or_default();
         let features = &known["info"]["features"];
-        let names = manifest::LABELS
+        let names = columns
             .iter()
             .find_map(|label| features[*label]["names"].as_array());
         let names = names.into_iter().flatten().filter_map(Value::as_str);
@@ -272,7 +289,7 @@ impl Table {
                 for image in &images {
                     // Whatever it is: decoders go by the bytes.
                     let name = format!("{number:08}.jpg");
-                    shards::append(&mut archive, &name, image.data())?;
+                    webdataset::append(&mut archive, &name, image.data())?;
                     number += 1;
                 }
             }

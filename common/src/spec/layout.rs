@@ -1,0 +1,179 @@
+//! `data.layout` and `[data.labels]`: where the labels of images are, and how they are written.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use garde::Validate;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::is_usual;
+use crate::document::file_path;
+
+/// How images and their labels are laid out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DataLayout {
+    /// A folder of images for each class.
+    ClassFolders,
+    /// A CSV, TSV, JSON or Parquet file that names images.
+    Table,
+    /// Tar archives of `WebDataset`.
+    Webdataset,
+    /// Parquet files that hold the images.
+    Parquet,
+    /// A mask or text file for each image.
+    PairedFiles,
+    /// A `.txt` file of boxes or polygons for each image.
+    Yolo,
+    /// An `.xml` file of Pascal VOC for each image.
+    Voc,
+    /// A `.json` file of `LabelMe` for each image.
+    Labelme,
+    /// One `.json` file of COCO.
+    Coco,
+    /// One `.xml` file of CVAT for images.
+    Cvat,
+    /// One `.json` file of Label Studio.
+    LabelStudio,
+}
+
+impl DataLayout {
+    /// As a spec names it.
+    #[must_use]
+    pub fn name(self) -> String {
+        let name = serde_json::to_value(self).unwrap_or_default();
+        name.as_str().unwrap_or_default().to_owned()
+    }
+}
+
+impl FromStr for DataLayout {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let name = name.to_lowercase().replace('-', "_");
+        serde_json::from_value(name.into()).map_err(|error| error.to_string())
+    }
+}
+
+/// How labels are written. `convoy new` sets the keys that the data need.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
+#[serde(deny_unknown_fields, default)]
+#[garde(allow_unvalidated)]
+pub struct LabelsSpec {
+    /// A file with the names of the classes, in the order of their indexes: a name on each line,
+    /// YOLO's YAML, a label map with colours, or JSON.
+    #[schemars(length(min = 1))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(file_path)))]
+    pub class_names: Option<PathBuf>,
+    /// The table has no header, and its columns are called "1", "2" and so on.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub no_header: bool,
+    /// The column that names the images, with or without their extension. Default: `file_name`,
+    /// `filename`, `file`, `path`, `image` or `image_path`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_column: Option<String>,
+    /// The columns of each input and target, such as `{ label = ["breed"] }`. Default: the column
+    /// of its name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, Vec<String>>,
+    /// The column that says which split a row belongs to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub split_column: Option<String>,
+    /// Which samples of `data.train` are trained on: a value of `split_column`, a key of YOLO's
+    /// YAML, a subset of CVAT, or else the name of a folder above the images. Default: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub train_subset: Option<String>,
+    /// The same for `data.test`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub test_subset: Option<String>,
+    /// The same for `data.validation`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub validation_subset: Option<String>,
+    /// What stands between the classes in one cell. Default: `|`, `;` or `,`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub separator: Option<char>,
+    /// A cell of classes is a list with 1 or 0 for each class.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub multi_hot: bool,
+    /// The decimal mark of numbers; the other one groups thousands. Default: either is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "DecimalMark")]
+    pub decimal_mark: Option<DecimalMark>,
+    /// The four numbers of a box in a table or in COCO's `bbox`. Default: `"xywh"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "BoxFormat")]
+    pub box_format: Option<BoxFormat>,
+    /// Boxes in columns are fractions of the image's sides, not pixels.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub normalized_boxes: bool,
+    /// Masks in a table are run lengths: pairs of a first pixel, counted from 1, and a length.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "RunOrder")]
+    pub run_lengths: Option<RunOrder>,
+    /// The names of images without their extension, with `*` for the part that their label files
+    /// share, such as `"*_sat"`. Default: `"*"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(name_pattern)))]
+    pub image_name: Option<String>,
+    /// The same for masks and other label files, such as `"*_mask"` for a suffix.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[garde(inner(custom(name_pattern)))]
+    pub label_name: Option<String>,
+}
+
+/// What separates the whole part of a number from its fraction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DecimalMark {
+    /// 16,800.5
+    Point,
+    /// 16.800,5
+    Comma,
+}
+
+/// What the four numbers of a box are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BoxFormat {
+    /// Left, top, width, height.
+    #[default]
+    Xywh,
+    /// Left, top, right, bottom.
+    Xyxy,
+    /// The centre's x and y, width, height.
+    Cxcywh,
+}
+
+impl BoxFormat {
+    /// Left, top, right and bottom.
+    #[must_use]
+    pub fn edges(self, [x, y, a, b]: [f64; 4]) -> [f64; 4] {
+        match self {
+            Self::Xywh => [x, y, x + a, y + b],
+            Self::Xyxy => [x, y, a, b],
+            Self::Cxcywh => [x - a / 2.0, y - b / 2.0, x + a / 2.0, y + b / 2.0],
+        }
+    }
+}
+
+/// The order in which run lengths count pixels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RunOrder {
+    /// Top to bottom, then left to right, as on Kaggle.
+    Columns,
+    /// Left to right, then top to bottom.
+    Rows,
+}
+
+fn name_pattern(pattern: &str, (): &()) -> garde::Result {
+    match pattern.matches('*').count() == 1 && !pattern.contains('/') {
+        true => Ok(()),
+        false => Err(garde::Error::new(
+            "must be a name with one *, such as \"*_mask\"",
+        )),
+    }
+}

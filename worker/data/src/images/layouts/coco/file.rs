@@ -1,0 +1,261 @@
+//! COCO's JSON as tools write it. Values are converted as they stream by, since a million objects
+//! as JSON trees would take gigabytes.
+
+use std::fmt;
+
+use serde::de::{DeserializeOwned, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::images::error::cut;
+use crate::images::samples::regions::{Runs, Shape};
+
+/// `S` is what is kept of each segmentation.
+#[derive(Deserialize)]
+#[serde(bound = "S: Outline")]
+pub(super) struct Coco<S> {
+    pub(super) images: Vec<Image>,
+    pub(super) annotations: Vec<Object<S>>,
+    pub(super) categories: Vec<Category>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Image {
+    pub(super) id: Id,
+    file_name: Option<String>,
+    /// LVIS has only this.
+    coco_url: Option<String>,
+    #[serde(default)]
+    pub(super) width: Number,
+    #[serde(default)]
+    pub(super) height: Number,
+}
+
+impl Image {
+    pub(super) fn name(&self) -> &str {
+        let name = self.file_name.as_deref().or(self.coco_url.as_deref());
+        name.unwrap_or_default()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(bound = "S: Outline")]
+pub(super) struct Object<S> {
+    pub(super) image_id: Id,
+    pub(super) category_id: Id,
+    #[serde(default)]
+    pub(super) bbox: Bbox,
+    #[serde(default)]
+    pub(super) iscrowd: Number,
+    #[serde(default)]
+    pub(super) segmentation: S,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Category {
+    pub(super) id: Id,
+    pub(super) name: String,
+    pub(super) supercategory: Option<String>,
+}
+
+/// `7` and `"7"` are the same one.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(from = "Value")]
+pub(super) enum Id {
+    Number(i64),
+    Text(Box<str>),
+}
+
+impl From<Value> for Id {
+    fn from(value: Value) -> Self {
+        let whole = value
+            .as_f64()
+            .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
+        let written = value.as_str().and_then(|text| text.parse().ok());
+        match value
+            .as_i64()
+            .or(whole.map(|number| number as i64))
+            .or(written)
+        {
+            Some(number) => Self::Number(number),
+            None => Self::Text(
+                value
+                    .as_str()
+                    .map_or(value.to_string(), str::to_owned)
+                    .into(),
+            ),
+        }
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => write!(f, "{number}"),
+            Self::Text(text) => f.write_str(&cut(text)),
+        }
+    }
+}
+
+/// Also as text, or as true or false; 0 for anything else.
+#[derive(Default, Deserialize)]
+#[serde(from = "Value")]
+pub(super) struct Number(pub(super) f64);
+
+impl From<Value> for Number {
+    fn from(value: Value) -> Self {
+        let written = || value.as_str()?.trim().parse().ok();
+        let number = value.as_f64().or(value.as_bool().map(f64::from));
+        Self(number.or_else(written).unwrap_or_default())
+    }
+}
+
+/// None where it is null or empty.
+#[derive(Default, Deserialize)]
+#[serde(try_from = "Option<Vec<f64>>")]
+pub(super) struct Bbox(pub(super) Option<[f64; 4]>);
+
+impl TryFrom<Option<Vec<f64>>> for Bbox {
+    type Error = String;
+
+    fn try_from(numbers: Option<Vec<f64>>) -> Result<Self, String> {
+        match numbers.as_deref().unwrap_or_default() {
+            [] => Ok(Self(None)),
+            [x, y, a, b] => Ok(Self(Some([*x, *y, *a, *b]))),
+            other => Err(format!("a bbox has {} numbers, not 4", other.len())),
+        }
+    }
+}
+
+pub(super) trait Outline: DeserializeOwned + Default {
+    fn shapes(self) -> Vec<Shape> {
+        Vec::new()
+    }
+}
+
+impl Outline for IgnoredAny {}
+impl Outline for Presence {}
+
+/// Whether there is a segmentation.
+#[derive(Default)]
+pub(super) struct Presence(pub(super) bool);
+
+impl<'de> Deserialize<'de> for Presence {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self(false))
+    }
+}
+
+impl<'de> Visitor<'de> for Presence {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("polygons or run lengths")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<IgnoredAny>()?.is_some() {
+            self.0 = true;
+        }
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self, A::Error> {
+        while entries.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
+            self.0 = true;
+        }
+        Ok(self)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Segmentation(Vec<Shape>);
+
+impl Outline for Segmentation {
+    fn shapes(self) -> Vec<Shape> {
+        self.0
+    }
+}
+
+impl<'de> Deserialize<'de> for Segmentation {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Segmentation {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of polygons, or run lengths")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut polygons: A) -> Result<Self, A::Error> {
+        let mut shapes = Vec::with_capacity(1);
+        while let Some(values) = polygons.next_element::<Vec<f32>>()? {
+            if !values.is_empty() {
+                shapes.push(Shape::flat_polygon(&values).map_err(A::Error::custom)?);
+            }
+        }
+        Ok(Self(shapes))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Self, A::Error> {
+        #[derive(Deserialize)]
+        struct Encoded {
+            size: [u32; 2],
+            counts: Value,
+        }
+        let entries = serde::de::value::MapAccessDeserializer::new(entries);
+        let Encoded {
+            size: [height, width],
+            counts,
+        } = Encoded::deserialize(entries)?;
+        let lengths = match counts.as_str() {
+            Some(text) => decompressed(text),
+            None => serde_json::from_value(counts).ok(),
+        };
+        let lengths = lengths.ok_or_else(|| A::Error::custom("counts are no run lengths"))?;
+        let runs = Runs::alternating(lengths, [0, 0, width, height], false);
+        Ok(Self(vec![runs.map_err(A::Error::custom)?]))
+    }
+}
+
+/// Each character from `0` has five bits of a signed number, lowest first, and a sixth that says
+/// that more follow. From the fourth on, a number is the difference to the length two before.
+fn decompressed(text: &str) -> Option<Vec<u32>> {
+    let (mut lengths, mut number, mut shift) = (Vec::<u32>::new(), 0_i64, 0);
+    for byte in text.bytes() {
+        let digit = byte
+            .checked_sub(b'0')
+            .filter(|digit| *digit < 64 && shift < 40)?;
+        number |= i64::from(digit & 0x1f) << shift;
+        shift += 5;
+        if digit & 0x20 != 0 {
+            continue;
+        }
+        if digit & 0x10 != 0 {
+            number -= 1 << shift;
+        }
+        let before = if lengths.len() > 2 {
+            lengths[lengths.len() - 2]
+        } else {
+            0
+        };
+        lengths.push(u32::try_from(number + i64::from(before)).ok()?);
+        (number, shift) = (0, 0);
+    }
+    (shift == 0).then_some(lengths)
+}

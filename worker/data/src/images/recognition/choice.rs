@@ -1,0 +1,169 @@
+//! The one reading of a dataset that is taken, or why none is.
+
+use std::path::{Path, PathBuf};
+
+use convoy_common::spec::DataLayout;
+
+use super::names::{is_conventional, shown};
+use super::part::{Fit, Part};
+use super::readings::{self, Reading};
+use super::survey::Survey;
+use crate::files;
+use crate::images::error::{ImagesError, listed};
+use crate::images::folders::has_extension;
+use crate::images::layouts;
+
+pub(super) enum Refusal {
+    /// A folder above may have more.
+    Nothing(String),
+    Final(String),
+    Unreadable(ImagesError),
+}
+
+pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, Refusal> {
+    let unusable = why_unusable(survey, &parts);
+    let all = Vec::from_iter(
+        readings::readings(survey, parts)
+            .into_iter()
+            .filter_map(|one| as_named(survey, one)),
+    );
+    let chosen = Vec::from_iter(all.iter().filter(|reading| is_chosen(survey, reading)));
+    let best = readings::best(&chosen);
+    let choices = survey.choices;
+    let is_decided = choices.layout.is_some() || choices.labels.is_some();
+    let is_vital = |(file, _): &(PathBuf, ImagesError)| match &survey.named {
+        Some(named) => named == file,
+        None => {
+            !is_decided
+                && !has_extension(file, &["txt"])
+                && (best.is_empty() || is_conventional(file) || layouts::yolo::is_config(file))
+        }
+    };
+    if let Some((_, error)) = survey.errors.take().into_iter().find(is_vital) {
+        return Err(Refusal::Unreadable(error));
+    }
+    let other = chosen
+        .iter()
+        .filter(|one| matches!(one.train.fit, Fit::OtherTask(_)))
+        .max_by_key(|one| one.samples());
+    match (&best[..], other) {
+        ([one], Some(other))
+            if one.train.layout == DataLayout::ClassFolders
+                && 4 * other.samples() >= one.samples() =>
+        {
+            Err(Refusal::Final(format!(
+                "{}; to take the folders as classes instead ({}), add --layout class_folders",
+                other_task(survey, other),
+                listed(&Vec::from_iter(one.train.classes.iter().cloned()))
+            )))
+        }
+        ([one], _) => Ok((*one).clone()),
+        ([], Some(other)) => Err(Refusal::Final(other_task(survey, other))),
+        ([], None) if is_decided && !all.is_empty() => Err(Refusal::Final(format!(
+            "no labels that the network takes were found as the flags say; found: {}",
+            Vec::from_iter(all.iter().take(4).map(|one| format!(
+                "{} ({})",
+                one.train.layout.name(),
+                one.train.evidence
+            )))
+            .join("; ")
+        ))),
+        ([], None) => Err(Refusal::Nothing(
+            unusable.unwrap_or_else(|| nothing(survey)),
+        )),
+        (several, _) => Err(Refusal::Final(format!(
+            "it can be read in {} ways; choose one with `convoy new`:{}",
+            several.len(),
+            readings::offers(survey, several)
+        ))),
+    }
+}
+
+/// Of the table or annotation file that was most likely meant.
+fn why_unusable(survey: &Survey<'_>, parts: &[Part]) -> Option<String> {
+    let unusable = parts.iter().filter_map(|part| {
+        let Fit::Unusable(reason) = &part.fit else {
+            return None;
+        };
+        let is_named = survey.named.as_ref() == Some(&part.path);
+        Some((is_named, is_conventional(&part.path), part.samples, reason))
+    });
+    unusable.max().map(|(.., reason)| reason.clone())
+}
+
+/// None if the user named a file or folder that is no part of the reading.
+fn as_named(survey: &Survey<'_>, reading: Reading) -> Option<Reading> {
+    let Some(named) = &survey.named else {
+        return Some(reading);
+    };
+    let is_named = |part: &&Part| {
+        part.path == *named || (part.images.is_none() && part.path.starts_with(named))
+    };
+    let own = Vec::from_iter(reading.parts().filter(is_named));
+    let is_whole = own.len() > 1 || (is_named(&&reading.train) && !survey.choices.is_exact);
+    let train = (*own.first()?).clone();
+    Some(if is_whole {
+        reading
+    } else {
+        Reading {
+            train,
+            held_out: Vec::new(),
+        }
+    })
+}
+
+fn is_chosen(survey: &Survey<'_>, reading: &Reading) -> bool {
+    let (choices, source) = (survey.choices, reading.train.source());
+    let plain = |path: &Path| files::archive::normalised(path);
+    let is_source = |labels: &PathBuf| {
+        [source.clone(), survey.root.join(&source)]
+            .iter()
+            .any(|own| plain(own) == plain(labels))
+    };
+    choices
+        .layout
+        .is_none_or(|layout| layout == reading.train.layout)
+        && choices.labels.as_ref().is_none_or(is_source)
+        && (choices.columns.is_empty() || reading.train.layout == DataLayout::Table)
+}
+
+fn other_task(survey: &Survey<'_>, reading: &Reading) -> String {
+    let Fit::OtherTask(content) = reading.train.fit else {
+        unreachable!("only such readings are of another task");
+    };
+    let found = format!("it has {content} ({})", reading.train.evidence);
+    match survey.task.is_classifier {
+        true => format!(
+            "{found}, and the network learns one class for each image; name a network for them with --network (docs/tasks.md)"
+        ),
+        false => {
+            let fields = Vec::from_iter(survey.task.fields().map(|field| field.name.clone()));
+            format!(
+                "{found}, which don't give what the network takes ({}); name another with --network",
+                listed(&fields)
+            )
+        }
+    }
+}
+
+fn nothing(survey: &Survey<'_>) -> String {
+    let Some(first) = survey.images.first() else {
+        return "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned();
+    };
+    let cure = match layouts::takes_only_classes(survey.task) {
+        true => {
+            "put those of each class into a folder named after it, or write a metadata.csv with the columns file_name and label"
+        }
+        false => "docs/data.md shows the layouts that are read",
+    };
+    let others = survey.documents(&["csv", "tsv", "json", "jsonl", "xml", "txt", "mat", "xlsx"]);
+    let others = others
+        .first()
+        .map(|file| format!(", and {} has no known format", shown(file)));
+    format!(
+        "no labels were found for its {} images, such as {}{}; {cure}",
+        survey.images.len(),
+        shown(first),
+        others.unwrap_or_default()
+    )
+}

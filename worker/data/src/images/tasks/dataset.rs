@@ -1,0 +1,237 @@
+//! A split of samples with the fields of a task. Images and masks are decoded whenever a sample is wanted.
+
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use convoy_common::spec::{MasksSpec, OnBroken};
+use convoy_common::task::{Kind, Task};
+use image::RgbImage;
+
+use super::masks;
+use super::samples::Samples;
+use crate::dataset::{Dataset, Flaws, ImageShape, Sample};
+use crate::draws::Draws;
+use crate::error::DataError;
+use crate::files::Files;
+use crate::images::dataset::decoded;
+use crate::images::decode;
+use crate::images::error::{Defect, ImagesError};
+use crate::images::samples::boxes;
+use crate::images::samples::cells::Cell;
+use crate::images::view::{Placement, View};
+use crate::transform::Transform;
+
+/// One split.
+pub struct TaskDataset {
+    pub(super) task: Task,
+    pub(super) samples: Samples,
+    pub(super) source: Files,
+    pub(super) names: Arc<[String]>,
+    pub(super) view: View,
+    /// For images beside the first.
+    pub(super) normalisation: Transform,
+    pub(super) masks: MasksSpec,
+    pub(super) on_broken: OnBroken,
+}
+
+impl TaskDataset {
+    /// The file of a sample's image; without images, its table and line.
+    #[must_use]
+    pub fn file(&self, index: usize) -> PathBuf {
+        self.samples.files.path(index)
+    }
+
+    /// Pixels of a sample as the network takes them.
+    #[must_use]
+    pub fn normalised(&self, pixels: &[u8]) -> Vec<f32> {
+        self.normalisation.normalised(pixels)
+    }
+
+    pub(crate) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {
+        match self.task.without_image {
+            true => Ok(RgbImage::new(1, 1)),
+            false => decoded(
+                &self.file(index),
+                self.source.scope(|| self.samples.files.read(index)),
+                decode::decode,
+            ),
+        }
+    }
+
+    fn sample(&self, index: usize, mut draws: Option<Draws>) -> Result<Sample<'_>, ImagesError> {
+        let image = self.image(index)?;
+        let mut see = || {
+            let seen = self.view.placed(&image, draws.as_mut());
+            seen.map_err(|reason| Defect::Image(reason).at(&self.file(index)))
+        };
+        let (pixels, placement) = see()?;
+        let cells = self.task.fields().zip(self.samples.cells(index));
+        let fields = cells.map(|(field, cell)| match field.kind == Kind::View {
+            true => Ok(self.normalised(&see()?.0)),
+            false => self.values(index, &field.kind, cell, &placement),
+        });
+        Ok(Sample {
+            pixels: Cow::Owned(pixels),
+            label: self.class(index),
+            fields: fields.collect::<Result<_, _>>()?,
+            flaws: Flaws {
+                is_skipped: false,
+                clipped_boxes: self.clipped_boxes(index, placement.source),
+            },
+        })
+    }
+
+    fn clipped_boxes(&self, index: usize, size: (u32, u32)) -> u32 {
+        let of_cell = |cell: &Cell| {
+            let Cell::Boxes(objects) = cell else {
+                return 0;
+            };
+            boxes::count_clipped(objects, size)
+        };
+        self.samples.cells(index).iter().map(of_cell).sum()
+    }
+
+    fn values(
+        &self,
+        index: usize,
+        kind: &Kind,
+        cell: &Cell,
+        placement: &Placement,
+    ) -> Result<Vec<f32>, ImagesError> {
+        let count = self.task.values(kind);
+        Ok(match cell {
+            Cell::Missing => vec![kind.missing(); count],
+            Cell::Class(label) => vec![*label as f32],
+            Cell::Classes(labels) => {
+                let mut values = vec![0.0; count];
+                for (label, value) in labels {
+                    values[*label as usize] = *value;
+                }
+                values
+            }
+            Cell::Values { values, padding } => values
+                .iter()
+                .copied()
+                .chain(std::iter::repeat(*padding))
+                .take(count)
+                .collect(),
+            Cell::Boxes(objects) => boxes::values(objects, placement, count)
+                .map_err(|reason| Defect::Size(reason).at(&self.file(index)))?,
+            Cell::Regions(regions) => {
+                let drawn = regions.draw(placement.source, kind);
+                placement.mask(&drawn.map_err(|reason| Defect::Size(reason).at(&self.file(index)))?)
+            }
+            Cell::File(name) => {
+                let path = self.samples.folder.join(name);
+                let bytes = decode::read(&path);
+                if *kind == Kind::Image {
+                    let see = |bytes: &[u8]| self.view.beside(&decode::decode(bytes)?, placement);
+                    self.normalised(&decoded(&path, bytes, see)?)
+                } else {
+                    let (size, classes) = (placement.source, self.task.classes);
+                    let read =
+                        |bytes: &[u8]| masks::values(bytes, size, kind, classes, &self.masks);
+                    placement.mask(&decoded(&path, bytes, read)?)
+                }
+            }
+        })
+    }
+
+    /// The first class among its targets: what balanced sampling goes by.
+    fn class(&self, index: usize) -> Option<u32> {
+        let mut targets = self.samples.cells(index)[self.task.inputs.len()..].iter();
+        targets.find_map(Cell::class)
+    }
+
+    /// Black, with inputs of zeros and without any target.
+    fn left_out(&self) -> Sample<'_> {
+        let all = |kind, value| vec![value; self.task.values(kind)];
+        let inputs = self.task.inputs.iter().map(|field| all(&field.kind, 0.0));
+        let targets = self
+            .task
+            .targets
+            .iter()
+            .map(|field| all(&field.kind, field.kind.missing()));
+        Sample {
+            pixels: Cow::Owned(vec![0; self.shape().values()]),
+            label: None,
+            fields: inputs.chain(targets).collect(),
+            flaws: Flaws {
+                is_skipped: true,
+                ..Flaws::default()
+            },
+        }
+    }
+}
+
+impl Dataset for TaskDataset {
+    fn len(&self) -> usize {
+        self.samples.files.len()
+    }
+
+    fn shape(&self) -> ImageShape {
+        self.view.shape()
+    }
+
+    fn classes(&self) -> u32 {
+        self.task.classes
+    }
+
+    fn class_names(&self) -> &[String] {
+        &self.names
+    }
+
+    fn notes(&self) -> Vec<String> {
+        self.samples.notes(&self.task)
+    }
+
+    fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
+        if index >= self.len() {
+            return Err(DataError::NoSuchSample {
+                index,
+                samples: self.len(),
+            });
+        }
+        match self.source.scope(|| self.sample(index, draws)) {
+            Err(error @ ImagesError::Broken { .. }) if self.on_broken == OnBroken::Skip => {
+                tracing::warn!(%error, "left out");
+                Ok(self.left_out())
+            }
+            sample => Ok(sample?),
+        }
+    }
+
+    fn label(&self, index: usize) -> Result<Option<u32>, DataError> {
+        Ok((index < self.len()).then(|| self.class(index)).flatten())
+    }
+
+    fn path(&self, index: usize) -> Option<PathBuf> {
+        (index < self.len()).then(|| self.file(index))
+    }
+
+    fn each_file(&self, visit: &mut dyn FnMut(&Path)) {
+        let visit = &mut self.source.outside_archives(visit);
+        if !self.task.without_image {
+            self.samples.files.each_file(visit);
+        }
+        for cell in (0..self.len()).flat_map(|index| self.samples.cells(index)) {
+            if let Cell::File(name) = cell {
+                visit(&self.samples.folder.join(name));
+            }
+        }
+    }
+
+    /// Over names and all cells: images and masks are not read for it.
+    fn index_hash(&self) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new_derive_key("convoy 2026 samples with fields v1");
+        self.samples.files.hash(&mut hasher);
+        for index in 0..self.len() {
+            self.samples
+                .cells(index)
+                .iter()
+                .for_each(|cell| cell.hash(&mut hasher));
+        }
+        *hasher.finalize().as_bytes()
+    }
+}
