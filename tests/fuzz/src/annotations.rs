@@ -1,17 +1,21 @@
 //! Masks, boxes and the other targets beside images.
 
 use std::fs;
-use std::io::Cursor;
+use std::io::{Cursor, Write};
+use std::path::Path;
 
+use convoy_common::spec::DataSpec;
 use convoy_common::task::Task;
-use convoy_data::open_for;
+use convoy_data::{Choices, Files, Recognised, open_for};
 use image::{GrayImage, ImageFormat};
-use serde_json::json;
+use serde_json::{Value, json};
+use zip::ZipWriter;
+use zip::write::SimpleFileOptions;
 
 use crate::images::spec;
 
 /// Each file with something right to begin with.
-const FILES: [(&str, &str); 6] = [
+const FILES: [(&str, &str); 16] = [
     ("data.yaml", "nc: 2\nnames:\n  0: a\n  1: b\n"),
     ("masks/a.png", ""),
     ("labels/a.txt", "0 0.5 0.5 0.2 0.2\n"),
@@ -26,6 +30,40 @@ const FILES: [(&str, &str); 6] = [
     (
         "metadata.jsonl",
         r#"{"file_name":"images/a.png","boxes":{"bbox":[[1,1,2,2]],"category":["a"]},"tags":"a|b","text":"ab","size":[1,null]}"#,
+    ),
+    ("labels/a.txt", "0 0.1 0.1 0.9 0.1 0.5 0.9\n"),
+    (
+        "images/a.json",
+        r#"{"shapes":[{"label":"a","shape_type":"circle","points":[[2,2],[3,3]],"group_id":1},{"label":"b","points":[[0,0],[4,0],[2,3]]}],"flags":{"c":true},"imageWidth":5,"imageHeight":4}"#,
+    ),
+    (
+        "annotations.json",
+        r#"{"images":[{"id":"x","file_name":"a.png","width":5,"height":4}],"categories":[{"id":2,"name":"a"}],"annotations":[{"image_id":"x","category_id":2,"segmentation":[[0,0,4,0,2,3]]},{"image_id":"x","category_id":2,"segmentation":{"size":[4,5],"counts":"52206"}}]}"#,
+    ),
+    (
+        "annotations.xml",
+        r#"<annotations><meta><labels><label><name>a</name></label></labels></meta><image name="a.png" width="5" height="4"><box label="a" xtl="1" ytl="1" xbr="3" ybr="3" rotation="9"/><mask label="a" rle="1, 2" left="1" top="1" width="2" height="2"/><ellipse label="a" cx="2" cy="2" rx="1" ry="1"/></image></annotations>"#,
+    ),
+    (
+        "export.json",
+        r#"[{"data":{"image":"/x/a.png"},"annotations":[{"result":[{"original_width":5,"original_height":4,"value":{"points":[[0,0],[90,0],[50,90]],"polygonlabels":["a"]}},{"value":{"rle":[0,0,0,80,57,27,255,240,4,255,240],"brushlabels":["b"]}}]}]}]"#,
+    ),
+    (
+        "train.csv",
+        "id,class,xmin,ymin,xmax,ymax,split\na,b,1,1,3,3,train\na,c,,,,,val\n",
+    ),
+    (
+        "train.csv",
+        "ImageId;ClassId;EncodedPixels\r\n\"a.png\";1;1 3 6 2 11 1\r\n",
+    ),
+    (
+        "labelmap.txt",
+        "# label:color_rgb\nbackground:0,0,0::\na:255,0,0::\n",
+    ),
+    ("train.txt", "./images/a.png\n"),
+    (
+        "data.yaml",
+        "path: ..\ntrain: [images]\nval: images\nnames: [a, b]\n",
     ),
 ];
 
@@ -46,28 +84,55 @@ pub(crate) fn annotation(bytes: &[u8]) {
         tempfile::tempdir().expect("a temporary folder"),
         FILES[usize::from(*which) % FILES.len()],
     );
-    for (name, bytes) in [("images/a.png", &*png()), (name, bytes)] {
+    let image = png();
+    let beside = match name {
+        "labelmap.txt" => ("masks/a.png", &*image),
+        "data.yaml" | "train.txt" => ("labels/a.txt", FILES[2].1.as_bytes()),
+        _ => (name, bytes),
+    };
+    for (name, bytes) in [("images/a.png", &*image), beside, (name, bytes)] {
         let path = folder.path().join(name);
         fs::create_dir_all(path.with_file_name(""))
             .and_then(|()| fs::write(path, bytes))
             .expect("a file");
     }
     let boxes = json!({"name": "boxes", "kind": "boxes", "length": 3, "nms_iou": 0.5});
-    let targets = match name {
-        "masks/a.png" => json!([{"name": "mask", "kind": "mask", "ignore": 255}]),
-        "metadata.jsonl" => {
-            json!([boxes, {"name": "tags", "kind": "classes"}, {"name": "text", "kind": "text", "length": 4}, {"name": "size", "kind": "numbers", "length": 2}])
-        }
-        _ => json!([boxes]),
+    let mask = json!({"name": "mask", "kind": "mask", "ignore": 255});
+    let all = json!([boxes, {"name": "tags", "kind": "classes"}, {"name": "text", "kind": "text", "length": 4}, {"name": "size", "kind": "numbers", "length": 2}]);
+    let tried = match name {
+        "metadata.jsonl" => vec![all],
+        _ => vec![json!([boxes]), json!([mask])],
     };
-    let task = Task {
+    for targets in tried {
+        let task = task(targets);
+        read(&spec(folder.path()), &task);
+        read_as_recognised(folder.path(), &task);
+    }
+}
+
+fn task(targets: Value) -> Task {
+    Task {
         images: [3, 8, 8],
         classes: 3,
         targets: serde_json::from_value(targets).expect("fields"),
         ..Task::default()
-    };
-    match open_for(&spec(folder.path()), None, Some(&task))
-        .and_then(|splits| Ok(splits.train.get(0, None)?.fields))
+    }
+}
+
+fn read_as_recognised(path: &Path, task: &Task) {
+    match Files::default().recognise(path, task, &Choices::default()) {
+        Ok(Recognised { mut images, .. }) => {
+            images.test = Some(images.train.clone());
+            images.folders[1] = images.folders[0].clone();
+            images.labels.test_subset = images.labels.train_subset.clone();
+            read(&images.into(), task);
+        }
+        Err(error) => assert!(error.to_string().contains('/'), "it names no file: {error}"),
+    }
+}
+
+fn read(spec: &DataSpec, task: &Task) {
+    match open_for(spec, None, Some(task)).and_then(|splits| Ok(splits.train.get(0, None)?.fields))
     {
         Ok(fields) => assert!(
             fields
@@ -77,6 +142,42 @@ pub(crate) fn annotation(bytes: &[u8]) {
         ),
         Err(error) => assert!(error.to_string().contains('/'), "it names no file: {error}"),
     }
+}
+
+/// A zip archive if it begins as one, and else a tar archive.
+pub(crate) fn archive(bytes: &[u8]) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let name = if bytes.starts_with(b"PK") {
+        "a.zip"
+    } else {
+        "a.tar"
+    };
+    let path = folder.path().join(name);
+    fs::write(&path, bytes).expect("a file");
+    let boxes = json!([{"name": "boxes", "kind": "boxes", "length": 3, "nms_iou": 0.5}]);
+    read_as_recognised(&path, &task(boxes));
+}
+
+pub(crate) fn archives() -> Vec<Vec<u8>> {
+    let (mut zip, mut tar) = (
+        ZipWriter::new(Cursor::new(Vec::new())),
+        tar::Builder::new(Vec::new()),
+    );
+    for (name, bytes) in [
+        ("images/a.png", &*png()),
+        (FILES[2].0, FILES[2].1.as_bytes()),
+    ] {
+        zip.start_file(name, SimpleFileOptions::default())
+            .expect("memory");
+        zip.write_all(bytes).expect("memory");
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        tar.append_data(&mut header, name, bytes).expect("memory");
+    }
+    vec![
+        zip.finish().expect("memory").into_inner(),
+        tar.into_inner().expect("memory"),
+    ]
 }
 
 pub(crate) fn annotations() -> Vec<Vec<u8>> {

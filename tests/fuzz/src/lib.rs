@@ -91,7 +91,7 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 37] = [
+pub const TARGETS: [Target; 38] = [
     target_of(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -277,6 +277,12 @@ pub const TARGETS: [Target; 37] = [
         "a mask, or boxes of VOC, COCO or YOLO; samples have the declared sizes, or the file is named",
         annotations::annotation,
         annotations::annotations,
+    ),
+    target_of(
+        "archive",
+        "a user's zip or tar archive; it is read as a folder, or refused with its name",
+        annotations::archive,
+        annotations::archives,
     ),
     target_of(
         "image-archive",
