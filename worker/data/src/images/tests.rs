@@ -2,6 +2,7 @@
 
 mod augmentation;
 mod found;
+mod layouts;
 mod manifests;
 mod packed;
 mod remote;

@@ -149,6 +149,33 @@ fn masks_boxes_and_class_names_beside_the_images_travel_too() {
 }
 
 #[test]
+fn recognised_data_travel_as_a_folder_and_as_an_archive() {
+    let files = [
+        ("set/photos/one/a.png", ""),
+        ("set/photos/two/b.png", ""),
+        (
+            "set/boxes.csv",
+            "id,class,x,y,w,h\nA,cell,2,1,9,6\nb,dust,1,1,3,3\n",
+        ),
+    ];
+    let boxes = task(json!({"name": "objects", "kind": "boxes", "length": 1, "nms_iou": 0.5}));
+    for (root, count) in [("set", 3), ("set.tar", 1)] {
+        let here = Folder::new(&files);
+        let mut archive = tar::Builder::new(Vec::new());
+        archive
+            .append_dir_all(".", here.0.path().join("set"))
+            .unwrap();
+        fs::write(here.0.path().join("set.tar"), archive.into_inner().unwrap()).unwrap();
+        let found =
+            Files::default().recognise(&here.0.path().join(root), &boxes, &Default::default());
+        let (mut images, mut spec) = (found.unwrap().images, spec(""));
+        (images.root, images.test) = (Some(root.into()), Some(images.train.clone()));
+        spec.data.files = DataFiles::Images(images);
+        assert_travels(here, &spec, Some(&boxes), count);
+    }
+}
+
+#[test]
 fn archives_and_compressed_files_travel_and_are_unpacked_in_the_store() {
     let here = Folder::new(&[("set/a/1.png", ""), ("set/b/2.png", "")]);
     let packing = crate::Packing {

@@ -84,6 +84,8 @@ impl Server {
             "folders/cats/1.jpg",
             "folders/.git/2.jpg",
             "folders/notes.md",
+            "folders/labels/1.txt",
+            "folders/unpacked.zip",
             "shards/classes.txt",
             "shards/test-0.tar",
             "shards/train-0.tar",
@@ -138,7 +140,8 @@ fn address_means_a_folder_a_pattern_an_archive_or_a_manifest() {
     let server = Server::new();
     let shards = "classes.txt train-0.tar train-1.tar";
     for (address, entry, expected) in [
-        ("s3://bucket/folders/", "", "cats/1.jpg"),
+        ("s3://bucket/folders/", "", "cats/1.jpg labels/1.txt"),
+        ("web:folders/unpacked.zip", "unpacked.zip", "unpacked.zip"),
         ("s3://bucket/shards/train-*.tar", "train-*.tar", shards),
         (
             "web:shards/train-{0..1}.tar?download=true",
