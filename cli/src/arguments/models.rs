@@ -53,8 +53,8 @@ pub(crate) struct NetworkArguments {
     /// Height and width of the images in pixels, as 224 or 224x320; by default what the network was made for.
     #[arg(long)]
     pub(crate) size: Option<String>,
-    /// 1 for grey images, 3 for colour.
-    #[arg(long, value_name = "N")]
+    /// 1 for grey images, 3 for colour, up to 16 for multispectral ones.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=convoy_network::MAX_CHANNELS as i64))]
     pub(crate) channels: Option<u32>,
     /// Take random weights instead of pretrained ones.
     #[arg(long)]

@@ -8,7 +8,10 @@ use convoy_common::limits::{MAX_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::spec::MAX_IMAGE_SIZE_PX;
 use convoy_common::task::Task;
 
-use crate::description::{AUTOCAST, Computation, Description, Metric, Metrics, Role};
+use crate::description::{AUTOCAST, AUXILIARY, Computation, Description, Metric, Metrics, Role};
+
+/// Of the images that a network takes.
+pub const MAX_CHANNELS: usize = 16;
 
 /// What begins so reads and writes files, or memory that is not its own; no module needs it.
 const REFUSED: [&str; 4] = [
@@ -31,12 +34,12 @@ pub(crate) fn check<'t>(
         ..
     } = description;
     let most = MAX_IMAGE_SIZE_PX as usize;
-    let is_usual = (1..=4).contains(&images[0])
+    let is_usual = (1..=MAX_CHANNELS).contains(&images[0])
         && images[1..].iter().all(|side| (1..=most).contains(side))
         && (if description.task.is_some() { 1 } else { 2 }..=MAX_CLASSES).contains(classes);
     if !is_usual {
         return Err(format!(
-            "it takes images of {images:?} and tells {classes} classes apart; at most 4 channels, {most} pixels a side and 2 to {MAX_CLASSES} classes are \
+            "it takes images of {images:?} and tells {classes} classes apart; at most {MAX_CHANNELS} channels, {most} pixels a side and 2 to {MAX_CLASSES} classes are \
              possible"
         ));
     }
@@ -149,7 +152,8 @@ fn check_metrics(each: &[Metric]) -> Result<(), String> {
 /// Whether an operator does nothing but compute.
 fn is_allowed(operator: &str) -> bool {
     let begins_with_one_of = |names: &[&str]| names.iter().any(|name| operator.starts_with(name));
-    let is_known = begins_with_one_of(&["aten::", "number::", "grad::"]) || operator == AUTOCAST;
+    let is_known = begins_with_one_of(&["aten::", "number::", "grad::"])
+        || [AUTOCAST, AUXILIARY].contains(&operator);
     is_known && !begins_with_one_of(&REFUSED)
 }
 

@@ -9,6 +9,8 @@ use serde_json::Value as Json;
 
 /// The operator that turns autocast off, and back to the job's precision.
 pub(crate) const AUTOCAST: &str = "autocast::enable";
+/// A call that computes nothing, and says that more columns follow the scores of a classifier.
+pub const AUXILIARY: &str = "outputs::auxiliary";
 
 /// A network.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -147,7 +149,7 @@ pub struct StateEntry {
 pub enum Role {
     /// It learns.
     Parameter,
-    /// Forward passes change it, as BatchNorm's statistics.
+    /// Training passes change it, as BatchNorm's statistics or the weights of an averaged teacher.
     Buffer,
     /// It counts training steps, and is in no file.
     Counter,
@@ -279,6 +281,12 @@ impl Computation {
     #[must_use]
     pub fn place(&self, index: usize) -> usize {
         self.inputs.len() + index
+    }
+
+    /// Whether its output has columns after the scores, which only the loss reads.
+    #[must_use]
+    pub fn has_auxiliary_outputs(&self) -> bool {
+        self.calls.iter().any(|call| call.operator == AUXILIARY)
     }
 
     /// The places of what changes from run to run.

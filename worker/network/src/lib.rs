@@ -17,7 +17,8 @@
 //! behind a dot, and a value for everything that it takes: `{"at": 3}` is what place 3 holds, `{"float": "1e-05"}` a number that is not whole,
 //! `{"device": true}` where the images are. Operators beside those of libtorch: `number::…` is Python's arithmetic on sizes, `grad::enable` is
 //! `torch.set_grad_enabled`. After `["autocast::enable", false]` calls compute in the types of their arguments, until
-//! `["autocast::enable", true]` returns to the job's precision; builds that don't know it refuse the file.
+//! `["autocast::enable", true]` returns to the job's precision; builds that don't know it refuse the file. So they do with
+//! `["outputs::auxiliary"]`: in training, each row of that classifier has its scores and then all else that its loss takes.
 //!
 //! **Invariant:** nothing in a file is believed before it is checked, and what [`NetworkFile::open`] returns refers to nothing that is not there.
 
@@ -37,10 +38,11 @@ mod varying;
 use convoy_common::spec::ModelName;
 
 pub use built_in::{BuiltIn, Init, NewTensor};
+pub use check::MAX_CHANNELS;
 pub use convoy_common::task::MAX_FIELDS;
 pub use description::{
-    Call, Computation, Description, Metric, Metrics, Preparation, Role, StateEntry, StateTensor,
-    Value, standard_metric_names,
+    AUXILIARY, Call, Computation, Description, Metric, Metrics, Preparation, Role, StateEntry,
+    StateTensor, Value, standard_metric_names,
 };
 pub use exporter::{EXPORTER, write_exporter};
 pub use file::{NetworkError, NetworkFile, VERSION, task_of, two_losses};

@@ -1,6 +1,6 @@
 //! Where a network's backbone ends and its last layer begins.
 
-use crate::description::{AUTOCAST, Call, Computation, Description};
+use crate::description::{AUTOCAST, Call, Computation, Description, Value};
 
 /// The calls before `first_call` are the backbone's. All that the others need of them is what `place` holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl Split {
         let last_layer = (0..computation.calls.len()).find(reads_own)?;
         let first_call = with_dropout(&computation.calls[..last_layer]);
         let place = needed(computation, first_call)?;
-        Some(Self { first_call, place })
+        has_gradients(&computation.calls[..first_call]).then_some(Self { first_call, place })
     }
 }
 
@@ -63,6 +63,13 @@ pub fn poolings(computation: &Computation) -> Vec<Split> {
         .take(MOST)
         .filter_map(split)
         .collect()
+}
+
+/// Whether no `torch.no_grad()` is open after these calls. A run that began inside of one would
+/// compute gradients there.
+fn has_gradients(calls: &[Call]) -> bool {
+    let switch = calls.iter().rfind(|call| call.operator == "grad::enable");
+    switch.is_none_or(|call| call.values != [Value::Bool(false)])
 }
 
 /// Where the dropout at the end of `calls` begins, or their number if there is none. Entering a

@@ -113,7 +113,7 @@ impl Trainer {
         }
         Ok(Computed {
             loss: loss.map_err(failure)?,
-            outputs,
+            outputs: model.without_auxiliary(outputs).map_err(failure)?,
         })
     }
 

@@ -9,7 +9,7 @@ use convoy_network::{Call, Computation, Value};
 use tch::Tensor;
 
 /// In the place of a call whose work another one does now: places keep their numbers.
-const NOTHING: &str = "convoy::nothing";
+pub(super) const NOTHING: &str = "convoy::nothing";
 /// Takes what BatchNorm takes, and what is added before the ReLU.
 const NORM_RELU: &str = "convoy::norm_relu";
 /// Takes what BatchNorm takes.

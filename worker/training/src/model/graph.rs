@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::sync::PoisonError;
 
 use convoy_common::order::mix;
-use convoy_network::{Computation, Description, Split};
+use convoy_network::{AUXILIARY, Computation, Description, Split};
 use convoy_torch::{Program, TorchError};
 use tch::{TchError, Tensor};
 
+use super::fuse::NOTHING;
 use super::registry::Registry;
 use super::{GENERATOR, Pass};
 
@@ -35,7 +36,11 @@ impl Graph {
             }
         }
         for (call, done) in computation.calls.iter().zip(computation.done()) {
-            program.call(&call.operator, &call.values, &done)?;
+            let operator = match call.operator.as_str() {
+                AUXILIARY => NOTHING,
+                operator => operator,
+            };
+            program.call(operator, &call.values, &done)?;
         }
         let arguments = computation.given();
         Ok(Self {

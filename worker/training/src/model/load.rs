@@ -111,6 +111,7 @@ impl Model {
             task: network.task(),
             training,
             evaluation,
+            has_auxiliary_outputs: network.training.has_auxiliary_outputs(),
             loss,
             prediction,
             metric_sums,

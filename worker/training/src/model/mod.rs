@@ -58,6 +58,8 @@ pub struct Model {
     pub task: Task,
     training: Graph,
     evaluation: Graph,
+    /// Whether more columns follow a classifier's scores in training.
+    has_auxiliary_outputs: bool,
     /// From outputs and targets to the sum of its own loss over the samples.
     loss: Option<Graph>,
     /// From outputs to rows of [`Task::predictions`]; without it the outputs are those rows.
@@ -93,7 +95,26 @@ impl Model {
         inputs: &[Tensor],
         pass: Pass,
     ) -> Result<Tensor, TchError> {
-        self.head(self.backbone(images, pass)?, inputs, pass)
+        let run = |images, inputs| self.head(self.backbone(images, pass)?, inputs, pass);
+        let outputs = run(images, inputs);
+        let is_single = |tensor: &Tensor| tensor.dim() > 0 && tensor.size()[0] == 1;
+        if pass.is_training() || !is_single(images) || outputs.as_ref().is_ok_and(is_single) {
+            return outputs;
+        }
+        // Networks are traced on several samples, and some can't take a single one.
+        let twice = |tensor| Tensor::f_cat(&[tensor, tensor], 0);
+        let inputs = inputs.iter().map(twice).collect::<Result<Vec<_>, _>>()?;
+        run(&twice(images)?, &inputs)?.f_narrow(0, 0, 1)
+    }
+
+    /// `outputs` without the columns that only the loss takes.
+    pub(crate) fn without_auxiliary(&self, outputs: Tensor) -> Result<Tensor, TchError> {
+        match self.has_auxiliary_outputs {
+            true => outputs
+                .f_narrow(1, 0, self.task.classes.into())?
+                .f_contiguous(),
+            false => Ok(outputs),
+        }
     }
 
     /// The input of the last layer. A frozen backbone computes it as in evaluation.
