@@ -8,16 +8,21 @@ macro_rules! files {
 }
 
 /// Its files by name, each module after those that it imports.
-pub const EXPORTER: [(&str, &str); 12] = files!(
+pub const EXPORTER: [(&str, &str); 17] = files!(
     "__main__.py",
     "convoy_export/__init__.py",
+    "convoy_export/lines.py",
     "convoy_export/problems.py",
     "convoy_export/sources.py",
+    "convoy_export/outputs.py",
     "convoy_export/tasks.py",
+    "convoy_export/hooks.py",
+    "convoy_export/python_state.py",
+    "convoy_export/effects.py",
     "convoy_export/autocast.py",
     "convoy_export/calls.py",
-    "convoy_export/bits.py",
     "convoy_export/layouts.py",
+    "convoy_export/bits.py",
     "convoy_export/sums.py",
     "convoy_export/file.py",
     "convoy_export/main.py"

@@ -6,8 +6,10 @@ mod fixed_point;
 mod formats;
 mod gpu_step;
 mod group;
+mod modules;
 mod precision;
 mod processors;
+pub(crate) mod python;
 mod restore;
 mod slices;
 

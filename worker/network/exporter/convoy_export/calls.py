@@ -4,7 +4,9 @@ from __future__ import annotations
 import contextlib
 import functools
 import io
+import math
 import operator
+import sys
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -28,6 +30,11 @@ NUMBERS = {operator.add: "add", operator.sub: "sub", operator.mul: "mul", operat
 # They check while exporting what is true of every batch.
 CHECKS = ("aten::_assert_scalar", "aten::_assert_tensor_metadata", "aten::sym_constrain_range", "aten::sym_constrain_range_for_size")
 RESHAPES = {torch.ops.aten.view.default: "aten::reshape", torch.ops.aten.view_as.default: "aten::reshape_as"}
+# The largest batch, and the most values in its first tensor, that an export may compute with.
+MAX_BATCH, MAX_VALUES = 1025, 1 << 23
+SQUEEZES = ("aten::squeeze", "aten::squeeze_")
+# Says that more columns follow the scores of a classifier.
+AUXILIARY = "outputs::auxiliary"
 OPERATORS = torch.library.Library("convoy", "FRAGMENT")
 
 
@@ -35,13 +42,40 @@ def follow(network: nn.Module, example: Batch, path: Path | None) -> ExportedPro
     shapes = (tuple({0: Dim.DYNAMIC} for _ in example),)
     # Of what goes wrong it prints the whole graph.
     with explaining("torch.export can't trace the network", path), contextlib.redirect_stderr(io.StringIO()), whole_ctc(), recording_autocast():
-        return torch.export.export(network, example, dynamic_shapes=shapes, strict=False)
+        with tracing_data():
+            return torch.export.export(network, example, dynamic_shapes=shapes, strict=False)
+
+
+def tracing_data() -> contextlib.AbstractContextManager[Any]:
+    """`tensor.data` leaves the trace. `detach()` shares the memory too, and stays in it."""
+    plain = Tensor.data
+
+    def read(self: Tensor) -> Any:
+        is_torchs = sys._getframe(1).f_globals.get("__name__", "").startswith("torch.")
+        return plain.__get__(self) if is_torchs else self.detach()
+
+    return mock.patch.object(Tensor, "data", property(read, plain.__set__))
+
+
+def untraced_batch(program: ExportedProgram) -> int | None:
+    """The smallest batch for which a test of its size has another result than in the trace."""
+    example = program.example_inputs[0]
+    guards = [compile(text, "<guard>", "eval") for text in program._guards_code]
+    for samples in range(2, min(MAX_BATCH, MAX_VALUES // example[0][0].numel()) + 1) if guards else ():
+        given = [one.new_empty(samples, *one.shape[1:], device="meta") for one in example]
+        for guard in guards:
+            # PyTorch writes them as Python, about its own name for the arguments. Others say nothing of the batch.
+            with contextlib.suppress(NameError, LookupError, ArithmeticError):
+                if not eval(guard, {"L": {"given": given}, "math": math, "torch": torch}):
+                    return samples
+    return None
 
 
 class Calls:
     """The calls of a program, each with a place for what it makes. The first places are those of the inputs."""
 
-    def __init__(self, program: ExportedProgram, names: dict[str, str], constants: dict[str, Tensor], counters: set[str]) -> None:
+    def __init__(self, program: ExportedProgram, names: dict[str, str], constants: dict[str, Tensor], counters: set[str], whole: set[str]) -> None:
+        """Buffers in `whole` hold whole numbers, which the file and the workers keep as float32."""
         self.inputs: list[str | None] = []
         self.calls: list[Json] = []
         # Convoy counts training steps itself.
@@ -67,7 +101,12 @@ class Calls:
             else:
                 places[node] = {"at": len(self.inputs)}
                 self.inputs.append(known)
+        stored = {node: place for node, place in places.items() if given.get(node.name) in whole and node.users}
+        for node, place in stored.items():
+            places[node] = self.write("aten::to.dtype", [place, DTYPES[node.meta["val"].dtype], False, True, None])
         answers = self.add(module, places)
+        for node, place in stored.items():
+            self.write("aten::copy_", [place, places[node], False])
         self.output = answers[0]["at"]
 
     def add(self, module: Any, places: dict[Any, Json]) -> list[Json]:
@@ -109,6 +148,9 @@ class Calls:
         schema = target._schema
         if schema.name in CHECKS or schema.name == "aten::add_" and node.args[0] in self.counted:
             return
+        if schema.name in SQUEEZES and (dimensions := fixed_dimensions(node)) is not None:
+            places[node] = self.write(f"{schema.name}.dims", [self.value(node.args[0], places), dimensions])
+            return
         arguments = []
         for index, argument in enumerate(schema.arguments):
             if argument.name == "device":
@@ -126,8 +168,6 @@ class Calls:
 
     def value(self, value: Any, places: dict[Any, Json]) -> Json:
         if isinstance(value, torch.fx.Node):
-            if value in self.counted:
-                refuse("the network computes with the number of training steps: give each BatchNorm a momentum")
             return places[value]
         if isinstance(value, float):
             return {"float": repr(value)}
@@ -145,6 +185,23 @@ class Calls:
 
     def json(self) -> Json:
         return {"inputs": self.inputs, "calls": self.calls, "output": self.output}
+
+
+def fixed_dimensions(squeeze: Any) -> list[int] | None:
+    """What a squeeze removes, if it would also remove the batch dimension of a single sample."""
+    shape = squeeze.args[0].meta["val"].shape
+    named = squeeze.args[1] if len(squeeze.args) > 1 else squeeze.kwargs.get("dim", range(len(shape)))
+    dimensions = [named] if isinstance(named, int) else list(named)
+    fixed = [index for index in dimensions if not shape or isinstance(shape[index], int)]
+    return None if fixed == dimensions else fixed
+
+
+def read_buffers(program: ExportedProgram) -> set[str]:
+    """The buffers that it does more with than adding to them."""
+    buffers = program.graph_signature.inputs_to_buffers
+    nodes = (node for node in program.graph.nodes if node.op == "placeholder" and node.name in buffers)
+    return {buffers[node.name] for node in nodes
+            if any(user.target != torch.ops.aten.add_.Tensor or user.args[0] is not node or user.users for user in node.users)}
 
 
 def only_checks(node: Any) -> bool:

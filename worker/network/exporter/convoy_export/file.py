@@ -8,31 +8,10 @@ import torch
 from torch import Tensor
 
 from .problems import refuse
-from .tasks import Batch, Json, Network
+from .tasks import Json
 
 STORED = {torch.bool: "BOOL", torch.uint8: "U8", torch.int32: "I32", torch.int64: "I64", torch.float16: "F16", torch.bfloat16: "BF16",
           torch.float32: "F32", torch.float64: "F64"}
-
-
-def roles(network: Network, given: Batch) -> dict[str, str]:
-    """What training does with each tensor."""
-    found = {name: "parameter" if one.requires_grad else "constant" for name, one in network.named_parameters()}
-    buffers = dict(network.named_buffers())
-    before = {name: one.clone() for name, one in buffers.items()}
-    with torch.no_grad():
-        network(*given)
-    for name, one in buffers.items():
-        old = before[name]
-        if torch.equal(one, old):
-            found[name] = "constant"
-        elif one.dtype == torch.float32:
-            found[name] = "buffer"
-        elif one.dtype == torch.int64 and one.ndim == 0 and one == old + 1:
-            found[name] = "counter"
-        else:
-            refuse(f"training changes the buffer {name.removeprefix('module.')} of {one.dtype}: only float32 can be shared between workers")
-        one.copy_(old)
-    return found
 
 
 def write(path: Path, tensors: dict[str, Tensor], description: Json) -> None:

@@ -7,6 +7,7 @@ where that can happen, and replayed under channels_last to see that nothing is l
 """
 from __future__ import annotations
 
+import functools
 import math
 import operator
 from collections.abc import Callable, Iterator
@@ -15,7 +16,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from .calls import MEMORY_FORMATS, NUMBERS
+from .calls import AUXILIARY, MEMORY_FORMATS, NUMBERS
 from .problems import explaining, refuse
 from .tasks import Batch, Json
 
@@ -47,7 +48,8 @@ def overload(name: str) -> Any:
 class Replay:
     """One run of the calls as workers make them, with every value that it made."""
 
-    def __init__(self, computation: Json, inputs: list[Tensor]) -> None:
+    def __init__(self, computation: Json, inputs: list[Tensor], learns: bool = False) -> None:
+        self.learns = learns
         self.values: list[Any] = list(inputs)
         # By the index of their result.
         self.calls: dict[int, Json] = dict(enumerate(computation["calls"], len(inputs)))
@@ -56,16 +58,21 @@ class Replay:
         # The network's own tensors outlive the run, as its output does.
         own = [index for index, name in enumerate(computation["inputs"]) if name is not None]
         self.last_read: dict[int, float] = {}
-        with torch.no_grad(), torch.random.fork_rng([]):
+        with torch.set_grad_enabled(learns), torch.random.fork_rng([]):
             for index, (name, *arguments) in self.calls.items():
                 self.values.append(self.call(index, name, arguments))
                 if name != "aten::sym_size.int":
                     self.last_read |= dict.fromkeys(references(arguments), index)
         self.last_read |= dict.fromkeys([*own, computation["output"]], math.inf)
-        self.storages = [storages(value) for value in self.values]
+
+    @functools.cached_property
+    def storages(self) -> list[set[int]]:
+        return [storages(value) for value in self.values]
 
     def call(self, index: int, name: str, arguments: list[Json]) -> Any:
-        if name in ("grad::enable", "autocast::enable"):
+        if name == "grad::enable":
+            torch.set_grad_enabled(self.learns and arguments[0])
+        if name in ("grad::enable", "autocast::enable", AUXILIARY):
             return None
         given = [self.resolve(argument) for argument in arguments]
         if name in ARITHMETIC:
@@ -121,9 +128,11 @@ def storages(value: Any) -> set[int]:
     return {one.untyped_storage().data_ptr() for one in tensors if isinstance(one, Tensor) and one.numel()}
 
 
-def repairs(traced: Replay) -> dict[int, Json]:
+def repairs(traced: Replay, arguments: list[int]) -> dict[int, Json]:
     """Calls to pass values through, by their index, so that they behave as in the trace."""
-    found: dict[int, Json] = {}
+    # A step that is computed again must find its images as they were.
+    changed = {alias for _, written in traced.writes for alias in arguments if traced.storages[alias] & traced.storages[written]}
+    found: dict[int, Json] = {index: ["aten::clone", {"at": index}, None] for index in changed}
     pinned = list(traced.first_arguments(READ_STRIDES).values())
     for index, source in traced.may_copy().items():
         is_view = bool(traced.storages[index] & traced.storages[source])
@@ -177,7 +186,7 @@ def for_any_layout(computation: Json, tensors: dict[str, Tensor], given: Batch) 
 
     with explaining("the exported calls fail", None):
         traced = replay(computation, torch.preserve_format)
-    if after := repairs(traced):
+    if after := repairs(traced, [index for index, name in enumerate(computation["inputs"]) if name is None]):
         expected = traced.values[computation["output"]]
         computation = inserted(computation, after)
         traced = replay(computation, torch.preserve_format)

@@ -2,11 +2,16 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
+from .lines import is_users, shown
+
+# Of errors that come from a tensor on a GPU, or from the lack of one.
+DEVICE_SIGNS = ("CUDA", "NVIDIA", "cuda:", "torch.cuda.")
 CURES = (
     (("data-dependent", "GuardOnDataDependent", "Could not guard", "bool(", "control flow"),
      "what is computed must not depend on the values of a tensor: use torch.where instead of `if`"),
@@ -23,13 +28,18 @@ def refuse(reason: str) -> NoReturn:
     raise Refused(reason)
 
 
+def note(text: str) -> None:
+    """Says how something was understood that the user may have meant otherwise."""
+    print(f"note: {text}", file=sys.stderr, flush=True)
+
+
 def explained(error: BaseException, path: Path | None) -> str:
     """The first line of a message, and the line of the user's file that it is about."""
     text = next((line.strip() for line in str(error).splitlines() if line.strip()), type(error).__name__)
-    where = [frame for frame in traceback.extract_tb(error.__traceback__) if path is not None and Path(frame.filename).resolve() == path.resolve()]
-    if not where:
-        return text
-    return f"{path}:{where[-1].lineno}, `{where[-1].line}`: {text}"
+    frames = traceback.extract_tb(error.__traceback__)
+    where = [frame for frame in frames if path is not None and Path(frame.filename).resolve() == path.resolve()]
+    where = where or [frame for frame in frames if is_users(frame.filename)]
+    return shown(where[-1].filename, where[-1].lineno or 0) + text if where else text
 
 
 @contextlib.contextmanager
@@ -40,6 +50,9 @@ def explaining(what: str, path: Path | None, advice: str = "") -> Iterator[None]
     except Refused:
         raise
     except Exception as error:  # noqa: BLE001
+        if any(sign in str(error) for sign in DEVICE_SIGNS):
+            refuse(f"the network names a GPU, and is exported on the CPU: {explained(error, path)}; workers choose the device, so take "
+                   "that of another tensor, as in device=images.device")
         refuse(f"{what}: {explained(error, path)}{cure(error)}{advice}")
 
 

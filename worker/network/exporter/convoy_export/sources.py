@@ -1,19 +1,23 @@
 """Networks from Python files, timm, torchvision and Hugging Face."""
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from torch import Tensor, nn
 
 from .problems import Refused, explaining, refuse
 
 SIZE = 224
+# Of ImageNet, over its three channels.
+MEAN, STD = 0.449, 0.226
 
 
 @dataclass
@@ -85,6 +89,16 @@ def from_file(path: Path, classes: int | None) -> Loaded:
     return Loaded(network)
 
 
+@contextlib.contextmanager
+def ignoring_cuda() -> Iterator[None]:
+    """Workers keep all tensors on their device, so `.cuda()` has nothing to do."""
+    def stay(self: Any, *_device: Any, **_options: Any) -> Any:
+        return self
+
+    with mock.patch.object(Tensor, "cuda", stay), mock.patch.object(nn.Module, "cuda", stay):
+        yield
+
+
 def length(value: Any) -> Any:
     return value.shape[0] if isinstance(value, Tensor) and value.ndim else len(value)
 
@@ -154,10 +168,10 @@ def made(make: Callable[[], Any], name: str) -> Any:
         raise
 
 
-def last_layer(network: nn.Module, outputs: int) -> tuple[str, nn.Module] | None:
+def last_layer(network: nn.Module, outputs: int, among: Callable[[str], bool]) -> tuple[str, nn.Module] | None:
     """The layer that makes the scores."""
     layers = [(name, layer) for name, layer in network.named_modules() if isinstance(layer, (nn.Linear, nn.Conv2d))]
-    fitting = [(name, layer) for name, layer in layers if layer.weight.shape[0] == outputs]
+    fitting = [(name, layer) for name, layer in layers if layer.weight.shape[0] == outputs and among(name)]
     return fitting[-1] if fitting else None
 
 

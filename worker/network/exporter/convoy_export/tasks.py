@@ -1,6 +1,7 @@
 """What a module takes, returns and learns: its contract with the trainer."""
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -8,7 +9,9 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from .problems import explaining, refuse
+from .lines import is_users
+from .outputs import Nested, OneLogit, ends_with_sigmoid, named_scores, rows_of
+from .problems import explaining, note, refuse
 from .sources import (
     Images,
 )
@@ -51,6 +54,11 @@ class Task:
         self.classes = classes or len(self.class_names) or 1
         # Of one sample, by name, where forward() returns a dict.
         self.outputs: dict[str, tuple[torch.Size, torch.dtype]] = {}
+        self.has_loss = has(module, "loss")
+        self.has_predict = self.is_declared and has(module, "predict") and not predicts_from_images(module.predict)
+        self.one_logit: OneLogit | None = None
+        # All that a classifier returns in training, if its loss() takes more than the scores. It follows them in each row.
+        self.auxiliary: Nested | None = None
         has_classes = any(one["kind"] in ("class", "classes", "mask", "boxes") for one in self.inputs + self.targets)
         if self.is_declared and has_classes and not classes and not self.class_names:
             refuse("the network's targets have classes: name their number with --classes, or list them in its `class_names`")
@@ -81,22 +89,36 @@ class Task:
         names = [self.image, *(one["name"] for one in self.inputs)]
         return {name: tensor for name, tensor in zip(names, given) if name is not None} if self.names_inputs else given[0]
 
-    def packed(self, answer: Any) -> Tensor:
-        """What forward() returned, as one tensor."""
-        if not self.is_declared:
-            return scores(answer)
-        return rows_of([answer[name] for name in self.outputs]) if self.outputs else answer
+    def scores(self, answer: Any) -> Tensor:
+        found = named_scores(answer)
+        if found is None and self.has_loss and isinstance(answer, (tuple, list)) and answer:
+            found = named_scores(answer[0])
+        if found is None:
+            refuse(f"forward() returns {type(answer).__name__}: return one tensor, the scores of the classes; or a tuple that begins with them, "
+                   "and add a method loss(outputs, targets); or declare `targets`")
+        return self.one_logit.scores(found) if self.one_logit else found
 
-    def unpacked(self, outputs: Tensor) -> Any:
+    def packed(self, answer: Any, is_training: bool) -> Tensor:
+        """What forward() returned, as one tensor."""
+        if self.outputs:
+            return rows_of([answer[name] for name in self.outputs])
+        scores = self.scores(answer)
+        return rows_of([scores, *self.auxiliary.columns(answer, scores.shape[0])]) if self.auxiliary and is_training else scores
+
+    def unpacked(self, outputs: Tensor, is_training: bool = False) -> Any:
+        if self.auxiliary and is_training:
+            return self.auxiliary.answer(outputs[:, self.classes:])
         if not self.outputs:
-            return outputs
+            return self.one_logit.logits(outputs) if self.one_logit else outputs
         parts = outputs.split([shape.numel() for shape, _ in self.outputs.values()], 1)
         return {name: one.reshape(-1, *shape).to(dtype) for one, (name, (shape, dtype)) in zip(parts, self.outputs.items())}
 
-    def arguments(self, given: Batch) -> tuple[Any, Any]:
+    def named_targets(self, targets: Batch) -> Any:
+        return {one["name"]: tensor for one, tensor in zip(self.targets, targets)} if self.names_targets else targets[0]
+
+    def arguments(self, given: Batch, is_training: bool = False) -> tuple[Any, Any]:
         """What loss() and metrics() are called with."""
-        targets = {one["name"]: tensor for one, tensor in zip(self.targets, given[1:])}
-        return self.unpacked(given[0]), targets if self.names_targets else given[1]
+        return self.unpacked(given[0], is_training), self.named_targets(given[1:])
 
     def only_class(self) -> Json:
         """The target, if cross-entropy is the loss that goes with it."""
@@ -120,7 +142,7 @@ class Network(Method):
     """Its forward(), from images and named inputs."""
 
     def forward(self, *given: Tensor) -> Tensor:
-        return self.task.packed(self.module(self.task.taken(given)))
+        return self.task.packed(self.module(self.task.taken(given)), self.training)
 
 
 def declared(module: nn.Module, attribute: str) -> list[Json] | None:
@@ -151,24 +173,14 @@ def part(batch: Batch, samples: slice) -> Batch:
     return tuple(one[samples] for one in batch)
 
 
-def rows_of(tensors: list[Tensor]) -> Tensor:
-    """Side by side, with a row for each sample."""
-    return torch.cat([one.float().reshape(one.shape[0], -1) for one in tensors], 1)
-
-
-def scores(answer: Any) -> Tensor:
-    if isinstance(answer, Tensor):
-        return answer
-    # Hugging Face's and torchvision's classes of answers.
-    for name in ("logits", "out"):
-        found = answer.get(name) if isinstance(answer, dict) else getattr(answer, name, None)
-        if isinstance(found, Tensor):
-            return found
-    refuse(f"forward() returns {type(answer).__name__}: return one tensor, the scores of the classes, or declare `targets`")
-
-
 def has(module: nn.Module, method: str) -> bool:
     return callable(getattr(module, method, None))
+
+
+def predicts_from_images(predict: Any) -> bool:
+    """Whether it is a library's shorthand for an evaluation, as that of segmentation_models_pytorch."""
+    code = getattr(inspect.unwrap(predict), "__code__", None)
+    return code is not None and not is_users(code.co_filename) and not {"forward", "eval"}.isdisjoint(code.co_names)
 
 
 def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
@@ -177,6 +189,10 @@ def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
     advice = "" if task.without_image else f"; images were {'x'.join(map(str, task.images))}: name another size with --size and --channels"
     with explaining("forward() failed", path, advice), torch.no_grad():
         answer = module(given)
+    if not task.has_loss and task.only_class() and (scores := named_scores(answer)) is not None:
+        answer = scores
+        if task.classes == 2 and scores.shape[1:2] == (1,):
+            take_one_logit(module, task, scores)
     tensors = list(answer.values()) if isinstance(answer, dict) else [answer]
     if not tensors or not all(isinstance(one, Tensor) and one.shape[:1] == (BATCH,) for one in tensors):
         refuse("forward() must return a tensor, or a dict of tensors, each with the samples along its first dimension")
@@ -184,15 +200,63 @@ def find_outputs(module: nn.Module, task: Task, path: Path | None) -> None:
         task.outputs = {name: (one.shape[1:], one.dtype) for name, one in answer.items()}
 
 
-def sized(network: Network, images: Images, path: Path | None) -> int:
-    """How many classes it tells apart."""
-    shape = f"{images.channels}x{images.height}x{images.width}"
-    with explaining(f"the network takes no images of {shape}", path, "; name their size with --size and --channels, and take the batch from images.shape[0]"), torch.no_grad():
-        answer = network(torch.zeros(2, images.channels, images.height, images.width))
-    if answer.ndim != 2 or answer.shape[0] != 2:
-        refuse(f"forward() returns a tensor of shape {list(answer.shape)} for 2 images: return the scores of the classes, [2, classes], or declare `targets`")
-    if answer.shape[1] < 2:
-        refuse("forward() returns one score for each image: return one for each class, two for yes or no")
-    if not answer.lt(0).any() and torch.allclose(answer.sum(1), torch.ones(2)):
+def find_task(network: Network, classes: int | None, path: Path | None) -> None:
+    """A module that declares nothing is a classifier, or a segmenter if it has scores for each pixel."""
+    task = network.task
+    advice = "; name their size with --size and --channels, and take the batch from images.shape[0]"
+    with explaining(f"the network takes no images of {'x'.join(map(str, task.images))}", path, advice), torch.no_grad():
+        answer = network(torch.zeros(2, *task.images))
+    is_segmenter = answer.ndim == 4 and answer.shape[2:] == task.images[1:]
+    if answer.shape[:1] != (2,) or answer.ndim > 2 and not is_segmenter:
+        refuse(f"forward() returns a tensor of shape {list(answer.shape)} for 2 images: return the scores of the classes, [2, classes], "
+               f"or those of each pixel, [2, classes, {task.images[1]}, {task.images[2]}], or declare `targets`")
+    if answer.shape[1:2] in ((), (1,)):
+        if classes not in (None, 1, 2):
+            refuse(f"forward() returns one score, which tells 2 classes apart instead of {classes}: return one for each class")
+        take_one_logit(network.module, task, answer)
+    elif not answer.lt(0).any() and torch.allclose(answer.sum(1), torch.ones(())):
         refuse("forward() returns probabilities: leave the softmax out, as the loss begins with it")
-    return int(answer.shape[1])
+    elif classes not in (None, answer.shape[1]):
+        refuse(f"the network has {answer.shape[1]} classes instead of {classes}: use the number that model(classes) is called with")
+    task.classes = 2 if task.one_logit else int(answer.shape[1])
+    if is_segmenter:
+        # Masks of two classes are usually black and white.
+        mask = {"kind": "mask", "ignore": None if task.classes == 2 else 255}
+        task.is_declared, task.targets = True, [{"name": "mask", **mask}]
+        task.class_names = [str(name) for name in getattr(network.module, "class_names", [])]
+        note(f"forward() returns scores for each pixel, so the network is a segmenter with targets = {({'mask': mask})}; declare `targets` to change that")
+
+
+def take_one_logit(module: nn.Module, task: Task, logits: Tensor) -> None:
+    if ends_with_sigmoid(task.scores(module(task.taken(task.example_inputs(2))))):
+        refuse("forward() returns a probability: leave the sigmoid out, as the loss begins with it")
+    task.one_logit = OneLogit(logits)
+    note("forward() returns one score, which is taken as the logit of the second of two classes")
+
+
+def find_auxiliary(network: Network, path: Path | None) -> None:
+    """Tells the task if loss() needs more of a training pass than an evaluation returns."""
+    module, task = network.train().module, network.task
+    if not task.has_loss or path is None:
+        return
+    with explaining("forward() failed in training", path):
+        answer = module(task.taken(task.example_inputs(BATCH)))
+    if isinstance(answer, Tensor) or task.outputs and answer.keys() == task.outputs.keys():
+        return
+    targets = task.named_targets(tuple(task.example(one, BATCH) for one in task.targets))
+
+    def loss(outputs: Any) -> Tensor | None:
+        try:
+            return module.loss(outputs, targets)
+        except Exception:  # noqa: BLE001
+            return None
+
+    whole, reduced = loss(answer), loss(task.unpacked(task.packed(answer, False)))
+    if reduced is not None and (whole is None or torch.allclose(whole, reduced)):
+        return
+    if task.is_declared:
+        refuse("loss() needs outputs that forward() returns only in training, and also computes the test loss: declare `targets`, and return "
+               "a dict with the same names in both modes")
+    task.auxiliary = Nested(answer)
+    if any(one.shape[:1] != (BATCH,) for one in task.auxiliary.columns(answer, BATCH)):
+        refuse("each tensor that forward() returns must have the samples along its first dimension, or no dimensions")

@@ -1,17 +1,16 @@
 //! The program that writes network files, where there is a Python with PyTorch.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use convoy_common::spec::{ModelName, ModelSpec};
 use convoy_data::ImageShape;
-use convoy_network::{BuiltIn, NetworkFile, StateEntry, python_of};
+use convoy_network::{BuiltIn, StateEntry, python_of};
 use convoy_torch::{Autocast, CastTo, Processor};
 use tch::Kind;
 
 use super::noise;
 use crate::model::{Pass, build};
+use crate::tests::python::{export, has_torch};
 
 const NETWORK: &str = "\
 import torch
@@ -44,43 +43,6 @@ def model(classes):
 
 const USUAL: [&str; 3] = ["--classes=5", "--size=28", "--channels=1"];
 
-/// Runs the program; what it says on standard error if it refuses.
-fn export(folder: &Path, text: &str, arguments: &[&str]) -> Result<NetworkFile, String> {
-    let (source, out) = (folder.join("net.py"), folder.join("net.graph"));
-    fs::write(&source, text).unwrap();
-    convoy_network::write_exporter(folder).unwrap();
-    let ran = Command::new(python())
-        .current_dir(folder)
-        .arg(folder)
-        .arg(&source)
-        .arg("--out")
-        .arg(&out)
-        .args(arguments)
-        .output()
-        .unwrap();
-    match ran.status.success() {
-        true => Ok(NetworkFile::open(&out).unwrap()),
-        false => Err(String::from_utf8_lossy(&ran.stderr).into_owned()),
-    }
-}
-
-fn python() -> PathBuf {
-    std::env::var_os("CONVOY_PYTHON").map_or_else(|| "python3".into(), PathBuf::from)
-}
-
-/// Says so where there is none; a run that was told which one to take does not get so far without.
-fn has_torch() -> bool {
-    let version = convoy_torch::EXPECTED_VERSION;
-    let proof = format!("import torch\nassert torch.__version__.split('+')[0] == '{version}'");
-    let import = Command::new(python()).args(["-c", &proof]).output();
-    let has_torch = import.is_ok_and(|import| import.status.success());
-    assert!(has_torch || std::env::var_os("CONVOY_PYTHON").is_none());
-    if !has_torch {
-        convoy_skip::say_skipped("set CONVOY_PYTHON to a Python with torch 2.11.0");
-    }
-    has_torch
-}
-
 #[test]
 fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
     if !has_torch() {
@@ -95,11 +57,6 @@ fn module_of_a_python_file_is_exported_and_problems_name_its_lines() {
     assert!(network.loss.is_some() && !network.is_trained);
 
     let refused = [
-        (
-            "reduction=\"sum\"",
-            "reduction=\"mean\"",
-            "loss() is no sum over the samples",
-        ),
         (
             "        x = self.body(images)",
             "        x = self.body(images)\n        if x.sum() > 0:\n            x = x + 1",
@@ -227,7 +184,7 @@ fn check_refused(folder: &Path, changes: &[(&str, &str, &str)]) {
 }
 
 #[test]
-fn metrics_of_a_python_file_are_exported_and_have_to_be_sums() {
+fn metrics_of_a_python_file_are_exported_and_have_to_be_sums_or_means() {
     if !has_torch() {
         return;
     }
@@ -235,11 +192,6 @@ fn metrics_of_a_python_file_are_exported_and_have_to_be_sums() {
     let file = export(folder.path(), NETWORK, &USUAL).unwrap();
     assert_eq!(file.network.metric_names(), ["top2", "share", "f1"]);
     let refused = [
-        (
-            "hits.sum()",
-            "hits.float().mean()",
-            "top2 of metrics() is no sum over the samples",
-        ),
         (
             "hits.sum()",
             "hits.sum() * len(targets)",

@@ -1,0 +1,121 @@
+"""Code that PyTorch or a training framework would call, and that no trace holds."""
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from typing import Any
+from unittest import mock
+
+import torch
+from torch import Tensor, nn
+from torch.utils._pytree import tree_leaves
+
+from .lines import current_line, definition, is_users, origin
+from .problems import note, refuse
+from .tasks import Batch, Network, has
+
+# Hooks of the forward pass are traced like any other code.
+REGISTRATIONS = (
+    (Tensor, "register_hook"),
+    (Tensor, "register_post_accumulate_grad_hook"),
+    (nn.Module, "register_backward_hook"),
+    (nn.Module, "register_full_backward_hook"),
+    (nn.Module, "register_full_backward_pre_hook"),
+)
+# How the methods begin that Lightning calls during training, besides `training_step`.
+CALLBACKS = ("configure_", "on_train_", "on_before_", "on_after_", "optimizer_")
+# The lines that have registered hooks during this export.
+REGISTERED: set[str] = set()
+
+
+@contextlib.contextmanager
+def guarding_hooks() -> Iterator[None]:
+    """Backward hooks that are registered meanwhile refuse the network if they change a gradient."""
+    REGISTERED.clear()
+    with contextlib.ExitStack() as patches:
+        for owner, name in REGISTRATIONS:
+            patches.enter_context(mock.patch.object(owner, name, guarding(getattr(owner, name))))
+        yield
+
+
+def guarding(register: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(register)
+    def guarded_register(self: Any, hook: Callable[..., Any], *rest: Any, **options: Any) -> Any:
+        return register(self, guarded(hook, current_line() or definition(hook)), *rest, **options)
+
+    return guarded_register
+
+
+def guarded(hook: Callable[..., Any], line: str) -> Callable[..., Any]:
+    REGISTERED.add(line)
+
+    def call(*arguments: Any) -> Any:
+        given = [one for one in tree_leaves(arguments) if isinstance(one, Tensor)]
+        given += [one.grad for one in given if isinstance(one, nn.Parameter) and one.grad is not None]
+        versions = [one._version for one in given]
+        answer = hook(*arguments)
+        is_new = any(one is not None and all(one is not old for old in given) for one in tree_leaves(answer))
+        if is_new or versions != [one._version for one in given]:
+            refuse(f"{line}this hook changes a gradient, and workers run no hooks: multiply a weight by its mask in forward(), "
+                   "scale a gradient with `x * k + (x * (1 - k)).detach()`, or set optimizer.clip_norm")
+        return answer
+
+    return call
+
+
+def custom_backward(output: Tensor) -> str | None:
+    """The line of an `autograd.Function` that the gradient of `output` passes."""
+    pending, seen = [output.grad_fn], set()
+    while pending:
+        node = pending.pop()
+        if node is None or node in seen:
+            continue
+        seen.add(node)
+        backward = getattr(getattr(node, "_forward_cls", None), "backward", None)
+        if backward and not backward.__module__.startswith("torch."):
+            return definition(backward)
+        pending += [following for following, _ in node.next_functions]
+    return None
+
+
+def check_batch_norms(module: nn.Module) -> None:
+    for name, layer in module.train().named_modules():
+        if not isinstance(layer, nn.modules.batchnorm._BatchNorm) or not layer.training:
+            continue
+        if isinstance(layer, nn.SyncBatchNorm):
+            refuse(f"{origin(layer)}{name} is a SyncBatchNorm, and each data shard is normalised by itself: use nn.BatchNorm2d, "
+                   "with training.data_shards = 1 for the statistics of the whole batch, or nn.GroupNorm")
+        if layer.momentum is None and layer.track_running_stats:
+            refuse(f"{origin(layer)}{name} has momentum=None, whose cumulative average is computed in Python: give it a momentum, such as 0.1")
+
+
+def check_training_step(network: Network, loss: Callable[..., Tensor], given: Batch, targets: Batch) -> None:
+    """Workers don't call Lightning's `training_step`, so it must have the gradients of `loss`."""
+    module, task = network.train().module, network.task
+    if not has(module, "training_step"):
+        return
+    parameters = [one for one in module.parameters() if one.requires_grad]
+
+    def gradient(compute: Callable[[Batch], Any]) -> Tensor:
+        torch.manual_seed(7)
+        answer = compute(tuple(one.clone() for one in given))
+        found = torch.autograd.grad(answer["loss"] if isinstance(answer, dict) else answer, parameters, materialize_grads=True)
+        return torch.cat([one.flatten() for one in found])
+
+    line = definition(module.training_step)
+    own = gradient(lambda batch: loss(network(*batch), *targets))
+    try:
+        theirs = gradient(lambda batch: module.training_step((task.taken(batch), task.named_targets(targets)), 0))
+        # As a sum or as a mean.
+        is_same = any((factor * theirs - own).norm() <= 1e-4 * own.norm() for factor in (1, len(given[0])))
+    except Exception:  # noqa: BLE001
+        # It needs its trainer, or another kind of batch. A loss() of its own then says what is meant.
+        is_same = has(module, "loss")
+    if not is_same:
+        refuse(f"{line}workers don't call training_step(), and would minimise another loss: move what it computes into forward() "
+               "and a method loss(outputs, targets)")
+    methods = ((name, inspect.unwrap(method)) for name, method in inspect.getmembers(type(module), inspect.isfunction))
+    unused = [name for name, method in methods if name.startswith(CALLBACKS) and is_users(method.__code__.co_filename)]
+    note(f"{line}workers don't call {', '.join(['training_step', *unused])}; the job spec sets the optimizer and its schedule")

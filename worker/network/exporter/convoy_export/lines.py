@@ -1,0 +1,73 @@
+"""Which line of the user's code did something."""
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import linecache
+import os
+import sysconfig
+import weakref
+from collections.abc import Iterator
+from typing import Any
+from unittest import mock
+
+import torch
+from torch import nn
+
+ORIGINS: weakref.WeakValueDictionary[tuple[int, str], nn.Module] = weakref.WeakValueDictionary()
+
+
+def is_ours(file: str) -> bool:
+    """Whether it belongs to the exporter or to Python itself."""
+    if is_installed(file):
+        return False
+    folders = (os.path.dirname(is_ours.__code__.co_filename), sysconfig.get_path("stdlib"))
+    return file.startswith(("<", *(folder + os.sep for folder in folders))) or file.endswith("__main__.py")
+
+
+def is_installed(file: str) -> bool:
+    return "-packages" + os.sep in file or file.startswith(os.path.dirname(os.path.dirname(torch.__file__)) + os.sep)
+
+
+@functools.cache
+def is_users(file: str) -> bool:
+    return not is_ours(file) and not is_installed(file)
+
+
+def shown(file: str, line: int) -> str:
+    """The beginning of a message about this line."""
+    return f"{min(file, os.path.relpath(file), key=len)}:{line}, `{linecache.getline(file, line).strip()}`: "
+
+
+def current_line() -> str:
+    """The innermost line of the user's that is running; empty if there is none."""
+    frame = inspect.currentframe()
+    while frame and not is_users(frame.f_code.co_filename):
+        frame = frame.f_back
+    return shown(frame.f_code.co_filename, frame.f_lineno) if frame else ""
+
+
+def definition(function: Any) -> str:
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return shown(code.co_filename, code.co_firstlineno) if code else ""
+
+
+def origin(layer: nn.Module) -> str:
+    """The line that made a layer; empty for a copy."""
+    return next((line for (_, line), made in ORIGINS.items() if made is layer), "")
+
+
+@contextlib.contextmanager
+def recording_origins() -> Iterator[None]:
+    """Remembers which line makes each BatchNorm."""
+    base = nn.modules.batchnorm._BatchNorm
+    plain = base.__init__
+
+    @functools.wraps(plain)
+    def initialise(self: nn.Module, *arguments: Any, **options: Any) -> None:
+        plain(self, *arguments, **options)
+        ORIGINS[id(self), current_line()] = self
+
+    with mock.patch.object(base, "__init__", initialise):
+        yield

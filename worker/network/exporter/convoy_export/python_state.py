@@ -1,0 +1,151 @@
+"""State that a network keeps in Python. A trace holds its value of one moment for ever."""
+from __future__ import annotations
+
+import collections
+import contextlib
+import itertools
+import linecache
+import operator
+import pickle
+import random
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from .lines import is_ours, is_users, shown
+from .problems import refuse
+
+# Levels of containers and objects below a layer. State that lies deeper shows only where it changes a result.
+MAX_DEPTH = 5
+# Of one container; its length is always seen.
+MAX_ITEMS = 1000
+# What every module has, such as its parameters and hooks.
+INTERNAL = frozenset(vars(nn.Module())) - {"_forward_hooks", "_forward_pre_hooks"}
+RANDOM = "the generator of `random` or NumPy"
+RANDOM_NAMES = "random|uniform|choices?|sample|shuffle|randrange|gauss|betavariate"
+CURE = "keep it in a tensor of register_buffer(), change that in place, and use torch.where instead of `if`"
+
+# By the path of a value, and the name by which code refers to it.
+Snapshot = dict[tuple[str, str], Any]
+
+
+def snapshot(module: nn.Module) -> Snapshot:
+    """Attributes of all layers and their classes, and globals and closures of the user's code."""
+    layers = dict(module.named_modules(prefix="self"))
+    seen = {id(one) for one in (*layers.values(), *module.parameters(), *module.buffers())}
+    numpy = sys.modules.get("numpy.random")
+    found: Snapshot = {(RANDOM, RANDOM_NAMES): (random.getstate(), numpy and pickle.dumps(numpy.get_state()))}
+    pending: collections.deque[tuple[str, str, Any, int]] = collections.deque()
+    for path, layer in layers.items():
+        pending += [(f"{path}.{name}", name, value, 0) for name, value in vars(layer).items() if name not in INTERNAL]
+        pending += [(kind.__name__, kind.__name__, kind, 0) for kind in type(layer).__mro__ if is_users_class(kind)]
+    pending.append(("", "", sys.modules.get("convoy_network"), 0))
+    while pending:
+        path, name, value, depth = pending.popleft()
+        if isinstance(value, (bool, int, float, str, bytes, type(None))):
+            found[path, name] = repr(value)
+        elif id(value) not in seen and depth <= MAX_DEPTH:
+            seen.add(id(value))
+            # Some objects can't be looked into, such as the system's generator or a lazy module.
+            with contextlib.suppress(Exception):
+                found[path, name] = fingerprint(value)
+                pending += [(*member, depth + 1) for member in itertools.islice(members(path, name, value), MAX_ITEMS)]
+    return found
+
+
+def is_users_class(kind: type) -> bool:
+    return is_users(getattr(sys.modules.get(kind.__module__), "__file__", None) or "<built in>")
+
+
+def fingerprint(value: Any) -> Any:
+    if isinstance(value, Tensor):
+        is_plain = type(value) is Tensor and value.layout == torch.strided and value.is_cpu
+        return hash(repr(value.detach().flatten()[:: 1 + value.numel() // MAX_ITEMS].tolist())) if is_plain else None
+    if isinstance(value, (list, tuple, dict, set, collections.deque)):
+        return len(value)
+    if isinstance(value, itertools.count):
+        return repr(value)
+    if isinstance(value, torch.Generator):
+        return value.get_state().tolist()
+    if isinstance(value, random.Random) or type(value).__module__.startswith("numpy") and not callable(value):
+        return hash(pickle.dumps(value))
+    if isinstance(value, Iterator):
+        frame = getattr(value, "gi_frame", None)
+        return repr(frame.f_locals) if frame else operator.length_hint(value)
+    return None
+
+
+def members(path: str, name: str, value: Any) -> Iterable[tuple[str, str, Any]]:
+    if isinstance(value, dict):
+        return ((f"{path}[{key!r}]", name, item) for key, item in value.items())
+    if isinstance(value, (list, tuple, collections.deque)):
+        return ((f"{path}[{index}]", name, item) for index, item in enumerate(value))
+    if isinstance(value, MethodType):
+        return [(path, name, value.__self__)]
+    own: dict[str, Any] = dict(getattr(value, "__dict__", {}))
+    if isinstance(value, FunctionType):
+        if not is_users(value.__code__.co_filename):
+            return []
+        own |= {free: cell.cell_contents for free, cell in zip(value.__code__.co_freevars, value.__closure__ or (), strict=True) if "empty" not in repr(cell)}
+        own[value.__globals__["__name__"].removeprefix("convoy_network")] = sys.modules.get(value.__module__)
+    elif isinstance(value, ModuleType):
+        path, own = "", own if is_users(own.get("__file__") or "<built in>") else {}
+    elif isinstance(value, type) and not is_users_class(value):
+        return []
+    return ((f"{path}.{key}".lstrip("."), key, item) for key, item in own.items() if not key.startswith("__"))
+
+
+def changes(before: Snapshot, after: Snapshot) -> list[tuple[str, str]]:
+    return [key for key, value in after.items() if key not in before or before[key] != value]
+
+
+def executed(passes: Iterable[Callable[[], Any]]) -> list[CodeType]:
+    """The functions that these passes call."""
+    found: dict[CodeType, None] = {}
+
+    def record(frame: FrameType, _event: str, _argument: Any) -> None:
+        found[frame.f_code] = None
+
+    previous = sys.getprofile()
+    sys.setprofile(record)
+    try:
+        for run in passes:
+            run()
+    finally:
+        sys.setprofile(previous)
+    return [code for code in found if not is_ours(code.co_filename)]
+
+
+def mentions(name: str, functions: list[CodeType]) -> tuple[list[str], list[str]]:
+    """The lines that do nothing but update this variable, and those that use it; the user's first."""
+    pattern = name if name == RANDOM_NAMES else re.escape(name)
+    word = re.compile(rf"\b({pattern})\b")
+    update = re.compile(rf"(if self\.training:\s*)?[\w.\[\]]*{word.pattern}(\[.*?\])*\s*([-+*/]?=(?!=)|\.(append|extend|add|update|\w+_)\()[^;]*$")
+    updates: list[str] = []
+    uses: list[str] = []
+    for code in sorted(functions, key=lambda code: not is_users(code.co_filename)):
+        if not any(word.fullmatch(one) for one in code.co_names + code.co_freevars):
+            continue
+        for number in sorted({line for _, _, line in code.co_lines() if line}):
+            text = linecache.getline(code.co_filename, number).partition("#")[0].strip()
+            if word.search(text) or not text:
+                (updates if update.match(text) else uses).append(shown(code.co_filename, number))
+    return updates, uses
+
+
+def refuse_if_used(changed: list[tuple[str, str]], functions: list[CodeType]) -> None:
+    """What is only recorded, such as a count of calls, may change."""
+    for path, name in changed:
+        if path == RANDOM:
+            # Libraries draw numbers for options that are off; `bits` sees those that matter.
+            for line in mentions(name, [code for code in functions if is_users(code.co_filename)])[1]:
+                refuse(f"{line}the network draws from {RANDOM}, and workers run no Python: draw random numbers with torch")
+            continue
+        updates, uses = mentions(name, functions)
+        if uses:
+            refuse(f"{(updates or uses)[0]}{path} changes from step to step, and workers run no Python: {CURE}")

@@ -1,0 +1,191 @@
+//! The modules of `testdata/modules.py` train as in PyTorch, or are refused with their line.
+
+use convoy_common::task::Kind as FieldKind;
+use convoy_network::NetworkFile;
+use tch::{Device, Kind, Tensor};
+use tempfile::TempDir;
+
+use super::python::{export, has_torch};
+use super::*;
+use crate::model::Pass;
+
+const MODULES: &str = include_str!("../../testdata/modules.py");
+const STEPS: u64 = 4;
+const SHAPE: ImageShape = ImageShape {
+    channels: 1,
+    height: 12,
+    width: 12,
+};
+
+fn export_class(folder: &TempDir, name: &str, classes: u32) -> Result<NetworkFile, String> {
+    let text = format!("{MODULES}\ndef model(classes): return {name}(classes)\n");
+    let classes = format!("--classes={classes}");
+    export(
+        folder.path(),
+        &text,
+        &[&classes, "--size=12", "--channels=1"],
+    )
+}
+
+fn exported(name: &str, classes: u32) -> (TempDir, ModelSpec) {
+    let folder = tempfile::tempdir().unwrap();
+    export_class(&folder, name, classes).unwrap();
+    let model = ModelSpec::own(folder.path().join("net.graph"), classes);
+    (folder, model)
+}
+
+/// After some steps of 4 data shards, which must be the same for one member and for three.
+fn trained(model: &ModelSpec) -> (Snapshot, Vec<StepReport>) {
+    let spec = |shape| TrainerSpec {
+        loss: crate::LossFunction::CrossEntropy {
+            label_smoothing: 0.0,
+        },
+        ..trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED)
+    };
+    let [one, three] = [1, 3].map(|members| train(spec, members, STEPS).remove(0));
+    assert!(one.0 == three.0, "the members change the result");
+    one
+}
+
+fn floats(state: &Snapshot, name: &str) -> Vec<f32> {
+    let tensor = state.tensors.iter().find(|one| one.name == name).unwrap();
+    bytemuck::pod_collect_to_vec(&tensor.bytes)
+}
+
+#[test]
+fn modules_that_would_train_otherwise_are_refused_with_their_line() {
+    if !has_torch() {
+        return;
+    }
+    let (folder, mut refused, mut wrong) = (tempfile::tempdir().unwrap(), 0, Vec::new());
+    for class in MODULES.split("\nclass ").skip(1) {
+        let name = class.split('(').next().unwrap();
+        let docstring = class.split("\"\"\"").nth(1).unwrap();
+        let Some(reason) = docstring.strip_prefix("Refused: ") else {
+            continue;
+        };
+        let line = class.lines().find(|line| line.ends_with("# here"));
+        let error = export_class(&folder, name, 4).err().unwrap_or_default();
+        if !error.contains(reason) || !error.contains(line.unwrap_or_default().trim()) {
+            wrong.push(format!("{name}: {error}"));
+        }
+        refused += 1;
+    }
+    assert!(refused > 0 && wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn mean_loss_and_auxiliary_outputs_train_as_the_sum_does() {
+    if !has_torch() {
+        return;
+    }
+    let (_folder, model) = exported("SumLoss", 4);
+    let (expected, expected_reports) = trained(&model);
+    for name in ["MeanLoss", "Auxiliary"] {
+        let (folder, model) = exported(name, 4);
+        let (found, reports) = trained(&model);
+        let [found, expected] = [&found, &expected].map(|one| floats(one, "model.conv.weight"));
+        let is_close = |(one, other): (&f32, &f32)| (one - other).abs() < 1e-6;
+        assert!(found.iter().zip(&expected).all(is_close), "{name}");
+        for (found, expected) in reports.iter().zip(&expected_reports) {
+            assert_eq!(found.correct, expected.correct, "{name}");
+        }
+        if name == "MeanLoss" {
+            let mut trainer = Trainer::new(TrainerSpec {
+                loss: crate::LossFunction::CrossEntropy {
+                    label_smoothing: 0.0,
+                },
+                ..trainer_spec(model, SHAPE, sgd(LEARNING_RATE), SEED)
+            })
+            .unwrap();
+            let counts = evaluate(&mut trainer, &data(folder.path()), 13);
+            let accuracy = counts.correct as f64 / counts.samples as f64;
+            assert!((counts.metrics[0] - accuracy).abs() < 1e-6, "{counts:?}");
+        }
+    }
+}
+
+#[test]
+fn counter_and_teacher_advance_once_a_step_with_any_members() {
+    if !has_torch() {
+        return;
+    }
+    let (_folder, model) = exported("CounterAndTeacher", 4);
+    let (state, _) = trained(&model);
+    assert_eq!(floats(&state, "model.ticks"), [STEPS as f32]);
+    let spec = |shape| trainer_spec(model.clone(), shape, sgd(LEARNING_RATE), SEED);
+    let [before, after] = [STEPS - 1, STEPS].map(|steps| train(spec, 1, steps).remove(0).0);
+    let [teacher, student] = ["model.teacher.weight", "model.head.weight"];
+    assert_ne!(floats(&before, teacher), floats(&after, teacher));
+    let pairs = floats(&before, teacher)
+        .into_iter()
+        .zip(floats(&before, student));
+    for ((old, followed), new) in pairs.zip(floats(&after, teacher)) {
+        assert!((old.midpoint(followed) - new).abs() < 1e-7);
+    }
+}
+
+#[test]
+fn state_and_hooks_that_change_no_result_are_accepted() {
+    if has_torch() {
+        let (_folder, model) = exported("Harmless", 4);
+        trained(&model);
+    }
+}
+
+#[test]
+fn one_logit_is_two_classes_with_binary_cross_entropy_also_for_one_image() {
+    if !has_torch() {
+        return;
+    }
+    let (_folder, model) = exported("OneLogit", 2);
+    let model = crate::model::build(&model, SHAPE, 0).unwrap();
+    let image = Tensor::ones([1, 1, 12, 12], (Kind::Float, Device::Cpu));
+    let scores = model.forward(&image, &[], Pass::Evaluation).unwrap();
+    assert_eq!(scores.size(), [1, 2]);
+    for label in [0_i64, 1] {
+        let labels = [Tensor::from_slice(&[label])];
+        let own = model.loss(&scores, &labels).unwrap().unwrap();
+        let expected = crate::loss::evaluation_sum(&scores, &labels[0]).unwrap();
+        assert!(
+            own.allclose(&expected, 1e-5, 0.0, false),
+            "{own} {expected}"
+        );
+    }
+}
+
+#[test]
+fn module_with_scores_for_each_pixel_is_a_segmenter() {
+    if has_torch() {
+        let file = export_class(&tempfile::tempdir().unwrap(), "Segmenter", 3).unwrap();
+        let task = file.network.task.unwrap();
+        assert_eq!(task.targets[0].kind, FieldKind::Mask { ignore: Some(255) });
+        assert_eq!(task.predictions[0].values, 12 * 12);
+    }
+}
+
+#[test]
+fn network_of_16_channels_has_a_mean_and_deviation_for_each() {
+    if has_torch() {
+        let text = "from torch import nn\nmodel = nn.Sequential(nn.Conv2d(16, 3, 4), nn.Flatten())";
+        let folder = tempfile::tempdir().unwrap();
+        let file = export(folder.path(), text, &["--size=4", "--channels=16"]).unwrap();
+        let preparation = file.network.preparation;
+        assert_eq!((preparation.mean.len(), preparation.std.len()), (16, 16));
+    }
+}
+
+#[test]
+fn older_file_that_squeezes_its_batch_predicts_one_image() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("net.graph");
+    let mut description = convoy_network::example::description([1, 12, 12], 4);
+    description["evaluation"]["calls"][6] = serde_json::json!(["aten::squeeze", {"at": 15}]);
+    convoy_network::example::write_described(&path, &description.to_string(), 1, 4).unwrap();
+    let model = crate::model::build(&ModelSpec::own(path, 4), SHAPE, 0).unwrap();
+    let [one, two] = [1, 2].map(|images| {
+        let images = Tensor::ones([images, 1, 12, 12], (Kind::Float, Device::Cpu));
+        model.predict(&images, &[], None).unwrap()
+    });
+    assert_eq!(one, two[..4]);
+}
