@@ -57,6 +57,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let mut found = spec_file::recognise(data, task, &arguments.reading.choices())?;
     if arguments.skip_broken {
         found.images.on_broken = OnBroken::Skip;
+        found.images.labels.skip_missing = true;
     }
     let data = &DataKeys::new(&found.images)?;
     let mut text = spec(&name, data, network.as_ref(), None);

@@ -83,7 +83,7 @@ pub struct LabelsSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split_column: Option<String>,
     /// Which samples of `data.train` are trained on: a value of `split_column`, a key of YOLO's
-    /// YAML, a subset of CVAT, or else the name of a folder above the images. Default: all.
+    /// YAML, a subset of CVAT, a `.txt` list of images, or else the name of a folder above the images. Default: all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub train_subset: Option<String>,
     /// The same for `data.test`.
@@ -98,11 +98,21 @@ pub struct LabelsSpec {
     /// A cell of classes is a list with 1 or 0 for each class.
     #[serde(skip_serializing_if = "is_usual")]
     pub multi_hot: bool,
+    /// In a column for each class, -1 means absent, not unknown.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub minus_one_is_absent: bool,
+    /// Rows with 0 in this column say that their class is absent, and are left out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub presence_column: Option<String>,
+    /// Leave out the samples whose image is named and not found.
+    #[serde(skip_serializing_if = "is_usual")]
+    pub skip_missing: bool,
     /// The decimal mark of numbers; the other one groups thousands. Default: either is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "DecimalMark")]
     pub decimal_mark: Option<DecimalMark>,
-    /// The four numbers of a box in a table or in COCO's `bbox`. Default: `"xywh"`.
+    /// The four numbers of a box in a table or in COCO's `bbox`. Default: `"xywh"`. With YOLO,
+    /// `"cxcywh"` says that further numbers are keypoints, not a polygon.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "BoxFormat")]
     pub box_format: Option<BoxFormat>,

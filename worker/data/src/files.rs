@@ -141,7 +141,8 @@ impl Files {
     pub(crate) fn archive_around(&self, path: &Path) -> Option<(PathBuf, PathBuf)> {
         let archives = self.archives.as_ref()?;
         let is_archive = |above: &&Path| {
-            Format::of(above).is_some_and(|format| format == Format::Zip || archives.includes_tar)
+            Format::from_path(above)
+                .is_some_and(|format| format == Format::Zip || archives.includes_tar)
                 && (locked(&archives.indexes).contains_key(*above)
                     || self.look_outside(above) == Some(Seen::Unread))
         };
@@ -170,7 +171,7 @@ impl Files {
         if let Some(known) = locked(&archives.indexes).get(&path) {
             return Ok(Some((Arc::clone(known), name)));
         }
-        let format = Format::of(&path).unwrap_or(Format::Zip);
+        let format = Format::from_path(&path).unwrap_or(Format::Zip);
         let archive = Arc::new(Archive::open(locate(&path)?, format)?);
         locked(&archives.indexes).insert(path, Arc::clone(&archive));
         Ok(Some((archive, name)))

@@ -138,7 +138,7 @@ fn split<S>(
         .map(|from| held_out(Split::Validation, "validation", from))
         .transpose()?;
     if audit::is_active() {
-        located.files.scope(|| unused::count(located))?;
+        located.files.scope(|| unused::count(located));
     }
     Ok(Listed {
         train: filled("training", train)?,

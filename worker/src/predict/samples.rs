@@ -4,7 +4,8 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
+use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
@@ -47,8 +48,7 @@ impl Samples {
         let mut files = Vec::new();
         for path in data {
             if *evaluate {
-                let (spec, split) = measured(path, task)?;
-                let labelled = labelled_images(&spec, split, &model.classes)?.into_iter();
+                let labelled = labelled(path, task, model)?.into_iter();
                 files.extend(labelled.map(|(file, label)| (file, Some(label))));
             } else {
                 files.extend(image_files(path)?.into_iter().map(|file| (file, None)));
@@ -173,7 +173,8 @@ fn table(
 /// Of a job spec or a dataset with splits, an evaluation takes the test split, so that no training
 /// sample counts.
 fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
-    let shown = path.display();
+    let shown = redacted_path(path);
+    let shown = shown.display();
     if path.extension().is_some_and(|own| own == "toml") {
         let spec: JobSpec = convoy_documents::read(path)?;
         let DataFiles::Images(images) = spec.data.files else {
@@ -185,24 +186,38 @@ fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
         is_exact: true,
         ..Choices::default()
     };
-    let found = Files::default().recognise(path, task, &choices);
-    let found =
-        found.context("--data can't be read by itself, though a job spec for it can be named")?;
+    let found = Files::default().recognise(path, task, &choices)?;
+
+    found
+        .notes
+        .iter()
+        .for_each(|note| notice(format_args!("note: {note}")));
+    let within =
+        |split: &Path| redacted_path(found.images.root.as_deref().unwrap_or(path)).join(split);
     let Some(test) = &found.images.test else {
-        let train = &found.images.train;
         ensure!(
             !found.is_training_split,
             "{shown} has a training split and no test split: to measure that, name {} in --data",
-            path.join(train).display()
+            within(&found.images.train).display()
         );
         return Ok((found.images, Split::Train));
     };
     let subset = found.images.labels.test_subset.as_ref();
     let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
-    let test = path.join(test);
     notice(format_args!(
         "note: {shown} has splits: measuring {}{subset}; name another with --data",
-        test.display()
+        within(test).display()
     ));
     Ok((found.images, Split::Test))
+}
+
+/// Where the layout is not clear, folders that are named as the model's classes decide.
+fn labelled(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<Vec<(PathBuf, u32)>> {
+    match measured(path, task) {
+        Ok((spec, split)) => Ok(labelled_images(&spec, split, &model.classes)?),
+        Err(error) => {
+            let implied = ImagesSpec::new(path.into(), None);
+            labelled_images(&implied, Split::Train, &model.classes).map_err(|_| error)
+        }
+    }
 }

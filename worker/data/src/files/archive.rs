@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -23,7 +23,7 @@ pub(crate) enum Format {
 
 impl Format {
     /// By the extension.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
+    pub(crate) fn from_path(path: &Path) -> Option<Self> {
         let extension = path.extension()?;
         let is = |name: &str| extension.eq_ignore_ascii_case(name);
         let tar = is("tar").then_some(Self::Tar);
@@ -35,7 +35,7 @@ impl Format {
 #[derive(Debug)]
 pub(super) struct Archive {
     located: PathBuf,
-    version: (u64, Option<SystemTime>),
+    version: Version,
     members: HashMap<PathBuf, Member>,
     /// The names in each folder, with whether they are folders.
     folders: HashMap<PathBuf, BTreeMap<PathBuf, bool>>,
@@ -51,9 +51,11 @@ struct Member {
     crc: Option<u32>,
 }
 
-fn version(file: &File) -> io::Result<(u64, Option<SystemTime>)> {
-    let metadata = file.metadata()?;
-    Ok((metadata.len(), metadata.modified().ok()))
+/// Changes whenever a file is replaced.
+pub(crate) type Version = (u64, Option<SystemTime>);
+
+pub(crate) fn version(file: &Metadata) -> Version {
+    (file.len(), file.modified().ok())
 }
 
 /// Without `.` and `..`; none for a name that leaves the archive.
@@ -73,7 +75,7 @@ impl Archive {
     pub(super) fn open(located: PathBuf, format: Format) -> io::Result<Self> {
         let file = File::open(&located)?;
         let mut archive = Self {
-            version: version(&file)?,
+            version: version(&file.metadata()?),
             located,
             members: HashMap::new(),
             folders: HashMap::from([(PathBuf::new(), BTreeMap::new())]),
@@ -97,7 +99,9 @@ impl Archive {
             super::advance()?;
             let entry = zip.by_index_raw(index).map_err(damaged)?;
             // macOS writes UTF-8 without saying so.
-            let name = String::from_utf8_lossy(entry.name_raw()).replace('\\', "/");
+            let name = str::from_utf8(entry.name_raw())
+                .unwrap_or(entry.name())
+                .replace('\\', "/");
             if name.ends_with('/') || entry.is_symlink() {
                 continue;
             }
@@ -176,7 +180,7 @@ impl Archive {
     pub(super) fn stream(&self, name: &Path) -> io::Result<(Box<dyn Read>, u64)> {
         let member = *self.members.get(name).ok_or(io::ErrorKind::NotFound)?;
         let mut file = File::open(&self.located)?;
-        if version(&file)? != self.version {
+        if version(&file.metadata()?) != self.version {
             let reason = "its archive was replaced after it was opened";
             return Err(io::Error::other(reason));
         }

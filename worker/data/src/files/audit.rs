@@ -1,5 +1,6 @@
 //! What readers used and left out while a command checks a dataset. Workers keep no such record.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,8 @@ use super::{CURRENT, Files, locked};
 
 /// The one kind of file that is left out without a warning: a README or a licence.
 pub(crate) const DOCUMENT: &str = "document";
+/// For one noun.
+const MAX_LINES: usize = 8;
 /// That a note shows.
 const MAX_EXAMPLES: usize = 3;
 
@@ -41,7 +44,8 @@ impl Files {
         };
         let notes = std::mem::take(&mut *locked(&audit.notes));
         let mut notes = Vec::from_iter(notes.iter().map(|note| format!("warning: {note}")));
-        for ((noun, reason), (count, examples)) in std::mem::take(&mut *locked(&audit.counts)) {
+        let counts = std::mem::take(&mut *locked(&audit.counts));
+        for ((noun, reason), (count, examples)) in shortened(counts) {
             let plural = if count == 1 { "" } else { "s" };
             let more = match count - examples.len() {
                 0 => String::new(),
@@ -64,6 +68,23 @@ impl Files {
             ..self
         }
     }
+}
+
+/// The largest counts of each noun, and the sum of its others.
+fn shortened(counts: BTreeMap<(String, String), Tally>) -> BTreeMap<(String, String), Tally> {
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, (count, _))| Reverse(*count));
+    let (mut shortened, mut lines) = (BTreeMap::<_, Tally>::new(), BTreeMap::<_, usize>::new());
+    for ((noun, mut reason), (count, examples)) in counts {
+        let line = lines.entry(noun.clone()).or_default();
+        *line += 1;
+        if *line > MAX_LINES {
+            reason = "elsewhere, likewise left out".to_owned();
+        }
+        let tally = shortened.entry((noun, reason)).or_insert((0, examples));
+        tally.0 += count;
+    }
+    shortened
 }
 
 fn with_audit<T>(work: impl FnOnce(&Audit) -> T) -> Option<T> {
@@ -124,7 +145,7 @@ pub(crate) fn refuse<E: Display>(error: E) -> Result<(), E> {
     match CURRENT.with_borrow(|files| files.is_strict) {
         true => Err(error),
         false => {
-            tracing::debug!(%error, "the data are probably misread");
+            count("sign", "that the data are misread", || error.to_string());
             Ok(())
         }
     }

@@ -24,7 +24,9 @@ pub(crate) fn read(path: &Path) -> Result<ClassList, ImagesError> {
         colours: Vec::new(),
     };
     if has_extension(path, &["yaml", "yml"]) {
-        return Config::read(path)?.class_names().map(named);
+        return Config::read_up_to(path, Some("names"))?
+            .class_names()
+            .map(named);
     }
     let text = sheet::text(path)?;
     if has_extension(path, &["json"]) {

@@ -29,7 +29,7 @@ const NOT_DATA: [&str; 3] = ["convoy-owner", "pyvenv.cfg", "CACHEDIR.TAG"];
 /// That are listed to recognise a dataset; ImageNet-21k has 14 million.
 const MAX_FILES: usize = 30_000_000;
 /// Folders within folders; more come from links in a circle.
-pub(crate) const MOST_LEVELS: usize = 16;
+const MAX_LEVELS: usize = 16;
 
 /// What a folder holds, by name.
 #[derive(Default)]
@@ -61,8 +61,8 @@ fn add_images(
     images: &mut Vec<PathBuf>,
 ) -> Result<(), ImagesError> {
     let path = root.join(name);
-    if level > MOST_LEVELS {
-        let levels = MOST_LEVELS;
+    if level > MAX_LEVELS {
+        let levels = MAX_LEVELS;
         return Err(ImagesError::TooDeep { path, levels });
     }
     let found = entries(&path)?;
@@ -118,8 +118,8 @@ pub(crate) fn all_files(folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let (mut found, mut pending) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(name) = pending.pop() {
         let path = folder.join(&name);
-        if name.iter().count() > MOST_LEVELS {
-            let levels = MOST_LEVELS;
+        if name.iter().count() > MAX_LEVELS {
+            let levels = MAX_LEVELS;
             return Err(ImagesError::TooDeep { path, levels });
         }
         let keep = |name: &Path, _| !is_left_behind(&name.to_string_lossy());

@@ -16,14 +16,16 @@ pub(crate) mod voc;
 pub(crate) mod webdataset;
 pub(crate) mod yolo;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{DataLayout, ImagesSpec, OnBroken};
+use convoy_common::spec::{DataLayout, ImagesSpec};
 use convoy_common::task::{Field, Kind, Task};
 
 use super::error::{ImagesError, cut, unusable, wrong};
 use super::folders::{self, has_extension};
 use super::lookup::{Lookup, parent};
+use super::recognition::names::Role;
 use super::samples::cells::Cell;
 use super::samples::{SampleList, classes};
 use super::sheet::{self, FILES, LABELS, Sheet, column_name, filled_lines};
@@ -41,12 +43,19 @@ pub(crate) struct Request<'a> {
     pub(crate) subset: Option<&'a str>,
     pub(crate) spec: &'a ImagesSpec,
     pub(crate) task: &'a Task,
+    /// Whether the spec has an address for `path`.
+    pub(crate) is_address: bool,
 }
 
 impl Request<'_> {
     /// Whether the spec names a layout. Without one, labels are taken exactly as they are written.
     pub(crate) fn is_declared(&self) -> bool {
         self.spec.layout.is_some()
+    }
+
+    /// Without a layout, an address has the samples and classes that a classifier finds there.
+    fn reads_as_classifier(&self) -> bool {
+        self.is_address && !self.is_declared() && takes_only_classes(self.task)
     }
 
     /// An empty list of images below `folder`.
@@ -61,32 +70,49 @@ impl Request<'_> {
 
     /// The file of an image; none if it is missing and the spec says to go on.
     pub(crate) fn find(&self, images: &mut Lookup, name: &str) -> Result<Option<PathBuf>, String> {
-        match images.find(name) {
-            Ok(file) => Ok(Some(file)),
-            Err(_) if self.spec.on_broken == OnBroken::Skip => {
-                audit::count("image", "named but not found, left out", || cut(name));
-                Ok(None)
-            }
-            Err(reason) => Err(reason),
+        let found = images.try_find(name)?;
+        self.unless_missing(found, images, name)
+    }
+
+    fn unless_missing(
+        &self,
+        found: Option<PathBuf>,
+        images: &Lookup,
+        name: &str,
+    ) -> Result<Option<PathBuf>, String> {
+        if found.is_none() && !self.spec.labels.skip_missing {
+            return Err(images.missing(name));
         }
+        if found.is_none() {
+            audit::count("image", "named but not found, left out", || cut(name));
+        }
+        Ok(found)
     }
 
     /// The images that the list at `path` names, by their paths from `folder`.
     pub(crate) fn listed_images(&self, folder: &Path) -> Result<Vec<PathBuf>, ImagesError> {
         let (mut images, mut found) = (Lookup::new(folder), Vec::new());
+        images.prefers_last = !self.is_declared();
+        let mut add = |name: &str| {
+            // Further words may follow the name.
+            let file = match images.try_find_within(name)? {
+                None => images.try_find_within(sheet::first_word(name))?,
+                file => file,
+            };
+            found.extend(self.unless_missing(file, &images, name)?);
+            Ok(())
+        };
         if has_extension(self.path, &["txt"]) {
-            for (line, name) in filled_lines(&sheet::text(self.path)?) {
-                let file = self.find(&mut images, name);
-                found.extend(file.map_err(|reason| wrong(self.path, line, reason))?);
+            let text = sheet::text(self.path)?;
+            for (line, name) in filled_lines(&text).filter(|(_, name)| !name.starts_with("# ")) {
+                add(name).map_err(|reason| wrong(self.path, line, reason))?;
             }
             return Ok(found);
         }
         let sheet = Sheet::open(self.path, !self.spec.labels.no_header)?;
         let column = self.image_column(&sheet)?;
         table::each_selected(self, &sheet, &mut |_, row| {
-            let name = sheet::scalar(&row[&column]).ok_or("there is no file name")?;
-            found.extend(self.find(&mut images, &name)?);
-            Ok(())
+            add(&sheet::scalar(&row[&column]).ok_or("there is no file name")?)
         })?;
         Ok(found)
     }
@@ -169,6 +195,9 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
     };
     let mut list = match layout {
         DataLayout::ClassFolders => class_folders::read(request),
+        DataLayout::Table if request.reads_as_classifier() => {
+            table::read(request).map(|list| named(list, request))
+        }
         DataLayout::Table => table::read(request),
         DataLayout::Webdataset => webdataset::read(request).map(|list| named(list, request)),
         DataLayout::Parquet => parquet::read(request).map(|list| named(list, request)),
@@ -182,8 +211,9 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
     let has_own_subsets = request.spec.labels.split_column.is_some()
         || layout == DataLayout::Cvat
         || yolo::is_config(&path);
-    if let Some(folder) = request.subset.filter(|_| !has_own_subsets) {
-        list.retain_below(folder);
+    if let Some(subset) = request.subset.filter(|_| !has_own_subsets) {
+        let kept = in_subset(request, &list, subset, layout)?;
+        list.retain(&kept);
     }
     if let Some(file) = &request.spec.labels.class_names {
         list.class_names = super::class_list::read(file)?.names;
@@ -206,6 +236,42 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
     Ok(list)
 }
 
+/// For each image, whether it is on the list of this name, or lies below such a folder.
+fn in_subset(
+    request: &Request<'_>,
+    list: &SampleList,
+    subset: &str,
+    layout: DataLayout,
+) -> Result<Vec<bool>, ImagesError> {
+    let names = (0..list.files.len()).map(|index| list.files.name(index));
+    if has_extension(Path::new(subset), &["txt"]) {
+        let path = &request
+            .spec
+            .root
+            .as_deref()
+            .unwrap_or(parent(request.path))
+            .join(subset);
+        let listed = Request { path, ..*request }.listed_images(list.files.folder())?;
+        let listed = BTreeSet::from_iter(listed.iter().map(PathBuf::as_path));
+        return Ok(names.map(|name| listed.contains(name)).collect());
+    }
+    // A class may be called as a split is.
+    let (skipped, is_split) = (
+        usize::from(layout == DataLayout::ClassFolders),
+        Role::from_name(subset).is_some(),
+    );
+    let is_below = |name: &Path| {
+        let mut folders = parent(name)
+            .iter()
+            .skip(skipped)
+            .map(|one| one.to_string_lossy());
+        folders
+            .find(|one| one == subset || (is_split && Role::from_name(one).is_some()))
+            .is_some_and(|one| one == subset)
+    };
+    Ok(names.map(is_below).collect())
+}
+
 /// Archives have the classes that a classifier would find in them, whatever the network.
 fn named(mut list: SampleList, request: &Request<'_>) -> SampleList {
     let is_unnamed = list.class_names.is_empty() && request.spec.labels.class_names.is_none();
@@ -220,7 +286,13 @@ fn named(mut list: SampleList, request: &Request<'_>) -> SampleList {
 fn chosen(request: &Request<'_>) -> Result<(DataLayout, PathBuf), ImagesError> {
     let (key, path) = (request.key, request.path);
     let Some(layout) = request.spec.layout else {
-        return implied(key, path, request.task);
+        let classifier = Task::classifier([0; 3], 0);
+        let task = if request.reads_as_classifier() {
+            &classifier
+        } else {
+            request.task
+        };
+        return implied(key, path, task);
     };
     if !files::exists(path) && !path.to_string_lossy().contains(['*', '{']) {
         let path = path.to_path_buf();

@@ -1,19 +1,19 @@
 //! The images of a split with their labels: some dozen bytes for each beside its name.
 
 use std::ffi::OsStr;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use convoy_common::order::mix;
 
 use super::decode;
 use crate::files;
+use crate::files::archive::{Version, version};
 
 /// Images below one folder, or in archives.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,13 +36,6 @@ struct Archive {
     /// Where it is opened.
     located: PathBuf,
     version: Version,
-}
-
-/// Changes whenever a file is replaced.
-type Version = (u64, Option<SystemTime>);
-
-fn version(file: &Metadata) -> Version {
-    (file.len(), file.modified().ok())
 }
 
 /// Where an image lies in an archive.

@@ -15,6 +15,8 @@ use crate::files::{self, Files};
 pub(crate) struct Located {
     pub(crate) spec: ImagesSpec,
     pub(crate) files: Files,
+    /// For each split.
+    are_addresses: [bool; 3],
 }
 
 impl Located {
@@ -25,6 +27,12 @@ impl Located {
         );
         let files = Files::current().with_archives(!reads_tar_itself);
         let files = files.strict(spec.layout.is_some());
+        let paths = [
+            Some(&spec.train),
+            spec.test.as_ref(),
+            spec.validation.as_ref(),
+        ];
+        let are_addresses = paths.map(|path| path.is_some_and(|path| is_remote(path)));
         let mut spec = spec.clone();
         for location in spec.locations_mut() {
             *location = local(location, &files)?;
@@ -39,7 +47,11 @@ impl Located {
         for member in spec.members_mut() {
             files.scope(|| check_archive(member))?;
         }
-        Ok(Self { spec, files })
+        Ok(Self {
+            spec,
+            files,
+            are_addresses,
+        })
     }
 
     /// The samples at the path of a split. A test split without one is its share of the training
@@ -70,6 +82,7 @@ impl Located {
             subset: subset.as_deref(),
             spec,
             task,
+            is_address: self.are_addresses[index],
         };
         self.files.scope(|| layouts::read(request))
     }

@@ -14,6 +14,8 @@ use super::error::cut;
 use super::folders::{images_within, is_image};
 use crate::files::{self, audit};
 
+/// Above a file, that its keys have: `video/frames/1.jpg` may repeat all but the first.
+const KEY_FOLDERS: usize = 2;
 /// Label Studio puts so many hexadecimal digits and a dash before an uploaded file's name.
 const UPLOAD_PREFIX: usize = 8;
 
@@ -46,7 +48,7 @@ pub(crate) fn parent(path: &Path) -> &Path {
 #[derive(Default)]
 pub(crate) struct NameIndex {
     pub(crate) files: Vec<PathBuf>,
-    /// By the folded stem, and by that with its folder's name before it.
+    /// By each of their [`keys`].
     by_name: HashMap<String, Vec<u32>>,
 }
 
@@ -70,8 +72,14 @@ impl NameIndex {
         let mut by_name: HashMap<String, Vec<u32>> = HashMap::new();
         for (index, file) in (0..).zip(&files) {
             let own = folded(&stem(file));
-            let in_folder = format!("{}/{own}", folded(&file_name(parent(file))));
-            for key in [in_folder, own] {
+            let folders = Vec::from_iter(
+                parent(file)
+                    .iter()
+                    .rev()
+                    .take(KEY_FOLDERS)
+                    .map(|name| folded(&name.to_string_lossy())),
+            );
+            for key in keys(&folders, &own) {
                 by_name.entry(key).or_default().push(index);
             }
         }
@@ -99,12 +107,9 @@ impl NameIndex {
             return Vec::new();
         };
         let folders: Vec<String> = parts.map(folded).collect();
-        let indexes = stems(name).into_iter().find_map(|stem| {
-            let stem = folded(stem);
-            let in_folder = folders.first().map(|folder| format!("{folder}/{stem}"));
-            let in_folder = in_folder.and_then(|key| self.by_name.get(&key));
-            in_folder.or_else(|| self.by_name.get(&stem))
-        });
+        let indexes = stems(name)
+            .into_iter()
+            .find_map(|stem| keys(&folders, &folded(stem)).find_map(|key| self.by_name.get(&key)));
         let (name, exact) = (folded(name), Path::new(name));
         let scored = |index: &u32| {
             let file = self.files[*index as usize].as_path();
@@ -120,6 +125,16 @@ impl NameIndex {
         best.map(|((folders, ..), file)| Match { file, folders })
             .collect()
     }
+}
+
+/// A stem with the folders above it, which come nearest first; the longest key first.
+fn keys<'k>(folders: &'k [String], stem: &'k str) -> impl Iterator<Item = String> + 'k {
+    let depths = (0..=folders.len().min(KEY_FOLDERS)).rev();
+    depths.map(move |depth| {
+        folders[..depth]
+            .iter()
+            .fold(stem.to_owned(), |key, folder| key + "/" + folder)
+    })
 }
 
 /// What the file that has this name in a table may be called without its extension.
@@ -140,6 +155,8 @@ pub(crate) struct Lookup {
     pub(crate) folder: PathBuf,
     index: Option<NameIndex>,
     has_exact_names: bool,
+    /// Of `a.jpg` and `a.png`, as specs without a layout do.
+    pub(crate) prefers_last: bool,
 }
 
 impl Lookup {
@@ -148,18 +165,52 @@ impl Lookup {
             folder: folder.to_path_buf(),
             index: None,
             has_exact_names: false,
+            prefers_last: false,
         }
     }
 
     /// The file's path from the folder.
     pub(crate) fn find(&mut self, written: &str) -> Result<PathBuf, String> {
+        self.try_find(written)?.ok_or_else(|| self.missing(written))
+    }
+
+    pub(crate) fn missing(&self, written: &str) -> String {
+        format!(
+            "there is no file {} in {:?}; correct its name or the folder of the images (data.train_images), or leave such samples out with `convoy new --skip-broken` or data.labels.skip_missing = true",
+            cut(written),
+            self.folder
+        )
+    }
+
+    /// None if there is no such file.
+    pub(crate) fn try_find(&mut self, written: &str) -> Result<Option<PathBuf>, String> {
         let slashed = PathBuf::from(written.replace('\\', "/"));
         for name in [Path::new(written), &slashed] {
             if files::is_file(&self.folder.join(name)) {
                 self.has_exact_names = true;
-                return Ok(name.to_path_buf());
+                return Ok(Some(name.to_path_buf()));
             }
         }
+        self.search(written, &slashed)
+    }
+
+    /// The same of a file that must lie below the folder, by the plainest form of its path.
+    pub(crate) fn try_find_within(&mut self, written: &str) -> Result<Option<PathBuf>, String> {
+        let Some(found) = self.try_find(written)? else {
+            return Ok(None);
+        };
+        let within = found
+            .strip_prefix(&self.folder)
+            .ok()
+            .filter(|_| found.is_absolute());
+        let within = Some(within.unwrap_or(&found)).filter(|within| within.is_relative());
+        match within.and_then(files::archive::normalised) {
+            Some(plain) => Ok(Some(plain)),
+            None => self.search(written, Path::new("")),
+        }
+    }
+
+    fn search(&mut self, written: &str, slashed: &Path) -> Result<Option<PathBuf>, String> {
         let folder = &self.folder;
         if self.index.is_none() {
             let images = images_within(folder).map_err(|error| error.to_string())?;
@@ -173,22 +224,20 @@ impl Lookup {
         }
         let mut found = Vec::from_iter(matches.iter().map(|one| one.file));
         // A file that is missing from its folder is not the one of that name in another.
-        let named = parent(&slashed);
+        let named = parent(slashed);
         if named != Path::new("") && named.is_relative() && files::is_dir(&folder.join(named)) {
             let named = files::archive::normalised(named);
             found.retain(|file| Some(parent(file)) == named.as_deref());
         }
         match found[..] {
-            [] => Err(format!(
-                "there is no file {} in {folder:?}; correct its name, or name the folder of the images in data.train_images or data.test_images",
-                cut(written)
-            )),
+            [] => Ok(None),
             [first, ..] if found.iter().all(|file| parent(file) == parent(first)) => {
                 if self.has_exact_names && parent(first) != named {
                     let example = || format!("{} as {first:?}", cut(written));
                     audit::count("image", "found in another folder than named", example);
                 }
-                Ok(first.to_path_buf())
+                let file = found.last().filter(|_| self.prefers_last).unwrap_or(&first);
+                Ok(Some(file.to_path_buf()))
             }
             [first, .., last] => Err(format!(
                 "{} may be {first:?} or {last:?} in {folder:?}; name the folder of the images in data.train_images or data.test_images",

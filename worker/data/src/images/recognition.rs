@@ -210,7 +210,7 @@ fn described(
         true => path.to_path_buf(),
         false => written(&survey.root),
     });
-    let mut notes = Vec::new();
+    let mut notes = train.notes.clone();
     let classes = class_names::find(survey, &train, &mut notes);
     images.labels.class_names = classes.as_ref().map(|(path, _)| path.clone());
     let located = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
@@ -220,9 +220,6 @@ fn described(
         classes: classes.as_ref().map(|(_, list)| list),
     };
     notes.extend(conversion::suggest(&examples, survey.task, &mut images)?);
-    if images.labels.run_lengths.is_some() {
-        notes.push("run lengths are taken to count column by column; check the masks with `convoy data show`".to_owned());
-    }
     let is_training_split = survey.named.is_none() && train.role.is_some_and(Role::is_training);
     if is_remote(path) && survey.named.is_some() {
         // Only the table and its images were downloaded.

@@ -49,7 +49,7 @@ pub fn remote_files_with(
 ) -> Result<RemoteFiles, ImagesError> {
     let name = file_name(address)?;
     let numbered = sources::numbered(&name);
-    let is_zip = Format::of(Path::new(&name)) == Some(Format::Zip);
+    let is_zip = Format::from_path(Path::new(&name)) == Some(Format::Zip);
     let is_file = sources::is_manifest(&name) || sources::is_packed(&name) || is_zip;
     let (remote, entry) = match numbered.is_some() || name.contains('*') || is_file {
         true => (

@@ -41,13 +41,13 @@ pub(crate) struct Labels {
     indexes: HashMap<String, u32>,
     /// The file that is being read.
     pub(crate) file: PathBuf,
-    /// Whether labels in different Unicode forms are one.
-    composes: bool,
+    /// Whether the spec names a layout. Only then are labels in different Unicode forms one.
+    is_declared: bool,
 }
 
 impl Labels {
     pub(crate) fn add(&mut self, label: &str) -> u32 {
-        let label = match self.composes {
+        let label = match self.is_declared {
             true => composed(label),
             false => label.into(),
         };
@@ -77,7 +77,7 @@ impl SampleList {
                 written: Vec::new(),
                 indexes: HashMap::new(),
                 file: path.to_path_buf(),
-                composes: is_declared,
+                is_declared,
             },
             class_names: Vec::new(),
             are_names: false,
@@ -120,12 +120,6 @@ impl SampleList {
         }
         self.files.push(image, 0);
         self.cells.extend(cells);
-    }
-
-    /// Keeps the samples whose image lies below a folder of this name.
-    pub(crate) fn retain_below(&mut self, folder: &str) {
-        let is_kept = |index| self.files.name(index).iter().any(|part| part == folder);
-        self.retain(&Vec::from_iter((0..self.files.len()).map(is_kept)));
     }
 
     pub(crate) fn retain(&mut self, kept: &[bool]) {

@@ -43,6 +43,7 @@ pub(crate) struct Sheet {
     pub(crate) header: Vec<String>,
     /// Whether a row with more cells than columns is only counted.
     pub(crate) tolerates_extra_cells: bool,
+    columns: BTreeSet<String>,
     body: Body,
 }
 
@@ -106,6 +107,7 @@ impl Sheet {
         .map_err(|(line, reason)| wrong(path, line, reason))?;
         Ok(Self {
             path: path.to_path_buf(),
+            columns: header.iter().map(|name| column_name(name)).collect(),
             header,
             tolerates_extra_cells: false,
             body,
@@ -125,9 +127,8 @@ impl Sheet {
 
     /// The first of these that it has.
     pub(crate) fn find_column<S: AsRef<str>>(&self, names: &[S]) -> Option<String> {
-        let present: BTreeSet<String> = self.header.iter().map(|own| column_name(own)).collect();
         let mut names = names.iter().map(|name| column_name(name.as_ref()));
-        names.find(|name| present.contains(name))
+        names.find(|name| self.columns.contains(name))
     }
 
     /// As [`Sheet::find_column`]; `key` is where the spec can name another.
@@ -184,6 +185,10 @@ pub(crate) fn filled_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
     lines.filter(|(_, line)| !line.is_empty())
 }
 
+pub(crate) fn first_word(line: &str) -> &str {
+    line.split([' ', '\t', ',']).next().unwrap_or(line)
+}
+
 fn check_lines(text: &str) -> Result<(), Wrong> {
     match filled_lines(text).find(|(_, line)| line.len() > MAX_LINE_BYTES) {
         Some((number, line)) => Err((
@@ -230,6 +235,14 @@ fn delimited(
     // Excel's own line says which separator follows, as the next does too.
     let first_end = text.find('\n').filter(|_| text.starts_with("sep="));
     text.drain(..first_end.map_or(0, |end| end + 1));
+    // Comments before a list of images.
+    let is_comment = |line: &&str| may_have_spaces && line.starts_with('#');
+    let comments = Vec::from_iter(
+        text.split_inclusive('\n')
+            .take_while(is_comment)
+            .map(str::len),
+    );
+    text.drain(..comments.iter().sum::<usize>());
     let first = filled_lines(&text).next().map_or("", |(_, line)| line);
     let count = |separator: &u8| first.bytes().filter(|byte| byte == separator).count();
     // Spreadsheets write semicolons where numbers have commas.
@@ -249,7 +262,7 @@ fn delimited(
     };
     let header = (1..).zip(record.iter().flatten()).map(name).collect();
     let body = Body::Delimited {
-        lines_before: first_end.map_or(0, |_| 1),
+        lines_before: first_end.map_or(0, |_| 1) + comments.len() as u64,
         text,
         separator,
         has_header,

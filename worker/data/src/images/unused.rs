@@ -24,7 +24,7 @@ const FOR_PEOPLE: [&str; 6] = [
 ];
 
 /// Call it when all splits are read, with an active [`audit`].
-pub(super) fn count(located: &Located) -> Result<(), ImagesError> {
+pub(super) fn count(located: &Located) {
     let mut spec = located.spec.clone();
     let folders = spec
         .locations_mut()
@@ -37,26 +37,35 @@ pub(super) fn count(located: &Located) -> Result<(), ImagesError> {
             .skip(1)
             .any(|above| folders.contains(above))
         {
-            count_below(folder, Path::new(""))?;
+            let name = located
+                .spec
+                .root
+                .as_ref()
+                .map_or(file_name(folder), |_| "".into());
+            if let Err(error) = count_below(folder, &name, Path::new("")) {
+                audit::note(format!(
+                    "the files that are not used can't be counted: {error}"
+                ));
+            }
         }
     }
-    Ok(())
 }
 
-fn count_below(root: &Path, folder: &Path) -> Result<(), ImagesError> {
+/// Examples are shown below `shown_root`.
+fn count_below(root: &Path, shown_root: &str, folder: &Path) -> Result<(), ImagesError> {
     for file in all_files(&root.join(folder))? {
         let file = folder.join(file);
         let path = root.join(&file);
         if !audit::is_used(&path) {
-            count_file(root, &file);
-        } else if Format::of(&file).is_some() && files::is_dir(&path) {
-            count_below(root, &file)?;
+            count_file(root, shown_root, &file);
+        } else if Format::from_path(&file).is_some() && files::is_dir(&path) {
+            count_below(root, shown_root, &file)?;
         }
     }
     Ok(())
 }
 
-fn count_file(root: &Path, file: &Path) {
+fn count_file(root: &Path, shown_root: &str, file: &Path) {
     let name = file_name(file);
     let is_ours = has_extension(file, &["toml", "graph"])
         || name == "_info.json"
@@ -64,10 +73,8 @@ fn count_file(root: &Path, file: &Path) {
     if is_ours || ["Thumbs.db", "desktop.ini"].contains(&&*name) {
         return;
     }
-    let example = || shown(&Path::new(&*file_name(root)).join(file));
-    let is_for_people = words(&stem(file))
-        .iter()
-        .any(|word| FOR_PEOPLE.contains(&&**word));
+    let example = || shown(&Path::new(shown_root).join(file));
+
     let extension = file
         .extension()
         .filter(|own| own.len() <= MAX_EXTENSION_BYTES);
@@ -92,7 +99,7 @@ fn count_file(root: &Path, file: &Path) {
             &format!("of {} in no split, left out", shown(folder)),
             example,
         );
-    } else if is_for_people {
+    } else if is_for_people(file) {
         audit::count(audit::DOCUMENT, "not read", example);
     } else if has_extension(file, &LABEL_FILES) {
         let reason = format!("({extension}) not used, so no labels come from there");
@@ -101,4 +108,10 @@ fn count_file(root: &Path, file: &Path) {
         let reason = format!("({extension}) of a type that is not read");
         audit::count("file", &reason, example);
     }
+}
+
+pub(super) fn is_for_people(file: &Path) -> bool {
+    words(&stem(file))
+        .iter()
+        .any(|word| FOR_PEOPLE.contains(&&**word))
 }

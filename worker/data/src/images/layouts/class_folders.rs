@@ -47,7 +47,16 @@ fn unwrapped<'s>(survey: &'s Survey<'_>, mut folder: &'s Path) -> &'s Path {
         let is_wrapper = |child: &&PathBuf| {
             let holds_most =
                 2 * survey.images_below(child).len() > survey.images_below(folder).len();
-            children.len() == 1 || (holds_most && paired::is_of_images(child))
+            // Kaggle's archives may hold a copy of the dataset beside its classes.
+            let is_beside = |inner: &PathBuf| {
+                children
+                    .binary_search(&folder.join(&*file_name(inner)))
+                    .is_ok()
+            };
+            let inner = survey.children(child);
+            let is_copy =
+                inner.len() > 1 && inner.len() + 1 == children.len() && inner.iter().all(is_beside);
+            children.len() == 1 || is_copy || (holds_most && paired::is_of_images(child))
         };
         let inner = children.iter().find(is_wrapper);
         match inner.filter(|inner| !survey.children(inner).is_empty()) {
@@ -131,7 +140,11 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         }
     };
     let mut list = request.list(&root);
-    for image in images {
+    let masks = request.spec.labels.label_name.as_deref();
+    for image in images
+        .into_iter()
+        .filter(|image| !masks.is_some_and(|name| paired::is_label_file(name, image)))
+    {
         let class = image.parent().and_then(|folder| folder.iter().next());
         let reason = || format!("{image:?} lies in no folder of a class in {root:?}");
         let class = class.ok_or_else(|| unusable(request.path, reason()))?;

@@ -11,7 +11,7 @@ use convoy_common::spec::DataLayout;
 use convoy_common::task::Kind;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use self::file::{Category, Coco, Object, Outline, Presence, Segmentation};
+use self::file::{Category, Coco, Crowd, Object, Outline, Presence, Segmentation};
 use super::{Request, is_mask};
 use crate::files;
 use crate::images::error::{ImagesError, cut, unusable};
@@ -224,7 +224,8 @@ fn annotated<S: Outline>(object: Object<S>, label: u32, request: &Request<'_>) -
         label,
         edges: object.bbox.0.map(|bbox| format.edges(bbox)),
         shapes: object.segmentation.shapes(),
-        is_crowd: object.iscrowd.0 == 1.0,
+        is_crowd: object.iscrowd == Crowd::Yes
+            || (object.iscrowd == Crowd::Loosely && request.is_declared()),
     }
 }
 
@@ -234,13 +235,13 @@ fn drop_parents<S>(coco: &mut Coco<S>) {
     let parents = coco
         .categories
         .iter()
-        .filter_map(|one| Some((one.supercategory.as_ref()?, &one.id)));
+        .filter_map(|one| Some((one.supercategory.as_str()?, &one.id)));
     let parents = Vec::from_iter(parents.filter(|(name, _)| !name.is_empty()));
     let is_parent = |category: &Category| {
         !used.contains(&category.id)
             && category
                 .supercategory
-                .as_deref()
+                .as_str()
                 .is_none_or(|own| own == "none")
             && parents
                 .iter()

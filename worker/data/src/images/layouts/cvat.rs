@@ -179,12 +179,12 @@ fn parts(survey: &Survey<'_>, path: &Path) -> Vec<Part> {
     if survey.readable(path, read).is_none() {
         return Vec::new();
     }
-    if subsets.len() < 2 || !subsets.keys().any(|name| Role::of_name(name).is_some()) {
+    if subsets.len() < 2 || !subsets.keys().any(|name| Role::from_name(name).is_some()) {
         subsets = BTreeMap::from([(String::new(), subsets.into_values().flatten().collect())]);
     }
     let part = |(subset, names): (String, Vec<String>)| {
         let part = Part {
-            role: Role::of_name(&subset).or(Role::of(path)),
+            role: Role::from_name(&subset).or(Role::from_path(path)),
             subset: Some(subset).filter(|subset| !subset.is_empty()),
             samples: names.len(),
             evidence: format!("{} is an export of CVAT", shown(path)),

@@ -141,6 +141,11 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     Ok(list)
 }
 
+pub(crate) fn is_region(value: &Value) -> bool {
+    let mut keys = value.as_object().into_iter().flat_map(|value| value.keys());
+    keys.any(|key| key == "original_width" || key == "value")
+}
+
 /// Of results, or of their values with the size of the image among them, as tables have them.
 pub(crate) fn regions(results: &[Value], labels: &mut Labels) -> Result<Annotation, String> {
     let sides = results.iter().find_map(|result| {

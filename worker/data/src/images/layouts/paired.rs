@@ -8,7 +8,7 @@ mod sets;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::DataLayout;
+use convoy_common::spec::{DataLayout, LabelsSpec};
 use convoy_common::task::{Field, Kind};
 
 use super::table::columns::check_whole;
@@ -18,7 +18,7 @@ use crate::images::class_list;
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{entries, has_extension, is_image, is_left_behind};
 use crate::images::lookup::{Lookup, file_name, folded, parent, stem};
-use crate::images::recognition::names::common_folder;
+use crate::images::recognition::names::{Role, common_folder};
 use crate::images::samples::cells::Cell;
 use crate::images::samples::values::ValueReader;
 use crate::images::samples::{Labels, SampleList};
@@ -41,6 +41,29 @@ const CLASS_NAMES: [&str; 4] = [
 pub(crate) fn is_of_images(folder: &Path) -> bool {
     let name = folder.file_name().unwrap_or_default();
     IMAGES.iter().any(|one| name.eq_ignore_ascii_case(one))
+}
+
+/// Whether its name marks a file as a mask; `a_mask_1` is another mask of `a`.
+pub(crate) fn is_label_file(pattern: &str, file: &Path) -> bool {
+    let name = stem(file);
+    let unnumbered = name
+        .trim_end_matches(char::is_numeric)
+        .trim_end_matches(['_', '-']);
+    [&*name, unnumbered]
+        .iter()
+        .any(|name| wildcard(pattern, name).is_some())
+}
+
+/// What the name of an image shares with its label files. A suffix that names one split stands
+/// for those of all.
+fn shared_name<'n>(pattern: &str, name: &'n str) -> Option<&'n str> {
+    let of_other_split = || {
+        let (shared, suffix) = name.rsplit_once(['_', '-'])?;
+        Role::from_name(pattern)
+            .and(Role::from_name(suffix))
+            .and(Some(shared))
+    };
+    wildcard(pattern, name).or_else(of_other_split)
 }
 
 /// The folder of the images in this one.
@@ -173,7 +196,7 @@ impl<'a> Reader<'a> {
         }
         let (own, is_declared) = (stem(image), self.request.is_declared());
         let image_pattern = self.request.spec.labels.image_name.as_deref();
-        let shared = image_pattern.and_then(|pattern| wildcard(pattern, &own));
+        let shared = image_pattern.and_then(|pattern| shared_name(pattern, &own));
         let names = [shared.unwrap_or(&own), &file_name(image)].map(folded);
         let candidates = names
             .iter()
@@ -234,7 +257,13 @@ impl<'a> Reader<'a> {
     fn cell(&mut self, file: &Path, kind: &Kind) -> Result<Cell, ImagesError> {
         let name = file.strip_prefix(&self.list.folder).unwrap_or(file);
         if !has_extension(file, &["txt"]) || self.gives_objects(kind) {
-            return cell(file, name.to_path_buf(), kind, &mut self.list.labels);
+            return cell(
+                file,
+                name.to_path_buf(),
+                kind,
+                &self.request.spec.labels,
+                &mut self.list.labels,
+            );
         }
         self.list.labels.file = file.to_path_buf();
         let mut reader = ValueReader {
@@ -252,6 +281,7 @@ pub(crate) fn cell(
     path: &Path,
     name: PathBuf,
     kind: &Kind,
+    keys: &LabelsSpec,
     labels: &mut Labels,
 ) -> Result<Cell, ImagesError> {
     let has_objects =
@@ -264,7 +294,7 @@ pub(crate) fn cell(
     let annotation = match path {
         _ if has_extension(path, &["xml"]) => voc::parse(&text, labels),
         _ if has_extension(path, &["json"]) => labelme::parse(&text, labels),
-        _ => yolo::parse(&text, labels),
+        _ => yolo::parse(&text, keys, labels),
     };
     labels.file = table;
     let cell = annotation.and_then(|annotation| annotation.cell(kind, path));

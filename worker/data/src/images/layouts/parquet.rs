@@ -21,7 +21,7 @@ use crate::images::error::{ImagesError, listed};
 use crate::images::listing::Listing;
 use crate::images::recognition::{Part, Survey};
 use crate::images::samples::SampleList;
-use crate::images::sheet::{FILES, LABELS, column_name};
+use crate::images::sheet::{LABELS, column_name};
 use crate::images::sources::{self, Source};
 
 /// Images that are in memory at a time.
@@ -177,19 +177,20 @@ impl Table {
         })
     }
 
-    /// Of the columns that have a text or a whole number in every row.
+    /// Of the columns that have one value in each row.
     fn rows(&self) -> Result<(Vec<String>, Vec<Value>), ImagesError> {
+        let schema = self.reader.metadata().file_metadata().schema_descr();
         let (mut header, mut rows) = (Vec::new(), Vec::new());
         for (index, written) in self.columns().into_iter().enumerate() {
-            let name = column_name(&written);
-            let values = match self.values(index) {
-                Ok(values) => values,
-                Err(error) if [FILES[0], LABELS[0]].contains(&&*name) => return Err(error),
-                Err(_) => continue,
-            };
-            rows.resize(values.len(), Value::Null);
-            for (row, value) in rows.iter_mut().zip(values) {
-                row[&name] = value.into();
+            let is_other = [Type::INT96, Type::FIXED_LEN_BYTE_ARRAY]
+                .contains(&schema.column(index).physical_type());
+            if is_other || schema.column(index).max_rep_level() > 0 {
+                continue;
+            }
+            let (name, cells) = (column_name(&written), self.cells(index)?);
+            rows.resize(cells.len(), Value::Null);
+            for (row, cell) in rows.iter_mut().zip(cells) {
+                row[&name] = cell.into();
             }
             header.push(written);
         }
@@ -215,14 +216,21 @@ impl Table {
         names.map(str::to_owned).collect()
     }
 
-    /// The whole column as texts.
-    fn values(&self, column: usize) -> Result<Vec<String>, ImagesError> {
-        let mut all = Vec::new();
+    /// The whole column as texts; none where it is null.
+    fn cells(&self, column: usize) -> Result<Vec<Option<String>>, ImagesError> {
+        let schema = self.reader.metadata().file_metadata().schema_descr();
+        let (mut all, filled) = (Vec::new(), schema.column(column).max_def_level());
         for group in 0..self.reader.num_row_groups() {
             let group = self.reader.get_row_group(group);
-            let read = group.and_then(|group| values(group.get_column_reader(column)?));
+            let read = group.and_then(|group| cells(group.get_column_reader(column)?, filled));
             all.extend(read.map_err(|error| self.wrong(error))?);
         }
+        Ok(all)
+    }
+
+    /// The same of a column that every row must have.
+    fn values(&self, column: usize) -> Result<Vec<String>, ImagesError> {
+        let all = Vec::from_iter(self.cells(column)?.into_iter().flatten());
         if all.len() as i64 != self.reader.metadata().file_metadata().num_rows() {
             let name = &self.columns()[column];
             return Err(self.wrong(format!("some rows have no {name:?}")));
@@ -305,8 +313,8 @@ fn wrong(path: &Path, reason: String) -> ImagesError {
     }
 }
 
-/// Those that are there, of whatever type.
-fn values(reader: ColumnReader) -> Result<Vec<String>, ParquetError> {
+/// A row has a value where its definition level is `filled`.
+fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, ParquetError> {
     macro_rules! texts {
         ($reader:ident, $text:expr) => {{
             let mut texts = Vec::new();
@@ -317,7 +325,13 @@ fn values(reader: ColumnReader) -> Result<Vec<String>, ParquetError> {
                 if read.0 == 0 {
                     break Ok(texts);
                 }
-                texts.extend(values.iter().map($text));
+                levels.resize(read.0, filled);
+                let mut values = values.iter().map($text);
+                texts.extend(
+                    levels
+                        .iter()
+                        .map(|level| (*level == filled).then(|| values.next())?),
+                );
             }
         }};
     }
@@ -328,15 +342,11 @@ fn values(reader: ColumnReader) -> Result<Vec<String>, ParquetError> {
         }
         ColumnReader::Int64ColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
         ColumnReader::Int32ColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
-        ColumnReader::BoolColumnReader(_)
-        | ColumnReader::Int96ColumnReader(_)
-        | ColumnReader::FloatColumnReader(_)
-        | ColumnReader::DoubleColumnReader(_)
-        | ColumnReader::FixedLenByteArrayColumnReader(_) => {
-            let wanted = [Type::BYTE_ARRAY, Type::INT64, Type::INT32];
-            Err(ParquetError::General(format!(
-                "labels and names must be of the types {wanted:?}"
-            )))
-        }
+        ColumnReader::BoolColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::FloatColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::DoubleColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::Int96ColumnReader(_) | ColumnReader::FixedLenByteArrayColumnReader(_) => Err(
+            ParquetError::General("labels and names must be texts or numbers".to_owned()),
+        ),
     }
 }

@@ -4,6 +4,7 @@
 pub(super) mod columns;
 mod fields;
 mod guess;
+mod notation;
 mod profile;
 
 use std::collections::HashMap;
@@ -20,7 +21,7 @@ use crate::images::error::{ImagesError, cut};
 use crate::images::lookup::{Lookup, file_name, parent};
 use crate::images::samples::SampleList;
 use crate::images::samples::cells::Cell;
-use crate::images::samples::values::{ValueReader, text};
+use crate::images::samples::values::{ValueReader, number, text};
 use crate::images::sheet::{FILES, Sheet, column_name, scalar};
 
 pub(crate) use guess::recognise;
@@ -115,7 +116,20 @@ impl Reader<'_> {
         let merges = columns.iter().any(Column::has_row_for_each_object)
             || (request.is_declared() && task.fields().all(|field| are_tags(&field.kind)));
         self.list.labels.file = path.to_path_buf();
+        let presence = request.spec.labels.presence_column.as_ref();
+        let presence = presence
+            .map(|name| sheet.column(&[name], "presence_column"))
+            .transpose()?;
         each_selected(request, &sheet, &mut |line, row| {
+            if presence
+                .as_ref()
+                .is_some_and(|name| number(&row[name], None) == Ok(0.0))
+            {
+                audit::count("row", "of a class that is absent, left out", || {
+                    format!("line {line}")
+                });
+                return Ok(());
+            }
             let image = match &image_column {
                 Some(column) => self.image(row, column)?,
                 None => Some(format!("{}:{line}", file_name(path)).into()),

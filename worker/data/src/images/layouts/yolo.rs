@@ -49,7 +49,11 @@ pub(crate) fn empty() -> Annotation {
     Annotation::new(Unit::Shares, Vec::new())
 }
 
-pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, String> {
+pub(crate) fn parse(
+    text: &str,
+    keys: &LabelsSpec,
+    labels: &mut Labels,
+) -> Result<Annotation, String> {
     let mut object = |line: &str| {
         let mut words = line.split_whitespace();
         let label = whole(words.next()?);
@@ -59,7 +63,12 @@ pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, Strin
                 .ok()
                 .filter(|share| SHARES.contains(share))
         };
-        let shares: Vec<f64> = words.map(share).collect::<Option<_>>()?;
+        let count = if keys.box_format.is_some() {
+            4
+        } else {
+            usize::MAX
+        };
+        let shares: Vec<f64> = words.take(count).map(share).collect::<Option<_>>()?;
         if let Ok(numbers) = shares[..].try_into() {
             return Some(Annotated::from_box(
                 labels.add(label),
@@ -94,7 +103,12 @@ pub(crate) struct Config {
 
 impl Config {
     pub(crate) fn read(path: &Path) -> Result<Self, ImagesError> {
-        let keys = top_level(&sheet::text(path)?);
+        Self::read_up_to(path, None)
+    }
+
+    /// What follows the key `last` may be anything.
+    pub(crate) fn read_up_to(path: &Path, last: Option<&str>) -> Result<Self, ImagesError> {
+        let keys = top_level(&sheet::text(path)?, last);
         Ok(Self {
             path: path.to_path_buf(),
             keys: keys.map_err(|error| unusable(path, format!("it is no YAML: {error}")))?,
@@ -127,7 +141,7 @@ impl Config {
         );
         let names = Vec::from_iter(written.iter());
         let tails = (0..names.len()).map(|skipped| PathBuf::from_iter(&names[skipped..]));
-        let tails = tails.take_while(|tail| Role::of(tail) == Role::of(&written));
+        let tails = tails.take_while(|tail| Role::from_path(tail) == Role::from_path(&written));
         let bases = self
             .texts("path")
             .map(|base| folder.join(base))
@@ -152,13 +166,19 @@ impl Config {
 }
 
 /// Read as events, so that neither aliases nor nesting can take much memory.
-fn top_level(text: &str) -> Result<BTreeMap<String, (Vec<String>, bool)>, ScanError> {
+fn top_level(
+    text: &str,
+    last: Option<&str>,
+) -> Result<BTreeMap<String, (Vec<String>, bool)>, ScanError> {
     let (mut parser, mut keys) = (
         Parser::new_from_str(text),
-        BTreeMap::<_, (Vec<_>, bool)>::new(),
+        BTreeMap::<String, (Vec<_>, bool)>::new(),
     );
     let (mut depth, mut key) = (0_usize, None::<String>);
     loop {
+        if key.is_none() && last.is_some_and(|last| keys.contains_key(last)) {
+            return Ok(keys);
+        }
         match (parser.next_token()?.0, depth, &key) {
             (Event::StreamEnd, ..) => return Ok(keys),
             (Event::Scalar(text, ..), 1, None) => key = Some(text),
@@ -267,7 +287,7 @@ fn splits(survey: &Survey<'_>, path: &Path, model: &Part) -> Vec<Part> {
     };
     let spec = convoy_common::spec::ImagesSpec::new(file.clone(), None);
     let part = |key: &String| {
-        let role = Role::of_name(key).filter(|_| key.len() <= "validation".len())?;
+        let role = Role::from_name(key).filter(|_| key.len() <= "validation".len())?;
         let is_copy = !role.is_training() && config.texts(key).eq(config.texts("train"));
         let request = Request {
             key: "data.train",
@@ -277,6 +297,7 @@ fn splits(survey: &Survey<'_>, path: &Path, model: &Part) -> Vec<Part> {
             subset: Some(key),
             spec: &spec,
             task: survey.task,
+            is_address: false,
         };
         // Exports name a test split that they don't have.
         let sets = if role == Role::Test {
@@ -297,7 +318,13 @@ fn splits(survey: &Survey<'_>, path: &Path, model: &Part) -> Vec<Part> {
             role: Some(role),
             samples: files.len(),
             examples: spread(&files, 2_000).cloned().collect(),
-            keys: LabelsSpec::default(),
+            keys: LabelsSpec {
+                box_format: config
+                    .keys
+                    .contains_key("kpt_shape")
+                    .then_some(BoxFormat::Cxcywh),
+                ..LabelsSpec::default()
+            },
             evidence: format!("{} lists the splits", shown(path)),
             ..Part::new(DataLayout::Yolo, path, model.fit.clone())
         })

@@ -12,6 +12,8 @@ use crate::files;
 use crate::images::error::{ImagesError, listed};
 use crate::images::folders::has_extension;
 use crate::images::layouts;
+use crate::images::lookup::file_name;
+use crate::images::unused::{LABEL_FILES, is_for_people};
 
 pub(super) enum Refusal {
     /// A folder above may have more.
@@ -31,15 +33,7 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
     let best = readings::best(&chosen);
     let choices = survey.choices;
     let is_decided = choices.layout.is_some() || choices.labels.is_some();
-    let is_vital = |(file, _): &(PathBuf, ImagesError)| match &survey.named {
-        Some(named) => named == file,
-        None => {
-            !is_decided
-                && !has_extension(file, &["txt"])
-                && (best.is_empty() || is_conventional(file) || layouts::yolo::is_config(file))
-        }
-    };
-    if let Some((_, error)) = survey.errors.take().into_iter().find(is_vital) {
+    if let Some(error) = vital_error(survey, is_decided, best.is_empty()) {
         return Err(Refusal::Unreadable(error));
     }
     let other = chosen
@@ -48,8 +42,7 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
         .max_by_key(|one| one.samples());
     match (&best[..], other) {
         ([one], Some(other))
-            if one.train.layout == DataLayout::ClassFolders
-                && 4 * other.samples() >= one.samples() =>
+            if one.train.layout == DataLayout::ClassFolders && labels_most(other, one) =>
         {
             Err(Refusal::Final(format!(
                 "{}; to take the folders as classes instead ({}), add --layout class_folders",
@@ -57,7 +50,17 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
                 listed(&Vec::from_iter(one.train.classes.iter().cloned()))
             )))
         }
-        ([one], _) => Ok((*one).clone()),
+        ([one], _) => Ok(without_masks((*one).clone(), &all)),
+        ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
+            let paired = best.iter().find(|one| one.train.labels.is_some());
+            let mut reading = (*paired.unwrap_or(first)).clone();
+            let note = format!(
+                "of several readings this one is taken: {}; a job spec in --data says which",
+                reading.train.evidence
+            );
+            reading.train.notes.push(note);
+            Ok(reading)
+        }
         ([], Some(other)) => Err(Refusal::Final(other_task(survey, other))),
         ([], None) if is_decided && !all.is_empty() => Err(Refusal::Final(format!(
             "no labels that the network takes were found as the flags say; found: {}",
@@ -77,6 +80,45 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
             readings::offers(survey, several)
         ))),
     }
+}
+
+/// Class folders count masks as images too.
+fn labels_most(other: &Reading, folders: &Reading) -> bool {
+    2 * other.samples() * (1 + usize::from(!other.train.masks.is_empty())) >= folders.samples()
+}
+
+/// Of a file that can't be read and probably has the labels.
+fn vital_error(survey: &Survey<'_>, is_decided: bool, has_no_reading: bool) -> Option<ImagesError> {
+    let is_meant =
+        |file: &Path| has_no_reading || is_conventional(file) || layouts::yolo::is_config(file);
+    let is_vital = |(file, _): &(PathBuf, ImagesError)| match &survey.named {
+        Some(named) => named == file,
+        None => !is_decided && !has_extension(file, &["txt"]) && is_meant(file),
+    };
+    let mut errors = survey.errors.take().into_iter();
+    errors.find(is_vital).map(|(_, error)| error)
+}
+
+/// Keeps the masks that lie in class folders from being taken for images.
+fn without_masks(mut reading: Reading, all: &[Reading]) -> Reading {
+    let masks = all
+        .iter()
+        .map(|one| &one.train)
+        .find(|part| !part.masks.is_empty() && part.layout == DataLayout::PairedFiles);
+    let Some(masks) = masks.filter(|_| reading.train.layout == DataLayout::ClassFolders) else {
+        return reading;
+    };
+    let folder = file_name(&masks.path).into_owned();
+    let is_in_classes = masks.labels.as_ref() != Some(&masks.path)
+        && masks.path.iter().count() > reading.train.path.iter().count() + 1;
+    for part in [&mut reading.train]
+        .into_iter()
+        .chain(&mut reading.held_out)
+    {
+        part.keys.label_name.clone_from(&masks.keys.label_name);
+        part.subset = part.subset.take().or(is_in_classes.then(|| folder.clone()));
+    }
+    reading
 }
 
 /// Of the table or annotation file that was most likely meant.
@@ -116,9 +158,9 @@ fn is_chosen(survey: &Survey<'_>, reading: &Reading) -> bool {
     let (choices, source) = (survey.choices, reading.train.source());
     let plain = |path: &Path| files::archive::normalised(path);
     let is_source = |labels: &PathBuf| {
-        [source.clone(), survey.root.join(&source)]
-            .iter()
-            .any(|own| plain(own) == plain(labels))
+        let owns = [&source].into_iter().chain(&reading.train.labels);
+        owns.flat_map(|own| [own.clone(), survey.root.join(own)])
+            .any(|own| plain(&own) == plain(labels))
     };
     choices
         .layout
@@ -156,10 +198,15 @@ fn nothing(survey: &Survey<'_>) -> String {
         }
         false => "docs/data.md shows the layouts that are read",
     };
-    let others = survey.documents(&["csv", "tsv", "json", "jsonl", "xml", "txt", "mat", "xlsx"]);
-    let others = others
-        .first()
-        .map(|file| format!(", and {} has no known format", shown(file)));
+    let may_be_labels = |file: &&PathBuf| {
+        !is_for_people(file) && (has_extension(file, &LABEL_FILES) || file.extension().is_none())
+    };
+    let others = survey
+        .others
+        .iter()
+        .filter(may_be_labels)
+        .min_by_key(|file| !is_conventional(file));
+    let others = others.map(|file| format!(", and {} has no known format", shown(file)));
     format!(
         "no labels were found for its {} images, such as {}{}; {cure}",
         survey.images.len(),

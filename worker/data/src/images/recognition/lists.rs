@@ -11,15 +11,19 @@ use super::survey::{MAX_EXAMPLES, Survey};
 use crate::images::folders::has_extension;
 use crate::images::layouts::{is_mask, main_target, yolo};
 use crate::images::lookup::{parent, stem};
-use crate::images::sheet::{self, filled_lines};
+use crate::images::sheet::{self, filled_lines, first_word};
 
 /// Text files with the name of an image on each line, which are named as splits.
 pub(super) fn in_text_files(survey: &Survey<'_>) -> Vec<Part> {
     let list = |path: &Path| {
-        let role = Role::of_name(&stem(path))?;
+        let role = Role::from_name(&stem(path))?;
         let text = sheet::text(&survey.root.join(path)).ok()?;
-        let names = Vec::from_iter(filled_lines(&text).map(|(_, line)| line));
-        let tried = Vec::from_iter(spread(&names, MAX_EXAMPLES).map(|name| (*name).to_owned()));
+        let name = |(_, line): (u64, &'_ str)| match survey.index().matches(line).is_empty() {
+            true => first_word(line).to_owned(),
+            false => line.to_owned(),
+        };
+        let names = Vec::from_iter(filled_lines(&text).filter(|(_, line)| !line.starts_with('#')));
+        let tried = Vec::from_iter(spread(&names, MAX_EXAMPLES).copied().map(name));
         let part = Part {
             role: Some(role),
             samples: names.len(),
@@ -34,12 +38,15 @@ pub(super) fn in_text_files(survey: &Survey<'_>) -> Vec<Part> {
 /// Divides the training images by lists, if these have splits that the folders lack.
 pub(super) fn divided(survey: &Survey<'_>, reading: Reading, lists: &[Part]) -> Reading {
     let whole = &reading.train;
-    if whole.images.is_some() || whole.subset.is_some() || yolo::is_config(&whole.path) {
+    if whole.subset.is_some() || yolo::is_config(&whole.path) {
         return reading;
     }
     let is_inside = |list: &&Part| {
         let mut files = list.examples.iter();
-        files.len() > 0 && files.all(|file| file.starts_with(&whole.path))
+        files.len() > 0
+            && files.all(|file| file.starts_with(whole.image_folder()))
+            && list.path != whole.path
+            && (whole.images.is_none() || has_extension(&list.path, &["txt"]))
     };
     let lists = lists.iter().filter(is_inside);
     let trains = lists
@@ -85,6 +92,23 @@ fn rank(survey: &Survey<'_>, list: &Part) -> impl Ord + use<> {
 
 /// The images of `whole` that are on the list.
 fn listed(whole: &Part, list: &Part) -> Part {
+    let evidence = format!(
+        "{}, and {} lists a split",
+        whole.evidence,
+        shown(&list.path)
+    );
+    let listed = Part {
+        role: list.role,
+        samples: list.samples,
+        examples: list.examples.clone(),
+        evidence,
+        ..whole.clone()
+    };
+    // A file that names its images stays the path of the split.
+    if whole.images.is_some() {
+        let subset = Some(list.path.to_string_lossy().into_owned());
+        return Part { subset, ..listed };
+    }
     let keys = match has_extension(&list.path, &["txt"]) {
         true => whole.keys.clone(),
         false => LabelsSpec {
@@ -97,15 +121,7 @@ fn listed(whole: &Part, list: &Part) -> Part {
         path: list.path.clone(),
         images: Some(whole.path.clone()),
         subset: list.subset.clone(),
-        role: list.role,
-        samples: list.samples,
-        examples: list.examples.clone(),
         keys,
-        evidence: format!(
-            "{}, and {} lists a split",
-            whole.evidence,
-            shown(&list.path)
-        ),
-        ..whole.clone()
+        ..listed
     }
 }

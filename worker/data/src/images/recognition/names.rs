@@ -53,7 +53,7 @@ impl Role {
         matches!(self, Self::Train | Self::TrainVal)
     }
 
-    fn of_word(word: &str) -> Option<Self> {
+    fn from_word(word: &str) -> Option<Self> {
         let mut bases = SPLIT_TAILS
             .iter()
             .filter_map(|tail| word.strip_suffix(tail));
@@ -69,8 +69,8 @@ impl Role {
     }
 
     /// None if it has no such word, or those of different splits.
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
-        let mut roles = Vec::from_iter(words(name).iter().filter_map(|word| Self::of_word(word)));
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        let mut roles = Vec::from_iter(words(name).iter().filter_map(|word| Self::from_word(word)));
         roles.sort_unstable();
         roles.dedup();
         match roles[..] {
@@ -82,9 +82,9 @@ impl Role {
     }
 
     /// By the last name in the path that says one.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
+    pub(crate) fn from_path(path: &Path) -> Option<Self> {
         let mut names = path.iter().rev();
-        names.find_map(|name| Self::of_name(&name.to_string_lossy()))
+        names.find_map(|name| Self::from_name(&name.to_string_lossy()))
     }
 }
 
@@ -121,14 +121,14 @@ pub(crate) fn has_label_word(name: &str) -> bool {
 pub(crate) fn is_conventional(path: &Path) -> bool {
     let name = stem(path);
     let is_usual = |word: &String| ["metadata", "classes", "coco"].contains(&&**word);
-    Role::of_name(&name).is_some() || has_label_word(&name) || words(&name).iter().any(is_usual)
+    Role::from_name(&name).is_some() || has_label_word(&name) || words(&name).iter().any(is_usual)
 }
 
 /// Whether these folders are splits. Classes may be called `train`, `valid` or `test_tube` too.
 pub(crate) fn are_splits(folders: &[PathBuf]) -> bool {
     let named = Vec::from_iter(folders.iter().filter_map(|folder| {
         let name = file_name(folder);
-        Some((Role::of_name(&name)?, words(&name).len() == 1))
+        Some((Role::from_name(&name)?, words(&name).len() == 1))
     }));
     let has = |is_training, is_exact: bool| {
         named
@@ -144,7 +144,7 @@ pub(crate) fn likeness(one: &Path, other: &Path) -> isize {
     let tokens = |path: &Path| {
         let text = path.to_string_lossy();
         let mut tokens = words(&text);
-        tokens.retain(|word| Role::of_word(word).is_none());
+        tokens.retain(|word| Role::from_word(word).is_none());
         let numbers = text.split(|symbol: char| !symbol.is_ascii_digit());
         tokens.extend(
             numbers

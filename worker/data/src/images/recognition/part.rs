@@ -31,6 +31,8 @@ pub(crate) struct Part {
     pub(crate) classes: BTreeSet<String>,
     /// A sentence.
     pub(crate) evidence: String,
+    /// Guesses that the user should check.
+    pub(crate) notes: Vec<String>,
 }
 
 /// How well a part suits the network, the best first.
@@ -105,13 +107,14 @@ impl Part {
             labels: None,
             subset: None,
             keys: LabelsSpec::default(),
-            role: Role::of(path),
+            role: Role::from_path(path),
             fit,
             samples: 0,
             examples: Vec::new(),
             masks: Vec::new(),
             classes: BTreeSet::new(),
             evidence: String::new(),
+            notes: Vec::new(),
         }
     }
 
@@ -130,7 +133,7 @@ impl Part {
         };
         let different = BTreeSet::from_iter(&found.files).len();
         self.samples = self.samples * different / names.len().max(1);
-        self.role = self.role.or(Role::of(&found.folder));
+        self.role = self.role.or(Role::from_path(&found.folder));
         (self.images, self.examples) = (Some(found.folder), found.files);
         Some(self)
     }
@@ -142,7 +145,7 @@ impl Part {
 
     /// The file or folder with its labels, as `--labels` names it.
     pub(crate) fn source(&self) -> PathBuf {
-        let is_paired = self.images.is_none() || self.layout != DataLayout::Table;
+        let is_paired = self.layout != DataLayout::Table;
         let folder = self
             .labels
             .as_ref()
@@ -160,7 +163,7 @@ impl Part {
         };
         let examples = Vec::from_iter(self.examples.iter().filter(is_below).cloned());
         Some(Self {
-            role: Some(Role::of_name(name)?),
+            role: Some(Role::from_name(name)?),
             subset: Some(name.to_owned()),
             samples: self.samples * examples.len() / self.examples.len().max(1),
             examples,

@@ -12,10 +12,10 @@ use super::survey::Survey;
 use crate::images::error::cut;
 use crate::images::folders::has_extension;
 use crate::images::layouts::main_target;
-use crate::images::lookup::parent;
+use crate::images::lookup::{folded, parent};
 
 /// That a message offers.
-const MAX_OFFERED: usize = 6;
+const MAX_OFFERED: usize = 16;
 
 /// One way to read the whole dataset.
 #[derive(Clone, Debug)]
@@ -112,7 +112,7 @@ fn by_folders(part: Part) -> Vec<Part> {
     let Some(folder) = part.images.as_ref().filter(|_| part.subset.is_none()) else {
         return vec![part];
     };
-    let is_split = |name: &&std::ffi::OsStr| Role::of_name(&name.to_string_lossy()).is_some();
+    let is_split = |name: &&std::ffi::OsStr| Role::from_name(&name.to_string_lossy()).is_some();
     let split_of = |file: &PathBuf| {
         let within = parent(file.strip_prefix(folder).ok()?);
         within.iter().find(is_split).map(PathBuf::from)
@@ -135,11 +135,22 @@ fn goes_with(train: &Part, other: &Part) -> bool {
         && (train.fit <= Fit::LastResort) == (other.fit <= Fit::LastResort)
         && (&own.columns, &own.image_column, &own.split_column)
             == (&theirs.columns, &theirs.image_column, &theirs.split_column)
-        && (&own.image_name, &own.label_name) == (&theirs.image_name, &theirs.label_name)
+        && own.label_name == theirs.label_name
+        && (own.image_name == theirs.image_name
+            || [own, theirs].iter().all(|keys| {
+                keys.image_name
+                    .as_deref()
+                    .and_then(Role::from_name)
+                    .is_some()
+            }))
         && (train.subset.is_none() || train.path == other.path);
     let has_table = (train.layout, other.layout) == (DataLayout::ClassFolders, DataLayout::Table)
         && !other.classes.is_empty()
-        && other.classes.is_subset(&train.classes);
+        && other.classes.iter().all(|class| {
+            train.classes.iter().any(|own| {
+                own == class || folded(own) == folded(class) && class.parse::<u32>().is_ok()
+            })
+        });
     // Images without labels often lie in one folder of any name.
     let is_unlabelled = other.layout == DataLayout::ClassFolders
         && other.classes.len() < 2
@@ -187,6 +198,15 @@ pub(super) fn best<'r>(readings: &[&'r Reading]) -> Vec<&'r Reading> {
         .max()
         .unwrap_or_default();
     best.retain(|one| 2 * one.samples() >= most);
+    // A table may name the masks of a folder.
+    let tables = best
+        .iter()
+        .filter(|one| one.train.layout == DataLayout::Table);
+    let named = BTreeSet::from_iter(tables.flat_map(|one| one.train.masks.clone()));
+    best.retain(|one| {
+        one.train.layout == DataLayout::Table
+            || !one.train.masks.iter().any(|mask| named.contains(mask))
+    });
     // A file of all samples often lies beside those of the splits.
     let split_layouts = Vec::from_iter(
         best.iter()

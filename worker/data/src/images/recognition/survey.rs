@@ -83,7 +83,8 @@ impl<'a> Survey<'a> {
     /// Takes the archives in it as folders.
     pub(super) fn enter_archives(&mut self) -> Result<(), ImagesError> {
         let is_archive = |file: &mut PathBuf| {
-            Format::of(file).is_some() && !has_extension(Path::new(&*stem(file)), &["parquet"])
+            Format::from_path(file).is_some()
+                && !has_extension(Path::new(&*stem(file)), &["parquet"])
         };
         for archive in Vec::from_iter(self.others.extract_if(.., is_archive)) {
             check_archive(&self.root.join(&archive))?;
@@ -153,7 +154,7 @@ impl<'a> Survey<'a> {
         let (_, splits) = candidates.min_by_key(|(above, _)| above.iter().count())?;
         let splits = splits
             .iter()
-            .filter(|one| Role::of_name(&file_name(one)).is_some());
+            .filter(|one| Role::from_name(&file_name(one)).is_some());
         Some(splits.map(PathBuf::as_path).collect())
     }
 
@@ -186,7 +187,7 @@ impl<'a> Survey<'a> {
             (
                 self.named.as_deref() != Some(file),
                 file.iter().count(),
-                Role::of_name(&stem(file)).is_none(),
+                Role::from_name(&stem(file)).is_none(),
             )
         });
         found.truncate(MAX_DOCUMENTS);
@@ -211,7 +212,7 @@ impl<'a> Survey<'a> {
 
     /// The same of masks.
     pub(crate) fn locate_labels(&self, names: &[String], near: &Path) -> Option<Location> {
-        self.locate_as(names, near, Role::of(near), true)
+        self.locate_as(names, near, Role::from_path(near), true)
     }
 
     fn locate_as(
@@ -245,7 +246,7 @@ impl<'a> Survey<'a> {
             .for_each(|one| *votes.entry(one.base()).or_default() += 1);
         let most = votes.values().copied().max()?;
         let rank = |(base, votes): (&&'_ Path, &usize)| {
-            let is_of_role = match (Role::of(base), role) {
+            let is_of_role = match (Role::from_path(base), role) {
                 (Some(own), Some(role)) => {
                     Some(own == role || (own.is_training() && role.is_training()))
                 }
@@ -299,7 +300,7 @@ impl<'a> Survey<'a> {
             .filter(|file| has_extension(file, extensions) && !is_unpacked(file))
         {
             groups
-                .entry((parent(file), Role::of(file)))
+                .entry((parent(file), Role::from_path(file)))
                 .or_default()
                 .push(file);
         }

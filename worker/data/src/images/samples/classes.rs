@@ -54,20 +54,32 @@ pub(crate) fn assign(
     let indexes = list.labels.written.iter().zip(used).map(class);
     let indexes = indexes.collect::<Result<Vec<u32>, _>>()?;
     each_label(list, task, &mut |label| *label = indexes[*label as usize]);
-    let mut names = classes.names;
     let has_mask_files = !has_background && task.fields().any(|field| is_mask(&field.kind));
-    let lacks_one = known.is_none() && names.len() + 1 == task.classes as usize;
-    if has_mask_files && indexes.is_empty() && lacks_one && !names.iter().any(|n| is_background(n))
-    {
+    Ok(
+        match has_mask_files && indexes.is_empty() && known.is_none() {
+            true => of_masks(classes.names, task, list.labels.is_declared),
+            false => classes.names,
+        },
+    )
+}
+
+/// Lists of the classes of masks often lack the background.
+fn of_masks(mut names: Vec<String>, task: &Task, is_declared: bool) -> Vec<String> {
+    let lacks_one =
+        names.len() + 1 == task.classes as usize && !names.iter().any(|name| is_background(name));
+    if let Some(first) = names.first().filter(|_| lacks_one) {
         audit::note(format!(
-            "the list of classes has {} names, and the network {} classes: one name is missing, so 0 is taken for the background and {} for 1",
+            "the list of classes has {} names, and the network {} classes: one name is missing, and {} is taken for class {}",
             names.len(),
             task.classes,
-            cut(names.first().map_or("", String::as_str))
+            cut(first),
+            u8::from(is_declared)
         ));
-        names.insert(0, BACKGROUND.to_owned());
+        if is_declared {
+            names.insert(0, BACKGROUND.to_owned());
+        }
     }
-    Ok(names)
+    names
 }
 
 /// Instances are numbered within their image, so their labels are no classes.
@@ -134,6 +146,9 @@ impl Classes {
         // A model knows its classes as its data were written.
         for (name, index) in names.iter().zip(0..) {
             indexes.entry(composed(whole(name)).into()).or_insert(index);
+            if let Some(number) = number(name).filter(|_| list.labels.is_declared) {
+                indexes.entry(number.to_string()).or_insert(index);
+            }
         }
         Self {
             // Where names are numbers, an unknown number is no index into their list.
@@ -158,7 +173,8 @@ impl Classes {
         let index = index.and_then(|index| index.checked_add(self.first));
         let index = index.filter(|index| (*index as usize) < self.names.len());
         let background = (self.first == 1 && is_background(name)).then_some(0);
-        let found = self.indexes.get(name).copied();
+        // A model may know its classes only by their numbers.
+        let found = self.indexes.get(name).or(self.indexes.get(label)).copied();
         found.or(background).or(index).ok_or(name)
     }
 }

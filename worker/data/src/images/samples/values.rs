@@ -1,6 +1,6 @@
 //! From what is written in a cell, or in a text file beside an image, to an input or target.
 
-use convoy_common::spec::{DecimalMark, LabelsSpec};
+use convoy_common::spec::{BoxFormat, DecimalMark, LabelsSpec};
 use convoy_common::task::{Kind, MISSING, encode};
 use serde::Deserialize;
 use serde_json::Value;
@@ -64,16 +64,41 @@ impl ValueReader<'_> {
         let written = value.as_str().filter(|text| text.starts_with(['[', '{']));
         let parsed: Option<Value> = written.and_then(|text| serde_json::from_str(text).ok());
         let annotation = match parsed.as_ref().unwrap_or(value) {
-            Value::Array(regions) => label_studio::regions(regions, self.labels)?,
+            Value::Array(regions) if regions.iter().all(label_studio::is_region) => {
+                label_studio::regions(regions, self.labels)?
+            }
+            Value::Array(objects) => self.create_ml(objects)?,
             listed @ Value::Object(_) => self.listed(listed)?,
             name @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
                 let name = self.files.find(&text(name)?)?;
                 let path = self.files.folder.join(&name);
-                let cell = paired::cell(&path, name, kind, self.labels);
+                let cell = paired::cell(&path, name, kind, self.spec, self.labels);
                 return cell.map_err(|error| error.to_string());
             }
         };
         annotation.cell(kind, &self.labels.file)
+    }
+
+    /// Apple's Create ML has the centre and the size of each box.
+    fn create_ml(&mut self, objects: &[Value]) -> Result<Annotation, String> {
+        let object = |object: &Value| {
+            let numbers =
+                ["x", "y", "width", "height"].map(|key| object["coordinates"][key].as_f64());
+            let [Some(x), Some(y), Some(width), Some(height)] = numbers else {
+                return Err(format!(
+                    "{} is no object of Label Studio or Create ML",
+                    cut(&object.to_string())
+                ));
+            };
+            Ok(Annotated::from_box(
+                self.label(&object["label"])?,
+                BoxFormat::Cxcywh.edges([x, y, width, height]),
+            ))
+        };
+        Ok(Annotation::new(
+            Unit::Pixels([0.0; 2]),
+            objects.iter().map(object).collect::<Result<_, _>>()?,
+        ))
     }
 
     /// COCO's boxes as Hugging Face's datasets list them.
@@ -151,6 +176,7 @@ impl ValueReader<'_> {
     fn mark(&mut self, name: &str, mark: &Value) -> Result<(u32, f32), String> {
         let label = self.labels.add(name.trim());
         match number(mark, None)? as f32 {
+            -1.0 if self.spec.minus_one_is_absent => Ok((label, 0.0)),
             mark if mark.is_nan() || mark < 0.0 => Ok((label, MISSING)),
             mark if mark <= 1.0 => Ok((label, mark)),
             mark => Err(format!(

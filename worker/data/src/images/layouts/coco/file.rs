@@ -24,7 +24,8 @@ pub(super) struct Image {
     pub(super) id: Id,
     file_name: Option<String>,
     /// LVIS has only this.
-    coco_url: Option<String>,
+    #[serde(default)]
+    coco_url: Value,
     #[serde(default)]
     pub(super) width: Number,
     #[serde(default)]
@@ -33,7 +34,7 @@ pub(super) struct Image {
 
 impl Image {
     pub(super) fn name(&self) -> &str {
-        let name = self.file_name.as_deref().or(self.coco_url.as_deref());
+        let name = self.file_name.as_deref().or(self.coco_url.as_str());
         name.unwrap_or_default()
     }
 }
@@ -46,7 +47,7 @@ pub(super) struct Object<S> {
     #[serde(default)]
     pub(super) bbox: Bbox,
     #[serde(default)]
-    pub(super) iscrowd: Number,
+    pub(super) iscrowd: Crowd,
     #[serde(default)]
     pub(super) segmentation: S,
 }
@@ -55,7 +56,8 @@ pub(super) struct Object<S> {
 pub(super) struct Category {
     pub(super) id: Id,
     pub(super) name: String,
-    pub(super) supercategory: Option<String>,
+    #[serde(default)]
+    pub(super) supercategory: Value,
 }
 
 /// `7` and `"7"` are the same one.
@@ -107,6 +109,26 @@ impl From<Value> for Number {
         let written = || value.as_str()?.trim().parse().ok();
         let number = value.as_f64().or(value.as_bool().map(f64::from));
         Self(number.or_else(written).unwrap_or_default())
+    }
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Deserialize)]
+#[serde(from = "Value")]
+pub(super) enum Crowd {
+    #[default]
+    No,
+    Yes,
+    /// `"1"` or `1.0`, which a spec without a layout takes for no.
+    Loosely,
+}
+
+impl From<Value> for Crowd {
+    fn from(value: Value) -> Self {
+        match (value == 1 || value == true, Number::from(value).0 == 1.0) {
+            (true, _) => Self::Yes,
+            (false, true) => Self::Loosely,
+            (false, false) => Self::No,
+        }
     }
 }
 

@@ -202,7 +202,7 @@ impl<'g, 's> Index<'g, 's> {
 
 /// The larger, the likelier that `labels` are of `images`; none if they can't be.
 fn closeness(images: &Group<'_>, labels: &Group<'_>) -> Option<(bool, bool, usize, bool)> {
-    let roles = Role::of(images.folder).zip(Role::of(labels.folder));
+    let roles = Role::from_path(images.folder).zip(Role::from_path(labels.folder));
     if std::ptr::eq(images, labels) || roles.is_some_and(|(one, other)| one != other) {
         return None;
     }

@@ -14,7 +14,7 @@ use crate::images::layouts::{
 };
 use crate::images::lookup::{file_name, parent, stem};
 use crate::images::recognition::names::{
-    Role, common_folder, generalised, has_label_word, own_names, shown,
+    Role, common_folder, generalised, has_label_word, own_names, shown, words,
 };
 use crate::images::recognition::{Content, Fit, Part, Survey, spread};
 use crate::images::sheet::{self, column_name};
@@ -65,7 +65,7 @@ fn tops<'p>(mut images: &'p Path, mut labels: &'p Path) -> [&'p Path; 2] {
     while images
         .file_name()
         .is_some_and(|name| Some(name) == labels.file_name())
-        && Role::of_name(&file_name(images)).is_none()
+        && Role::from_name(&file_name(images)).is_none()
     {
         (images, labels) = (parent(images), parent(labels));
     }
@@ -86,7 +86,7 @@ fn part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<Part> {
         .clone()
         .map(|name| Some(name).filter(|name| name != "*"));
     let mut part = Part {
-        role: Role::of(&images).or(Role::of(&labels)),
+        role: Role::from_path(&images).or(Role::from_path(&labels)),
         labels: Some(labels),
         samples: pairs.iter().map(|pair| pair.count).sum(),
         keys: LabelsSpec {
@@ -135,6 +135,13 @@ fn with_masks(survey: &Survey<'_>, mut part: Part) -> Option<Part> {
     let target = main_target(survey.task).filter(|target| is_mask(&target.kind));
     let usual = target.map_or(Vec::new(), |target| names_of(target, survey.task));
     let is_usual = own.iter().any(|name| usual.contains(&column_name(name)));
+    let is_of_instances = own
+        .iter()
+        .chain([&pattern])
+        .flat_map(|name| words(name))
+        .any(|word| ["object", "instance", "instances"].contains(&&*word));
+    let is_of_other_kind =
+        target.is_some_and(|main| matches!(main.kind, Kind::Instances { .. }) != is_of_instances);
     let is_named = is_usual || marks(&own) + marks(std::slice::from_ref(&pattern)) > of_images;
     part.examples.retain(|file| {
         !file.starts_with(labels) || (part.path.starts_with(labels) && !fits(&pattern, &stem(file)))
@@ -147,7 +154,7 @@ fn with_masks(survey: &Survey<'_>, mut part: Part) -> Option<Part> {
     let is_mask_by_content =
         || are_masks(&part.masks) && (is_named || (of_images == 0 && !are_masks(&part.examples)));
     part.fit = match target {
-        Some(_) if is_usual => Fit::Named,
+        Some(_) if is_usual || (is_named && !is_of_other_kind) => Fit::Named,
         Some(_) => (is_named || is_mask_by_content()).then_some(Fit::Guessed)?,
         None => is_mask_by_content().then_some(Content::MASKS.fit(survey.task, false))?,
     };

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
 
-use super::{images_in, is_of_images};
+use super::{images_in, is_label_file, is_of_images, shared_name};
 use crate::files;
 use crate::images::error::{ImagesError, unusable};
-use crate::images::folders::{entries, images_within, is_image, is_left_behind};
+use crate::images::folders::{entries, has_extension, images_within, is_left_behind};
 use crate::images::layouts::{Request, yolo};
 use crate::images::lookup::{parent, stem};
 use crate::images::sheet::column_name;
@@ -62,7 +62,12 @@ pub(crate) fn sets(request: &Request<'_>) -> Result<Vec<ImageSet>, ImagesError> 
     if yolo::is_config(path) {
         return yolo::sets(request);
     }
-    if files::is_file(path) && is_image(path) {
+    if files::is_file(path)
+        && !has_extension(
+            path,
+            &["txt", "csv", "tsv", "jsonl", "ndjson", "json", "parquet"],
+        )
+    {
         return Ok(vec![set(
             parent(path),
             vec![path.file_name().unwrap_or_default().into()],
@@ -119,13 +124,13 @@ fn folder_set(
         true => keys
             .label_name
             .as_ref()
-            .is_some_and(|name| fits(name, &stem(file))),
+            .is_some_and(|name| is_label_file(name, file)),
         false => inside.is_some_and(|inside| file.starts_with(inside)),
     };
     let is_named = |file: &PathBuf| {
         keys.image_name
             .as_ref()
-            .is_none_or(|name| fits(name, &stem(file)))
+            .is_none_or(|name| shared_name(name, &stem(file)).is_some())
     };
     let mut files = images_within(&images)?;
     files.retain(|file| is_named(file) && !is_mask(file));

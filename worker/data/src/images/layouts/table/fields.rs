@@ -1,19 +1,19 @@
-//! Which columns of a table hold the fields of a task, and in which notation.
+//! Which columns of a table hold the fields of a task.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
-use convoy_common::spec::{DecimalMark, LabelsSpec, RunOrder};
+use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, Kind};
 use serde_json::Value;
 
+use super::notation::notation;
 use super::profile::Profile;
 use crate::images::error::listed;
 use crate::images::folders::{has_extension, is_image};
 use crate::images::layouts::{is_mask, main_target, names_of};
 use crate::images::recognition::names::{has_label_word, is_conventional, shown};
 use crate::images::recognition::{Fit, Survey};
-use crate::images::samples::values::{has_thousands, is_mark, items, number};
+use crate::images::samples::values::{is_mark, number};
 use crate::images::sheet::{LABELS, column_name};
 
 /// Beside [`LABELS`], what the column with the class of an image or an object is called.
@@ -92,7 +92,16 @@ fn other_task(survey: &Survey<'_>, table: &Profile, keys: &LabelsSpec) -> Option
     main_target(survey.task).filter(|target| target.kind == Kind::Class)?;
     let images = table.distinct(keys.image_column.as_ref()?).len();
     let repeats = images < table.rows.len();
-    let has_label = table.find(&LABELS).or(table.find(&MORE_LABELS)).is_some();
+    // Without a header the class follows the name, as in Tiny ImageNet.
+    let second = table
+        .header
+        .get(1)
+        .filter(|one| !table.has_header && !table.is_numeric(one));
+    let has_label = table
+        .find(&LABELS)
+        .or(table.find(&MORE_LABELS))
+        .or(second)
+        .is_some();
     let has_masks = |column: &&String| {
         has_label_word(column)
             && table.all(column, |cell| {
@@ -281,78 +290,11 @@ fn may_hold(table: &Profile, column: &str, kind: &Kind) -> bool {
     }
 }
 
-/// Whether it holds Label Studio's regions.
+/// Whether it holds the objects of Label Studio or Create ML.
 fn is_regions(table: &Profile, column: &str) -> bool {
-    table
-        .cells(column)
-        .any(|cell| cell.to_string().contains("original_width"))
-}
-
-/// Sets the keys that say how the cells of these columns are written.
-fn notation(
-    table: &Profile,
-    field: &Field,
-    columns: &[String],
-    survey: &Survey<'_>,
-    keys: &mut LabelsSpec,
-) {
-    let Some(last) = columns.last() else {
-        return;
-    };
-    match field.kind {
-        Kind::Boxes { .. } => {
-            let edges = &columns[usize::from(matches!(columns.len(), 2 | 5))..];
-            if let Some(boxes) = table.boxes(edges).filter(|boxes| !boxes.is_empty()) {
-                let found = table.box_columns().map(|(_, format)| format);
-                keys.box_format = Some(found.unwrap_or_default());
-                keys.normalized_boxes = boxes.as_flattened().iter().all(|value| *value < 1.1);
-            }
-        }
-        Kind::Mask { .. } | Kind::Instances { .. } if table.runs_column() == Some(last) => {
-            keys.run_lengths = Some(RunOrder::Columns);
-        }
-        Kind::Classes if columns.len() == 1 => class_lists(table, last, survey.task.classes, keys),
-        Kind::Numbers { length: 1 } => {
-            let with_commas = table
-                .cells(last)
-                .filter_map(Value::as_str)
-                .filter(|one| one.contains(','));
-            let with_commas = Vec::from_iter(with_commas);
-            let are_thousands =
-                table.is_comma_separated && with_commas.iter().all(|one| has_thousands(one));
-            let mark = if are_thousands {
-                DecimalMark::Point
-            } else {
-                DecimalMark::Comma
-            };
-            keys.decimal_mark = (!with_commas.is_empty()).then_some(mark);
-        }
-        Kind::Class
-        | Kind::Classes
-        | Kind::Mask { .. }
-        | Kind::Instances { .. }
-        | Kind::Text { .. }
-        | Kind::Numbers { .. }
-        | Kind::Image
-        | Kind::View => {}
-    }
-}
-
-fn class_lists(table: &Profile, column: &str, classes: u32, keys: &mut LabelsSpec) {
-    let lists = table
-        .cells(column)
-        .map(|cell| items(cell, &['|', ';', ',', ' ']).unwrap_or_default());
-    let lists = Vec::from_iter(lists);
-    let is_marks = |list: &Vec<Value>| list.len() == classes as usize && list.iter().all(is_mark);
-    keys.multi_hot = !lists.is_empty() && lists.iter().all(is_marks);
-    let cells = table.distinct(column);
-    let words: BTreeSet<&str> = cells.iter().flat_map(|cell| cell.split(' ')).collect();
-    let has_separators = cells.iter().any(|cell| cell.contains(['|', ';', ',', '[']));
-    let has_spaces = cells.iter().any(|cell| cell.contains(' '));
-    // Names of several words have more words than there are names.
-    let are_words = words.len() < cells.len()
-        || (cells.len() > classes as usize && words.len() <= classes as usize);
-    if has_spaces && !has_separators && are_words && !keys.multi_hot {
-        keys.separator = Some(' ');
-    }
+    table.cells(column).any(|cell| {
+        ["original_width", "coordinates"]
+            .iter()
+            .any(|key| cell.to_string().contains(key))
+    })
 }

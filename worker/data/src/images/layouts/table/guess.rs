@@ -8,6 +8,7 @@ use convoy_common::task::Kind;
 use serde_json::Value;
 
 use super::fields::readings;
+use super::notation::notes;
 use super::profile::Profile;
 use crate::images::error::{cut, listed};
 use crate::images::folders::{has_extension, is_image};
@@ -55,7 +56,7 @@ fn parts(survey: &Survey<'_>, table: &Profile) -> Vec<Part> {
             .into_iter()
             .map(|(value, role)| (Some(value), Some(role)))
             .collect(),
-        None => vec![(None, Role::of(&table.path))],
+        None => vec![(None, Role::from_path(&table.path))],
     };
     let readings = readings(survey, table, &keys);
     let of_subset = |(subset, role): (Option<String>, Option<Role>)| {
@@ -107,14 +108,19 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
     let is_blank = |row: &&Value| columns.iter().all(|name| row[column_name(name)].is_null());
     let is_held_out = part.role.is_some_and(|role| !role.is_training());
     let is_constant = is_class && columns.len() == 1 && part.classes.len() < 2 && rows.len() > 5;
-    if is_held_out && !columns.is_empty() && (is_constant || rows.iter().all(is_blank)) {
+    // A table in each class folder has one class.
+    let is_of_one_class =
+        is_constant && parent(&table.path) != Path::new("") && survey.named.is_none();
+    if !columns.is_empty()
+        && (is_of_one_class || (is_held_out && (is_constant || rows.iter().all(is_blank))))
+    {
         return None;
     }
     let is_by_folder = part.fit == Fit::Guessed && agrees_with_folders(&part, &rows, &columns);
     if is_by_folder && is_class {
         part.fit = Fit::Named;
     }
-    part.evidence = evidence(&part);
+    (part.evidence, part.notes) = (evidence(&part), notes(&part.keys));
     Some(part)
 }
 

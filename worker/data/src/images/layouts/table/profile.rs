@@ -148,7 +148,27 @@ impl Profile {
                     .iter()
                     .rev()
                     .position(|name| *name == column_name(column));
-                Some(((is_sure, different, usual_rank), column))
+                // Row numbers name the images 0.jpg, 1.jpg and so on just as well as their ids do.
+                let has = |wanted: &[&str]| {
+                    words(column)
+                        .iter()
+                        .any(|word| wanted.iter().any(|one| word.starts_with(one)))
+                };
+                let is_row_number = column.is_empty() || has(&["unnamed", "index", "idx", "row"]);
+                let is_named = has(&["im", "file", "photo", "pic"]);
+                let share = (4 * different).div_ceil(names.len().max(1));
+                Some((
+                    (
+                        is_sure,
+                        share,
+                        !is_row_number,
+                        is_named,
+                        usual_rank,
+                        has(&["id"]),
+                        different,
+                    ),
+                    column,
+                ))
             });
         scored
             .max_by_key(|(score, _)| *score)
@@ -162,13 +182,13 @@ impl Profile {
             if values.len() > MAX_SUBSETS || values.iter().any(|one| is_image(Path::new(one))) {
                 return None;
             }
-            let of_marks = Role::of_name(column).filter(|_| self.all(column, is_mark));
+            let of_marks = Role::from_name(column).filter(|_| self.all(column, is_mark));
             let of_marks = of_marks.filter(|_| words(column).len() > 1 || self.header.len() <= 3);
             let role = |value: &String| match of_marks {
                 Some(role) if number(&value.as_str().into(), None) == Ok(1.0) => Some(role),
                 Some(Role::Train) => Some(Role::Test),
                 Some(_) => Some(Role::Train),
-                None => Role::of_name(value),
+                None => Role::from_name(value),
             };
             let mut roles =
                 Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
@@ -215,15 +235,31 @@ impl Profile {
             Some((columns?, *format))
         });
         in_four.or_else(|| {
-            let column = vec![self.find(&["bbox", "box", "bounding_box"])?.clone()];
-            let boxes = self.boxes(&column)?;
-            let are_corners = boxes.iter().all(|[x, y, a, b]| a > x && b > y);
-            let format = if are_corners {
-                BoxFormat::Xyxy
-            } else {
-                BoxFormat::Xywh
-            };
-            Some((column, format))
+            let column = self
+                .find(&["bbox", "box", "bounding_box"])
+                .map(|one| vec![one.clone()]);
+            // Without a header, the only four numbers in a row.
+            let numbers = self
+                .header
+                .iter()
+                .filter(|one| !self.has_header && self.is_numeric(one));
+            let numbers = Some(Vec::from_iter(numbers.cloned())).filter(|all| all.len() == 4);
+            let columns = column.or(numbers)?;
+            let format = self.box_format(&columns)?;
+            Some((columns, format))
+        })
+    }
+
+    /// What the numbers of these columns look like; a few boxes may fit both.
+    pub(super) fn box_format(&self, columns: &[String]) -> Option<BoxFormat> {
+        let are_corners = self
+            .boxes(columns)?
+            .iter()
+            .all(|[x, y, a, b]| a > x && b > y);
+        Some(if are_corners {
+            BoxFormat::Xyxy
+        } else {
+            BoxFormat::Xywh
         })
     }
 

@@ -1,6 +1,6 @@
 //! Choices among readings, specs without a layout, limits, and the encodings of masks.
 
-use convoy_common::spec::{DataLayout, OnBroken};
+use convoy_common::spec::DataLayout;
 use convoy_common::task::Kind;
 use serde_json::json;
 
@@ -134,6 +134,57 @@ fn commands_refuse_what_a_spec_without_a_layout_misreads_and_its_workers_go_on()
 }
 
 #[test]
+fn list_with_absolute_paths_finds_the_masks_of_its_images() {
+    with_fruit(|set| {
+        set.images("images/{i}.png");
+        set.masks("masks/{i}.png");
+        set.table(
+            "{s}.txt",
+            "",
+            &format!("{}/images/{{i}}.png", set.root.display()),
+        );
+        let images = ImagesSpec::new(set.root.join("train.txt"), Some(set.root.join("val.txt")));
+        let read = set.read_spec(images, Target::Mask).unwrap();
+        assert_eq!(set.difference(&read, Target::Mask, true), None);
+    });
+}
+
+#[test]
+fn masks_in_class_folders_are_not_taken_for_images() {
+    for (images, masks) in [
+        ("{c}/{i}.png", "{c}/{i}_mask.png"),
+        ("{c}/images/{i}.png", "{c}/masks/{i}.png"),
+    ] {
+        with_fruit(|set| {
+            set.images(images);
+            set.masks(masks);
+            let choices = Choices {
+                layout: Some(DataLayout::ClassFolders),
+                ..Choices::default()
+            };
+            let read = set.read(set.root, Target::Class, &choices).unwrap();
+            assert_eq!(set.difference(&read, Target::Class, false), None);
+        });
+    }
+}
+
+#[test]
+fn row_numbers_are_not_taken_for_the_names_of_images() {
+    with_fruit(|set| {
+        let number = |scene: &super::Scene| scene.id[2..].parse::<usize>().unwrap();
+        let png = super::encoded(&set.scenes[0].mask().into(), super::ImageFormat::Png);
+        (0..set.scenes.len()).for_each(|number| set.put(&format!("img/{number}.png"), &png));
+        set.table_with("df.csv", ",id,species", |scene| {
+            format!("{},{},{{c}}", 32 - number(scene), number(scene))
+        });
+        let read = set
+            .read(set.root, Target::Class, &Choices::default())
+            .unwrap();
+        assert_eq!(read.images.labels.image_column.as_deref(), Some("id"));
+    });
+}
+
+#[test]
 fn missing_image_is_refused_or_counted_and_never_taken_from_another_folder() {
     with_fruit(|set| {
         set.images("{c}/{i}.png");
@@ -146,10 +197,8 @@ fn missing_image_is_refused_or_counted_and_never_taken_from_another_folder() {
         assert!(refusal(set, "", Target::Class).contains("line 2: there is no file"));
         let task = set.task(Target::Class);
         let found = Files::default().recognise(set.root, &task, &Choices::default());
-        let images = ImagesSpec {
-            on_broken: OnBroken::Skip,
-            ..found.unwrap().images
-        };
+        let mut images = found.unwrap().images;
+        images.labels.skip_missing = true;
         let read = set.read_spec(images, Target::Class).unwrap();
         assert!(
             read.notes.contains("1 image named but not found"),
