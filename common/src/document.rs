@@ -14,6 +14,7 @@ mod paths;
 mod problem;
 mod shape;
 mod shape_check;
+mod syntax;
 
 use std::path::PathBuf;
 
@@ -28,6 +29,7 @@ use finding::Findings;
 use locate::locate;
 use names::respell;
 use shape_check::check_shape;
+use syntax::syntax_errors;
 
 pub use encoding::text_of;
 pub use finding::Finding;
@@ -135,39 +137,6 @@ fn findings_of<D: Document>(value: &D) -> Vec<Finding> {
     let mut findings: Vec<Finding> = single.collect();
     findings.extend(value.rules());
     findings
-}
-
-fn syntax_errors(source: &str, file_name: &str, errors: &[toml::de::Error]) -> DocumentErrors {
-    let problems = errors.iter().take(MAX_SPEC_PROBLEMS).map(|error| {
-        let place = Place::of(source, error.span().unwrap_or(0..0));
-        Problem {
-            path: String::new(),
-            reason: error.message().to_owned(),
-            note: look_alike(&place.excerpt),
-            place: Some(place),
-        }
-    });
-    DocumentErrors::new(
-        file_name,
-        problems.collect(),
-        errors.len().saturating_sub(MAX_SPEC_PROBLEMS),
-    )
-}
-
-/// What nobody sees in a line that was copied from a web page or a word processor.
-fn look_alike(line: &str) -> Option<String> {
-    let looks_like = |letter: char| match letter {
-        '\u{2018}'..='\u{201f}' => Some("quote"),
-        _ if letter.is_whitespace() && !letter.is_ascii() => Some("space"),
-        _ => None,
-    };
-    let (letter, what) = line
-        .chars()
-        .find_map(|letter| Some((letter, looks_like(letter)?)))?;
-    Some(format!(
-        "this line has U+{:04X}, which looks like a plain {what}: type it again",
-        u32::from(letter)
-    ))
 }
 
 fn placed(
