@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{EpochIndex, Generation, StepIndex};
 use crate::order::dataset_hash_sum;
 use crate::partition::{EpochPlan, PlanError};
+use crate::skipped::SkippedSamples;
 
 /// One committed generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +85,9 @@ pub struct Ledger {
     pub skipped_steps: Vec<StepIndex>,
     /// How many there are.
     pub skipped: u64,
+    /// Broken samples that each epoch left out. They count among its samples.
+    #[serde(default)]
+    pub skipped_samples: Option<SkippedSamples>,
 }
 
 /// What one generation contributed.

@@ -26,6 +26,7 @@ pub mod redaction;
 pub mod relay;
 pub mod scenario;
 pub mod schedule;
+pub mod skipped;
 pub mod spec;
 pub mod summary;
 pub mod task;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::goodput::Goodput;
 use crate::ids::JobId;
+use crate::skipped::SkippedSamples;
 
 /// Version of the format: raised when a field changes its meaning or goes, not when one is added.
 pub const SUMMARY_FORMAT: u32 = 1;
@@ -32,6 +33,9 @@ pub struct RunSummary {
     /// Steps whose gradients were not finite.
     #[serde(default)]
     pub skipped_steps: SkippedSteps,
+    /// Broken samples that each epoch left out; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped_samples: Option<SkippedSamples>,
     /// How often workers that trained had to wait for the coordinators; 0 unless these stopped taking reports for long.
     #[serde(default)]
     pub coordinator_waits: u64,
@@ -111,6 +115,7 @@ mod tests {
                 count: 2,
                 first: vec![7, 9],
             },
+            skipped_samples: None,
             coordinator_waits: 4,
             test_accuracy: Some(0.875),
             test_loss: None,

@@ -64,6 +64,17 @@ test('a job whose inputs are staged shows bytes and time left', async (t) => {
   await close();
 });
 
+test('a job that skips samples says how many', async (t) => {
+  const fixture = await startFixture();
+  t.after(() => fixture.close());
+  const skippedSamples = { train: 3, train_samples: 480, test: 1, test_samples: 12, validation: 0, validation_samples: 0, is_lower_bound: false };
+  const job = Object.assign(fixture.cluster.jobs.at(-1), { skippedSamples });
+  const { page, close } = await openPage(shared.browser, fixture.address);
+  await page.goto(`/jobs/${job.id}`);
+  await page.getByText('Skipped as broken: 3 of 480 training and 1 of 12 test samples').waitFor();
+  await close();
+});
+
 test('what comes from jobs stays text', async () => {
   const { page, close } = await openPage(shared.browser, shared.fixture.address);
   await page.goto(`/jobs/${JOB}`);

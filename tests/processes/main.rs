@@ -30,6 +30,7 @@ mod scenarios;
 mod schedules;
 mod secrets;
 mod several_hosts;
+mod skipped_samples;
 mod status_api;
 mod strangers;
 mod tensorboard;

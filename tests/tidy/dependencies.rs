@@ -189,6 +189,7 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-proto",
             "convoy-setup",
             "convoy-status",
+            "convoy-wire",
         ],
     ),
     (

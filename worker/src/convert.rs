@@ -145,6 +145,7 @@ fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
     v1::Evaluation {
         step: end.step.0,
         epoch: Some(words::epoch(end.step, &end.sums)),
+        skipped_samples: end.skipped.map(words::metrics::skipped_samples),
         ..words::metrics::evaluation(Encoded {
             test: counts(&end.counts),
             validation: end.validation.as_ref().map(counts),

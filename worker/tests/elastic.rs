@@ -25,6 +25,7 @@ use convoy_common::ids::{EpochIndex, Generation, Phase, Rank, StepIndex};
 use convoy_common::ledger::EpochSums;
 use convoy_common::partition::{EpochPlan, owned_shards};
 use convoy_common::schedule::{Curve, Schedule};
+use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::{
     AugmentSpec, DataSpec, MemoryFormat, ModelName, ModelSpec, OptimizerName, OptimizerSpec,
     Precision, Reproducibility,
@@ -36,7 +37,7 @@ use convoy_torch::Processor;
 use convoy_training::{
     EvaluationCounts, LossFunction, ReduceTag, Trainer, TrainerSpec, TrainingError, layout,
 };
-use epoch_end::EpochEnd;
+use epoch_end::{EpochEnd, EpochSkips};
 use handover::{Handover, HandoverError, History, Holding, hand_over};
 use reducer::GroupReducer;
 
@@ -346,6 +347,7 @@ fn handover(source: u32, receivers: &[u32]) -> Handover {
         source: Rank(source),
         receivers: receivers.iter().copied().map(Rank).collect(),
         metric_count: 0,
+        has_skipped_samples: true,
     }
 }
 
@@ -364,8 +366,21 @@ fn history(rank: Rank, metrics: usize) -> History {
         loss: 0.25,
         accuracy: f64::from(rank.0),
         skipped_steps: vec![3, u64::from(rank.0)],
+        epoch_skips: EpochSkips {
+            samples: 9,
+            skipped: rank.0.into(),
+        },
         time: Account::default(),
         epoch_end: Some(EpochEnd {
+            skipped: (rank.0 == 0).then_some(SkippedSamples {
+                train: 1,
+                train_samples: 2,
+                test: 3,
+                test_samples: 4,
+                validation: 5,
+                validation_samples: 6,
+                is_lower_bound: true,
+            }),
             step: StepIndex(1 + u64::from(rank.0)),
             counts: EvaluationCounts {
                 samples: 10,

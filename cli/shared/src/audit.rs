@@ -8,6 +8,7 @@ use convoy_common::ledger::{
 };
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
+use convoy_wire::metrics::parse_skipped_samples;
 
 use crate::words::{count, grouped};
 
@@ -64,6 +65,7 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         is_finished,
         skipped_steps: reply.skipped_steps.into_iter().map(StepIndex).collect(),
         skipped: reply.skipped,
+        skipped_samples: reply.skipped_samples.map(parse_skipped_samples),
     })
 }
 
@@ -97,8 +99,20 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
     } else {
         count(ledger.samples, "sample")
     };
+    let skipped = ledger.skipped_samples.filter(|skipped| skipped.train > 0);
+    let skipped = skipped.map_or_else(String::new, |skipped| {
+        let bound = if skipped.is_lower_bound {
+            "at least "
+        } else {
+            ""
+        };
+        format!(
+            "; {bound}{} of them skipped as broken",
+            grouped(skipped.train)
+        )
+    });
     format!(
-        "exactly once: each of {} in each of {}",
+        "exactly once: each of {} in each of {}{skipped}",
         taken,
         count(u64::from(audit.proven_epochs), "epoch")
     )

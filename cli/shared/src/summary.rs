@@ -50,6 +50,7 @@ pub fn summarise(
             count: progress.skipped,
             first: progress.skipped_steps,
         },
+        skipped_samples: shown.skipped_samples.map(Into::into),
         coordinator_waits: progress.coordinator_waits,
         test_accuracy: shown.test_accuracy,
         test_loss: evaluation.map(|evaluation| evaluation.loss),

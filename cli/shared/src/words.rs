@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use convoy_common::skipped::SkippedSamples;
+
 pub use convoy_common::units::{duration, size};
 
 /// `60000` as `60,000`.
@@ -77,6 +79,12 @@ pub fn printable(text: &str) -> String {
         false => symbol,
     };
     text.chars().map(shown).collect()
+}
+
+/// The samples that a job skips, and where to learn which they are.
+#[must_use]
+pub fn skipped_samples(skipped: SkippedSamples) -> String {
+    format!("{skipped} are broken; `convoy validate` names their files")
 }
 
 #[cfg(test)]

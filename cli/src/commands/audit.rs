@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use convoy_cli::audit::{audited, judged, verdict};
 use convoy_cli::display::table;
 use convoy_cli::failure::FAILED;
-use convoy_cli::words::{count, grouped};
+use convoy_cli::words::{count, grouped, skipped_samples};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::ledger::{Audit, Contribution, Ledger};
@@ -78,6 +78,8 @@ fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, Strin
         ("rework", rework(audit)),
         ("skipped", skipped(ledger)),
     ];
+    let samples = ledger.skipped_samples.map(skipped_samples);
+    rows.extend(samples.map(|line| ("skipped samples", line)));
     if !audit.findings.is_empty() {
         rows.push(("findings", audit.findings.join("\n")));
     }

@@ -8,7 +8,7 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::display::{step_results, table};
 use convoy_cli::goodput;
 use convoy_cli::moment::{age, now_unix_ms, utc};
-use convoy_cli::words::{duration_ms, grouped, one_line, printable};
+use convoy_cli::words::{duration_ms, grouped, one_line, printable, skipped_samples};
 use convoy_client::JobsClient;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
@@ -98,6 +98,8 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
             format!("after step {}: {one}", grouped(one.step)),
         ));
     }
+    let skipped = job.skipped_samples.map(|one| skipped_samples(one.into()));
+    rows.extend(skipped.map(|line| ("skipped samples", line)));
     let checkpoints = &job.checkpoints;
     for checkpoint in &checkpoints[newest(checkpoints.len())..] {
         let (step, places) = (grouped(checkpoint.step), places(checkpoint));

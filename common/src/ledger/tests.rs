@@ -44,6 +44,7 @@ fn ledger() -> Ledger {
         reached: StepIndex(20),
         is_finished: true,
         skipped_steps: Vec::new(),
+        skipped_samples: None,
         skipped: 0,
     }
 }

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::evaluation::Evaluation;
 use crate::input::{Input, Staging};
+use crate::skipped::SkippedSamples;
 use crate::state::JobState;
 use crate::worker::{Straggler, Worker, straggler, workers};
 
@@ -49,6 +50,9 @@ pub struct Job {
     pub best_not_kept: Option<String>,
     /// What the newest evaluation made of single classes: the 100 with the lowest accuracy, the lowest first.
     pub classes: Vec<ClassResult>,
+    /// Null if none was skipped, and before the first evaluation.
+    #[serde(default)]
+    pub skipped_samples: Option<SkippedSamples>,
     /// Newest last.
     pub checkpoints: Vec<Checkpoint>,
     /// What somebody should do something about while the job goes on, each in one sentence: checkpoints that can't be written.
@@ -196,6 +200,7 @@ impl From<v1::JobView> for Job {
         let times = view.times.unwrap_or_default();
         let workers = workers(view.generation, view.workers);
         let training = workers.iter().filter(|worker| worker.state == "training");
+        let skipped_samples = SkippedSamples::from_evaluations(&view.evaluations);
         let evaluations = view.evaluations.into_iter().map(Evaluation::from);
         let evaluations: Vec<Evaluation> = evaluations.collect();
         let checkpoints = view.checkpoints.into_iter();
@@ -229,6 +234,7 @@ impl From<v1::JobView> for Job {
             staging: view.staging.map(Staging::from),
             evaluations,
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
+            skipped_samples,
             checkpoints,
             warnings: view.warnings,
             inputs: view.inputs.into_iter().map(Input::from).collect(),

@@ -16,6 +16,7 @@ mod job_list;
 mod log;
 mod node;
 mod problem;
+mod skipped;
 mod state;
 mod worker;
 
@@ -30,6 +31,7 @@ pub use job_list::{JobPage, JobSummary};
 pub use log::LogPart;
 pub use node::{Device, Node, NodeLoad, NodePage, NodeState, Slot, WorkerLoad};
 pub use problem::Problem;
+pub use skipped::SkippedSamples;
 pub use state::JobState;
 pub use worker::{StepTimes, Straggler, Worker};
 

@@ -2,6 +2,7 @@
 
 use convoy_common::best::Best;
 use convoy_common::metrics::{Encoded, EvaluationCounts, Metric};
+use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::BestIs;
 use convoy_proto::v1;
 
@@ -61,5 +62,33 @@ pub fn parse_evaluation(wire: v1::Evaluation) -> Encoded {
                 false => BestIs::Highest,
             },
         }),
+    }
+}
+
+/// The wire form of the samples that an epoch skipped.
+#[must_use]
+pub fn skipped_samples(skipped: SkippedSamples) -> v1::SkippedSamples {
+    v1::SkippedSamples {
+        train: skipped.train,
+        train_samples: skipped.train_samples,
+        test: skipped.test,
+        test_samples: skipped.test_samples,
+        validation: skipped.validation,
+        validation_samples: skipped.validation_samples,
+        is_lower_bound: skipped.is_lower_bound,
+    }
+}
+
+/// The samples that an epoch skipped, from their wire form.
+#[must_use]
+pub fn parse_skipped_samples(wire: v1::SkippedSamples) -> SkippedSamples {
+    SkippedSamples {
+        train: wire.train,
+        train_samples: wire.train_samples,
+        test: wire.test,
+        test_samples: wire.test_samples,
+        validation: wire.validation,
+        validation_samples: wire.validation_samples,
+        is_lower_bound: wire.is_lower_bound,
     }
 }

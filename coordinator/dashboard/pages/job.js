@@ -71,6 +71,7 @@ export function jobPage({ id, signal, refresh }) {
         h('p', { class: job.state === 'failed' ? 'problem reason' : 'lead reason' }, job.reason),
         notResumed && problem(notResumed),
         job.warnings.map((warning) => h('p', { key: warning, class: 'notice' }, warning)),
+        job.skipped_samples && skippedSamples(job.skipped_samples),
         hasTrained ? training(known, showLog) : workersPanel(job, showLog),
         logs.view(job),
         eventsPart([happened.refused, happened.events?.at(-1)?.number, happened.events?.length], () =>
@@ -137,6 +138,14 @@ function summary(job) {
     ['Run time', runTime(job), began !== null && ['since ', time(began)]],
     known?.skipped > 0 && ['Skipped', count(known.skipped, 'step'), 'gradients were not finite'],
   ];
+}
+
+function skippedSamples(skipped) {
+  const splits = [['train', 'training'], ['validation', 'validation'], ['test', 'test']].filter(([key]) => skipped[`${key}_samples`] > 0);
+  const counts = splits.map(([key, name]) => `${number(skipped[key])} of ${number(skipped[`${key}_samples`])} ${name}`);
+  return h('p', { class: 'notice' },
+    `Skipped as broken: ${skipped.is_lower_bound ? 'at least ' : ''}${counts.slice(0, -1).join(', ')} and ${counts.at(-1)} samples. `,
+    h('code', null, 'convoy validate'), ' names their files.');
 }
 
 function barred({ barred_nodes: nodes }) {

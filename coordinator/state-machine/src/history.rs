@@ -9,6 +9,7 @@ use std::sync::Arc;
 use convoy_common::ids::{Generation, StepIndex};
 use convoy_common::ledger::{LedgerEpoch, LedgerGeneration};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
+use convoy_common::skipped::SkippedSamples;
 
 use crate::job::{Job, JobPhase};
 use crate::records::{Evaluation, GenerationRecord};
@@ -32,6 +33,8 @@ pub struct JobLedger {
     pub skipped_steps: Vec<StepIndex>,
     /// As in [`crate::records::Progress`].
     pub skipped: u64,
+    /// See [`SkippedSamples::of_job`].
+    pub skipped_samples: Option<SkippedSamples>,
     /// See [`Job::comparable_until`].
     pub comparable_until: Option<StepIndex>,
     /// The job's spec.
@@ -171,6 +174,7 @@ impl Job {
             | JobPhase::Cancelled { .. } => self.reached(),
         };
         let progress = self.progress.as_ref();
+        let skipped = |known: &Evaluation| known.skipped_samples.as_deref().copied();
         JobLedger {
             phase: self.phase.clone(),
             samples: self
@@ -183,6 +187,7 @@ impl Job {
             reached,
             skipped_steps: progress.map_or_else(Vec::new, |at| at.skipped_steps.clone()),
             skipped: progress.map_or(0, |at| at.skipped),
+            skipped_samples: SkippedSamples::of_job(self.evaluations.iter().filter_map(skipped)),
             comparable_until: self.comparable_until(),
             spec_json: Arc::clone(self.spec.json()),
         }

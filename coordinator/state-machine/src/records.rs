@@ -13,6 +13,7 @@ use convoy_common::limits::{
 };
 use convoy_common::metrics::{Encoded, Metrics};
 pub use convoy_common::metrics::{EvaluationCounts, Metric};
+use convoy_common::skipped::SkippedSamples;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -194,6 +195,9 @@ pub struct Evaluation {
     /// The metric that `score` is made of; none from older workers and below cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ranking: Option<Best>,
+    /// None if none was skipped, from older workers and below cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped_samples: Option<Box<SkippedSamples>>,
 }
 
 /// What an evaluation made of single classes.

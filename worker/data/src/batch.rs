@@ -66,6 +66,8 @@ pub struct Batch {
     pub samples: Vec<u64>,
     /// Wrapping sum of [`sample_hash`] over the entries of the epoch, which are samples as a rule: what the accounting adds up.
     pub sample_hash_sum: u64,
+    /// Samples that are broken, and that a blank one stands in for.
+    pub skipped: u64,
 }
 
 impl Batch {
@@ -183,7 +185,7 @@ impl BatchMaker {
         // Old values stay: each is overwritten below.
         images.resize(if leaves_the_rest { 0 } else { count * values }, values);
         let order = self.order_of(request.epoch);
-        let mut sample_hash_sum = 0u64;
+        let (mut sample_hash_sum, mut skipped) = (0u64, 0);
         let mut places = images.chunks_exact_mut(values);
         for position in request.positions.clone() {
             if stopped.load(Ordering::Relaxed) {
@@ -201,6 +203,7 @@ impl BatchMaker {
             labels.push(sample.label.map_or(NO_LABEL, i64::from));
             append(&mut fields, &sample.fields);
             samples.push(index);
+            skipped += u64::from(sample.flaws.is_skipped);
             sample_hash_sum = sample_hash_sum.wrapping_add(sample_hash(entry));
         }
         Ok(Batch {
@@ -212,6 +215,7 @@ impl BatchMaker {
             fields,
             samples,
             sample_hash_sum,
+            skipped,
         })
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use convoy_common::redaction::redacted_path;
 
 use crate::dataset::ImageShape;
-use crate::images::ImagesError;
+use crate::images::{Defect, ImagesError};
 use crate::problem::FileProblem;
 
 /// Why a dataset can't be opened or a batch can't be prepared.
@@ -19,6 +19,19 @@ pub enum DataError {
     Unlabelled {
         /// How many.
         unlabelled: usize,
+    },
+    /// Skipping would leave nothing of a split.
+    #[error(
+        "data.on_broken = \"skip\" leaves nothing of the {split} split: {tried} of its {samples} samples were tried, and all are broken. \
+         One is {path:?}: {defect}. Repair the files; `convoy validate` names them all"
+    )]
+    #[expect(missing_docs, reason = "the message says what they are")]
+    AllSkipped {
+        split: &'static str,
+        tried: usize,
+        samples: usize,
+        path: PathBuf,
+        defect: Defect,
     },
     /// One file is wrong by itself.
     #[error(

@@ -27,6 +27,7 @@ mod pinning;
 mod pipeline;
 mod problem;
 mod requests;
+mod skipping;
 mod splits;
 mod storage;
 mod stored;

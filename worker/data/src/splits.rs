@@ -52,6 +52,24 @@ impl fmt::Display for Fingerprint {
 }
 
 impl Splits {
+    /// The training, the test and the validation split, as messages call them.
+    pub fn named(&self) -> impl Iterator<Item = (&'static str, &dyn Dataset)> {
+        let validation = self
+            .validation
+            .as_deref()
+            .map(|split| ("validation", split));
+        [("training", &*self.train), ("test", &*self.test)]
+            .into_iter()
+            .chain(validation)
+    }
+
+    /// Samples of the test or the validation split, whichever has more.
+    #[must_use]
+    pub fn largest_evaluation(&self) -> usize {
+        let validation = self.validation.as_ref().map_or(0, |split| split.len());
+        validation.max(self.test.len())
+    }
+
     /// The fingerprint of both splits: the same on every machine with the same files, compressed or not.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {

@@ -70,6 +70,16 @@ struct Part {
     numbers: Vec<i64>,
 }
 
+/// A test or validation split is too large for the metrics of its task.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "an evaluation has {samples} samples, and keeps the boxes or embeddings of {limit} at most: make the split smaller, or the embeddings shorter"
+)]
+pub struct TooManySamples {
+    samples: usize,
+    limit: usize,
+}
+
 /// What was counted of the samples of an evaluation.
 #[derive(Default)]
 pub struct Tally(Vec<Part>);
@@ -118,12 +128,16 @@ impl Tally {
         all.clone().map(name).collect()
     }
 
-    /// That workers may count together.
-    #[must_use]
-    pub fn most_samples(&self) -> usize {
-        MOST_NUMBERS
-            .checked_div(self.0.iter().map(|part| part.measure.room().1).sum())
-            .unwrap_or(usize::MAX)
+    /// Whether workers can count an evaluation of so many samples together.
+    ///
+    /// # Errors
+    /// If they can't.
+    pub fn check_samples(&self, samples: usize) -> Result<(), TooManySamples> {
+        let per_sample = self.0.iter().map(|part| part.measure.room().1).sum();
+        match MOST_NUMBERS.checked_div(per_sample) {
+            Some(limit) if samples > limit => Err(TooManySamples { samples, limit }),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Counts a batch: the index of each sample in its split, a row of predictions for each, and the values of each field.

@@ -8,10 +8,11 @@ use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Account;
 use convoy_common::ids::{EpochIndex, Phase, StepIndex};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
+use convoy_common::skipped::SkippedSamples;
 use convoy_membership::Place;
 use convoy_training::{Accounting, StateCounts};
 
-use super::epoch_end::{self, EpochEnd};
+use super::epoch_end::{self, EpochEnd, EpochSkips};
 use super::handover::{Handover, HandoverError, History, Holding};
 
 /// The number of the operation that comes before the memory's, which are counted from 0.
@@ -52,6 +53,8 @@ const WORDS: usize = LIST_AT + MAX_LISTED_SKIPPED_STEPS;
 const VALIDATION_AT: usize = WORDS - epoch_end::COUNTS;
 /// The same in jobs that may end early: the score of the best evaluation, and the evaluations since then.
 const BEST_AT: usize = VALIDATION_AT - 2;
+/// After all others, in groups that count skipped samples.
+const SKIPPED_WORDS: usize = 9;
 
 impl Announced<'_> {
     /// Tells all others, and hears what they know.
@@ -61,7 +64,14 @@ impl Announced<'_> {
         handover: &Handover,
     ) -> Result<(StateCounts, Holding), HandoverError> {
         // The largest of all x and the largest of all !x show whether all x are the same.
-        let told = self.words().into_iter().flat_map(|word| {
+        let mut own = self.words();
+        let skipped_at = own.len();
+        if handover.has_skipped_samples {
+            let source = self.state.filter(|_| self.is_source);
+            let words = source.map(|(_, holding)| skipped_words(&holding.history).map(Some));
+            own.extend(words.unwrap_or_default());
+        }
+        let told = own.into_iter().flat_map(|word| {
             word.map_or([i64::MIN; 2], |word| {
                 [word.cast_signed(), !word.cast_signed()]
             })
@@ -83,7 +93,12 @@ impl Announced<'_> {
             }
             *word = largest.cast_unsigned();
         }
-        Ok(understood(&words))
+        let (words, skipped) = words.split_at(skipped_at);
+        let (counts, mut holding) = understood(words);
+        if let Ok(skipped) = skipped.try_into() {
+            read_skipped(skipped, &mut holding.history);
+        }
+        Ok((counts, holding))
     }
 
     fn words(&self) -> Vec<Option<u64>> {
@@ -162,6 +177,38 @@ fn tell_history(history: &History, best: BestEvaluation, words: &mut [Option<u64
     }
 }
 
+fn skipped_words(history: &History) -> [u64; SKIPPED_WORDS] {
+    let end = history.epoch_end.as_ref().and_then(|end| end.skipped);
+    let end = end.unwrap_or_default();
+    [
+        history.epoch_skips.samples,
+        history.epoch_skips.skipped,
+        end.train,
+        end.train_samples,
+        end.test,
+        end.test_samples,
+        end.validation,
+        end.validation_samples,
+        end.is_lower_bound.into(),
+    ]
+}
+
+fn read_skipped([samples, skipped, end @ ..]: [u64; SKIPPED_WORDS], history: &mut History) {
+    history.epoch_skips = EpochSkips { samples, skipped };
+    let skipped = SkippedSamples {
+        train: end[0],
+        train_samples: end[1],
+        test: end[2],
+        test_samples: end[3],
+        validation: end[4],
+        validation_samples: end[5],
+        is_lower_bound: end[6] != 0,
+    };
+    if let Some(end) = &mut history.epoch_end {
+        end.skipped = skipped.any().then_some(skipped);
+    }
+}
+
 fn best(words: &[u64], listed: usize) -> BestEvaluation {
     match listed <= BEST_AT - LIST_AT {
         true => BestEvaluation {
@@ -229,6 +276,7 @@ fn understood(words: &[u64]) -> (StateCounts, Holding) {
             metrics,
         ),
         skipped_steps: words[LIST_AT..].iter().take(listed).copied().collect(),
+        epoch_skips: EpochSkips::default(),
     };
     (
         counts,

@@ -1,5 +1,6 @@
 //! What an evaluation made of single classes, added up over all members.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use convoy_collective::{
@@ -43,39 +44,55 @@ pub(super) fn of_all(
     Ok(buffer.values().to_vec())
 }
 
-/// The classes with the lowest accuracy, the lowest first. Those without samples are left out. Classes without names are numbers.
-pub(super) fn lowest(counts: &[i64], names: &[String]) -> Vec<ClassResult> {
-    let name = |class: usize| {
-        names
-            .get(class)
-            .cloned()
-            .unwrap_or_else(|| class.to_string())
-    };
-    let classes = counts.len().isqrt();
-    let rows = counts.chunks_exact(classes.max(1)).enumerate();
-    let result = |(class, row): (usize, &[i64])| {
-        let others = row
-            .iter()
-            .enumerate()
-            .filter(|(answer, _)| *answer != class);
-        // Of equal counts the first class.
-        let confused = others.rev().max_by_key(|(_, count)| **count);
-        ClassResult {
-            name: name(class),
-            samples: row.iter().sum::<i64>().cast_unsigned(),
-            correct: row[class].cast_unsigned(),
-            confused: confused
-                .filter(|(_, count)| **count > 0)
-                .map(|(answer, count)| (name(answer), count.cast_unsigned())),
+/// The cells of a confusion matrix that are not 0, by their index in it, with their counts.
+#[derive(Default)]
+pub(super) struct Confusions(BTreeMap<usize, u64>);
+
+impl Confusions {
+    pub(super) fn from_matrix(counts: &[i64]) -> Self {
+        let cells = counts.iter().map(|count| count.cast_unsigned()).enumerate();
+        Self(cells.filter(|(_, count)| *count > 0).collect())
+    }
+
+    /// From the cell of each sample, counted from 1.
+    pub(super) fn from_cells(cells: &[i64]) -> Self {
+        let mut counts = BTreeMap::new();
+        for cell in cells.iter().filter(|cell| **cell > 0) {
+            *counts.entry(*cell as usize - 1).or_default() += 1;
         }
-    };
-    let mut results: Vec<ClassResult> = rows.map(result).filter(|one| one.samples > 0).collect();
-    results.sort_by(|one, other| {
-        let one_share = u128::from(one.correct) * u128::from(other.samples);
-        one_share.cmp(&(u128::from(other.correct) * u128::from(one.samples)))
-    });
-    results.truncate(MAX_LISTED_CLASSES);
-    results
+        Self(counts)
+    }
+
+    /// The classes with the lowest accuracy, the lowest first. Those without samples are left out.
+    /// Classes without names are numbers.
+    pub(super) fn lowest(&self, classes: usize, names: &[String]) -> Vec<ClassResult> {
+        let name = |class: usize| {
+            names
+                .get(class)
+                .cloned()
+                .unwrap_or_else(|| class.to_string())
+        };
+        let result = |class: usize| {
+            let row = self.0.range(class * classes..(class + 1) * classes);
+            let row = row.map(|(cell, count)| (cell % classes, *count));
+            let others = row.clone().filter(|(answer, _)| *answer != class);
+            // Of equal counts the first class.
+            let confused = others.rev().max_by_key(|(_, count)| *count);
+            ClassResult {
+                name: name(class),
+                samples: row.map(|(_, count)| count).sum(),
+                correct: self.0.get(&(class * classes + class)).map_or(0, |n| *n),
+                confused: confused.map(|(answer, count)| (name(answer), count)),
+            }
+        };
+        let mut results = Vec::from_iter((0..classes).map(result).filter(|one| one.samples > 0));
+        results.sort_by(|one, other| {
+            let one_share = u128::from(one.correct) * u128::from(other.samples);
+            one_share.cmp(&(u128::from(other.correct) * u128::from(one.samples)))
+        });
+        results.truncate(MAX_LISTED_CLASSES);
+        results
+    }
 }
 
 #[cfg(test)]
@@ -96,7 +113,20 @@ mod tests {
             result("2", 10, 5, ("tulip", 3)),
             result("rose", 10, 8, ("tulip", 1)),
         ];
-        assert_eq!(lowest(&counts, &names), expected);
-        assert_eq!(lowest(&[], &names), []);
+        assert_eq!(Confusions::from_matrix(&counts).lowest(3, &names), expected);
+        assert_eq!(Confusions::default().lowest(3, &names), []);
+    }
+
+    #[test]
+    fn worst_hundred_of_1001_classes_are_listed() {
+        // One sample of each class; those from 900 on are taken for class 0.
+        let cell = |class: i64| class * 1_001 + if class < 900 { class } else { 0 } + 1;
+        let cells = Vec::from_iter((0..1_001).map(cell).chain([0]));
+        let lowest = Confusions::from_cells(&cells).lowest(1_001, &[]);
+        assert_eq!(lowest.len(), MAX_LISTED_CLASSES);
+        for (class, result) in (900..).zip(lowest) {
+            assert_eq!((result.name, result.correct), (class.to_string(), 0));
+            assert_eq!(result.confused, Some(("0".to_owned(), 1)));
+        }
     }
 }

@@ -3,6 +3,7 @@
 use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
 use convoy_common::metrics::{ACCURACY, LOSS, Metric};
+use convoy_common::skipped::SkippedSamples;
 use convoy_training::EvaluationCounts;
 
 /// In the place of a metric that an older group did not measure: a NaN that no computation gives.
@@ -17,7 +18,24 @@ pub(crate) struct EpochEnd {
     pub(crate) counts: EvaluationCounts,
     /// Of the validation split, where there is one.
     pub(crate) validation: Option<EvaluationCounts>,
+    /// None if none was skipped, or if the group did not count them.
+    pub(crate) skipped: Option<SkippedSamples>,
     pub(crate) sums: EpochSums,
+}
+
+/// Skipped samples of the running epoch, over all members. Checkpoints don't hold them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EpochSkips {
+    /// Of the steps that were counted.
+    pub(crate) samples: u64,
+    pub(crate) skipped: u64,
+}
+
+impl EpochSkips {
+    pub(crate) fn add(&mut self, samples: u64, skipped: u64) {
+        self.samples += samples;
+        self.skipped += skipped;
+    }
 }
 
 impl EpochEnd {
@@ -92,6 +110,7 @@ impl EpochEnd {
             step: StepIndex(step),
             counts: counts([evaluated, correct, loss], own),
             validation: (validation != [0; COUNTS]).then(|| counts(validation, validated)),
+            skipped: None,
             sums: EpochSums {
                 epoch: EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX)),
                 samples,

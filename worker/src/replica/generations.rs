@@ -14,6 +14,7 @@ use convoy_training::TrainingError;
 
 use super::batches::batches;
 use super::epoch_end::EpochEnd;
+use super::greeting::GroupVersion;
 use super::group::{JoinError, Joined};
 use super::handover::Handover;
 use super::next::{Part, Prepared, Seat};
@@ -171,6 +172,7 @@ impl Training {
             source,
             receivers,
             metric_count: joined.version.metric_count(&self.loaded.trainer),
+            has_skipped_samples: joined.version >= GroupVersion::SKIPPED_SAMPLES,
         };
         self.agree(&*joined.ring, &handover)?;
         self.enter(joined)?;

@@ -14,6 +14,10 @@ impl GroupVersion {
     pub(super) const CLASSES: Self = Self(1);
     /// Evaluations of classifiers have standard metrics too.
     const STANDARD_METRICS: Self = Self(2);
+    /// Steps and evaluations count skipped samples, and handovers carry the counts.
+    pub(super) const SKIPPED_SAMPLES: Self = Self(2);
+    /// Results by class are added up beyond 1,000 classes too.
+    pub(super) const MANY_CLASSES: Self = Self(2);
     const NEWEST: Self = Self::STANDARD_METRICS;
 
     /// How many of [`Trainer::metric_names`] such a group measures and hands over.

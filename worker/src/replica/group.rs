@@ -154,6 +154,8 @@ impl Training {
         self.saving
             .enter(*attempt, place, joined.folders.keeping, trainer)?;
         self.saving.describes = joined.version >= GroupVersion::CLASSES;
+        let counts_skipped = joined.version >= GroupVersion::SKIPPED_SAMPLES;
+        self.loaded.trainer.count_skipped_samples(counts_skipped);
         self.comparisons.enter(&joined.members, ring.rank());
         Ok(())
     }
@@ -190,6 +192,7 @@ impl Training {
             source,
             receivers,
             metric_count: joined.version.metric_count(&self.loaded.trainer),
+            has_skipped_samples: joined.version >= GroupVersion::SKIPPED_SAMPLES,
         };
         self.agree(ring, &handover)
     }

@@ -14,7 +14,7 @@ use convoy_torch::Region;
 use convoy_training::{Trainer, TrainingError};
 
 use super::announcement::Announced;
-use super::epoch_end::EpochEnd;
+use super::epoch_end::{EpochEnd, EpochSkips};
 use super::reducer::Lent;
 
 /// The phase of its tags; [`convoy_collective::verify`] has 255, and those of training are counted from 0.
@@ -31,6 +31,8 @@ pub(crate) struct Handover {
     pub(crate) receivers: Vec<Rank>,
     /// Metrics of the newest evaluation that travel with the state, besides accuracy and loss.
     pub(crate) metric_count: usize,
+    /// Whether the counts of skipped samples do too.
+    pub(crate) has_skipped_samples: bool,
 }
 
 impl Handover {
@@ -88,6 +90,7 @@ pub(crate) struct History {
     pub(crate) epoch_end: Option<EpochEnd>,
     /// The first steps that were skipped.
     pub(crate) skipped_steps: Vec<u64>,
+    pub(crate) epoch_skips: EpochSkips,
 }
 
 /// What a member knows of the state that it holds.

@@ -33,10 +33,8 @@ pub(crate) enum LoadError {
     Network(#[from] convoy_network::NetworkError),
     #[error(transparent)]
     Key(#[from] convoy_common::task::MisplacedKey),
-    #[error(
-        "an evaluation has {samples} samples, and keeps the boxes or embeddings of {most} at most: make the split smaller, or the embeddings shorter"
-    )]
-    TooManyToMeasure { samples: usize, most: usize },
+    #[error(transparent)]
+    TooManyToMeasure(#[from] convoy_metrics::TooManySamples),
     #[error(transparent)]
     Training(#[from] TrainingError),
 }
@@ -138,16 +136,9 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     let splits = files.open(&spec.data, spec.model.classes, task.as_ref())?;
     if let Some(task) = &task {
         task.check_spec(spec)?;
-        let samples = splits
-            .validation
-            .as_ref()
-            .map_or(0, |split| split.len())
-            .max(splits.test.len());
-        let most = convoy_metrics::Tally::new(task).most_samples();
-        if samples > most {
-            return Err(LoadError::TooManyToMeasure { samples, most });
-        }
+        convoy_metrics::Tally::new(task).check_samples(splits.largest_evaluation())?;
     }
+    files.check_skipping(&spec.data, spec.model.classes, task.as_ref(), &splits)?;
     Ok(splits)
 }
 

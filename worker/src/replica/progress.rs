@@ -9,7 +9,7 @@ use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use convoy_training::StepReport;
 
-use super::epoch_end::EpochEnd;
+use super::epoch_end::{EpochEnd, EpochSkips};
 use super::handover::History;
 
 /// What holds for every member at a position, however long it has been one.
@@ -44,6 +44,7 @@ pub(crate) struct Progress {
     pub(crate) time: Account,
     /// Of the newest epoch that is complete and evaluated, once this worker knows of one.
     pub(crate) epoch_end: Option<EpochEnd>,
+    pub(crate) epoch_skips: EpochSkips,
     /// Spent in steps by this worker.
     in_steps: Duration,
     /// Of the steps that took `in_steps`.
@@ -66,6 +67,7 @@ impl Progress {
     /// The state comes from a checkpoint, which does not say what its last step measured.
     pub(crate) fn restored(&mut self) {
         (self.loss, self.accuracy) = (NO_LOSS, NO_ACCURACY);
+        self.epoch_skips = EpochSkips::default();
     }
 
     /// A generation goes on from here, which may be before what this worker has seen.
@@ -114,6 +116,7 @@ impl Progress {
             time: self.time,
             epoch_end: self.epoch_end.clone(),
             skipped_steps: self.first_skipped.to_vec(),
+            epoch_skips: self.epoch_skips,
         }
     }
 
@@ -126,7 +129,9 @@ impl Progress {
             time,
             epoch_end,
             skipped_steps,
+            epoch_skips,
         } = history;
+        self.epoch_skips = epoch_skips;
         self.epoch = epoch;
         self.loss = loss;
         self.accuracy = accuracy;

@@ -10,15 +10,16 @@ use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
 use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, Rank};
 use convoy_common::ledger::EpochSums;
+use convoy_common::skipped::SkippedSamples;
 use convoy_data::{DataError, Pipeline, Split};
 use convoy_membership::{Agenda, Due, Input, Task, all_hold};
 use convoy_training::{Accounting, EvaluationCounts, ReduceTag, TrainingError};
 
 use super::batches::evaluation;
-use super::classes::{self, ClassResult};
+use super::classes::{self, ClassResult, Confusions};
 use super::comparisons::Comparisons;
 use super::curves::Curves;
-use super::epoch_end::EpochEnd;
+use super::epoch_end::{EpochEnd, EpochSkips};
 use super::greeting::GroupVersion;
 use super::group::{JoinError, Joined};
 use super::liveness::Liveness;
@@ -151,10 +152,14 @@ impl Training {
                         Some(_) => Some(self.evaluate(Split::Validation, joined, batches)?),
                         None => None,
                     };
+                    let skipped = validation
+                        .as_ref()
+                        .and(self.loaded.trainer.skipped_samples());
                     let counts = self.evaluate(Split::Test, joined, batches)?;
+                    let skipped = self.skipped_samples(skipped);
                     let classes = self.class_results(joined)?;
                     self.spent_on(Activity::Evaluation);
-                    self.tell_evaluation(epoch, (counts, validation), classes, teller);
+                    self.tell_evaluation(epoch, (counts, validation), skipped, classes, teller);
                 }
                 Task::Switch => return Ok(self.switch.take()),
                 Task::Nothing => return Ok(None),
@@ -201,6 +206,9 @@ impl Training {
         }
         let (completed, took) = (self.completed(), self.stopwatch.lap());
         self.progress.step(completed, epoch, &report, members, took);
+        if let Some(skipped) = self.loaded.trainer.skipped_samples() {
+            self.progress.epoch_skips.add(report.samples, skipped);
+        }
         self.curves.step(&self.progress);
         teller.publish(&self.progress);
         Ok(())
@@ -262,12 +270,36 @@ impl Training {
         if joined.version < GroupVersion::CLASSES {
             return Ok(Vec::new());
         }
-        let own = std::mem::take(&mut self.loaded.trainer.prediction_counts().confusions);
-        let all = self.sum(own, joined)?;
+        let counts = self.loaded.trainer.prediction_counts();
+        let (matrix, cells) = (std::mem::take(&mut counts.confusions), counts.cells.take());
+        let confusions = match cells.filter(|_| joined.version >= GroupVersion::MANY_CLASSES) {
+            Some(mut cells) => {
+                cells.resize(self.loaded.splits.test.len(), 0);
+                Confusions::from_cells(&self.sum(cells, joined)?)
+            }
+            None => Confusions::from_matrix(&self.sum(matrix, joined)?),
+        };
+        let classes = self.loaded.trainer.task().classes as usize;
         Ok(match joined.own.rank {
-            Rank(0) => classes::lowest(&all, self.loaded.splits.train.class_names()),
+            Rank(0) => confusions.lowest(classes, self.loaded.splits.train.class_names()),
             Rank(_) => Vec::new(),
         })
+    }
+
+    /// What the epoch skipped, with the test split just evaluated and `validation` before it.
+    fn skipped_samples(&self, validation: Option<u64>) -> Option<SkippedSamples> {
+        let Loaded { splits, plan, .. } = &self.loaded;
+        let epoch = self.progress.epoch_skips;
+        let skipped = SkippedSamples {
+            train: epoch.skipped,
+            train_samples: plan.samples(),
+            test: self.loaded.trainer.skipped_samples()?,
+            test_samples: splits.test.len() as u64,
+            validation: validation.unwrap_or(0),
+            validation_samples: splits.validation.as_ref().map_or(0, |all| all.len() as u64),
+            is_lower_bound: epoch.samples < plan.samples(),
+        };
+        skipped.any().then_some(skipped)
     }
 
     /// The evaluation is complete, and the position behind it. At once the accounting begins anew, so that the state is the same
@@ -276,14 +308,17 @@ impl Training {
         &mut self,
         epoch: EpochIndex,
         (counts, validation): (EvaluationCounts, Option<EvaluationCounts>),
+        skipped: Option<SkippedSamples>,
         classes: Vec<ClassResult>,
         teller: &Teller,
     ) {
         let Accounting { samples, hash_sum } = self.loaded.trainer.begin_epoch();
+        self.progress.epoch_skips = EpochSkips::default();
         let end = EpochEnd {
             step: self.agenda.position().step,
             counts,
             validation,
+            skipped,
             sums: EpochSums {
                 epoch,
                 samples,

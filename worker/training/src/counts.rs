@@ -13,6 +13,10 @@ pub(crate) const LOSS_ONE: f64 = 1_048_576.0;
 /// A larger loss of one micro-batch is clamped, to keep the sum of all within i64.
 pub(crate) const LOSS_LIMIT: f64 = 1e9;
 
+/// Skipped samples are summed above this bit of the word that counts writers, since older workers
+/// expect [`CONTROL_ELEMENTS`] words. They read all of that word as writers.
+const SKIPPED_SHIFT: u32 = 24;
+
 /// What a member counts, and after the reduction what all did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
@@ -24,6 +28,8 @@ pub(crate) struct Counts {
     pub(crate) not_finite: u64,
     /// Members that still write a checkpoint.
     pub(crate) writers: u64,
+    /// Broken samples; 0 unless [`crate::Trainer::count_skipped_samples`].
+    pub(crate) skipped_samples: u64,
     /// Parts of a comparison between two members; see [`crate::Trainer::set_comparison`].
     pub(crate) comparison: u64,
     /// The number of the next generation, of each member that holds it.
@@ -79,7 +85,7 @@ impl Counts {
             bits(self.correct),
             self.loss_fixed,
             bits(self.not_finite),
-            bits(self.writers),
+            bits(self.writers | self.skipped_samples << SKIPPED_SHIFT),
             bits(self.held),
             bits(self.comparison),
         ]
@@ -93,7 +99,8 @@ impl Counts {
             correct: bits(2),
             loss_fixed: values[3],
             not_finite: bits(4),
-            writers: bits(5),
+            writers: bits(5) % (1 << SKIPPED_SHIFT),
+            skipped_samples: bits(5) >> SKIPPED_SHIFT,
             held: bits(6),
             comparison: bits(7),
         }

@@ -20,6 +20,10 @@ pub struct PredictionCounts {
     /// A row for each true class, a column for each predicted one. Empty unless the network is a
     /// classifier of at most 1,000 classes.
     pub confusions: Vec<i64>,
+    /// In place of that matrix, for a classifier of more classes: for each sample its cell in the
+    /// matrix, from 1. It is 0 for samples of other members, and ends with this member's last.
+    pub cells: Option<Vec<i64>>,
+    classes: usize,
     pending: Vec<Pending>,
     pending_values: usize,
 }
@@ -38,6 +42,8 @@ impl PredictionCounts {
         Self {
             tally: Tally::new(task),
             confusions: vec![0; if has_matrix { classes * classes } else { 0 }],
+            cells: (task.is_classifier && !has_matrix).then(Vec::new),
+            classes,
             pending: Vec::new(),
             pending_values: 0,
         }
@@ -76,20 +82,27 @@ impl PredictionCounts {
             let rows;
             (rows, rest) = rest.split_at(batch.predictions.numel());
             self.tally.add(&batch.samples, rows, &batch.fields);
-            self.add_confusions(rows, &batch.fields[0]);
+            self.add_confusions(rows, batch);
         }
         Ok(())
     }
 
     /// Images without a label don't count.
-    fn add_confusions(&mut self, scores: &[f32], labels: &[f32]) {
-        let classes = self.confusions.len().isqrt();
-        if classes == 0 {
+    fn add_confusions(&mut self, scores: &[f32], batch: &Pending) {
+        if self.confusions.is_empty() && self.cells.is_none() {
             return;
         }
-        let samples = scores.chunks_exact(classes).zip(labels);
-        for (scores, label) in samples.filter(|(_, label)| **label >= 0.0) {
-            self.confusions[*label as usize * classes + highest(scores).unwrap_or(0)] += 1;
+        let answers = scores.chunks_exact(self.classes).zip(&batch.fields[0]);
+        for (index, (scores, label)) in answers.enumerate().filter(|(_, one)| *one.1 >= 0.0) {
+            let cell = *label as usize * self.classes + highest(scores).unwrap_or(0);
+            match (&mut self.cells, batch.samples.get(index)) {
+                (None, _) => self.confusions[cell] += 1,
+                (Some(cells), Some(&sample)) => {
+                    cells.resize(cells.len().max(sample as usize + 1), 0);
+                    cells[sample as usize] = cell as i64 + 1;
+                }
+                (Some(_), None) => {}
+            }
         }
     }
 }
@@ -111,7 +124,17 @@ mod tests {
         counts.flush().unwrap();
         assert_eq!(counts.confusions, [0, 0, 0, 0, 2, 0, 2, 2, 0]);
         assert_eq!(counts.tally.results()[0].value, Some(2.0 / 6.0));
-        let large = PredictionCounts::new(&Task::classifier([1, 8, 8], 21_841));
-        assert!(large.confusions.is_empty());
+    }
+
+    #[test]
+    fn answers_of_many_classes_are_kept_by_sample() {
+        let mut counts = PredictionCounts::new(&Task::classifier([1, 8, 8], 1_001));
+        let mut scores = vec![0.0_f32; 3 * 1_001];
+        (scores[1_000], scores[2 * 1_001 + 7]) = (1.0, 1.0);
+        let batch = labelled_batch(&[1_000, NO_LABEL, 2]);
+        counts.add(&batch, &Tensor::from_slice(&scores)).unwrap();
+        counts.flush().unwrap();
+        assert!(counts.confusions.is_empty());
+        assert_eq!(counts.cells.unwrap(), [1_001 * 1_001, 0, 2 * 1_001 + 8]);
     }
 }

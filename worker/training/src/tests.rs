@@ -263,6 +263,7 @@ pub(crate) fn labelled_batch(labels: &[i64]) -> convoy_data::Batch {
         samples: (0..labels.len() as u64).collect(),
         fields: Vec::new(),
         sample_hash_sum: 0,
+        skipped: 0,
     }
 }
 

@@ -131,6 +131,7 @@ pub struct Trainer {
     pub(crate) readback: Readback,
     /// Whether this member still writes a checkpoint.
     pub(crate) is_writing: bool,
+    pub(crate) counts_skipped: bool,
     /// This member's part of a comparison in the next step.
     pub(crate) comparison: u64,
     /// The next generation, once this member holds it.
@@ -189,7 +190,6 @@ impl Trainer {
         let gate = Arc::new(gate(&parameters, &gradients, &buffers, counts));
         let hooks = gate.hook(named)?;
         let average = Average::start(&spec.optimizer, &parameters.values, &buffers.live);
-        let loss = Loss::of(&spec).map_err(preparation)?;
         let optimizer = Optimizer::new(
             spec.optimizer.clone(),
             spec.schedule.clone(),
@@ -216,7 +216,7 @@ impl Trainer {
             seed: spec.seed,
             data_shards: spec.data_shards as usize,
             precision: spec.precision,
-            loss,
+            loss: Loss::of(&spec).map_err(preparation)?,
             loss_scale: LossScale::new(spec.precision == Precision::F16),
             mixing: Mixing::new(spec.augment, spec.seed, processor),
             adversary: None,
@@ -226,6 +226,7 @@ impl Trainer {
             evaluated,
             readback: Readback::default(),
             is_writing: false,
+            counts_skipped: false,
             comparison: 0,
             held: Generation::default(),
             times: StepTimes::default(),

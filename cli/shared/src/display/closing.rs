@@ -43,12 +43,6 @@ pub fn plain_table<const N: usize>(header: [&str; N]) -> Table {
 /// What the table says, with paths as one would type them in `folder`. What a run did not get to is left out, and so is
 /// the reason of a success, which only repeats the figures.
 pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, String)> {
-    let outcome = match summary.outcome {
-        Outcome::Finished => "finished",
-        Outcome::Failed => "failed",
-        Outcome::Cancelled => "cancelled",
-        Outcome::Interrupted => "interrupted",
-    };
     let wall = Duration::try_from_secs_f64(summary.wall_seconds).unwrap_or_default();
     let path = |path: &PathBuf| words::path_from(folder, path);
     let logs: Vec<_> = summary.logs.iter().map(path).collect();
@@ -65,7 +59,7 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         .map(comparability);
     let rows = [
         ("job", summary.job.as_ref().map(ToString::to_string)),
-        ("outcome", Some(outcome.to_owned())),
+        ("outcome", Some(outcome(summary.outcome).to_owned())),
         (
             "reason",
             Some(summary.reason.clone()).filter(|_| summary.outcome != Outcome::Finished),
@@ -73,6 +67,10 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         ("epochs", Some(epochs(summary))),
         ("steps", Some(words::grouped(summary.steps))),
         ("skipped steps", skipped(&summary.skipped_steps)),
+        (
+            "skipped samples",
+            summary.skipped_samples.map(words::skipped_samples),
+        ),
         (
             "coordinator waits",
             Some(summary.coordinator_waits)
@@ -101,6 +99,15 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
     rows.into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
         .collect()
+}
+
+fn outcome(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Finished => "finished",
+        Outcome::Failed => "failed",
+        Outcome::Cancelled => "cancelled",
+        Outcome::Interrupted => "interrupted",
+    }
 }
 
 /// `accuracy 87.31 %, loss 0.3491, f1 0.8123`
@@ -169,6 +176,7 @@ mod tests {
                 count: 1_000,
                 first: (400..500).collect(),
             },
+            skipped_samples: None,
             coordinator_waits: 0,
             test_accuracy: Some(0.8731),
             test_loss: Some(0.25),

@@ -75,6 +75,7 @@ fn finished_run_is_summarised_from_its_last_view() {
         epochs: 2,
         max_epochs: 2,
         steps: 938,
+        skipped_samples: None,
         skipped_steps: SkippedSteps {
             count: 120,
             first: vec![3, 4],

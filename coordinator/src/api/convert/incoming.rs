@@ -315,6 +315,9 @@ fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
 
 fn evaluation(wire: v1::Evaluation) -> Evaluation {
     let (step, epoch) = (wire.step, wire.epoch.as_ref().map(words::parse_epoch));
+    let skipped = wire
+        .skipped_samples
+        .map(words::metrics::parse_skipped_samples);
     let encoded = words::metrics::parse_evaluation(wire);
     Evaluation {
         step: StepIndex(step),
@@ -327,6 +330,7 @@ fn evaluation(wire: v1::Evaluation) -> Evaluation {
         score: encoded.score,
         without_accuracy: encoded.without_accuracy,
         ranking: encoded.ranking,
+        skipped_samples: skipped.map(Box::new),
     }
 }
 

@@ -66,6 +66,7 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
         reached_step: ledger.reached.0,
         skipped_steps: ledger.skipped_steps.iter().map(|step| step.0).collect(),
         skipped: ledger.skipped,
+        skipped_samples: ledger.skipped_samples.map(words::metrics::skipped_samples),
         spec_json: ledger.spec_json.to_string(),
         forgotten_epochs: ledger.forgotten_epochs,
         comparable_until_step: ledger.comparable_until.map(|step| step.0),

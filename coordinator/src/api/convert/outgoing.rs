@@ -354,9 +354,11 @@ fn worker_view(worker: &WorkerView) -> v1::WorkerView {
 
 pub(super) fn evaluation(evaluation: &Evaluation) -> v1::Evaluation {
     let sums = evaluation.epoch.as_ref();
+    let skipped = evaluation.skipped_samples.as_deref().copied();
     v1::Evaluation {
         step: evaluation.step.0,
         epoch: sums.map(|sums| words::epoch(evaluation.step, sums)),
+        skipped_samples: skipped.map(words::metrics::skipped_samples),
         ..words::metrics::evaluation(evaluation.encoded())
     }
 }

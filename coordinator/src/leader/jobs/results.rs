@@ -62,6 +62,7 @@ impl Results {
         }
         if cx.cluster.version() < ClusterVersion::PORTABLE {
             evaluation.ranking = None;
+            evaluation.skipped_samples = None;
         }
         if cx.job.evaluations.contains(&evaluation) {
             return;

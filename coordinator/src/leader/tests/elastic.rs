@@ -446,6 +446,7 @@ fn evaluation_counts_also_when_whoever_reported_it_first_is_gone() {
         score: None,
         without_accuracy: false,
         ranking: None,
+        skipped_samples: None,
     };
     scene.report(
         0,

@@ -23,6 +23,7 @@ fn evaluated(scene: &mut Scene<InMemoryLog>, generation: u64, step: u64) -> usiz
         score: None,
         without_accuracy: false,
         ranking: None,
+        skipped_samples: None,
     };
     let report = WorkerReport::Evaluated {
         generation: Generation(generation),

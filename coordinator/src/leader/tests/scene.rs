@@ -537,6 +537,7 @@ impl<L: Log> Scene<L> {
                 score: None,
                 without_accuracy: false,
                 ranking: None,
+                skipped_samples: None,
             };
             self.report(
                 rank,

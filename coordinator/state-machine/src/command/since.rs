@@ -15,7 +15,9 @@ impl Command {
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
             Self::RemoveJob { .. } => ClusterVersion::PORTABLE,
-            Self::RecordEvaluation { evaluation, .. } if evaluation.ranking.is_some() => {
+            Self::RecordEvaluation { evaluation, .. }
+                if evaluation.ranking.is_some() || evaluation.skipped_samples.is_some() =>
+            {
                 ClusterVersion::PORTABLE
             }
             Self::LeaderElected { .. } => ClusterVersion::OBSERVED,

@@ -290,6 +290,7 @@ pub(super) fn evaluation(step: u64, correct: u64) -> Evaluation {
         score: None,
         without_accuracy: false,
         ranking: None,
+        skipped_samples: None,
     }
 }
 

@@ -171,7 +171,7 @@ where
     let goldens = named.iter().enumerate().zip(values);
     let goldens = goldens.map(|((place, name), value)| {
         let before = named[..place].iter().filter(|known| *known == name);
-        let later = ["", ", later", ", still later", ", fourth"][before.count()];
+        let later = ["", ", later", ", still later", ", fourth", ", fifth"][before.count()];
         let (whole, bytes) = encode(value);
         Golden::new(&format!("{name}{later}"), bytes, &whole)
     });
@@ -199,6 +199,7 @@ fn golden_commands() {
         vec![super::recovery::found("a", 7, 20)],
         vec![inputs::pin()],
         vec![super::removals::remove(true)],
+        vec![portable::skipping_evaluation()],
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {

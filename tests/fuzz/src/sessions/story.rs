@@ -286,6 +286,7 @@ fn last_reports(rank: u32) -> [FromWorker; 3] {
         score: Some(1 << 63),
         without_accuracy: false,
         ranking: None,
+        skipped_samples: None,
     };
     let slice = v1::Slice {
         rank,

@@ -279,6 +279,7 @@ impl Checks {
             is_finished: true,
             skipped_steps: told.skipped_steps,
             skipped: told.skipped,
+            skipped_samples: told.skipped_samples,
         };
         match ledger.audit() {
             Ok(audit) if audit.is_clean() => Ok(()),

@@ -107,6 +107,7 @@ impl Batches {
                 samples: Vec::new(),
                 fields: Vec::new(),
                 sample_hash_sum: 0,
+                skipped: 0,
             }
         };
         Fixed(self.own(shards).into_iter().map(batch).collect())

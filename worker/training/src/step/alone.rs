@@ -222,6 +222,7 @@ impl Trainer {
             fields: fields::fixed(self.task(), samples),
             samples: Vec::new(),
             sample_hash_sum: 0,
+            skipped: 0,
         }
     }
 }

@@ -9,6 +9,19 @@ use crate::readback::{Readback, Reading};
 use crate::trainer::Trainer;
 
 impl Trainer {
+    /// Turns the count of skipped samples on or off. It must be off while the group has a worker of
+    /// an older build.
+    pub fn count_skipped_samples(&mut self, is_on: bool) {
+        self.counts_skipped = is_on;
+    }
+
+    /// Broken samples of the newest step or evaluation, over all members, if they are counted.
+    #[must_use]
+    pub fn skipped_samples(&self) -> Option<u64> {
+        let skipped = || self.reduced_counts().skipped_samples;
+        self.counts_skipped.then(skipped)
+    }
+
     /// Drops what an operation that was cut off left unread.
     pub(crate) fn begin_counts(&mut self) {
         self.readback = Readback::default();
@@ -34,6 +47,9 @@ impl Trainer {
         loss: &Tensor,
         counts: &mut Counts,
     ) -> Result<(), TchError> {
+        if self.counts_skipped {
+            counts.skipped_samples += batch.skipped;
+        }
         let classifies = self.task().is_classifier;
         if self.processor.is_gpu() {
             counts.samples += batch.len() as u64;

@@ -3,6 +3,7 @@
 use convoy_common::best::Best;
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{Generation, SlotIndex, StepIndex, WorkerId};
+use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::BestIs;
 
 use super::super::fixtures::*;
@@ -66,6 +67,24 @@ pub(super) fn commands() -> Vec<Command> {
             numerics: on_gpu(2),
         },
     ]
+}
+
+pub(super) fn skipping_evaluation() -> Command {
+    Command::RecordEvaluation {
+        by: by(&job("digits-1"), 1),
+        evaluation: Evaluation {
+            skipped_samples: Some(Box::new(SkippedSamples {
+                train: 3,
+                train_samples: 1_000,
+                test: 2,
+                test_samples: 100,
+                validation: 1,
+                validation_samples: 50,
+                is_lower_bound: true,
+            })),
+            ..evaluation(10, 91)
+        },
+    }
 }
 
 /// A job that ran out of memory, barred a node of another kind, and moved to a third kind.

@@ -48,6 +48,7 @@ fn batch() -> Batch {
         samples: Vec::new(),
         fields: Vec::new(),
         sample_hash_sum: 0,
+        skipped: 0,
     }
 }
 

@@ -1,0 +1,80 @@
+//! Samples that `data.on_broken = "skip"` left out.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// How many samples one epoch and its evaluation skipped, and how many each split has. The field
+/// names are part of the log format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "two numbers for each split")]
+pub struct SkippedSamples {
+    pub train: u64,
+    pub train_samples: u64,
+    pub test: u64,
+    pub test_samples: u64,
+    pub validation: u64,
+    pub validation_samples: u64,
+    /// `train` lacks a part of the epoch: the steps before a checkpoint that the job continued
+    /// from, or those taken with a worker of an older build.
+    pub is_lower_bound: bool,
+}
+
+impl SkippedSamples {
+    /// What stands for a whole job, given its epochs from the oldest on: the newest exact count,
+    /// or else the newest.
+    pub fn of_job(epochs: impl IntoIterator<Item = Self>) -> Option<Self> {
+        epochs.into_iter().max_by_key(|epoch| !epoch.is_lower_bound)
+    }
+
+    /// Whether any sample was skipped.
+    #[must_use]
+    pub fn any(&self) -> bool {
+        [self.train, self.test, self.validation] != [0; 3]
+    }
+}
+
+/// `3 of 48 training and 1 of 12 test samples`
+impl fmt::Display for SkippedSamples {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_lower_bound {
+            f.write_str("at least ")?;
+        }
+        write!(f, "{} of {} training", self.train, self.train_samples)?;
+        if self.validation_samples > 0 {
+            let (skipped, all) = (self.validation, self.validation_samples);
+            write!(f, ", {skipped} of {all} validation")?;
+        }
+        write!(
+            f,
+            " and {} of {} test samples",
+            self.test, self.test_samples
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_reports_its_newest_epoch_that_was_counted_whole() {
+        let epoch = |train, is_lower_bound| SkippedSamples {
+            train,
+            train_samples: 48,
+            test_samples: 12,
+            is_lower_bound,
+            ..SkippedSamples::default()
+        };
+        let text = |epochs: &[_]| SkippedSamples::of_job(epochs.to_vec()).map(|of| of.to_string());
+        assert_eq!(text(&[]), None);
+        assert_eq!(
+            text(&[epoch(4, false), epoch(3, false), epoch(1, true)]).unwrap(),
+            "3 of 48 training and 0 of 12 test samples"
+        );
+        assert_eq!(
+            text(&[epoch(1, true)]).unwrap(),
+            "at least 1 of 48 training and 0 of 12 test samples"
+        );
+    }
+}

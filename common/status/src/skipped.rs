@@ -1,0 +1,56 @@
+//! Samples that a job left out.
+
+use convoy_common::skipped;
+use convoy_proto::v1;
+use convoy_wire::metrics::parse_skipped_samples;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Broken samples that each epoch leaves out, with `data.on_broken = "skip"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SkippedSamples {
+    /// Skipped training samples.
+    pub train: u64,
+    /// All training samples.
+    pub train_samples: u64,
+    /// Skipped test samples.
+    pub test: u64,
+    /// All test samples.
+    pub test_samples: u64,
+    /// Skipped validation samples.
+    pub validation: u64,
+    /// All validation samples; 0 without that split.
+    pub validation_samples: u64,
+    /// Whether `train` lacks a part of the epoch, as after a return to a checkpoint within it.
+    pub is_lower_bound: bool,
+}
+
+impl SkippedSamples {
+    pub(crate) fn from_evaluations(evaluations: &[v1::Evaluation]) -> Option<Self> {
+        let epochs = evaluations.iter().filter_map(|one| one.skipped_samples);
+        let job = skipped::SkippedSamples::of_job(epochs.map(parse_skipped_samples))?;
+        Some(Self {
+            train: job.train,
+            train_samples: job.train_samples,
+            test: job.test,
+            test_samples: job.test_samples,
+            validation: job.validation,
+            validation_samples: job.validation_samples,
+            is_lower_bound: job.is_lower_bound,
+        })
+    }
+}
+
+impl From<SkippedSamples> for skipped::SkippedSamples {
+    fn from(shown: SkippedSamples) -> Self {
+        Self {
+            train: shown.train,
+            train_samples: shown.train_samples,
+            test: shown.test,
+            test_samples: shown.test_samples,
+            validation: shown.validation,
+            validation_samples: shown.validation_samples,
+            is_lower_bound: shown.is_lower_bound,
+        }
+    }
+}
