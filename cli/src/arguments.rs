@@ -23,7 +23,9 @@ pub(crate) use checkpoint::{
     CheckpointCommand, ExportArguments, FetchArguments, LsArguments, ShowArguments,
 };
 pub(crate) use cluster::{ClusterArguments, ClusterCommand};
-pub(crate) use data::{CheckArguments, DataCommand, PackArguments, ReadingArguments};
+pub(crate) use data::{
+    CheckArguments, DataCommand, PackArguments, ReadingArguments, ShowDataArguments, SplitName,
+};
 pub(crate) use jobs::{
     AuditArguments, CancelArguments, DescribeArguments, DrainArguments, EventsArguments,
     ForgetArguments, LogsArguments, NodesArguments, PauseArguments, PsArguments, ResubmitArguments,
@@ -107,7 +109,7 @@ pub(crate) enum Command {
     /// Export PyTorch networks for training.
     #[command(subcommand)]
     Model(ModelCommand),
-    /// Check and pack images.
+    /// Check, show and pack images.
     #[command(subcommand)]
     Data(DataCommand),
     /// List and inspect checkpoints, and export models.

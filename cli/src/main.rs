@@ -59,6 +59,7 @@ fn main() -> ExitCode {
         Command::Model(ModelCommand::Export(arguments)) => commands::export_network(arguments),
         Command::Data(DataCommand::Check(arguments)) => commands::check_data(arguments),
         Command::Data(DataCommand::Pack(arguments)) => commands::pack_data(arguments),
+        Command::Data(DataCommand::Show(arguments)) => commands::show_data(arguments),
         Command::Top(arguments) => top::top(arguments),
         Command::Dashboard(arguments) => commands::dashboard(arguments),
         Command::Token(arguments) => commands::token(arguments),

@@ -225,6 +225,7 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-files",
             "convoy-hub",
             "convoy-inputs",
+            "convoy-metrics",
             "convoy-network",
             "convoy-output",
             "convoy-process",

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::spec::DataLayout;
 use convoy_data::Choices;
 
@@ -12,6 +12,8 @@ pub(crate) enum DataCommand {
     Check(CheckArguments),
     /// Pack images into tar shards (WebDataset), which file servers and other loaders read faster.
     Pack(PackArguments),
+    /// Draw samples of a spec as the network gets them, with their classes, masks and boxes.
+    Show(ShowDataArguments),
 }
 
 /// Chooses among several ways to read a dataset.
@@ -62,4 +64,37 @@ pub(crate) struct PackArguments {
     /// Scale larger images down to this longest side, in pixels: about 400 is enough for training with 224, and loads faster.
     #[arg(long, value_name = "PX", value_parser = clap::value_parser!(u32).range(16..=50_000))]
     pub(crate) longest_side: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowDataArguments {
+    /// The job spec, a TOML file.
+    pub(crate) spec: PathBuf,
+    /// The split to draw from; training samples are augmented.
+    #[arg(long, value_enum, default_value_t = SplitName::Train)]
+    pub(crate) split: SplitName,
+    /// How many samples to draw.
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub(crate) count: u32,
+    /// Draw other samples, augmented otherwise [default: training.seed].
+    #[arg(long, value_name = "N")]
+    pub(crate) seed: Option<u64>,
+    /// The PNG file to write [default: NAME-SPLIT.png, with the name of the job].
+    #[arg(long, value_name = "FILE", value_parser = png_file)]
+    pub(crate) out: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SplitName {
+    Train,
+    Test,
+    Validation,
+}
+
+/// Any other name is a slip, and might replace the spec.
+fn png_file(text: &str) -> Result<PathBuf, &'static str> {
+    match text.to_lowercase().ends_with(".png") {
+        true => Ok(text.into()),
+        false => Err("the sheet is a PNG file: its name must end with .png"),
+    }
 }

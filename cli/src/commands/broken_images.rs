@@ -1,44 +1,51 @@
-//! Samples that can't be used, found before anybody trains on them and reported by cause.
+//! The pass over all samples before anybody trains on them: those that can't be used are reported
+//! by cause, and the content of the others is checked.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 
+use anyhow::Context;
 use convoy_cli::words::{count, printable};
 use convoy_common::spec::{DataFiles, JobSpec, OnBroken};
-use convoy_data::{DataError, Dataset, Defect, ImagesError, Splits};
+use convoy_common::task::Task;
+use convoy_data::{ContentCheck, DataError, Dataset, Defect, ImagesError, Sample, SampleId};
+use convoy_metrics::Tally;
 use convoy_output::notice;
 use indicatif::{ProgressBar, ProgressDrawTarget};
+
+use super::content_warnings::warnings;
 
 /// `convoy validate` lists so many reasons, and so many files for each.
 const MAX_LISTED: usize = 10;
 
-/// Reads every sample of `format = "images"`; fails if training would, or would have nothing left.
+/// Reads every sample, and warns of suspicious ones. Fails if training would, or would have nothing left.
 pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
-    let mut data = spec.data.clone();
-    let DataFiles::Images(images) = &mut data.files else {
-        return Ok(());
-    };
-    // Whatever is done about them, here they are named.
-    let on_broken = std::mem::replace(&mut images.on_broken, OnBroken::Fail);
-    let Splits {
-        train,
-        test,
-        validation,
-    } = convoy_cli::spec_file::open_data(&data, &spec.model)?;
-    let splits: Vec<_> = [train, test].into_iter().chain(validation).collect();
-    let broken = BrokenSamples::find(&splits);
+    let (mut data, mut on_broken) = (spec.data.clone(), OnBroken::Fail);
+    if let DataFiles::Images(images) = &mut data.files {
+        // Whatever is done about them, here they are named.
+        std::mem::swap(&mut images.on_broken, &mut on_broken);
+    }
+    let task = convoy_network::task_of(&spec.model).context("model.file can't be used")?;
+    let splits = convoy_cli::spec_file::open_data(&data, &spec.model)?;
+    if let Some(task) = &task {
+        Tally::new(task).check_samples(splits.largest_evaluation())?;
+    }
+    let broken = BrokenSamples::find(&Vec::from_iter(splits.named()), task, &data.files);
     broken.list(MAX_LISTED);
     let causes = broken.causes(on_broken);
-    if causes.is_empty() || on_broken == OnBroken::Skip && broken.can_be_skipped {
+    if causes.is_empty() || on_broken == OnBroken::Skip && broken.can_be_skipped() {
         causes
             .iter()
             .for_each(|cause| notice(format_args!("skipped: {cause}")));
         return Ok(());
     }
-    anyhow::bail!(causes.join("\n"))
+    let empty = broken.empty_split.filter(|_| on_broken == OnBroken::Skip);
+    let empty =
+        empty.map(|split| format!("skipping them would leave nothing of the {split} split"));
+    anyhow::bail!(Vec::from_iter(causes.into_iter().chain(empty)).join("\n"))
 }
 
 /// The samples of some splits that can't be used.
@@ -46,21 +53,30 @@ pub(super) struct BrokenSamples {
     files: BTreeMap<Defect, Vec<PathBuf>>,
     /// Errors of the operating system, which `data.on_broken` does not skip.
     unreadable: Vec<DataError>,
-    /// Whether every file can be read, and every split has a sound sample.
-    can_be_skipped: bool,
+    /// The first split without a sound sample.
+    empty_split: Option<&'static str>,
 }
 
 impl BrokenSamples {
-    /// Reads all samples, on all CPUs. The splits must be opened with [`OnBroken::Fail`].
-    pub(super) fn find(splits: &[Arc<dyn Dataset>]) -> Self {
-        let samples = splits.iter().map(|split| split.len() as u64).sum();
+    /// Reads all samples, on all CPUs, and prints the warnings about their content. The training
+    /// split comes first, and all must be opened with [`OnBroken::Fail`].
+    pub(super) fn find(
+        splits: &[(&'static str, &dyn Dataset)],
+        task: Option<Task>,
+        data: &DataFiles,
+    ) -> Self {
+        let samples = splits.iter().map(|(_, split)| split.len() as u64).sum();
         // It draws nothing where there is no terminal.
         let bar = ProgressBar::with_draw_target(Some(samples), ProgressDrawTarget::stderr());
+        let (shape, classes) = (splits[0].1.shape(), splits[0].1.classes());
+        let classifier = || Task::classifier([shape.channels, shape.height, shape.width], classes);
+        let content = ContentCheck::new(task.unwrap_or_else(classifier));
         let (mut files, mut unreadable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        let mut has_samples = true;
-        for split in splits {
-            let errors = errors_in(&**split, &bar);
-            has_samples &= errors.len() < split.len();
+        let mut empty_split = None;
+        for (split, &(name, dataset)) in (0..).zip(splits) {
+            let add = |index, sample: &Sample<'_>| content.add(SampleId { split, index }, sample);
+            let errors = errors_in(dataset, &add, &bar);
+            empty_split = empty_split.or((errors.len() == dataset.len()).then_some(name));
             for error in errors.into_values() {
                 if let DataError::Images(ImagesError::Broken { path, defect }) = error {
                     files.entry(defect).or_default().push(path);
@@ -70,11 +86,18 @@ impl BrokenSamples {
             }
         }
         bar.finish_and_clear();
+        warnings(&content.finish(), splits, data)
+            .iter()
+            .for_each(notice);
         Self {
-            can_be_skipped: has_samples && unreadable.is_empty(),
             files,
             unreadable,
+            empty_split,
         }
+    }
+
+    fn can_be_skipped(&self) -> bool {
+        self.empty_split.is_none() && self.unreadable.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -110,9 +133,13 @@ impl BrokenSamples {
             };
             let (files, cure) = kinds.entry(kind).or_insert((0, String::new()));
             *files += paths.len() as u64;
-            // The last one stays: that for the largest unknown class. Nobody who skips is told to.
-            if on_broken == OnBroken::Fail || matches!(defect, Defect::UnknownClass { .. }) {
+            // The last one stays: that for the largest unknown class. Skipping is advised where it helps.
+            if matches!(defect, Defect::UnknownClass { .. })
+                || on_broken == OnBroken::Fail && self.empty_split.is_none()
+            {
                 *cure = format!("; {}", defect.cure());
+            } else if self.empty_split.is_some() {
+                "; repair or replace each such file".clone_into(cure);
             }
         }
         if !self.unreadable.is_empty() {
@@ -125,8 +152,12 @@ impl BrokenSamples {
     }
 }
 
-/// By the index of their sample.
-fn errors_in(split: &dyn Dataset, bar: &ProgressBar) -> BTreeMap<usize, DataError> {
+/// By the index of their sample. All other samples are given to `sound`.
+fn errors_in(
+    split: &dyn Dataset,
+    sound: &(dyn Fn(u32, &Sample<'_>) + Sync),
+    bar: &ProgressBar,
+) -> BTreeMap<usize, DataError> {
     let (next, errors) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     let check = || {
         loop {
@@ -134,9 +165,12 @@ fn errors_in(split: &dyn Dataset, bar: &ProgressBar) -> BTreeMap<usize, DataErro
             if index >= split.len() {
                 return;
             }
-            if let Err(error) = split.get(index, None) {
-                let mut errors = errors.lock().unwrap_or_else(|lock| lock.into_inner());
-                errors.insert(index, error);
+            match split.get(index, None) {
+                Ok(sample) => sound(index as u32, &sample),
+                Err(error) => {
+                    let mut errors = errors.lock().unwrap_or_else(|lock| lock.into_inner());
+                    errors.insert(index, error);
+                }
             }
             bar.inc(1);
         }

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use convoy_cli::spec_file;
 use convoy_cli::words::count;
-use convoy_common::spec::{DataLayout, ImagesSpec, OnBroken};
+use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken};
 use convoy_common::task::Task;
-use convoy_data::{ImagesError, Packing, Splits, pack, spec_lines};
+use convoy_data::{ImagesError, Packing, pack, spec_lines};
 use convoy_output::{answer, notice};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -25,18 +25,17 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
         images.folders[1] = images.folders[0].clone();
         images.labels.test_subset = images.labels.train_subset.clone();
     }
-    let (splits, unused) = spec_file::inspect_data(&images.into(), None, task.as_ref(), true)?;
+    let data: DataSpec = images.into();
+    let (splits, unused) = spec_file::inspect_data(&data, None, task.as_ref(), true)?;
     unused.iter().filter(|_| task.is_none()).for_each(notice);
-    let Splits {
-        train,
-        test,
-        validation,
-    } = splits;
-    let names = train.class_names().to_vec();
-    let test = has_test.then_some(test);
-    let splits: Vec<_> = [train].into_iter().chain(test).chain(validation).collect();
-    let images: u64 = splits.iter().map(|split| split.len() as u64).sum();
-    let broken = BrokenSamples::find(&splits);
+    let names = splits.train.class_names().to_vec();
+    let splits = Vec::from_iter(
+        splits
+            .named()
+            .filter(|(name, _)| has_test || *name != "test"),
+    );
+    let images: u64 = splits.iter().map(|(_, split)| split.len() as u64).sum();
+    let broken = BrokenSamples::find(&splits, task.clone(), &data.files);
     broken.list(usize::MAX);
     broken.causes(OnBroken::Fail).iter().for_each(notice);
     if task.is_none() {

@@ -3,6 +3,7 @@
 mod chaos;
 mod checkpoint;
 mod cluster;
+mod content;
 mod fixture;
 mod images;
 mod job_spec_page;

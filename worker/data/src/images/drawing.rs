@@ -1,4 +1,6 @@
-//! What a model finds in an image, drawn over it.
+//! Images with what is known of them, or what a model finds in them, drawn over them.
+
+mod text;
 
 use std::io::{self, Cursor};
 use std::path::Path;
@@ -8,7 +10,7 @@ use image::{ImageFormat, Rgb, RgbImage};
 use super::error::ImagesError;
 use super::tasks::TaskDataset;
 
-/// Okabe and Ito's colours, which people with any colour vision tell apart; further classes get darker ones.
+/// Okabe and Ito's colours, which people with any colour vision tell apart; further classes get darker and lighter ones.
 const COLOURS: [[u8; 3]; 7] = [
     [230, 159, 0],
     [86, 180, 233],
@@ -53,6 +55,53 @@ impl Drawing {
         }))
     }
 
+    /// A drawing of this width and height in one colour.
+    #[must_use]
+    pub fn blank((width, height): (u32, u32), colour: [u8; 3]) -> Self {
+        Self(RgbImage::from_pixel(width, height, Rgb(colour)))
+    }
+
+    /// At another width and height, without mixing pixels.
+    #[must_use]
+    pub fn resized(&self, (width, height): (u32, u32)) -> Self {
+        let (across, down) = (self.0.width() as usize, self.0.height() as usize);
+        Self(RgbImage::from_fn(width, height, |x, y| {
+            self.0[(
+                nearest(x, width, across) as u32,
+                nearest(y, height, down) as u32,
+            )]
+        }))
+    }
+
+    /// Copies another drawing to this top left corner, as far as it fits.
+    pub fn paste(&mut self, other: &Self, (left, top): (u32, u32)) {
+        for (x, y, pixel) in other.0.enumerate_pixels() {
+            if let Some(target) = self.0.get_pixel_mut_checked(left + x, top + y) {
+                *target = *pixel;
+            }
+        }
+    }
+
+    /// Writes a name on a patch of colour, which is moved left as far as it takes to fit.
+    pub fn tag(&mut self, name: &str, (left, top): (u32, u32), colour: [u8; 3]) {
+        let (across, down) = Self::CHARACTER_PX;
+        let width = (name.chars().count() as u32 * across + 2).min(self.0.width());
+        let left = left.min(self.0.width() - width);
+        self.paste(&Self::blank((width, down), colour), (left, top));
+        let is_dark = crate::augment::grey(&colour) < 110;
+        self.write(name, (left + 1, top), [if is_dark { 255 } else { 0 }; 3]);
+    }
+
+    /// The colour of a class, or of an instance.
+    #[must_use]
+    pub fn colour(number: usize) -> [u8; 3] {
+        COLOURS[number % COLOURS.len()].map(|value| match number / COLOURS.len() % 3 {
+            0 => value,
+            1 => value / 2,
+            _ => 128 + value / 2,
+        })
+    }
+
     /// Width and height.
     #[must_use]
     pub fn size(&self) -> (u32, u32) {
@@ -62,7 +111,7 @@ impl Drawing {
     /// Colours each pixel by its number in a mask with rows of `width`, stretched over the image; 0 stays as it is.
     pub fn mask(&mut self, mask: &[f32], width: usize) {
         self.cover(mask, width, |number| {
-            (number >= 1.0).then(|| colour(number as usize))
+            (number >= 1.0).then(|| Self::colour(number as usize))
         });
     }
 
@@ -89,7 +138,7 @@ impl Drawing {
             };
             (left..right)
                 .filter(is_edge)
-                .for_each(|x| self.0.put_pixel(x, y, Rgb(colour(class))));
+                .for_each(|x| self.0.put_pixel(x, y, Rgb(Self::colour(class))));
         }
     }
 
@@ -108,12 +157,10 @@ impl Drawing {
         Ok(())
     }
 
-    fn cover(&mut self, values: &[f32], width: usize, colour: impl Fn(f32) -> Option<[u8; 3]>) {
+    /// Tints each pixel by its value in rows of `width`, stretched over the image.
+    pub fn cover(&mut self, values: &[f32], width: usize, colour: impl Fn(f32) -> Option<[u8; 3]>) {
         let ((across, down), height) = (self.size(), values.len() / width);
         for (x, y, pixel) in self.0.enumerate_pixels_mut() {
-            let nearest = |place: u32, from: u32, to: usize| {
-                (2 * place as usize + 1) * to / (2 * from as usize)
-            };
             if let Some(colour) =
                 colour(values[nearest(y, down, height) * width + nearest(x, across, width)])
             {
@@ -126,7 +173,7 @@ impl Drawing {
     }
 }
 
-fn colour(number: usize) -> [u8; 3] {
-    let darker = (number / COLOURS.len() % 3) as u8;
-    COLOURS[number % COLOURS.len()].map(|value| value / (1 + darker))
+/// The index among `to` pixels that lies under the middle of one of `from` pixels.
+fn nearest(index: u32, from: u32, to: usize) -> usize {
+    (2 * index as usize + 1) * to / (2 * from as usize)
 }

@@ -1,0 +1,133 @@
+//! `convoy data show`: samples as the network gets them, on one sheet.
+
+mod sheet;
+mod tiles;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::Context;
+use convoy_cli::spec_file;
+use convoy_cli::words::grouped;
+use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
+use convoy_common::order::SampleOrder;
+use convoy_common::partition::EpochPlan;
+use convoy_common::spec::{Balance, JobSpec};
+use convoy_common::task::Task;
+use convoy_data::{
+    BalancedEpochs, BatchMaker, BatchRequest, Dataset, Pipeline, SampleOrdering, Split, Transform,
+};
+use convoy_output::{answer, notice};
+
+use crate::arguments::{ShowDataArguments, SplitName};
+use tiles::Painter;
+
+/// Writes the sheet.
+pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCode> {
+    let mut spec: JobSpec = convoy_documents::read(&arguments.spec)?;
+    spec.training.seed = arguments.seed.unwrap_or(spec.training.seed);
+    let task = convoy_network::task_of(&spec.model).context("model.file can't be used")?;
+    let splits = spec_file::open_data(&spec.data, &spec.model)?;
+    let (name, dataset) = match arguments.split {
+        SplitName::Train => ("training", splits.train),
+        SplitName::Test => ("test", splits.test),
+        SplitName::Validation => ("validation", splits.validation.context(
+            "the spec has no validation split: set data.validation or data.validation_share, or show another --split",
+        )?),
+    };
+    let count = u64::from(arguments.count).min(dataset.len() as u64);
+    let is_training = arguments.split == SplitName::Train;
+    let batches = match is_training {
+        true => training_samples(&spec, task.as_ref(), &dataset, count)?,
+        false => evaluation_samples(&spec, &dataset, count)?,
+    };
+    let mut painter = Painter::new(&spec.data, task.unwrap_or_default(), &*dataset);
+    let mut tiles = Vec::new();
+    while let Some(batch) = batches.next() {
+        tiles.push(painter.tile(&batch?));
+    }
+    let what = format!(
+        "{count} of {} {name} samples, {}, seed {}",
+        grouped(dataset.len() as u64),
+        dataset.shape(),
+        spec.training.seed
+    );
+    let default = || PathBuf::from(format!("{}-{name}.png", spec.name));
+    let out = arguments.out.clone().unwrap_or_else(default);
+    sheet::compose(&what, &tiles, &painter.legend()).save(&out)?;
+    let augment = &spec.data.augment;
+    if is_training && (augment.mixup > 0.0 || augment.cutmix > 0.0) {
+        notice("note: mixup and cutmix are not shown; they mix these images in the training step");
+    }
+    if dataset.shape().channels > 3 {
+        notice("note: the first three channels are shown as red, green and blue");
+    }
+    painter.unwritable_names().iter().for_each(notice);
+    answer(format_args!("wrote {}: {what}", out.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A batch of one sample.
+fn request(split: Split, step: u64, position: u64) -> BatchRequest {
+    BatchRequest {
+        split,
+        epoch: EpochIndex(0),
+        step: StepIndex(step),
+        shard: ShardIndex(0),
+        positions: position..position + 1,
+    }
+}
+
+/// The first samples that the job trains on, with the augmentation that they get.
+fn training_samples(
+    spec: &JobSpec,
+    task: Option<&Task>,
+    dataset: &Arc<dyn Dataset>,
+    count: u64,
+) -> anyhow::Result<Pipeline> {
+    let (data, seed, shape) = (&spec.data, spec.training.seed, dataset.shape());
+    let plain = Transform::evaluation(shape, &data.mean, &data.std)?;
+    let transform = match task {
+        // Its dataset moves images, since targets have to follow.
+        Some(_) => plain.clone(),
+        None => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
+    };
+    let is_balanced = spec.training.balance_classes == Balance::Sampling;
+    let balanced = is_balanced.then(|| BalancedEpochs::of(&**dataset, seed).map(Arc::new));
+    let maker = |transform, ordering| BatchMaker::new(Arc::clone(dataset), transform, ordering);
+    let train =
+        maker(transform, SampleOrdering::Shuffled { seed })?.of_epochs(balanced.transpose()?);
+    let unused = maker(plain, SampleOrdering::Sequential)?;
+    let batch = u64::from(spec.training.global_batch);
+    let plan = EpochPlan::new(dataset.len() as u64, batch, spec.data_shards())?;
+    let requests = (0..plan.steps()).flat_map(move |step| {
+        let positions = plan.batch(step);
+        positions.map(move |position| request(Split::Train, step, position))
+    });
+    Ok(Pipeline::start_job(
+        train,
+        unused,
+        None,
+        requests.take(count as usize),
+        1,
+        1,
+    )?)
+}
+
+/// Drawn at random, since the first ones are often all of one class.
+fn evaluation_samples(
+    spec: &JobSpec,
+    dataset: &Arc<dyn Dataset>,
+    count: u64,
+) -> anyhow::Result<Pipeline> {
+    let transform = Transform::evaluation(dataset.shape(), &spec.data.mean, &spec.data.std)?;
+    let order = SampleOrder::new(spec.training.seed, EpochIndex(0), dataset.len() as u64);
+    // A pipeline of one dataset serves it as its training split.
+    let requests =
+        (0..count).map(move |position| request(Split::Train, 0, order.sample_at(position)));
+    let (dataset, ordering) = (Arc::clone(dataset), SampleOrdering::Sequential);
+    Ok(Pipeline::start(
+        dataset, transform, ordering, requests, 1, 1,
+    )?)
+}
