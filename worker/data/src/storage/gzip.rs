@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
 use convoy_files::{Created, FileError};
 use flate2::Crc;
-use flate2::bufread::MultiGzDecoder;
+use flate2::bufread::GzDecoder;
 
 use super::{FileBytes, NamedFile, check_regular, map};
 use crate::error::DataError;
@@ -181,15 +181,44 @@ fn decompress(
     }
 }
 
-fn open_decoder(gz: &Path) -> Result<MultiGzDecoder<BufReader<File>>, FileProblem> {
+fn open_decoder(gz: &Path) -> Result<Members, FileProblem> {
     let file = File::open(gz).map_err(|source| FileProblem::Io {
         operation: "open",
         source,
     })?;
-    Ok(MultiGzDecoder::new(BufReader::with_capacity(
-        CHUNK_BYTES,
-        file,
-    )))
+    let file = BufReader::with_capacity(CHUNK_BYTES, file);
+    Ok(Members(Some(GzDecoder::new(file))))
+}
+
+/// The content of all members of a gzip file. Zeros after the last are padding, as tapes and some
+/// uploads add it.
+struct Members(Option<GzDecoder<BufReader<File>>>);
+
+impl Read for Members {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let read = member.read(buffer)?;
+            if read > 0 || buffer.is_empty() {
+                return Ok(read);
+            }
+            let has_more = skip_zeros(member.get_mut())?;
+            let ended = self.0.take().filter(|_| has_more);
+            self.0 = ended.map(|member| GzDecoder::new(member.into_inner()));
+        }
+        Ok(0)
+    }
+}
+
+/// Returns whether anything follows them.
+fn skip_zeros(file: &mut impl BufRead) -> io::Result<bool> {
+    loop {
+        let buffered = file.fill_buf()?;
+        let zeros = buffered.iter().take_while(|byte| **byte == 0).count();
+        if zeros == 0 {
+            return Ok(!buffered.is_empty());
+        }
+        file.consume(zeros);
+    }
 }
 
 fn read_chunk<'a>(source: &mut impl Read, chunk: &'a mut [u8]) -> Result<&'a [u8], FileProblem> {

@@ -70,6 +70,22 @@ fn content(bytes: &FileBytes) -> Vec<u8> {
 }
 
 #[test]
+fn gz_padded_with_zeros_is_read_and_one_with_other_bytes_behind_is_not() {
+    let whole = labels(&[1, 2, 3]);
+    let padded = [gzip(&whole), vec![0; 100_000]].concat();
+    let case = Case::new(&padded);
+    // The second time it is compared with what was decompressed.
+    for _ in 0..2 {
+        assert_eq!(content(&case.open().unwrap()), whole);
+    }
+    assert!(
+        Case::new(&[&padded[..], b"something else"].concat())
+            .open()
+            .is_err()
+    );
+}
+
+#[test]
 fn gz_is_decompressed_once_beside_itself() {
     let whole = labels(&[1, 2, 3]);
     let case = Case::new(&gzip(&whole));
