@@ -47,7 +47,7 @@ pub use logging::LoggingSpec;
 pub use message::{SpecTooLong, check_message};
 pub use model::{Freeze, ImagesTooSmall, ModelName, ModelSpec, NetworkSource, Stem, is_sha256};
 pub use optimizer::{OptimizerName, OptimizerSpec};
-pub use pixels::{MasksSpec, PixelsSpec};
+pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
 pub use schedule::{ScheduleName, ScheduleSpec};
 pub use training::{
     Balance, BestIs, LossName, MemoryFormat, Precision, Reproducibility, TrainingSpec,
@@ -252,6 +252,6 @@ impl JobSpec {
 }
 
 /// For keys that are left out where nothing is said, so that agents and workers of older builds take the spec.
-fn is_usual<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_usual<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

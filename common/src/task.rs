@@ -11,6 +11,8 @@ use std::ops::Range;
 
 use serde::Deserialize;
 
+use crate::spec::MAX_CHANNELS;
+
 pub use spec::MisplacedKey;
 
 /// Named inputs and targets of one network, together.
@@ -231,9 +233,9 @@ impl Task {
                 "it has {named} different names for {classes} classes"
             ));
         }
-        if ![1, 3].contains(&self.images[0]) {
+        if !(1..=MAX_CHANNELS).contains(&self.images[0]) {
             return Err(format!(
-                "it takes {} channels; image files give 1 or 3",
+                "it takes {} channels; 1 to {MAX_CHANNELS} are possible",
                 self.images[0]
             ));
         }

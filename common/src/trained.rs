@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use garde::Validate;
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{Interpolation, ModelName, Stem};
+use crate::spec::{Interpolation, MasksSpec, ModelName, PixelsSpec, Stem, is_usual};
 
 /// What a model takes and what its answers mean.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,10 +30,33 @@ pub struct ImageInput {
     pub resize: u32,
     /// How it is scaled.
     pub interpolation: Interpolation,
-    /// Subtracted from each channel after scaling to 0..1: one value for grey images, three for colours.
+    /// Subtracted from each channel after scaling to 0..1.
     pub mean: Vec<f32>,
     /// Divides each channel afterwards.
     pub std: Vec<f32>,
+    /// `[data.pixels]` of the job.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub pixels: PixelsSpec,
+    /// `[data.masks]` of the job.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub masks: MasksSpec,
+}
+
+impl ImageInput {
+    /// Whether it has a key of `[data.pixels]` or `[data.masks]`.
+    #[must_use]
+    pub fn has_conversion(&self) -> bool {
+        !is_usual(&self.pixels) || !is_usual(&self.masks)
+    }
+
+    /// Checks those keys as a job spec's are checked.
+    ///
+    /// # Errors
+    /// The keys that are wrong, and why.
+    pub fn check_conversion(&self) -> Result<(), String> {
+        let checked = self.pixels.validate().and_then(|()| self.masks.validate());
+        checked.map_err(|report| report.to_string().trim_end().to_owned())
+    }
 }
 
 /// A line that `convoy-worker predict` writes for `convoy`.

@@ -9,6 +9,7 @@ mod gallery;
 mod gpus;
 mod inference;
 mod options;
+mod pixels;
 mod pytorch;
 mod step;
 mod submit;

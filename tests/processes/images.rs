@@ -19,7 +19,7 @@ fn write_as_files(data: &Path, pictures: &Path) -> u32 {
         let mut manifest = "file_name,label\n".to_owned();
         for index in 0..split.len() {
             let sample = split.get(index, None).unwrap();
-            let image = GrayImage::from_raw(side, side, sample.pixels.to_vec()).unwrap();
+            let image = GrayImage::from_raw(side, side, sample.pixels.to_bytes().to_vec()).unwrap();
             image.save(folder.join(format!("{index}.png"))).unwrap();
             manifest += &format!("{index}.png,{}\n", sample.label.unwrap());
         }

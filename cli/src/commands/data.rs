@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use convoy_cli::spec_file;
 use convoy_cli::words::count;
-use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken};
+use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
 use convoy_data::{ImagesError, Packing, pack, spec_lines};
 use convoy_output::{answer, notice};
@@ -95,12 +95,23 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
             count(split.images(), "image"),
             count(split.shards.len() as u64, "shard")
         ));
+        if split.unscaled > 0 {
+            notice(format_args!(
+                "note: {} not scaled down, because JPEG would lose levels, bands or transparency",
+                count(split.unscaled, "image")
+            ));
+        }
     }
     let out = arguments.out.canonicalize();
     let out = out.with_context(|| format!("cannot find {} again", arguments.out.display()))?;
     answer("for the job spec:");
     for (key, files) in spec_lines(&out, &splits) {
         answer(format_args!("{key} = {:?}", files.display().to_string()));
+    }
+    if *found.images.pixels != PixelsSpec::default() {
+        notice(
+            "note: these images need [data.pixels] too, as `convoy new` writes it for their folder",
+        );
     }
     Ok(ExitCode::SUCCESS)
 }

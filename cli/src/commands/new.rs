@@ -47,7 +47,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let is_beside = out
         .parent()
         .is_some_and(|parent| parent.as_os_str().is_empty());
-    let network = match &arguments.network {
+    let mut network = match &arguments.network {
         Some(file) => Some(own_network(file, is_beside)?),
         None => None,
     };
@@ -55,6 +55,12 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     check_enough_images(folder)?;
     let task = network.as_ref().and_then(|lines| lines.task.as_ref());
     let mut found = spec_file::recognise(data, task, &arguments.reading.choices())?;
+    if let Some(lines) = network
+        .as_mut()
+        .filter(|_| found.images.pixels.has_floats())
+    {
+        lines.recipe = lines.recipe.for_floats();
+    }
     if arguments.skip_broken {
         found.images.on_broken = OnBroken::Skip;
         found.images.labels.skip_missing = true;
@@ -247,7 +253,7 @@ fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
         } else {
             Recipe::Classifier
         },
-        task: None,
+        task: Some(Task::classifier(network.images, 0)),
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod images;
 mod optimizer;
+mod pixels;
 mod schedule;
 mod training;
 
@@ -31,6 +32,7 @@ pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
     findings.extend(class_weights(spec));
     findings.extend(training::check(spec));
     findings.extend(images::check(&spec.data));
+    findings.extend(pixels::check(&spec.data));
     findings.extend(optimizer::check(&spec.optimizer));
     findings.extend(schedule::check(spec));
     findings.extend(worker_bounds(spec));
@@ -117,7 +119,7 @@ fn frozen_without_weights(spec: &JobSpec) -> Option<Finding> {
 
 fn channels(spec: &JobSpec) -> Option<Finding> {
     let (means, stds) = (spec.data.mean.len(), spec.data.std.len());
-    (means != stds).then(|| {
+    (means != stds && means.min(stds) > 0).then(|| {
         Finding::value(
             path("data.std"),
             format!("{stds} values, but data.mean has {means}"),

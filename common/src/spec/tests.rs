@@ -209,7 +209,7 @@ fn numbers_out_of_range_say_the_range() {
     );
     check(
         &with("std = [0.3530]", "std = []"),
-        &["14:7 data.std: must have 1 to 4 values, has 0"],
+        &["14:7 data.std: must have 1 to 16 values, has 0"],
     );
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use zip::ZipWriter;
 use zip::write::SimpleFileOptions;
 
-use crate::images::spec;
+use crate::images::{spec, tiffs};
 
 /// Each file with something right to begin with.
 const FILES: [(&str, &str); 16] = [
@@ -188,5 +188,6 @@ pub(crate) fn annotations() -> Vec<Vec<u8>> {
         ]
         .concat()
     };
-    (0..).zip(FILES).map(input).collect()
+    let masks = tiffs().into_iter().map(|tiff| [vec![1], tiff].concat());
+    (0..).zip(FILES).map(input).chain(masks).collect()
 }

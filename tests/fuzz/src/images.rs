@@ -5,7 +5,8 @@ use std::io::Cursor;
 use std::path::Path;
 
 use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec};
-use convoy_data::{Packing, open, pack};
+use convoy_data::synthetic::tiff;
+use convoy_data::{Files, Packing, open, pack};
 use image::{DynamicImage, ImageFormat, Rgb, RgbImage};
 
 /// Ends the name of a manifest.
@@ -24,7 +25,7 @@ pub(crate) fn spec(folder: &Path) -> DataSpec {
     }
 }
 
-/// Two classes, of which each has this file.
+/// Two classes, of which each has this file; read as bytes, then as floats.
 pub(crate) fn image(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for class in ["a", "b"] {
@@ -32,11 +33,43 @@ pub(crate) fn image(bytes: &[u8]) {
         fs::create_dir(&class).expect("a folder");
         fs::write(class.join("0.jpg"), bytes).expect("a file");
     }
-    let splits = open(&spec(folder.path()), None).expect("two classes");
-    match splits.train.get(0, None) {
-        Ok(sample) => assert_eq!(sample.pixels.len(), splits.train.shape().values()),
-        Err(error) => assert!(error.to_string().contains("0.jpg"), "{error}"),
+    let mut with_keys = spec(folder.path());
+    if let DataFiles::Images(images) = &mut with_keys.files {
+        images.pixels.value_range = Some([0.0, 4095.0]);
+        images.pixels.background = Some([255; 3].into());
     }
+    let plain = open(&spec(folder.path()), None).expect("two classes");
+    let inspected = Files::default().inspect(&with_keys, None, None, true);
+    plain.train.is_truncated(0);
+    for splits in [plain, inspected.expect("two classes").0] {
+        match splits.train.get(0, None) {
+            Ok(sample) => assert_eq!(sample.pixels.len(), splits.train.shape().values()),
+            Err(error) => assert!(error.to_string().contains("0.jpg"), "{error}"),
+        }
+    }
+}
+
+/// Of 5 x 4 pixels: a palette, packed bits, floats, further bands with alpha, and tiled planes.
+pub(crate) fn tiffs() -> Vec<Vec<u8>> {
+    let layouts: [&[(u16, &[u16])]; 6] = [
+        &[(262, &[3]), (277, &[1]), (258, &[2]), (320, &[9_000; 12])],
+        &[(262, &[0]), (277, &[1]), (258, &[12]), (274, &[6])],
+        &[(262, &[1]), (277, &[1]), (258, &[32]), (339, &[3])],
+        &[(277, &[6]), (338, &[0; 3])],
+        &[(277, &[4]), (338, &[1]), (258, &[16])],
+        &[
+            (273, &[]),
+            (279, &[]),
+            (284, &[2]),
+            (322, &[16]),
+            (323, &[16]),
+            (324, &[8; 3]),
+            (325, &[256; 3]),
+        ],
+    ];
+    layouts
+        .map(|entries| tiff((5, 4), &[1; 256], entries))
+        .to_vec()
 }
 
 pub(crate) fn encoded() -> Vec<Vec<u8>> {
@@ -60,7 +93,7 @@ pub(crate) fn encoded() -> Vec<Vec<u8>> {
 
 /// With a JPEG image of which rows are decoded apart.
 pub(crate) fn images() -> Vec<Vec<u8>> {
-    let mut images = encoded();
+    let mut images = [encoded(), tiffs()].concat();
     let large = RgbImage::from_fn(50, 90, |x, y| Rgb([x as u8 * 5, y as u8 * 2, 90]));
     let mut png = Cursor::new(Vec::new());
     let written = large.write_to(&mut png, ImageFormat::Png);

@@ -36,6 +36,8 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Taken by one input, given back or not. Inputs have a few kilobytes; what takes more believed a number in them.
 const MOST_ALLOCATED_BYTES: usize = 64 << 20;
+/// Of an image. A few kilobytes can hold a blank page of any size, so memory is bounded by the limit on pixels, which is lowered to this.
+const MAX_PIXELS: u64 = 1 << 19;
 
 /// A parser of bytes from outside.
 pub struct Target {
@@ -53,6 +55,7 @@ impl Target {
     /// # Panics
     /// If the promise is broken, or if more memory is taken than any input is worth.
     pub fn run(&self, bytes: &[u8]) {
+        convoy_data::lower_pixel_limit(MAX_PIXELS);
         let region = Region::new(ALLOCATOR);
         (self.check)(bytes);
         let taken = region.change().bytes_allocated;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::spec::{MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX};
 use convoy_common::trained::TrainedModel;
+use serde::{Deserialize, Serialize};
 
 /// Under which it stands, as JSON.
 const KEY: &str = "convoy_model";
@@ -12,11 +13,26 @@ const KEY: &str = "convoy_model";
 /// Under which a network of the user's own stands, as `convoy model export` wrote it: the file with its weights is a network file too.
 pub const NETWORK_KEY: &str = "convoy_network";
 
+/// A model with keys of `[data.pixels]` or `[data.masks]`. Released readers skip fields that they
+/// don't know, and would convert images in another way; this form they refuse.
+#[derive(Serialize, Deserialize)]
+struct Versioned<M> {
+    version: u32,
+    model: M,
+}
+
+/// Of [`Versioned`]; the bare model is version 1.
+const VERSION: u32 = 2;
+
 /// The metadata that says how to use `model`.
 #[must_use]
 pub fn describe(model: &TrainedModel) -> BTreeMap<String, String> {
     // Numbers, names and lists of them always become JSON.
-    let json = serde_json::to_string(model).ok();
+    let version = VERSION;
+    let json = match model.images.has_conversion() {
+        true => serde_json::to_string(&Versioned { version, model }),
+        false => serde_json::to_string(model),
+    };
     json.map(|json| (KEY.to_owned(), json))
         .into_iter()
         .collect()
@@ -37,7 +53,17 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         "it does not say which classes it knows and which images it takes; checkpoints of this version of Convoy do, if the images are squares",
     )?;
     let unreadable = |error| format!("its description of the model is not understood: {error}");
-    let model: TrainedModel = serde_json::from_str(json).map_err(unreadable)?;
+    let model: TrainedModel = match serde_json::from_str::<Versioned<serde_json::Value>>(json) {
+        Ok(Versioned { version: VERSION, model }) => serde_json::from_value(model),
+        Ok(Versioned { version, .. }) => {
+            return Err(format!(
+                "its description of the model has version {version}, and {VERSION} is the newest known: upgrade Convoy"
+            ));
+        }
+        Err(_) => serde_json::from_str(json),
+    }
+    .map_err(unreadable)?;
+    model.images.check_conversion()?;
     let (classes, images) = (model.classes.len(), &model.images);
     let is_usable = (1..=MAX_CLASSES as usize).contains(&classes)
         && (1..=MAX_IMAGE_SIZE_PX).contains(&images.size)
@@ -53,7 +79,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
 
 #[cfg(test)]
 mod tests {
-    use convoy_common::spec::{Interpolation, ModelName, Stem};
+    use convoy_common::spec::{Interpolation, MasksSpec, ModelName, PixelsSpec, Stem};
     use convoy_common::trained::ImageInput;
 
     use super::*;
@@ -69,6 +95,8 @@ mod tests {
                 interpolation: Interpolation::Bicubic,
                 mean: vec![0.5],
                 std: vec![0.25],
+                pixels: PixelsSpec::default(),
+                masks: MasksSpec::default(),
             },
         }
     }
@@ -76,6 +104,27 @@ mod tests {
     #[test]
     fn description_is_read_as_it_was_written() {
         assert_eq!(read(&describe(&model(224))), Ok(model(224)));
+    }
+
+    #[test]
+    fn model_without_conversion_keys_is_described_as_in_released_files() {
+        let released = r#"{"network":"resnet18","stem":"imagenet","classes":["ants","bees"],"images":{"size":224,"resize":256,"interpolation":"bicubic","mean":[0.5],"std":[0.25]}}"#;
+        assert_eq!(describe(&model(224))[KEY], released);
+    }
+
+    #[test]
+    fn conversion_keys_are_kept_in_a_form_that_released_readers_refuse() {
+        let (mut deep, mut coloured) = (model(224), model(224));
+        deep.images.pixels.value_range = Some([0.0, 4095.0]);
+        coloured.images.masks.palette = vec![[0, 0, 0].into(), [255, 0, 0].into()];
+        for model in [deep, coloured] {
+            let mut metadata = describe(&model);
+            assert!(serde_json::from_str::<TrainedModel>(&metadata[KEY]).is_err());
+            assert_eq!(read(&metadata), Ok(model));
+            let newer = metadata[KEY].replace("\"version\":2", "\"version\":3");
+            metadata.insert(KEY.to_owned(), newer);
+            assert!(read(&metadata).unwrap_err().contains("upgrade Convoy"));
+        }
     }
 
     #[test]

@@ -172,7 +172,8 @@ impl BatchMaker {
             mut fields,
             mut samples,
         } = buffers;
-        let leaves_the_rest = self.transform.is_left_to_a_gpu();
+        // A GPU looks bytes up in tables; floats are normalised here.
+        let leaves_the_rest = self.transform.is_left_to_a_gpu() && !self.dataset.has_floats();
         let mut stored = leaves_the_rest.then(|| self.emptied(stored));
         labels.clear();
         fields.iter_mut().for_each(Vec::clear);
@@ -194,10 +195,13 @@ impl BatchMaker {
             let (entry, index) = self.at(order.as_ref(), request.epoch, position);
             let draws = self.draws(request.step, position);
             let sample = self.dataset.get(index as usize, draws)?;
-            let (pixels, step) = (&*sample.pixels, request.step);
+            let (pixels, step) = (&sample.pixels, request.step);
             match (&mut stored, places.next()) {
-                (Some(stored), _) => self.transform.store(pixels, step, position, stored),
-                (None, Some(image)) => self.transform.apply(pixels, step, position, image),
+                (Some(stored), _) => {
+                    self.transform
+                        .store(&pixels.to_bytes(), step, position, stored)
+                }
+                (None, Some(image)) => self.transform.apply_to(pixels, step, position, image),
                 (None, None) => unreachable!("there is room for every image"),
             }
             labels.push(sample.label.map_or(NO_LABEL, i64::from));

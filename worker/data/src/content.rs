@@ -15,7 +15,7 @@ use std::sync::{Mutex, PoisonError};
 use convoy_common::order::mix;
 use convoy_common::task::{BOX_VALUES, Kind, MISSING, Task};
 
-use crate::dataset::Sample;
+use crate::dataset::{Pixels, Sample};
 
 pub use class_names::similar_classes;
 
@@ -225,7 +225,10 @@ impl ContentCheck {
 
 /// Plane by plane, with as many bytes for each value.
 fn pixel_bytes<'a>(sample: &'a Sample<'_>) -> Cow<'a, [u8]> {
-    Cow::Borrowed(&sample.pixels)
+    match &sample.pixels {
+        Pixels::Bytes(bytes) => Cow::Borrowed(bytes),
+        Pixels::Floats(floats) => floats.iter().flat_map(|one| one.to_le_bytes()).collect(),
+    }
 }
 
 fn is_uniform(pixels: &[u8], [channels, height, width]: [usize; 3]) -> bool {

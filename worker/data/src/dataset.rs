@@ -32,11 +32,61 @@ impl fmt::Display for ImageShape {
     }
 }
 
+/// The values of an image: channel by channel, row by row, as many as [`ImageShape::values`] says.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Pixels<'a> {
+    /// 0 is black and 255 white.
+    Bytes(Cow<'a, [u8]>),
+    /// 0 is black and 1 white; values may lie beyond both.
+    Floats(Vec<f32>),
+}
+
+impl Pixels<'_> {
+    /// Number of values.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Floats(floats) => floats.len(),
+        }
+    }
+
+    /// Whether there are no values.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The values in 8 bits; floats are rounded and clipped.
+    #[must_use]
+    pub fn to_bytes(&self) -> Cow<'_, [u8]> {
+        match self {
+            Self::Bytes(bytes) => Cow::Borrowed(bytes),
+            Self::Floats(floats) => floats
+                .iter()
+                .map(|one| (255.0 * one).round() as u8)
+                .collect(),
+        }
+    }
+}
+
+impl From<Vec<u8>> for Pixels<'_> {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::Bytes(bytes.into())
+    }
+}
+
+impl<'a> From<&'a [u8]> for Pixels<'a> {
+    fn from(bytes: &'a [u8]) -> Self {
+        Self::Bytes(bytes.into())
+    }
+}
+
 /// One sample, its pixels as they are stored or nearly so.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample<'a> {
-    /// Channel by channel, row by row; as many as [`ImageShape::values`] says, 0 is black.
-    pub pixels: Cow<'a, [u8]>,
+    /// Its image.
+    pub pixels: Pixels<'a>,
     /// Class, below [`Dataset::classes`]; none for a sample that can't be read, from which nothing is learned.
     pub label: Option<u32>,
     /// The values of each of [`Task::fields`](convoy_common::task::Task::fields), where the network declares any.
@@ -66,6 +116,11 @@ pub trait Dataset: Send + Sync {
 
     /// Shape of every image.
     fn shape(&self) -> ImageShape;
+
+    /// Whether samples may have [`Pixels::Floats`].
+    fn has_floats(&self) -> bool {
+        false
+    }
 
     /// Number of classes; every label is below it.
     fn classes(&self) -> u32;
@@ -97,6 +152,12 @@ pub trait Dataset: Send + Sync {
     /// The image file of a sample, where it has one.
     fn path(&self, _index: usize) -> Option<PathBuf> {
         None
+    }
+
+    /// Whether a sample's file ends early, so that [`Dataset::get`] makes up a part of its image.
+    /// It reads the whole file: it is for commands that check data.
+    fn is_truncated(&self, _index: usize) -> bool {
+        false
     }
 
     /// Visits the files that [`Dataset::get`] reads, beyond those that were opened with the split.

@@ -122,7 +122,7 @@ impl Dataset for IdxDataset {
             Order::Planes | Order::Pixels => Cow::Borrowed(pixels),
         };
         Ok(Sample {
-            pixels,
+            pixels: crate::Pixels::Bytes(pixels),
             label: Some(label),
             fields: Vec::new(),
             flaws: crate::Flaws::default(),

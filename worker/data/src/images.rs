@@ -4,18 +4,22 @@
 //! the network gets happens here ([`view`]); the rest is done by [`Transform`](crate::Transform), as for every other dataset.
 
 mod class_list;
+mod contents;
 mod dataset;
 mod decode;
 pub(crate) mod download;
 mod drawing;
 mod error;
 mod folders;
+mod jpeg;
 mod layouts;
+mod limits;
 mod listing;
 mod located;
 mod lookup;
 mod pack;
 mod probe;
+mod raster;
 mod raw;
 mod reader;
 mod recognition;
@@ -53,6 +57,7 @@ use view::View;
 
 pub use drawing::Drawing;
 pub use error::{Defect, ImagesError};
+pub use limits::lower_pixel_limit;
 pub use pack::{PackedSplit, Packing, pack, spec_lines};
 pub use probe::decoding_digest;
 pub(crate) use raw::augmented;
@@ -87,6 +92,9 @@ pub(crate) fn open(
     let located = Located::new(spec)?;
     let (files, names) = classified(&located, Split::Train, None)?;
     let classes = checked_classes(&located.spec.train, &names, classes)?;
+    located
+        .files
+        .scope(|| contents::note_losses(&files, &spec.pixels));
     let read = |split| Ok(classified(&located, split, Some(&names))?.0);
     let splits = split(&located, files, read, Listing::split, Listing::len)?;
     let names = all_names(names, classes);

@@ -39,7 +39,7 @@ pub use aligned::{ALIGNMENT_BYTES, AlignedFloats};
 pub use balance::{BalancedEpochs, balanced_weights};
 pub use batch::{Batch, BatchMaker, BatchRequest, NO_LABEL, SampleOrdering, Split};
 pub use content::{ContentCheck, ContentFindings, Occurrences, SampleId, similar_classes};
-pub use dataset::{Dataset, Flaws, ImageShape, Sample};
+pub use dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
 pub use draws::Draws;
 pub use error::DataError;
 pub use files::Files;
@@ -47,8 +47,8 @@ pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::TaskDataset;
 pub use images::{
     Choices, Defect, Drawing, ImageReader, ImagesError, PackedSplit, Packing, Recognised,
-    RemoteFiles, decoding_digest, image_files, image_input, labelled_images, pack, remote_files,
-    remote_files_with, spec_lines,
+    RemoteFiles, decoding_digest, image_files, image_input, labelled_images, lower_pixel_limit,
+    pack, remote_files, remote_files_with, spec_lines,
 };
 pub use normalisation::mean_and_std;
 pub use pinning::{DataSource, Delivery, ListedData, identity_of};

@@ -4,6 +4,7 @@
 //! about the class, so that a CNN learns it in seconds with and without augmentation.
 
 mod cifar;
+mod tiff;
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -15,6 +16,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 pub use cifar::{write_cifar10_dataset, write_cifar100_dataset};
+pub use tiff::tiff;
 
 /// What to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

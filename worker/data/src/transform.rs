@@ -7,7 +7,7 @@ mod tests;
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::AugmentSpec;
 
-use crate::dataset::ImageShape;
+use crate::dataset::{ImageShape, Pixels};
 use crate::draws::Draws;
 use crate::error::DataError;
 use crate::normalisation;
@@ -35,6 +35,8 @@ pub struct Transform {
     shape: ImageShape,
     /// Per channel, the float that each byte becomes.
     tables: Vec<[f32; 256]>,
+    /// Per channel, mean and standard deviation.
+    scales: Vec<(f32, f32)>,
     augmentation: Option<Augmentation>,
     layout: Layout,
     /// Whether batches hold images as they are stored.
@@ -95,9 +97,11 @@ impl Transform {
     /// # Errors
     /// If `mean` and `std` don't have a usable value for each channel.
     pub fn evaluation(shape: ImageShape, mean: &[f32], std: &[f32]) -> Result<Self, DataError> {
+        let (mean, std) = normalisation::mean_and_std(shape, mean, std);
         Ok(Self {
             shape,
-            tables: normalisation::tables(shape, mean, std)?,
+            tables: normalisation::tables(shape, &mean, &std)?,
+            scales: mean.into_iter().zip(std).collect(),
             augmentation: None,
             layout: Layout::Nchw,
             leaves_the_rest: false,
@@ -180,22 +184,65 @@ impl Transform {
         match self.layout {
             Layout::Nchw => {
                 for ((from, table), to) in planes.zip(image.chunks_exact_mut(plane)) {
-                    self.place(from, placement, table, to, Pixels::PLANAR);
+                    self.place(from, placement, table, to, Interleaving::PLANAR);
                 }
             }
             Layout::Nhwc => {
                 let of = self.shape.channels;
                 for (channel, (from, table)) in planes.enumerate() {
-                    self.place(from, placement, table, image, Pixels { channel, of });
+                    self.place(from, placement, table, image, Interleaving { channel, of });
+                }
+            }
+        }
+    }
+
+    /// As [`Transform::apply`], for bytes and floats.
+    ///
+    /// # Panics
+    /// As there.
+    pub fn apply_to(&self, pixels: &Pixels<'_>, step: StepIndex, position: u64, image: &mut [f32]) {
+        let floats = match pixels {
+            Pixels::Bytes(bytes) => return self.apply(bytes, step, position, image),
+            Pixels::Floats(floats) => floats,
+        };
+        let shape = self.shape;
+        let ImageShape {
+            channels,
+            height,
+            width,
+        } = shape;
+        assert_eq!(
+            [floats.len(), image.len()],
+            [shape.values(); 2],
+            "values of an image of {shape}"
+        );
+        let Placement {
+            down,
+            right,
+            mirrored,
+        } = self.placement(step, position);
+        let planes = floats.chunks_exact(height * width).zip(&self.scales);
+        for (channel, (plane, (mean, std))) in planes.enumerate() {
+            let (start, stride) = match self.layout {
+                Layout::Nchw => (channel * plane.len(), 1),
+                Layout::Nhwc => (channel, channels),
+            };
+            for y in 0..height {
+                let source_y = y.checked_add_signed(down).filter(|y| *y < height);
+                let row = source_y.map_or(&[][..], |y| &plane[y * width..][..width]);
+                for x in 0..width {
+                    let column = if mirrored { width - 1 - x } else { x };
+                    let value = column.checked_add_signed(right).and_then(|x| row.get(x));
+                    image[start + (y * width + x) * stride] = (value.unwrap_or(&0.0) - mean) / std;
                 }
             }
         }
     }
 
     /// One image, normalised and not augmented, for a transform made by [`Transform::evaluation`].
-    pub(crate) fn normalised(&self, pixels: &[u8]) -> Vec<f32> {
+    pub(crate) fn normalised(&self, pixels: &Pixels<'_>) -> Vec<f32> {
         let mut values = vec![0.0; pixels.len()];
-        self.apply(pixels, StepIndex(0), 0, &mut values);
+        self.apply_to(pixels, StepIndex(0), 0, &mut values);
         values
     }
 
@@ -226,7 +273,7 @@ impl Transform {
         placement: Placement,
         table: &[f32; 256],
         to: &mut [f32],
-        pixels: Pixels,
+        pixels: Interleaving,
     ) {
         if placement == Placement::default() {
             return pixels.look_up(table, from, to);
@@ -267,13 +314,13 @@ impl Transform {
 
 /// Where one channel lies among values of whole pixels.
 #[derive(Clone, Copy)]
-struct Pixels {
+struct Interleaving {
     channel: usize,
     /// Values of a pixel.
     of: usize,
 }
 
-impl Pixels {
+impl Interleaving {
     /// A plane of its own.
     const PLANAR: Self = Self { channel: 0, of: 1 };
 

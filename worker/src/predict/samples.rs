@@ -6,7 +6,7 @@ use std::thread;
 
 use anyhow::{bail, ensure};
 use convoy_common::redaction::redacted_path;
-use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec};
+use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec, MasksSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
@@ -163,6 +163,11 @@ fn table(
         return Ok(Samples::Table(table.into()));
     }
     let (spec, split) = measured(path, &task)?;
+    if ![&MasksSpec::default(), &model.images.masks].contains(&&*spec.masks) {
+        notice(
+            "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
+        );
+    }
     let table = TaskDataset::for_model(&spec, split, task, model)?;
     for note in table.notes() {
         notice(format_args!("note: {note}"));
@@ -186,12 +191,13 @@ fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
         is_exact: true,
         ..Choices::default()
     };
-    let found = Files::default().recognise(path, task, &choices)?;
-
-    found
-        .notes
-        .iter()
-        .for_each(|note| notice(format_args!("note: {note}")));
+    let mut found = Files::default().recognise(path, task, &choices)?;
+    // The model's keys count: a palette guessed from other files may number the classes otherwise.
+    *found.images.masks = MasksSpec::default();
+    let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
+    for note in found.notes.iter().filter(|note| !is_unused(note)) {
+        notice(format_args!("note: {note}"));
+    }
     let within =
         |split: &Path| redacted_path(found.images.root.as_deref().unwrap_or(path)).join(split);
     let Some(test) = &found.images.test else {

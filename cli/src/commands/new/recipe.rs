@@ -7,11 +7,20 @@ use crate::shards::{BASE_BATCH, Workers};
 pub(super) enum Recipe {
     LastLayer,
     Classifier,
+    /// The same on images with more than 8 bits or other bands, whose colours can't be changed.
+    FloatClassifier,
     /// A network with named inputs or targets, of which nobody knows which changes they bear.
     Task,
 }
 
 impl Recipe {
+    pub(super) fn for_floats(self) -> Self {
+        match self {
+            Self::Classifier => Self::FloatClassifier,
+            Self::LastLayer | Self::FloatClassifier | Self::Task => self,
+        }
+    }
+
     pub(super) fn augment(self) -> &'static str {
         match self {
             Self::Task => {
@@ -19,6 +28,9 @@ impl Recipe {
             }
             Self::LastLayer => {
                 "# augment = { preset = \"fine_tuning\" }   # when all layers are trained"
+            }
+            Self::FloatClassifier => {
+                "augment = { flip = true, random_resized_crop = [0.5, 1.0] }   # random changes to training images"
             }
             Self::Classifier => {
                 "augment = { preset = \"scratch\" }        # random changes to training images"
@@ -48,7 +60,7 @@ impl Recipe {
         let rate = thousandths / 1e3;
         let comment = match self {
             Self::LastLayer => format!("   # {} when all layers are trained", thousandths / 1e4),
-            Self::Classifier | Self::Task => String::new(),
+            Self::Classifier | Self::FloatClassifier | Self::Task => String::new(),
         };
         format!(
             r#"[training]

@@ -11,8 +11,8 @@ use super::{DataFiles, DataFormat, DataSpec, IdxPaths};
 use crate::document::file_path;
 use crate::spec::augment::{AugmentSpec, with_preset};
 use crate::spec::{
-    DataLayout, ImagesSpec, Interpolation, LabelsSpec, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, MasksSpec,
-    OnBroken, PixelsSpec, SplitFolders, is_usual,
+    DataLayout, ImagesSpec, Interpolation, LabelsSpec, MAX_CHANNELS, MAX_IMAGE_SIZE_PX,
+    MAX_RESIZE_PX, MasksSpec, OnBroken, PixelsSpec, SplitFolders, is_usual,
 };
 
 /// `[data]` as it is written.
@@ -115,15 +115,15 @@ pub(super) struct DataTable {
     #[garde(skip)]
     on_broken: OnBroken,
     /// Subtracted from each channel after scaling to 0..1. With `format = "images"`, one value has images turned grey. Default: that of ImageNet
-    /// for colour images, 0.5 for grey ones.
+    /// for colour images, 0.5 for others.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 4), inner(range(min = 0.0, max = 1.0)))]
-    #[garde(inner(length(min = 1, max = 4), inner(range(min = 0.0, max = 1.0))))]
+    #[schemars(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.0, max = 1.0)))]
+    #[garde(inner(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.0, max = 1.0))))]
     mean: Option<Vec<f32>>,
-    /// Divides each channel afterwards. Default: that of ImageNet for colour images, 0.25 for grey ones.
+    /// Divides each channel afterwards. Default: that of ImageNet for colour images, 0.25 for others.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 4), inner(range(min = 0.001, max = 10.0)))]
-    #[garde(inner(length(min = 1, max = 4), inner(range(min = 0.001, max = 10.0))))]
+    #[schemars(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.001, max = 10.0)))]
+    #[garde(inner(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.001, max = 10.0))))]
     std: Option<Vec<f32>>,
     /// How labels are written.
     #[serde(default, skip_serializing_if = "is_usual")]

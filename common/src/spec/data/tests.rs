@@ -120,6 +120,36 @@ fn keys_of_images_that_contradict_each_other_are_told() {
 }
 
 #[test]
+fn mean_and_std_each_have_a_default_of_their_own() {
+    assert!(read(&format!("{IMAGES}\nmean = [0.5]")).data.std.is_empty());
+    assert!(read(&format!("{IMAGES}\nstd = [0.5]")).data.mean.is_empty());
+}
+
+#[test]
+fn wrong_keys_of_pixels_and_masks_are_refused() {
+    let cases = [
+        ("pixels = { value_range = [9, 1] }", "two ascending numbers"),
+        ("pixels = { bands = [0] }", "data.pixels.bands[0]"),
+        ("pixels = { background = \"white\" }", "six hexadecimal"),
+        (
+            "pixels = { bands = [1] }\naugment = { preset = \"scratch\" }",
+            "trivial_augment_wide can only change 8-bit colours",
+        ),
+        ("masks = { palette = [\"#ff0000\", \"#FF0000\"] }", "twice"),
+        ("masks = { palette = [\"red\"] }", "data.masks.palette[0]"),
+        ("masks = { levels = [0, 9], threshold = 5 }", "does not go"),
+        ("masks = { nearest = true }", "needs data.masks.palette"),
+    ];
+    for (keys, reason) in cases {
+        let errors = JobSpec::parse(&source(&format!("{IMAGES}\n{keys}")), "job.toml").unwrap_err();
+        assert!(errors.to_string().contains(reason), "{errors}");
+    }
+    let keys = "pixels = { value_range = [0, 4095], background = \"#ffffff\" }\naugment = { rotation = 5 }";
+    let spec = read(&format!("{IMAGES}\n{keys}"));
+    assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
+}
+
+#[test]
 fn a_missing_key_is_one_of_the_format() {
     check(
         &CIFAR10.replace("folder = \"data/cifar-10-batches-bin\"\n", ""),

@@ -65,7 +65,7 @@ fn records(folder: &Path, names: &[&str], label_bytes: usize) -> Vec<(u32, Vec<u
 fn samples(dataset: &dyn Dataset) -> Vec<(u32, Vec<u8>)> {
     let sample = |index| {
         let sample = dataset.get(index, None).unwrap();
-        (sample.label.unwrap(), sample.pixels.to_vec())
+        (sample.label.unwrap(), sample.pixels.to_bytes().to_vec())
     };
     (0..dataset.len()).map(sample).collect()
 }

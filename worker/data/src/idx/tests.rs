@@ -68,7 +68,7 @@ fn samples_are_those_that_were_written() {
     for index in 0..12 {
         let sample = splits.train.get(index, None).unwrap();
         assert_eq!(
-            sample.pixels,
+            sample.pixels.to_bytes(),
             &images[16 + 64 * index..16 + 64 * (index + 1)]
         );
         assert_eq!(sample.label, Some(index as u32 % CLASSES));
@@ -185,7 +185,7 @@ fn channels_may_be_a_dimension_of_their_own_first_or_last() {
         let found = splits.train.shape();
         assert_eq!((found.channels, found.values()), (channels, 64));
         assert_eq!(
-            splits.train.get(0, None).unwrap().pixels,
+            splits.train.get(0, None).unwrap().pixels.to_bytes(),
             first,
             "{shape:?}"
         );

@@ -1,12 +1,12 @@
 //! A split of images with one class each.
 
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use convoy_common::spec::OnBroken;
 
 use super::error::{Defect, ImagesError};
+use super::jpeg;
 use super::listing::Listing;
 use super::view::View;
 use crate::dataset::{Dataset, Flaws, ImageShape, Sample};
@@ -46,6 +46,15 @@ impl Dataset for ImagesDataset {
         self.view.shape()
     }
 
+    fn has_floats(&self) -> bool {
+        self.view.has_floats()
+    }
+
+    fn is_truncated(&self, index: usize) -> bool {
+        let bytes = self.source.scope(|| self.files.read(index));
+        bytes.is_ok_and(|bytes| jpeg::lacks_blocks(&bytes))
+    }
+
     fn classes(&self) -> u32 {
         self.classes
     }
@@ -66,13 +75,13 @@ impl Dataset for ImagesDataset {
             (Ok(pixels), _) => (pixels, Some(self.files.label(index))),
             (Err(error @ ImagesError::Broken { .. }), OnBroken::Skip) => {
                 tracing::warn!(%error, "left out");
-                (vec![0; self.shape().values()], None)
+                (vec![0; self.shape().values()].into(), None)
             }
             // Another machine may read what this one can't: all workers see the same images, or none.
             (Err(error), OnBroken::Skip | OnBroken::Fail) => return Err(error.into()),
         };
         Ok(Sample {
-            pixels: Cow::Owned(pixels),
+            pixels,
             label,
             fields: Vec::new(),
             flaws: Flaws {

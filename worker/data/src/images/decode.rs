@@ -3,78 +3,161 @@
 //! **Invariant:** the same bytes give the same pixels on every processor: there is one decoder for each format, and none of them asks the
 //! operating system.
 
+use std::cell::Cell;
 use std::io::{self, Cursor};
-use std::panic::catch_unwind;
+use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
+use std::sync::Once;
 
 use convoy_common::impostor::{Impostor, TELLING_BYTES};
+use convoy_common::spec::{Colour, PixelsSpec};
 use image::metadata::Orientation;
-use image::{DynamicImage, ImageDecoder, ImageFormat, ImageReader, Limits, RgbImage};
+use image::{
+    ColorType, DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits, RgbImage,
+};
 
-use super::tiff;
+use super::raster::Raster;
+use super::{jpeg, limits, tiff};
 
 /// A longer file is no photograph.
 pub(super) const MOST_BYTES: u64 = 512 << 20;
-/// No camera makes longer sides.
-const MOST_SIDE_PX: u32 = 50_000;
-/// Pixels of one image.
-const MOST_PIXEL_BYTES: u64 = 1 << 30;
-/// No format packs more than 1,032 bytes into one, but for headers and images of one colour; whatever claims more would take memory for
-/// nothing.
-const MOST_BYTES_OF_ONE: u64 = 1_100;
-const LEAST_ALLOWED_BYTES: u64 = 8 << 20;
 
-/// Marks in a JPEG file: what follows is pixels; nothing follows.
-const START_OF_SCAN: u8 = 0xda;
-const END_OF_IMAGE: [u8; 2] = [0xff, 0xd9];
+thread_local! {
+    static IS_DECODING: Cell<bool> = const { Cell::new(false) };
+}
 
 /// All bytes of a file, and one more than allowed of a longer one.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     crate::files::read(path, MOST_BYTES + 1)
 }
 
-/// The image in these bytes, whatever they are.
+/// The image as people see it: of an animation the first frame, turned as the camera was held,
+/// without transparency, with 8 bits a channel.
 pub(super) fn decode(bytes: &[u8]) -> Result<RgbImage, String> {
+    decode_on(bytes, None)
+}
+
+/// The same in front of a background, if there is one.
+pub(super) fn decode_on(bytes: &[u8], background: Option<&Colour>) -> Result<RgbImage, String> {
+    guarded(bytes, |format| {
+        let has_bands = format == ImageFormat::Tiff && tiff::has_bands(bytes);
+        let needs_bands = has_bands
+            && (tiff::has_overhanging_planes(bytes)
+                || background.is_some() && !tiff::is_plain(bytes));
+        if !needs_bands {
+            match upright(bytes, format) {
+                Ok(image) => return Ok(flattened(image, background.and_then(Colour::rgb))),
+                Err(reason) if !has_bands => return Err(reason),
+                // The image crate knows few of TIFF's types.
+                Err(_) => {}
+            }
+        }
+        let spec = PixelsSpec {
+            background: background.cloned(),
+            ..PixelsSpec::default()
+        };
+        let raster = tiff::read(bytes)?.without_palette()?;
+        Ok(raster.planes(&spec, 3)?.to_rgb())
+    })
+}
+
+/// The image with all its bands and levels. That of a TIFF file keeps its palette.
+pub(super) fn raster(bytes: &[u8]) -> Result<Raster, String> {
+    guarded(bytes, |format| {
+        match format == ImageFormat::Tiff && tiff::has_bands(bytes) {
+            true => tiff::read(bytes),
+            false => Raster::from_image(&upright(bytes, format)?),
+        }
+    })
+}
+
+/// Whether the header rules out more than 8 bits, further bands and transparency.
+pub(super) fn is_plain(bytes: &[u8]) -> bool {
+    let is_plain = guarded(bytes, |format| {
+        if format == ImageFormat::Tiff && tiff::has_bands(bytes) {
+            return Ok(tiff::is_plain(bytes));
+        }
+        Ok(format == ImageFormat::Jpeg
+            || matches!(
+                decoder(bytes, format)?.color_type(),
+                ColorType::L8 | ColorType::Rgb8
+            ))
+    });
+    is_plain.unwrap_or(true)
+}
+
+/// Runs a decoder on bytes that may be anything. Its panic is an error, and is not printed.
+pub(super) fn guarded<T>(
+    bytes: &[u8],
+    decode: impl FnOnce(ImageFormat) -> Result<T, String>,
+) -> Result<T, String> {
+    static HOOK: Once = Once::new();
     if bytes.len() as u64 > MOST_BYTES {
         return Err(format!("it has more than {MOST_BYTES} bytes"));
     }
-    // Decoders are others' code, and files may be anything.
-    let ended = catch_unwind(|| decode_trusted(bytes));
-    ended.unwrap_or_else(|_| Err("its decoder panicked; the file is damaged".to_owned()))
-}
-
-/// The image as people see it: of an animation the first frame, turned as the camera was held, without transparency, with 8 bits a channel.
-fn decode_trusted(bytes: &[u8]) -> Result<RgbImage, String> {
-    let reader = ImageReader::new(Cursor::new(bytes)).with_guessed_format();
-    let mut reader = reader.map_err(|error| error.to_string())?;
-    let Some(format) = reader.format() else {
-        return Err(what_else(bytes));
-    };
-    if format == ImageFormat::Jpeg && is_cut_off(bytes) {
+    let format = image::guess_format(bytes).map_err(|_| what_else(bytes))?;
+    if format == ImageFormat::Jpeg && jpeg::is_cut_off(bytes) {
         return Err("the file is cut off".to_owned());
     }
     if format == ImageFormat::Tiff && !tiff::is_sound(bytes) {
         return Err("the file is damaged".to_owned());
     }
-    let mut limits = Limits::default();
-    limits.max_image_width = Some(MOST_SIDE_PX);
-    limits.max_image_height = Some(MOST_SIDE_PX);
-    limits.max_alloc = Some(most_decoded(bytes));
-    reader.limits(limits.clone());
-    let decoded = reader.into_decoder().and_then(|mut decoder| {
-        limits.reserve(decoder.total_bytes())?;
-        // What can't be read of it says nothing about the pixels.
-        let turned = decoder.orientation().unwrap_or(Orientation::NoTransforms);
-        let mut image = DynamicImage::from_decoder(decoder)?;
-        image.apply_orientation(turned);
-        Ok(image.into_rgb8())
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            if !IS_DECODING.get() {
+                print(panic);
+            }
+        }));
     });
-    decoded.map_err(|error| error.to_string())
+    let was_decoding = IS_DECODING.replace(true);
+    let ended = panic::catch_unwind(AssertUnwindSafe(|| decode(format)));
+    IS_DECODING.set(was_decoding);
+    ended.unwrap_or_else(|_| Err("its decoder panicked; the file is damaged".to_owned()))
 }
 
-/// The most bytes that the pixels of this file may take.
-pub(super) fn most_decoded(bytes: &[u8]) -> u64 {
-    (MOST_BYTES_OF_ONE * bytes.len() as u64).clamp(LEAST_ALLOWED_BYTES, MOST_PIXEL_BYTES)
+fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, String> {
+    let mut reader = ImageReader::with_format(Cursor::new(bytes), format);
+    let mut memory = Limits::default();
+    memory.max_alloc = Some(limits::max_bytes());
+    reader.limits(memory);
+    let decoder = reader.into_decoder().map_err(reason)?;
+    limits::check(
+        decoder.dimensions(),
+        decoder.color_type().bytes_per_pixel().into(),
+    )?;
+    Ok(decoder)
+}
+
+fn upright(bytes: &[u8], format: ImageFormat) -> Result<DynamicImage, String> {
+    let mut decoder = decoder(bytes, format)?;
+    // What can't be read of it says nothing about the pixels.
+    let turned = decoder.orientation().unwrap_or(Orientation::NoTransforms);
+    let mut image = DynamicImage::from_decoder(decoder).map_err(reason)?;
+    image.apply_orientation(turned);
+    Ok(image)
+}
+
+fn reason(error: ImageError) -> String {
+    match matches!(error, ImageError::Limits(_)) {
+        true => format!("decoding it takes more than {} bytes", limits::max_bytes()),
+        false => error.to_string(),
+    }
+}
+
+fn flattened(image: DynamicImage, background: Option<[u8; 3]>) -> RgbImage {
+    let Some(background) = background.filter(|_| image.color().has_alpha()) else {
+        return image.into_rgb8();
+    };
+    let image = image.into_rgba8();
+    RgbImage::from_fn(image.width(), image.height(), |x, y| {
+        let pixel = image.get_pixel(x, y).0.map(u32::from);
+        let mixed =
+            |part: usize| pixel[part] * pixel[3] + u32::from(background[part]) * (255 - pixel[3]);
+        [0, 1, 2]
+            .map(|part| ((mixed(part) + 127) / 255) as u8)
+            .into()
+    })
 }
 
 fn what_else(bytes: &[u8]) -> String {
@@ -84,28 +167,6 @@ fn what_else(bytes: &[u8]) -> String {
         (_, Some(impostor)) => impostor.to_string(),
         (_, None) => {
             "it is no image of a known format (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned()
-        }
-    }
-}
-
-/// Whether a JPEG file has no end. Its decoder would make up the rest in grey.
-fn is_cut_off(bytes: &[u8]) -> bool {
-    // Thumbnails before the scan have ends of their own.
-    let scan = scan(bytes).unwrap_or_default();
-    let mut pairs = bytes[scan..].windows(2).rev();
-    !pairs.any(|pair| pair == END_OF_IMAGE)
-}
-
-/// Where the first scan begins.
-fn scan(bytes: &[u8]) -> Option<usize> {
-    let mut at = 2;
-    loop {
-        let [mark, kind, high, low] = *bytes.get(at..)?.first_chunk()?;
-        match (mark, kind) {
-            (0xff, 0xff) => at += 1,
-            (0xff, START_OF_SCAN) => return Some(at),
-            (0xff, _) => at += 2 + usize::from(u16::from_be_bytes([high, low])),
-            _ => return None,
         }
     }
 }

@@ -205,13 +205,15 @@ pub enum Defect {
     /// A mask or boxes that were made for an image of another size.
     #[error("{0}")]
     Size(String),
-    /// A sound mask with a value that is neither a class nor ignored.
-    #[error("it has pixels of {value}, and the network has the classes 0 to {}", .classes - 1)]
+    /// A sound mask with values or colours that are neither a class nor ignored.
+    #[error("{reason}")]
     UnknownClass {
-        /// The largest such value.
+        /// The largest such value; 0 for colours.
         value: u16,
-        /// How many classes the network has.
-        classes: u32,
+        /// What was found.
+        reason: String,
+        /// See [`Defect::cure`].
+        cure: String,
     },
 }
 
@@ -223,10 +225,7 @@ impl Defect {
             Self::Image(_) | Self::Mask(_) | Self::Size(_) => {
                 "replace each such file, or leave it out with data.on_broken = \"skip\"".to_owned()
             }
-            Self::UnknownClass { value, .. } => format!(
-                "export the network with --classes {}, or, if {value} marks unlabelled pixels, declare the mask with \"ignore\": {value}",
-                u32::from(*value) + 1
-            ),
+            Self::UnknownClass { cure, .. } => cure.clone(),
         }
     }
 

@@ -17,7 +17,7 @@ use super::error::{Defect, ImagesError};
 use super::layouts::webdataset;
 use super::listing::Listing;
 use super::located::Located;
-use super::{classified, decode, folders, view};
+use super::{classified, contents, decode, folders, view};
 use crate::batch::Split;
 use crate::files::Files;
 
@@ -44,6 +44,8 @@ pub struct PackedSplit {
     pub name: &'static str,
     /// Images of each shard.
     pub shards: Vec<u64>,
+    /// Images that were not scaled down, because JPEG would lose their levels, bands or transparency.
+    pub unscaled: u64,
 }
 
 impl PackedSplit {
@@ -140,6 +142,7 @@ fn pack_split(
     let mut split = PackedSplit {
         name,
         shards: Vec::new(),
+        unscaled: 0,
     };
     let mut next = 0;
     while next < count {
@@ -167,6 +170,7 @@ fn pack_split(
                         break;
                     }
                     shard.add(next, &image, files.label(*sample))?;
+                    split.unscaled += u64::from(image.is_unscaled);
                     packed();
                     next += 1;
                 }
@@ -213,6 +217,8 @@ impl<'a> Shard<'a> {
 struct Prepared {
     ending: String,
     bytes: Vec<u8>,
+    /// See [`PackedSplit::unscaled`].
+    is_unscaled: bool,
 }
 
 fn images(
@@ -247,30 +253,34 @@ fn image(files: &Listing, sample: usize, packing: Packing) -> Result<Prepared, I
     let ending = path.extension().unwrap_or_default().to_string_lossy();
     // Decoded in any case: what is broken is told now, not to whoever trains on it.
     let decoded = decode::decode(&bytes);
-    let reduced = decoded.and_then(|image| match packing.longest_side {
-        Some(side) => reduced(&image, side),
-        None => Ok(None),
+    let mut is_unscaled = false;
+    let reduced = decoded.and_then(|image| {
+        let is_exceeded = |side: &u32| image.width().max(image.height()) > *side;
+        let Some(side) = packing.longest_side.filter(is_exceeded) else {
+            return Ok(None);
+        };
+        is_unscaled = !contents::fits_jpeg(&bytes);
+        (!is_unscaled).then(|| reduced(&image, side)).transpose()
     });
     match reduced {
         Ok(Some(bytes)) => Ok(Prepared {
             ending: "jpg".to_owned(),
             bytes,
+            is_unscaled,
         }),
         Ok(None) => Ok(Prepared {
             ending: ending.to_lowercase(),
             bytes,
+            is_unscaled,
         }),
         Err(reason) => Err(Defect::Image(reason).at(&path)),
     }
 }
 
-/// A smaller image of the same form; none where it is small enough.
-fn reduced(image: &RgbImage, longest: u32) -> Result<Option<Vec<u8>>, String> {
+/// A smaller image of the same form.
+fn reduced(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
     let (width, height) = image.dimensions();
     let side = width.max(height);
-    if side <= longest {
-        return Ok(None);
-    }
     let scaled = |length: u32| {
         let scaled = f64::from(length) * f64::from(longest) / f64::from(side);
         // Shorter than before.
@@ -278,7 +288,7 @@ fn reduced(image: &RgbImage, longest: u32) -> Result<Option<Vec<u8>>, String> {
     };
     let (width, height) = (scaled(width), scaled(height));
     let pixels = view::resized(image, (width, height), Interpolation::Bicubic)?;
-    jpeg(&pixels, (width, height)).map(Some)
+    jpeg(&pixels, (width, height))
 }
 
 /// As photographs are: a value for the colours of four pixels. After each row of blocks there is a restart marker, so that crops need not

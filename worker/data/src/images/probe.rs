@@ -3,7 +3,7 @@
 use std::io::Cursor;
 
 use convoy_common::order::SplitMix64;
-use convoy_common::spec::Interpolation;
+use convoy_common::spec::{Interpolation, MasksSpec, PixelsSpec};
 use convoy_common::trained::ImageInput;
 use image::{ImageFormat, RgbImage};
 
@@ -38,6 +38,8 @@ pub fn decoding_digest() -> [u8; 16] {
                 interpolation,
                 mean: Vec::new(),
                 std: Vec::new(),
+                pixels: PixelsSpec::default(),
+                masks: MasksSpec::default(),
             });
             let seen = decoded
                 .clone()

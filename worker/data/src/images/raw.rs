@@ -40,7 +40,10 @@ impl Dataset for Augmented {
     fn get(&self, index: usize, draws: Option<Draws>) -> Result<Sample<'_>, DataError> {
         let mut sample = self.raw.get(index, None)?;
         if let Some(draws) = draws {
-            sample.pixels = self.view.of_planes(&sample.pixels, &draws).into();
+            sample.pixels = self
+                .view
+                .of_planes(&sample.pixels.to_bytes(), &draws)
+                .into();
         }
         Ok(sample)
     }

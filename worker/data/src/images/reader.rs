@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec, Interpolation};
+use convoy_common::spec::{DataFiles, DataSpec, ImagesSpec, Interpolation, MasksSpec, PixelsSpec};
 use convoy_common::trained::ImageInput;
 
 use super::error::ImagesError;
@@ -28,12 +28,20 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
         }
     };
     let (mean, std) = normalisation::mean_and_std(shape, &spec.mean, &spec.std);
+    let (pixels, masks) = match &spec.files {
+        DataFiles::Images(images) => ((*images.pixels).clone(), (*images.masks).clone()),
+        DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
+            (PixelsSpec::default(), MasksSpec::default())
+        }
+    };
     Some(ImageInput {
         size,
         resize,
         interpolation,
         mean,
         std,
+        pixels,
+        masks,
     })
 }
 

@@ -1,21 +1,24 @@
 //! Samples with the named inputs and targets that a network declares ([`Task`]).
 
 mod dataset;
-mod masks;
+pub(super) mod masks;
 mod samples;
 #[cfg(test)]
 mod tests;
 
+use std::path::Path;
 use std::sync::Arc;
 
-use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec, OnBroken};
+use convoy_common::spec::{
+    AugmentSpec, DataFiles, DataSpec, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
+};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 
-use super::error::ImagesError;
+use super::error::{ImagesError, unusable};
 use super::located::Located;
 use super::view::View;
-use super::{all_names, split};
+use super::{all_names, contents, split};
 use crate::batch::Split;
 use crate::error::DataError;
 use crate::splits::Splits;
@@ -31,14 +34,26 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     let located = Located::new(spec)?;
     let known = Some(task.class_names.as_slice()).filter(|names| !names.is_empty());
     let (train, names) = Samples::read(&located, Split::Train, task, known)?;
-    let check = || masks::check_foreground(&train, task, &spec.masks);
-    located.files.scope(check)?;
+    check_channels(&located.spec.train, &spec.pixels, task)?;
+    located.files.scope(|| {
+        if !task.without_image {
+            contents::note_losses(&train.files, &spec.pixels);
+        }
+        masks::check(&train, task, &spec.masks)
+    })?;
     let read = |split| Ok(Samples::read(&located, split, task, Some(&names))?.0);
     let splits = split(&located, train, read, Samples::split, |samples| {
         samples.files.len()
     })?;
     let names = all_names(names, task.classes);
-    let view = || View::whole(task.images, spec.interpolation, data.augment.clone());
+    let view = || {
+        View::whole(
+            task.images,
+            spec.interpolation,
+            data.augment.clone(),
+            (*spec.pixels).clone(),
+        )
+    };
     let normalisation = Transform::evaluation(view().shape(), &data.mean, &data.std)?;
     Ok(splits.into_datasets(|samples| TaskDataset {
         task: task.clone(),
@@ -52,8 +67,21 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     }))
 }
 
+fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), ImagesError> {
+    let (channels, bands) = (task.images[0], pixels.bands.len());
+    if bands == channels || bands == 0 && [1, 3].contains(&channels) {
+        return Ok(());
+    }
+    let reason = format!(
+        "the network takes {channels} channels, and data.pixels.bands names {bands}: set data.pixels.bands = {:?}, or export the network with other --channels",
+        Vec::from_iter(1..=channels)
+    );
+    Err(unusable(path, reason))
+}
+
 impl TaskDataset {
-    /// A split of `spec` as a trained model takes it.
+    /// A split of `spec` as a trained model takes it. Images are converted as the model says,
+    /// and masks too, unless `spec` has keys for them.
     ///
     /// # Errors
     /// If it has no samples, or they lack an input or target.
@@ -64,7 +92,13 @@ impl TaskDataset {
         model: &TrainedModel,
     ) -> Result<Self, DataError> {
         let (input, located) = (&model.images, Located::new(spec)?);
-        let view = View::whole(task.images, input.interpolation, AugmentSpec::default());
+        check_channels(&located.spec.train, &input.pixels, &task)?;
+        let view = View::whole(
+            task.images,
+            input.interpolation,
+            AugmentSpec::default(),
+            input.pixels.clone(),
+        );
         Ok(Self {
             samples: Samples::read(&located, split, &task, Some(&model.classes))?.0,
             source: located.files,
@@ -72,7 +106,10 @@ impl TaskDataset {
             names: model.classes.as_slice().into(),
             normalisation: Transform::evaluation(view.shape(), &input.mean, &input.std)?,
             view,
-            masks: (*spec.masks).clone(),
+            masks: match *spec.masks == MasksSpec::default() {
+                true => input.masks.clone(),
+                false => (*spec.masks).clone(),
+            },
             on_broken: OnBroken::Fail,
         })
     }

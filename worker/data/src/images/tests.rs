@@ -4,7 +4,9 @@ mod augmentation;
 mod found;
 mod layouts;
 mod manifests;
+mod masks;
 mod packed;
+mod pixels;
 mod remote;
 mod rows;
 
@@ -224,7 +226,13 @@ fn test_images_are_their_middle_and_images_of_the_right_size_stay_as_they_are() 
     images(&mut spec).resize = Some(16);
     let pixels = |spec: &DataSpec| {
         let splits = open(spec, None).unwrap();
-        splits.test.get(0, None).unwrap().pixels.into_owned()
+        splits
+            .test
+            .get(0, None)
+            .unwrap()
+            .pixels
+            .to_bytes()
+            .into_owned()
     };
     let red_plane: Vec<u8> = pixels(&spec)[..14 * 14].to_vec();
     let expected = |x: usize| if x < 7 { 255 } else { 10 };
@@ -308,7 +316,12 @@ fn broken_image_fails_the_job_or_is_a_sample_without_a_label() {
     let first = |spec: &DataSpec| {
         let splits = open(spec, None).unwrap();
         let sample = splits.train.get(0, None);
-        sample.map(|sample| (sample.label, sample.pixels.iter().all(|byte| *byte == 0)))
+        sample.map(|sample| {
+            (
+                sample.label,
+                sample.pixels.to_bytes().iter().all(|byte| *byte == 0),
+            )
+        })
     };
     let told = first(&spec).unwrap_err().to_string();
     assert!(

@@ -1,37 +1,190 @@
-//! Whether the directory of a TIFF file can be true: its decoder takes memory for as many values as each entry claims.
+//! TIFF files with all their bands, in any layout and type of value.
+//!
+//! The tiff crate refuses palettes and 9 to 15 bits, drops bands beyond red, green and blue, and
+//! misplaces the tiles of separate planes. So it is given a directory that declares plain bands,
+//! and only decompresses strips and tiles; they are put together here.
 
-/// The number of the format with offsets of 64 bits.
-const BIG: u64 = 43;
+mod directory;
 
-/// Whether no entry has more values than the file has bytes. What can't be followed here is the decoder's to refuse.
+use std::io::Cursor;
+
+use tiff::decoder::{Decoder, Limits};
+use tiff::tags::Tag;
+
+use super::limits;
+use super::raster::{Alpha, Depth, Raster};
+use directory::Directory;
+
+const WHITE_IS_ZERO: u64 = 0;
+const BLACK_IS_ZERO: u64 = 1;
+const RGB: u64 = 2;
+const PALETTE: u64 = 3;
+const SEPARATE_PLANES: u64 = 2;
+
+/// Whether no entry has more values than the file has bytes: decoders allocate what is claimed.
 pub(super) fn is_sound(bytes: &[u8]) -> bool {
-    let is_little = bytes.starts_with(b"II");
-    let number = |at: u64, length: usize| -> Option<u64> {
-        let at = usize::try_from(at).ok()?;
-        let digits = bytes.get(at..at.checked_add(length)?)?;
-        let add = |number: u64, digit: &u8| number << 8 | u64::from(*digit);
-        Some(match is_little {
-            true => digits.iter().rev().fold(0, add),
-            false => digits.iter().fold(0, add),
-        })
+    Directory::new(bytes).max_count() <= bytes.len() as u64
+}
+
+/// Whether the image crate would panic: on separate planes whose last tiles overhang the image.
+pub(super) fn has_overhanging_planes(bytes: &[u8]) -> bool {
+    let directory = Directory::new(bytes);
+    let tile = directory.first(Tag::TileLength);
+    let overhang = tile.and_then(|tile| directory.first(Tag::ImageLength)?.checked_rem(tile));
+    directory.first(Tag::PlanarConfiguration) == Some(SEPARATE_PLANES)
+        && directory.first(Tag::SamplesPerPixel) > Some(1)
+        && overhang > Some(0)
+}
+
+/// Whether it is grey, RGB or has a palette. Other colour models are left to the image crate.
+pub(super) fn has_bands(bytes: &[u8]) -> bool {
+    let model = Directory::new(bytes).first(Tag::PhotometricInterpretation);
+    model.is_some_and(|model| model <= PALETTE)
+}
+
+/// Whether 8-bit RGB holds all of it.
+pub(super) fn is_plain(bytes: &[u8]) -> bool {
+    let directory = Directory::new(bytes);
+    directory.first(Tag::BitsPerSample) <= Some(8)
+        && matches!(directory.first(Tag::SamplesPerPixel), None | Some(1 | 3))
+}
+
+/// The first image of a file that [`has_bands`].
+pub(super) fn read(bytes: &[u8]) -> Result<Raster, String> {
+    let directory = Directory::new(bytes);
+    let mut raster = described(&directory)?;
+    let bits = raster.depth.bits();
+    let mut plain = bytes.to_vec();
+    directory.set(&mut plain, Tag::PhotometricInterpretation, BLACK_IS_ZERO);
+    // Values that are no whole bytes are declared as so many pixels of one bit.
+    let stretch = if bits.is_multiple_of(8) { 1 } else { bits };
+    if stretch > 1 {
+        directory.set(&mut plain, Tag::BitsPerSample, 1);
+        for tag in [Tag::ImageWidth, Tag::TileWidth] {
+            let width = directory.first(tag).unwrap_or_default();
+            directory.set(&mut plain, tag, width.saturating_mul(stretch.into()));
+        }
+    }
+    let is_planar = directory.first(Tag::PlanarConfiguration) == Some(SEPARATE_PLANES);
+    fill(&mut raster, &plain, stretch, is_planar)?;
+    if directory.first(Tag::PhotometricInterpretation) == Some(WHITE_IS_ZERO) {
+        let [black, white] = raster.depth.range();
+        for pixel in raster.values.chunks_exact_mut(raster.bands) {
+            pixel[0] = (black + white) as f32 - pixel[0];
+        }
+    }
+    Ok(raster.upright(directory.first(Tag::Orientation).unwrap_or(1)))
+}
+
+/// An image of zeros, as the directory describes it.
+fn described(directory: &Directory<'_>) -> Result<Raster, String> {
+    let number = |tag, default| {
+        let number = directory.first(tag).unwrap_or(default);
+        u32::try_from(number).unwrap_or(u32::MAX)
     };
-    let is_big = number(2, 2) == Some(BIG);
-    // Bytes of: the directory's place, of a number of entries, of an entry, and of its number of values.
-    let (place_at, place, entries, entry, values) = match is_big {
-        true => (8, 8, 8, 20, 8),
-        false => (4, 4, 2, 12, 4),
+    let size = (number(Tag::ImageWidth, 0), number(Tag::ImageLength, 0));
+    let bands = number(Tag::SamplesPerPixel, 1) as usize;
+    let count = limits::check_values(size, bands)?;
+    let depth = match (number(Tag::SampleFormat, 1), number(Tag::BitsPerSample, 1)) {
+        (1, bits @ (1..=16 | 32 | 64)) => Depth::Unsigned(bits),
+        (2, bits @ (8 | 16 | 32 | 64)) => Depth::Signed(bits),
+        (3, bits @ (32 | 64)) => Depth::Float(bits),
+        (format, bits) => {
+            return Err(format!(
+                "its values have {bits} bits in TIFF's sample format {format}; whole numbers of 1 to 16, 32 or 64 bits and floats of 32 or 64 bits are read"
+            ));
+        }
     };
-    let Some((directory, count)) =
-        number(place_at, place).and_then(|place| Some((place, number(place, entries)?)))
-    else {
-        return true;
+    let model = directory.first(Tag::PhotometricInterpretation);
+    let colours = if model == Some(RGB) { 3 } else { 1 };
+    let alpha = match directory.first(Tag::ExtraSamples) {
+        _ if bands != colours + 1 => Alpha::None,
+        Some(1) => Alpha::Premultiplied,
+        Some(2) => Alpha::Straight,
+        None if model == Some(RGB) => Alpha::Straight,
+        Some(_) | None => Alpha::None,
     };
-    let first = directory.saturating_add(entries as u64);
-    let claimed = (0..count).map_while(|index| {
-        // After tag and type, of two bytes each.
-        number(first.checked_add(entry * index + 4)?, values)
-    });
-    claimed
-        .into_iter()
-        .all(|values| values <= bytes.len() as u64)
+    let mut palette = Vec::new();
+    if model == Some(PALETTE) {
+        let map = Vec::from_iter(directory.values(Tag::ColorMap));
+        let entries = map.len() / 3;
+        if bands != 1 || entries == 0 {
+            return Err("its palette is damaged".to_owned());
+        }
+        // Entries have 16 bits, though some programs write 8.
+        let shift = 8 * u32::from(map.iter().any(|value| *value > 255));
+        let colour = |index| [0, 1, 2].map(|part| (map[part * entries + index] >> shift) as u8);
+        palette.extend((0..entries).map(colour));
+    }
+    Ok(Raster {
+        size,
+        bands,
+        values: vec![0.0; count],
+        depth,
+        alpha,
+        palette,
+    })
+}
+
+/// Puts each strip or tile at its place.
+fn fill(raster: &mut Raster, plain: &[u8], stretch: u32, is_planar: bool) -> Result<(), String> {
+    let damaged = |error| format!("the TIFF file can't be decoded ({error})");
+    let mut decoder_limits = Limits::default();
+    decoder_limits.intermediate_buffer_size = plain.len();
+    let decoder = Decoder::new(Cursor::new(plain)).map_err(damaged)?;
+    let mut decoder = decoder.with_limits(decoder_limits);
+    let ((width, height), bands, depth) = (raster.size, raster.bands, raster.depth);
+    let (chunk_width, chunk_height) = decoder.chunk_dimensions();
+    let chunk_width = chunk_width / stretch;
+    let samples = if is_planar { 1 } else { bands };
+    // A strip may claim more rows than the image has.
+    let has_tiles = decoder.tile_count().is_ok();
+    let chunk_height = chunk_height.min(if has_tiles { u32::MAX } else { height });
+    limits::check_values((chunk_width, chunk_height), samples)?;
+    let (across, down) = (width.div_ceil(chunk_width), height.div_ceil(chunk_height));
+    let mut chunk = Vec::new();
+    for index in 0..across * down * (bands / samples) as u32 {
+        let (left, top) = (
+            index % across * chunk_width,
+            index / across % down * chunk_height,
+        );
+        let band = (index / (across * down)) as usize;
+        let columns = chunk_width.min(width - left) as usize;
+        let row_bytes = (columns * samples * depth.bits() as usize).div_ceil(8);
+        chunk.resize(row_bytes * chunk_height as usize, 0);
+        let read = decoder.read_chunk_bytes(index, &mut chunk);
+        read.map_err(damaged)?;
+        for (y, row) in (top..height).zip(chunk.chunks_exact(row_bytes)) {
+            let start = (y as usize * width as usize + left as usize) * bands + band;
+            let targets = raster.values[start..].iter_mut().step_by(bands / samples);
+            for (index, target) in targets.take(columns * samples).enumerate() {
+                *target = value(row, index, depth);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whole bytes are in the machine's order; other values are packed from the highest bit on.
+fn value(row: &[u8], index: usize, depth: Depth) -> f32 {
+    fn at<const N: usize>(row: &[u8], index: usize) -> [u8; N] {
+        row.as_chunks().0[index]
+    }
+    match depth {
+        Depth::Unsigned(8) => row[index].into(),
+        Depth::Unsigned(16) => u16::from_ne_bytes(at(row, index)).into(),
+        Depth::Unsigned(32) => u32::from_ne_bytes(at(row, index)) as f32,
+        Depth::Unsigned(64) => u64::from_ne_bytes(at(row, index)) as f32,
+        Depth::Unsigned(bits) => {
+            let bit = |at: usize| u16::from(row[at / 8] >> (7 - at % 8) & 1);
+            let all = (index * bits as usize..).take(bits as usize);
+            all.fold(0, |value: u16, at| value << 1 | bit(at)).into()
+        }
+        Depth::Signed(8) => i8::from_ne_bytes(at(row, index)).into(),
+        Depth::Signed(16) => i16::from_ne_bytes(at(row, index)).into(),
+        Depth::Signed(32) => i32::from_ne_bytes(at(row, index)) as f32,
+        Depth::Signed(_) => i64::from_ne_bytes(at(row, index)) as f32,
+        Depth::Float(32) => f32::from_ne_bytes(at(row, index)),
+        Depth::Float(_) => f64::from_ne_bytes(at(row, index)) as f32,
+    }
 }

@@ -2,32 +2,26 @@
 //!
 //! Parts and draws are torchvision's. All of it is computed with operations that give the same bits on every machine.
 
+mod part;
 mod placement;
+mod resample;
 
-use std::f64::consts::LN_2;
-use std::ops::Range;
-
-use convoy_common::spec::{AugmentSpec, DataSpec, ImagesSpec, Interpolation};
+use convoy_common::spec::{AugmentSpec, DataSpec, ImagesSpec, Interpolation, PixelsSpec};
 use convoy_common::trained::ImageInput;
 use fast_image_resize::images::{TypedImage, TypedImageRef};
 use fast_image_resize::pixels::U8x3;
 use fast_image_resize::{FilterType, ResizeAlg, ResizeOptions, Resizer};
 use image::RgbImage;
 
-use super::decode::decode;
+use super::decode;
+use super::raster::Planes;
 use super::rows::Rows;
 use crate::augment::{self, Canvas};
-use crate::dataset::ImageShape;
+use crate::dataset::{ImageShape, Pixels};
 use crate::draws::Draws;
 
+use part::Part;
 pub(super) use placement::Placement;
-
-/// Width by height of the parts that `RandomResizedCrop` takes, by default; here relative to that of the result.
-const RATIOS: [f64; 2] = [3.0 / 4.0, 4.0 / 3.0];
-/// Pixels of the larger scale on either side that the widest filter takes into account.
-const FILTER_REACH: f64 = 2.0;
-/// Parts that are tried before the middle is taken.
-const TRIES: u32 = 10;
 
 /// How images are seen.
 pub(super) struct View {
@@ -36,26 +30,32 @@ pub(super) struct View {
     size: (u32, u32),
     /// Without it the whole image is seen, stretched.
     resize: Option<u32>,
-    filter: FilterType,
+    interpolation: Interpolation,
     augment: AugmentSpec,
+    pixels: PixelsSpec,
 }
 
-/// A part of an image, in its pixels.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct Part {
-    left: f64,
-    top: f64,
-    width: f64,
-    height: f64,
+/// A whole image, converted as `[data.pixels]` says.
+pub(super) enum Decoded {
+    Bytes(RgbImage),
+    Floats(Planes),
+}
+
+/// A part of an image at the input size.
+struct Rendered {
+    /// With `floats` it is blank, and only records the geometric changes that they are to follow.
+    canvas: Canvas,
+    floats: Option<Vec<f32>>,
 }
 
 impl View {
     pub(super) fn of(spec: &ImagesSpec, data: &DataSpec) -> Self {
         Self {
-            channels: channels(&data.mean),
+            channels: channels(&spec.pixels, data.mean.len().max(data.std.len())),
             size: (spec.image_size(), spec.image_size()),
             resize: Some(spec.resize()),
-            filter: filter(spec.interpolation),
+            interpolation: spec.interpolation,
+            pixels: (*spec.pixels).clone(),
             augment: data.augment.clone(),
         }
     }
@@ -63,10 +63,11 @@ impl View {
     /// As a trained model takes them.
     pub(super) fn plain(input: &ImageInput) -> Self {
         Self {
-            channels: channels(&input.mean),
+            channels: channels(&input.pixels, input.mean.len()),
             size: (input.size, input.size),
             resize: Some(input.resize),
-            filter: filter(input.interpolation),
+            interpolation: input.interpolation,
+            pixels: input.pixels.clone(),
             augment: AugmentSpec::default(),
         }
     }
@@ -76,14 +77,16 @@ impl View {
         [channels, height, width]: [usize; 3],
         interpolation: Interpolation,
         augment: AugmentSpec,
+        pixels: PixelsSpec,
     ) -> Self {
         Self {
             channels,
             // Both at most some thousand.
             size: (width as u32, height as u32),
             resize: None,
-            filter: filter(interpolation),
+            interpolation,
             augment,
+            pixels,
         }
     }
 
@@ -91,7 +94,12 @@ impl View {
     pub(super) fn raw(shape: ImageShape, augment: AugmentSpec) -> Self {
         let channels = if shape.channels == 3 { 3 } else { 1 };
         let sides = [channels, shape.height, shape.width];
-        Self::whole(sides, Interpolation::default(), augment)
+        Self::whole(
+            sides,
+            Interpolation::default(),
+            augment,
+            PixelsSpec::default(),
+        )
     }
 
     pub(super) fn shape(&self) -> ImageShape {
@@ -102,19 +110,38 @@ impl View {
         }
     }
 
-    /// Of the bytes of a file, of which no more is decoded than is seen. Channel by channel, row by row.
+    pub(super) fn has_floats(&self) -> bool {
+        self.pixels.has_floats()
+    }
+
+    pub(super) fn decode(&self, bytes: &[u8]) -> Result<Decoded, String> {
+        if !self.has_floats() {
+            return decode::decode_on(bytes, self.pixels.background.as_ref()).map(Decoded::Bytes);
+        }
+        let raster = decode::raster(bytes)?.without_palette()?;
+        raster
+            .planes(&self.pixels, self.channels)
+            .map(Decoded::Floats)
+    }
+
+    /// Of the bytes of a file, of which no more is decoded than is seen.
     pub(super) fn of_file(
         &self,
         bytes: &[u8],
         mut draws: Option<Draws>,
-    ) -> Result<Vec<u8>, String> {
-        let Some(rows) = Rows::of(bytes) else {
-            return self.of_image(&decode(bytes)?, draws);
+    ) -> Result<Pixels<'static>, String> {
+        let (image, part) = if let Some(rows) = Rows::of(bytes) {
+            let mut part = self.part(rows.size(), draws.as_mut());
+            let (cut, above) = rows.cut(part.rows(self.size.1));
+            part.top -= f64::from(above);
+            (self.decode(&cut)?, part)
+        } else {
+            let image = self.decode(bytes)?;
+            let part = self.part(image.size(), draws.as_mut());
+            (image, part)
         };
-        let mut part = self.part(rows.size(), draws.as_mut());
-        let (cut, above) = rows.cut(part.rows(self.size.1));
-        part.top -= f64::from(above);
-        Ok(self.planes(&self.render(&decode(&cut)?, part, draws.as_mut())?))
+        let Rendered { canvas, floats } = self.render_decoded(&image, part, draws.as_mut())?;
+        Ok(self.finish(&canvas, floats))
     }
 
     /// The same of an image that is decoded already.
@@ -174,13 +201,46 @@ impl View {
         draws: Option<&mut Draws>,
     ) -> Result<Canvas, String> {
         let options = ResizeOptions::new()
-            .resize_alg(ResizeAlg::Convolution(self.filter))
+            .resize_alg(ResizeAlg::Convolution(filter(self.interpolation)))
             .crop(part.left, part.top, part.width, part.height);
         let mut canvas = Canvas::new(scaled(image, self.size, &options)?, self.size.0 as usize);
         if let Some(draws) = draws {
             augment::apply(&mut canvas, &self.augment, draws);
         }
         Ok(canvas)
+    }
+
+    /// The same for bytes and floats. The job spec allows floats only geometric changes.
+    fn render_decoded(
+        &self,
+        image: &Decoded,
+        part: Part,
+        draws: Option<&mut Draws>,
+    ) -> Result<Rendered, String> {
+        let (canvas, floats) = match image {
+            Decoded::Bytes(image) => (self.render(image, part, draws)?, None),
+            Decoded::Floats(planes) => {
+                let ImageShape { height, width, .. } = self.shape();
+                let mut canvas = Canvas::new(vec![0; 3 * height * width], width);
+                if let Some(draws) = draws {
+                    augment::apply(&mut canvas, &self.augment, draws);
+                }
+                let floats = resample::scaled(planes, part, self.size, self.interpolation);
+                (canvas, Some(floats))
+            }
+        };
+        Ok(Rendered { canvas, floats })
+    }
+
+    /// Floats make the moves of `canvas`; bytes have made them.
+    fn finish(&self, canvas: &Canvas, floats: Option<Vec<f32>>) -> Pixels<'static> {
+        let Some(mut floats) = floats else {
+            return self.planes(canvas).into();
+        };
+        for plane in floats.chunks_exact_mut(canvas.width * canvas.height) {
+            canvas.repeat(plane, 0.0);
+        }
+        Pixels::Floats(floats)
     }
 
     fn planes(&self, Canvas { pixels, .. }: &Canvas) -> Vec<u8> {
@@ -198,71 +258,19 @@ impl View {
     }
 }
 
-impl Part {
-    /// What `CenterCrop` of `size` leaves after `Resize` to `resize`, in pixels of the image before both. As there, the scaled image has whole
-    /// pixels, and the crop begins at one.
-    fn middle(width: f64, height: f64, size: f64, resize: f64) -> Self {
-        let shorter = width.min(height);
-        let cut = |side: f64| {
-            let scaled = (resize * side / shorter).floor().max(1.0);
-            let before = ((scaled - size) / 2.0).round_ties_even();
-            (before * side / scaled, size * side / scaled)
-        };
-        let ((left, width), (top, height)) = (cut(width), cut(height));
-        Self {
-            left,
-            top,
-            width,
-            height,
+impl Decoded {
+    fn size(&self) -> (u32, u32) {
+        match self {
+            Self::Bytes(image) => image.dimensions(),
+            Self::Floats(planes) => planes.size,
         }
     }
 
-    /// The rows of pixels that go into it when it is scaled to `size`.
-    fn rows(&self, size: u32) -> Range<u32> {
-        let reach = FILTER_REACH * (self.height / f64::from(size)).max(1.0) + 1.0;
-        // Both at most some ten thousand, and at least 0.
-        let (first, end) = (self.top - reach, self.top + self.height + reach);
-        first.max(0.0) as u32..end.ceil() as u32
-    }
-
-    /// As `RandomResizedCrop` draws it.
-    fn random(
-        width: f64,
-        height: f64,
-        aspect: f64,
-        [least, most]: [f64; 2],
-        draws: &mut Draws,
-    ) -> Self {
-        let [narrow, wide] = RATIOS.map(|ratio| ratio * aspect);
-        for _ in 0..TRIES {
-            let area = width * height * draws.between(least, most);
-            // Evenly among logarithms, so that upright parts are as frequent as flat ones.
-            let ratio = libm::exp2(draws.between(libm::log(narrow), libm::log(wide)) / LN_2);
-            let part_width = (area * ratio).sqrt().round();
-            let part_height = (area / ratio).sqrt().round();
-            let is_inside = 1.0 <= part_width
-                && part_width <= width
-                && 1.0 <= part_height
-                && part_height <= height;
-            if is_inside {
-                // Both at most some ten thousand.
-                let mut offset = |room: f64| draws.below(room as u64 + 1) as f64;
-                return Self {
-                    left: offset(width - part_width),
-                    top: offset(height - part_height),
-                    width: part_width,
-                    height: part_height,
-                };
-            }
-        }
-        let ratio = (width / height).clamp(narrow, wide);
-        let part_width = width.min((height * ratio).round());
-        let part_height = height.min((width / ratio).round());
-        Self {
-            left: ((width - part_width) / 2.0).floor(),
-            top: ((height - part_height) / 2.0).floor(),
-            width: part_width,
-            height: part_height,
+    /// To be looked at.
+    pub(super) fn into_rgb(self) -> RgbImage {
+        match self {
+            Self::Bytes(image) => image,
+            Self::Floats(planes) => planes.to_rgb(),
         }
     }
 }
@@ -290,9 +298,13 @@ fn scaled(image: &RgbImage, size: (u32, u32), options: &ResizeOptions) -> Result
     Ok(pixels)
 }
 
-/// One value for all colours has them made one.
-fn channels(mean: &[f32]) -> usize {
-    if mean.len() == 1 { 1 } else { 3 }
+/// Without bands, one value of `mean` or `std` makes images grey.
+fn channels(pixels: &PixelsSpec, normalised: usize) -> usize {
+    match (pixels.bands.len(), normalised) {
+        (0, 1) => 1,
+        (0, _) => 3,
+        (bands, _) => bands,
+    }
 }
 
 fn filter(interpolation: Interpolation) -> FilterType {

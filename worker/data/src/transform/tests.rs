@@ -152,7 +152,7 @@ fn every_shift_and_both_directions_equal_a_slow_reference() {
                 placement,
                 &transform.tables[channel],
                 &mut image[range],
-                Pixels::PLANAR,
+                Interleaving::PLANAR,
             );
         }
         assert_eq!(

@@ -2,11 +2,18 @@
 
 use std::path::PathBuf;
 
-use convoy_common::spec::ImagesSpec;
-use convoy_common::task::Task;
+use convoy_common::spec::{ImagesSpec, PixelsSpec};
+use convoy_common::task::{Kind, Task};
 
 use crate::images::class_list::ClassList;
+use crate::images::contents::{Contents, spread};
+use crate::images::decode;
 use crate::images::error::ImagesError;
+use crate::images::tasks::masks::{MaskFile, Tally};
+
+const IMAGES_READ: usize = 32;
+/// More, because a class may be rare.
+const MASKS_READ: usize = 200;
 
 /// Files from all over the training split; [`crate::files::read`] reads them.
 pub(super) struct Examples<'a> {
@@ -18,12 +25,65 @@ pub(super) struct Examples<'a> {
 /// Sets the keys, and returns a sentence for each guess.
 pub(super) fn suggest(
     examples: &Examples<'_>,
-    _task: &Task,
+    task: &Task,
     spec: &mut ImagesSpec,
 ) -> Result<Vec<String>, ImagesError> {
-    let colours = examples.classes.iter().flat_map(|list| &list.colours);
-    let colours = colours.filter(|_| !examples.masks.is_empty() && !examples.images.is_empty());
-    let written = |[red, green, blue]: &[u8; 3]| format!("#{red:02x}{green:02x}{blue:02x}");
-    spec.masks.palette = colours.map(written).collect();
-    Ok(Vec::new())
+    let mut notes = Vec::new();
+    if !task.without_image {
+        let contents = Contents::new(read_some(&examples.images, IMAGES_READ));
+        // The built-in networks' weights are for RGB.
+        let channels = Some(task.images[0]).filter(|channels| *channels > 0);
+        *spec.pixels = pixels(&contents, channels.unwrap_or(3), &mut notes);
+    }
+    let mask = task.fields().find_map(|field| {
+        let Kind::Mask { ignore } = field.kind else {
+            return None;
+        };
+        Some(ignore)
+    });
+    if let Some(ignore) = mask {
+        let files = read_some(&examples.masks, MASKS_READ);
+        let tally = Tally::new(files.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
+        let named = examples.classes.map_or(&[][..], |list| &list.colours);
+        if let Some((masks, sentence)) = tally.guess(task.classes as usize, ignore, named) {
+            *spec.masks = masks;
+            notes.push(sentence);
+        }
+    }
+    Ok(notes)
+}
+
+fn read_some(files: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
+    spread(files.len(), count).filter_map(|index| decode::read(&files[index]).ok())
+}
+
+fn pixels(contents: &Contents, channels: usize, notes: &mut Vec<String>) -> PixelsSpec {
+    let mut spec = PixelsSpec {
+        value_range: contents.value_range(),
+        ..PixelsSpec::default()
+    };
+    if let Some([black, white]) = spec.value_range {
+        notes.push(format!(
+            "{}: {black} is taken to be black and {white} white (data.pixels.value_range)",
+            contents.levels()
+        ));
+    }
+    let has_more = contents.has_further_bands() && contents.bands > channels;
+    if has_more || ![1, 3].contains(&channels) {
+        spec.bands = (1..).take(channels).collect();
+        notes.push(match has_more {
+            true => contents.unused_bands(channels),
+            false => format!("the network gets the bands 1 to {channels} (data.pixels.bands)"),
+        });
+    }
+    // A network may take alpha as a channel.
+    if spec.bands.len() < contents.all_bands {
+        spec.background = contents.background();
+    }
+    if let Some(colour) = &spec.background {
+        notes.push(format!(
+            "images have transparent parts, which become {colour} (data.pixels.background)"
+        ));
+    }
+    spec
 }

@@ -1,6 +1,5 @@
 //! A split of samples with the fields of a task. Images and masks are decoded whenever a sample is wanted.
 
-use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,16 +9,17 @@ use image::RgbImage;
 
 use super::masks;
 use super::samples::Samples;
-use crate::dataset::{Dataset, Flaws, ImageShape, Sample};
+use crate::dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
 use crate::files::Files;
 use crate::images::dataset::decoded;
 use crate::images::decode;
 use crate::images::error::{Defect, ImagesError};
+use crate::images::jpeg;
 use crate::images::samples::boxes;
 use crate::images::samples::cells::Cell;
-use crate::images::view::{Placement, View};
+use crate::images::view::{Decoded, Placement, View};
 use crate::transform::Transform;
 
 /// One split.
@@ -44,23 +44,27 @@ impl TaskDataset {
 
     /// Pixels of a sample as the network takes them.
     #[must_use]
-    pub fn normalised(&self, pixels: &[u8]) -> Vec<f32> {
+    pub fn normalised(&self, pixels: &Pixels<'_>) -> Vec<f32> {
         self.normalisation.normalised(pixels)
     }
 
     pub(crate) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {
+        self.decoded(index).map(Decoded::into_rgb)
+    }
+
+    fn decoded(&self, index: usize) -> Result<Decoded, ImagesError> {
         match self.task.without_image {
-            true => Ok(RgbImage::new(1, 1)),
+            true => Ok(Decoded::Bytes(RgbImage::new(1, 1))),
             false => decoded(
                 &self.file(index),
                 self.source.scope(|| self.samples.files.read(index)),
-                decode::decode,
+                |bytes| self.view.decode(bytes),
             ),
         }
     }
 
     fn sample(&self, index: usize, mut draws: Option<Draws>) -> Result<Sample<'_>, ImagesError> {
-        let image = self.image(index)?;
+        let image = self.decoded(index)?;
         let mut see = || {
             let seen = self.view.placed(&image, draws.as_mut());
             seen.map_err(|reason| Defect::Image(reason).at(&self.file(index)))
@@ -72,7 +76,7 @@ impl TaskDataset {
             false => self.values(index, &field.kind, cell, &placement),
         });
         Ok(Sample {
-            pixels: Cow::Owned(pixels),
+            pixels,
             label: self.class(index),
             fields: fields.collect::<Result<_, _>>()?,
             flaws: Flaws {
@@ -126,7 +130,7 @@ impl TaskDataset {
                 let path = self.samples.folder.join(name);
                 let bytes = decode::read(&path);
                 if *kind == Kind::Image {
-                    let see = |bytes: &[u8]| self.view.beside(&decode::decode(bytes)?, placement);
+                    let see = |bytes: &[u8]| self.view.beside(&self.view.decode(bytes)?, placement);
                     self.normalised(&decoded(&path, bytes, see)?)
                 } else {
                     let (size, classes) = (placement.source, self.task.classes);
@@ -154,7 +158,7 @@ impl TaskDataset {
             .iter()
             .map(|field| all(&field.kind, field.kind.missing()));
         Sample {
-            pixels: Cow::Owned(vec![0; self.shape().values()]),
+            pixels: vec![0; self.shape().values()].into(),
             label: None,
             fields: inputs.chain(targets).collect(),
             flaws: Flaws {
@@ -172,6 +176,15 @@ impl Dataset for TaskDataset {
 
     fn shape(&self) -> ImageShape {
         self.view.shape()
+    }
+
+    fn has_floats(&self) -> bool {
+        self.view.has_floats()
+    }
+
+    fn is_truncated(&self, index: usize) -> bool {
+        let read = || self.source.scope(|| self.samples.files.read(index));
+        !self.task.without_image && read().is_ok_and(|bytes| jpeg::lacks_blocks(&bytes))
     }
 
     fn classes(&self) -> u32 {

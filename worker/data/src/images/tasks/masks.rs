@@ -1,49 +1,106 @@
-//! Masks: PNG files whose pixels are numbers, as grey values or as indexes into a palette.
+//! From the pixels of a mask file to classes, as `[data.masks]` says. Without keys each pixel is
+//! the number of its class, as a grey value or as an index into the file's palette.
 
-use std::io::Cursor;
+mod file;
+mod guess;
 
-use convoy_common::spec::MasksSpec;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use convoy_common::spec::{Colour, MasksSpec};
 use convoy_common::task::{Field, Kind, MISSING, Task};
-use png::{ColorType, Decoder};
 
 use super::samples::Samples;
-use crate::images::decode::{most_decoded, read};
+use crate::files::audit;
+use crate::images::decode::read;
 use crate::images::error::{Defect, ImagesError, unusable};
 use crate::images::samples::cells::Cell;
 
-/// Each takes six bytes on its way.
-const MOST_PIXELS: u64 = 1 << 27;
+pub(in crate::images) use file::MaskFile;
+pub(in crate::images) use guess::Tally;
 
 /// Masks that are looked at when a dataset is opened.
 const MASKS_TRIED: usize = 32;
+/// Values or colours that a message lists.
+const MAX_LISTED: usize = 8;
 
 /// The foreground of a black and white mask.
 pub(super) const WHITE: u16 = 255;
 
-/// The class or instance of each pixel of an image of this size.
+/// The class or instance of each pixel of an image of this size. Instances are always numbers.
 pub(super) fn values(
     bytes: &[u8],
     image: (u32, u32),
     kind: &Kind,
     classes: u32,
-    _spec: &MasksSpec,
+    spec: &MasksSpec,
 ) -> Result<Vec<f32>, Defect> {
-    let (size, numbers) = decode(bytes).map_err(Defect::Mask)?;
-    if size != image {
-        return Err(Defect::Size(format!(
-            "it has {}x{} pixels, its image {}x{}",
-            size.0, size.1, image.0, image.1
-        )));
-    }
-    let (ignore, classes) = if let Kind::Mask { ignore } = kind {
-        (*ignore, classes)
+    let file = MaskFile::decode(bytes).map_err(Defect::Mask)?;
+    let plain = MasksSpec::default();
+    let (ignore, classes, spec) = if let Kind::Mask { ignore } = kind {
+        (*ignore, classes, spec)
     } else if let Kind::Instances { ignore } = kind {
-        (*ignore, u32::MAX)
+        (*ignore, u32::MAX, &plain)
     } else {
         unreachable!("only masks and instances are read as masks")
     };
+    if file.size != image {
+        return Err(Defect::Size(format!(
+            "it has {}x{} pixels, its image {}x{}",
+            file.size.0, file.size.1, image.0, image.1
+        )));
+    }
+    if let Some(threshold) = spec.threshold {
+        let is_set = |pixel| match file.rgba(pixel) {
+            [.., alpha] if spec.alpha => alpha >= threshold,
+            [red, green, blue, _] => red.max(green).max(blue) >= threshold,
+        };
+        return Ok(file.pixels().map(|pixel| is_set(pixel).into()).collect());
+    }
+    if !spec.palette.is_empty() {
+        return by_colour(&file, spec);
+    }
+    if file.is_lossy && spec.levels.is_empty() && !spec.alpha {
+        return Err(unknown_class(
+            0,
+            "its format, JPEG or lossy WebP, does not keep values exactly".to_owned(),
+            "save masks as PNG, or set data.masks.threshold, data.masks.levels or data.masks.palette",
+        ));
+    }
+    let numbers = numbers(&file, spec.alpha)?;
+    match spec.levels.is_empty() {
+        true => by_index(&numbers, ignore, classes),
+        false => by_level(
+            &numbers,
+            ignore,
+            &spec.levels,
+            spec.nearest || file.is_lossy,
+        ),
+    }
+}
+
+fn numbers(file: &MaskFile, is_alpha: bool) -> Result<Vec<u16>, Defect> {
+    let number = |pixel| match is_alpha {
+        true => Some(file.rgba(pixel)[3].into()),
+        false => file.number(pixel),
+    };
+    let numbers: Option<Vec<u16>> = file.pixels().map(number).collect();
+    numbers.ok_or_else(|| {
+        let colours: BTreeSet<_> = file.pixels().map(|pixel| file.rgb(pixel)).collect();
+        unknown_class(
+            0,
+            format!(
+                "its pixels are colours: {}",
+                listed(colours.into_iter().map(Colour::from))
+            ),
+            "list the colour of each class in data.masks.palette, as `convoy new` does",
+        )
+    })
+}
+
+fn by_index(numbers: &[u16], ignore: Option<u16>, classes: u32) -> Result<Vec<f32>, Defect> {
     let mut unknown = None;
-    let value = |number: u16| match number {
+    let value = |&number: &u16| match number {
         _ if Some(number) == ignore => MISSING,
         _ if u32::from(number) < classes => f32::from(number),
         WHITE if classes == 2 => 1.0,
@@ -52,84 +109,162 @@ pub(super) fn values(
             MISSING
         }
     };
-    let values = numbers.into_iter().map(value).collect();
-    unknown.map_or(Ok(values), |value| {
-        Err(Defect::UnknownClass { value, classes })
+    let values = numbers.iter().map(value).collect();
+    let Some(value) = unknown else {
+        return Ok(values);
+    };
+    let found: BTreeSet<u16> = numbers.iter().copied().collect();
+    let key = match classes == 2 && found.len() > MAX_LISTED {
+        true => "if the masks are black and white with soft edges, set data.masks.threshold = 128",
+        false => "if each class has a grey value of its own, list them in data.masks.levels",
+    };
+    let reason = format!(
+        "it has pixels of {value}, and the network has the classes 0 to {}; its values are {}",
+        classes - 1,
+        listed(found.iter())
+    );
+    let cure = format!(
+        "export the network with --classes {}, or, if {value} marks unlabelled pixels, declare the mask with \"ignore\": {value}; {key}",
+        u32::from(value) + 1
+    );
+    Err(unknown_class(value, reason, &cure))
+}
+
+/// A level that is listed is a class, even if the network ignores that value.
+fn by_level(
+    numbers: &[u16],
+    ignore: Option<u16>,
+    levels: &[u16],
+    is_nearest: bool,
+) -> Result<Vec<f32>, Defect> {
+    let classes = levels.iter().copied().zip((0..=u16::MAX).map(f32::from));
+    let entries = Vec::from_iter(classes.chain(ignore.map(|value| (value, MISSING))));
+    let distance = |one: u16, other| one.abs_diff(other).into();
+    look_up(numbers.iter().copied(), &entries, distance, is_nearest).map_err(|unknown| {
+        unknown_class(
+            unknown.last().copied().unwrap_or_default(),
+            format!(
+                "it has values that data.masks.levels lacks: {}",
+                listed(unknown.iter())
+            ),
+            "add them there, or set data.masks.nearest = true if they are blurred edges",
+        )
     })
 }
 
-/// Width and height, and the numbers row by row.
-pub(super) fn decode(bytes: &[u8]) -> Result<((u32, u32), Vec<u16>), String> {
-    let damaged = |error| {
-        format!("a mask must be a whole PNG file, which keeps its values exactly ({error})")
-    };
-    let mut reader = Decoder::new(Cursor::new(bytes))
-        .read_info()
-        .map_err(damaged)?;
-    let (width, height) = reader.info().size();
-    if u64::from(width) * u64::from(height) > MOST_PIXELS.min(8 * most_decoded(bytes)) {
-        return Err(format!(
-            "it claims {width}x{height} pixels; a mask has at most {MOST_PIXELS}"
-        ));
-    }
-    let size = reader
-        .output_buffer_size()
-        .filter(|size| *size as u64 <= most_decoded(bytes));
-    let mut rows = vec![0; size.ok_or("it claims more pixels than such a file holds")?];
-    let frame = reader.next_frame(&mut rows).map_err(damaged)?;
-    let (bits, samples) = (frame.bit_depth as usize, frame.color_type.samples());
-    let has_colours = matches!(frame.color_type, ColorType::Rgb | ColorType::Rgba);
-    let mut numbers = Vec::with_capacity(frame.width as usize * frame.height as usize);
-    for row in rows[..frame.buffer_size()].chunks_exact(frame.line_size) {
-        let at = |index: usize| match bits {
-            16 => u16::from_be_bytes([row[2 * index], row[2 * index + 1]]),
-            _ => {
-                u16::from(row[index * bits / 8]) >> (8 - bits - index * bits % 8)
-                    & ((1 << bits) - 1)
-            }
-        };
-        for first in (0..frame.width as usize).map(|x| x * samples) {
-            if has_colours && (at(first) != at(first + 1) || at(first) != at(first + 2)) {
-                return Err("its pixels are colours; a mask holds the number of each pixel's class, in grey or with a palette".to_owned());
-            }
-            numbers.push(at(first));
-        }
-    }
-    Ok(((frame.width, frame.height), numbers))
+fn by_colour(file: &MaskFile, spec: &MasksSpec) -> Result<Vec<f32>, Defect> {
+    let classes = spec.palette.iter().zip((0..=u16::MAX).map(f32::from));
+    let entries = classes.chain(spec.ignore.iter().map(|colour| (colour, MISSING)));
+    let entries =
+        Vec::from_iter(entries.filter_map(|(colour, class)| Some((colour.rgb()?, class))));
+    let colours = file.pixels().map(|pixel| file.rgb(pixel));
+    let is_nearest = spec.nearest || file.is_lossy;
+    look_up(colours, &entries, colour_distance, is_nearest).map_err(|unknown| {
+        let unknown = listed(unknown.into_iter().map(Colour::from));
+        unknown_class(
+            0,
+            format!("it has colours that data.masks.palette lacks: {unknown}"),
+            "add them there or to data.masks.ignore, or set data.masks.nearest = true if they are blurred edges",
+        )
+    })
 }
 
-/// Black and white masks would train in silence with all of their foreground ignored.
-pub(super) fn check_foreground(
-    samples: &Samples,
-    task: &Task,
-    _spec: &MasksSpec,
-) -> Result<(), ImagesError> {
-    let ignores_white = |(_, field): &(usize, &Field)| {
-        field.kind
-            == Kind::Mask {
-                ignore: Some(WHITE),
+/// The square of the Euclidean distance.
+fn colour_distance(one: [u8; 3], other: [u8; 3]) -> u32 {
+    let parts = one.into_iter().zip(other);
+    parts
+        .map(|(one, other)| u32::from(one.abs_diff(other)).pow(2))
+        .sum()
+}
+
+/// The class of each pixel, or the pixels that have no entry.
+fn look_up<T: Copy + Ord>(
+    pixels: impl Iterator<Item = T>,
+    entries: &[(T, f32)],
+    distance: impl Fn(T, T) -> u32,
+    is_nearest: bool,
+) -> Result<Vec<f32>, BTreeSet<T>> {
+    let (mut unknown, mut latest) = (BTreeSet::new(), (None, MISSING));
+    let class = |pixel: T| {
+        if latest.0 != Some(pixel) {
+            let nearest = entries
+                .iter()
+                .min_by_key(|(entry, _)| distance(*entry, pixel));
+            let found = nearest.filter(|(entry, _)| is_nearest || *entry == pixel);
+            if found.is_none() {
+                unknown.insert(pixel);
             }
+            latest = (Some(pixel), found.map_or(MISSING, |(_, class)| *class));
+        }
+        latest.1
     };
-    for (index, Field { name, .. }) in task.fields().enumerate().filter(ignores_white) {
-        let numbers = |sample: usize| {
-            let Cell::File(name) = &samples.cells(sample)[index] else {
-                return None;
-            };
-            Some(decode(&read(&samples.folder.join(name)).ok()?).ok()?.1)
+    let values = pixels.map(class).collect();
+    if unknown.is_empty() {
+        Ok(values)
+    } else {
+        Err(unknown)
+    }
+}
+
+fn unknown_class(value: u16, reason: String, cure: &str) -> Defect {
+    let cure = cure.to_owned();
+    Defect::UnknownClass {
+        value,
+        reason,
+        cure,
+    }
+}
+
+fn listed(items: impl ExactSizeIterator<Item = impl Display>) -> String {
+    let more = items.len().saturating_sub(MAX_LISTED);
+    let shown = Vec::from_iter(items.take(MAX_LISTED).map(|item| item.to_string())).join(", ");
+    match more {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// Refuses keys that don't fit the network, and looks at some masks that would be misread in silence.
+pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<(), ImagesError> {
+    let named = spec.palette.len().max(spec.levels.len());
+    let named = if spec.threshold.is_some() { 2 } else { named };
+    for (index, Field { name, kind }) in task.fields().enumerate() {
+        let Kind::Mask { ignore } = kind else {
+            continue;
         };
-        let count = samples.files.len();
-        let tried = (0..count).step_by(count.div_ceil(MASKS_TRIED));
-        let mut foreground = tried
-            .filter_map(numbers)
-            .flatten()
-            .filter(|number| *number != 0)
-            .peekable();
-        if foreground.peek().is_some() && foreground.all(|number| number == WHITE) {
+        if named > task.classes as usize {
             let reason = format!(
-                "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks declare \"ignore\": None, and export the network with --classes 2"
+                "[data.masks] has {named} classes, the network {}; export the network again with --classes {named}, or move colours to data.masks.ignore",
+                task.classes
             );
             return Err(unusable(&samples.folder, reason));
         }
+        if named > 0 {
+            continue;
+        }
+        let count = samples.files.len();
+        let tried = (0..count).step_by(count.div_ceil(MASKS_TRIED));
+        let files = tried.filter_map(|sample| {
+            let Cell::File(name) = &samples.cells(sample)[index] else {
+                return None;
+            };
+            MaskFile::decode(&read(&samples.folder.join(name)).ok()?).ok()
+        });
+        if *ignore == Some(WHITE) && is_black_and_white(files.clone(), spec.alpha) {
+            let reason = format!(
+                "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks set data.masks.levels = [0, 255], or declare \"ignore\": None and export the network with --classes 2"
+            );
+            return Err(unusable(&samples.folder, reason));
+        }
+        if audit::is_active() && !spec.alpha {
+            Tally::new(files).warnings().for_each(audit::note);
+        }
     }
     Ok(())
+}
+
+fn is_black_and_white(files: impl Iterator<Item = MaskFile>, is_alpha: bool) -> bool {
+    let numbers = files.filter_map(|file| numbers(&file, is_alpha).ok());
+    let mut foreground = numbers.flatten().filter(|number| *number != 0).peekable();
+    foreground.peek().is_some() && foreground.all(|number| number == WHITE)
 }

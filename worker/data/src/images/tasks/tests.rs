@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::ImagesSpec;
-use convoy_common::task::MISSING;
+use convoy_common::task::{Kind, MISSING};
 use image::{GrayImage, Luma, Rgb, RgbImage};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -166,7 +166,7 @@ fn masks_boxes_and_second_images_follow_every_move_of_their_image() {
             .get(0, Some(Draws::of(1, 1, StepIndex(0), position)))
             .unwrap();
         let mut around = [f32::MAX, f32::MAX, 0.0, 0.0];
-        for (place, (pixel, class)) in pixels.iter().zip(&fields[0]).enumerate() {
+        for (place, (pixel, class)) in pixels.to_bytes().iter().zip(&fields[0]).enumerate() {
             assert!(
                 if *class == 1.0 {
                     *pixel > 50
@@ -261,7 +261,14 @@ fn mask_with_a_palette_gives_its_indexes() {
         .unwrap()
         .write_image_data(&[0b1000_0100])
         .unwrap();
-    assert_eq!(masks::decode(&bytes), Ok(((3, 1), vec![2, 0, 1])));
+    let values = masks::values(
+        &bytes,
+        (3, 1),
+        &Kind::Mask { ignore: None },
+        3,
+        &MasksSpec::default(),
+    );
+    assert_eq!(values, Ok(vec![2.0, 0.0, 1.0]));
 }
 
 #[test]
@@ -290,7 +297,7 @@ fn wrong_targets_are_refused_with_their_place_and_the_cure() {
             "masks/a.jpg",
             "JFIF",
             mask(None),
-            "must be a whole PNG file",
+            "no image of a known format",
         ),
         (
             "other/a.txt",

@@ -149,7 +149,7 @@ fn flipped_image_has_its_rows_the_other_way_round() {
         spec.augment.vertical_flip = true;
         let train = open_for(&spec, None, task.as_ref()).unwrap().train;
         let ImageShape { height, width, .. } = train.shape();
-        let seen = |draws| train.get(0, draws).unwrap().pixels.into_owned();
+        let seen = |draws| train.get(0, draws).unwrap().pixels.to_bytes().into_owned();
         let plain = seen(None);
         let planes = plain.chunks(height * width);
         let rows: Vec<_> = planes.flat_map(|plane| plane.chunks(width).rev()).collect();

@@ -56,7 +56,11 @@ fn shards_are_found_by_folder_pattern_and_numbers() {
         assert_eq!(splits.test.len(), 2);
         assert_eq!(splits.train.class_names(), ["0", "1"]);
         let red = splits.train.get(0, None).unwrap();
-        assert!(red.pixels[0] > 190, "{:?}", &red.pixels[..3]);
+        assert!(
+            red.pixels.to_bytes()[0] > 190,
+            "{:?}",
+            &red.pixels.to_bytes()[..3]
+        );
     }
     fs::write(path("classes.txt"), "\u{feff}red\r\nblue \r\n\r\n").unwrap();
     let splits = opened(path(""), path("train-0001.tar"));
@@ -199,7 +203,7 @@ fn packed_images_are_the_same_images_and_smaller_where_that_is_wanted() {
     assert_eq!(packed.train.class_names(), ["blue", "red"]);
     for index in 0..20 {
         let sample = packed.train.get(index, None).unwrap();
-        let is_red = sample.pixels[0] > 128;
+        let is_red = sample.pixels.to_bytes()[0] > 128;
         assert_eq!(sample.label, Some(u32::from(is_red)));
     }
     let error = pack(&out, packing(1 << 30, Some(10)))

@@ -40,7 +40,7 @@ fn crop_has_the_pixels_that_a_whole_image_gives_it() {
             let draws = || Some(Draws::of(1, 2, StepIndex(3), position));
             let expected = crops.of_image(&whole, draws()).unwrap();
             assert!(
-                crops.of_file(&bytes, draws()).unwrap() == expected,
+                crops.of_file(&bytes, draws()).unwrap() == expected.into(),
                 "{size:?}, {position}"
             );
         }

@@ -1,10 +1,10 @@
 //! Masks, boxes and second images, cropped, scaled and moved together with their image.
 
 use convoy_common::task::MISSING;
-use image::RgbImage;
 
-use super::{Part, View};
+use super::{Decoded, Part, Rendered, View};
 use crate::augment::{Canvas, crop_and_flip};
+use crate::dataset::Pixels;
 use crate::draws::Draws;
 
 /// Where the pixels of an image went.
@@ -19,16 +19,17 @@ impl View {
     /// What is seen of an image, plane by plane, and where it lies.
     pub(in crate::images) fn placed(
         &self,
-        image: &RgbImage,
+        image: &Decoded,
         mut draws: Option<&mut Draws>,
-    ) -> Result<(Vec<u8>, Placement), String> {
-        let source = image.dimensions();
+    ) -> Result<(Pixels<'static>, Placement), String> {
+        let source = image.size();
         let part = self.part(source, draws.as_deref_mut());
-        let mut canvas = self.render(image, part, draws.as_deref_mut())?;
+        let Rendered { mut canvas, floats } =
+            self.render_decoded(image, part, draws.as_deref_mut())?;
         if let Some(draws) = draws {
             crop_and_flip(&mut canvas, &self.augment, draws);
         }
-        let planes = self.planes(&canvas);
+        let planes = self.finish(&canvas, floats);
         Ok((
             planes,
             Placement {
@@ -42,20 +43,23 @@ impl View {
     /// The same part of a second image of any size. Its colours stay.
     pub(in crate::images) fn beside(
         &self,
-        image: &RgbImage,
+        image: &Decoded,
         first: &Placement,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Pixels<'static>, String> {
         let span = |start: f64, length: f64, from: u32, to: u32| {
             let (factor, side) = (f64::from(to) / f64::from(from), f64::from(to));
             let start = (start * factor).floor().min(side - 1.0);
             (start, (length * factor).round().clamp(1.0, side - start))
         };
         let (mut part, (across, down)) = (first.part, first.source);
-        (part.left, part.width) = span(part.left, part.width, across, image.width());
-        (part.top, part.height) = span(part.top, part.height, down, image.height());
-        let mut second = self.render(image, part, None)?;
-        first.canvas.repeat(second.pixels.as_chunks_mut().0, [0; 3]);
-        Ok(self.planes(&second))
+        (part.left, part.width) = span(part.left, part.width, across, image.size().0);
+        (part.top, part.height) = span(part.top, part.height, down, image.size().1);
+        let Rendered { mut canvas, floats } = self.render_decoded(image, part, None)?;
+        if floats.is_some() {
+            return Ok(self.finish(&first.canvas, floats));
+        }
+        first.canvas.repeat(canvas.pixels.as_chunks_mut().0, [0; 3]);
+        Ok(self.finish(&canvas, None))
     }
 }
 

@@ -1,0 +1,61 @@
+//! Rules of `[data.pixels]` and `[data.masks]`.
+
+use super::path;
+use crate::document::Finding;
+use crate::spec::{AugmentSpec, DataFiles, DataSpec, MasksSpec};
+
+pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
+    let DataFiles::Images(images) = &data.files else {
+        return Vec::new();
+    };
+    let has_floats = images.pixels.has_floats();
+    let colours = colour_changes(&data.augment).filter(|_| has_floats);
+    colours.into_iter().chain(masks(&images.masks)).collect()
+}
+
+/// They are defined on 8-bit RGB.
+fn colour_changes(augment: &AugmentSpec) -> Option<Finding> {
+    let has_jitter = augment.color_jitter.is_some_and(|all| all != [0.0; 4]);
+    let keys = [
+        ("color_jitter", has_jitter),
+        ("grayscale", augment.grayscale > 0.0),
+        ("gaussian_blur", augment.gaussian_blur > 0.0),
+        ("autocontrast", augment.autocontrast > 0.0),
+        ("equalize", augment.equalize > 0.0),
+        ("rand_augment", augment.rand_augment.is_some()),
+        ("trivial_augment_wide", augment.trivial_augment_wide),
+    ];
+    let set = keys.iter().filter(|(_, is_set)| *is_set);
+    let set = Vec::from_iter(set.map(|(key, _)| *key));
+    (!set.is_empty()).then(|| {
+        let reason = format!(
+            "{} can only change 8-bit colours, and data.pixels.value_range or data.pixels.bands is set",
+            set.join(", ")
+        );
+        Finding::key(path("data.augment"), reason).note(
+            "use no preset, and only random_resized_crop, crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
+        )
+    })
+}
+
+fn masks(masks: &MasksSpec) -> Option<Finding> {
+    let (has_palette, has_levels) = (!masks.palette.is_empty(), !masks.levels.is_empty());
+    let is_in_palette = |colour| masks.palette.contains(colour);
+    let (key, reason) = match () {
+        () if has_palette && has_levels => ("levels", "does not go with data.masks.palette"),
+        () if has_palette && masks.alpha => ("alpha", "does not go with data.masks.palette"),
+        () if masks.threshold.is_some() && (has_palette || has_levels) => (
+            "threshold",
+            "does not go with data.masks.palette or data.masks.levels",
+        ),
+        () if masks.nearest && !has_palette && !has_levels => {
+            ("nearest", "needs data.masks.palette or data.masks.levels")
+        }
+        () if !masks.ignore.is_empty() && !has_palette => ("ignore", "needs data.masks.palette"),
+        () if masks.ignore.iter().any(is_in_palette) => {
+            ("ignore", "has a colour that data.masks.palette has too")
+        }
+        () => return None,
+    };
+    Some(Finding::value(path(&format!("data.masks.{key}")), reason))
+}

@@ -1,0 +1,42 @@
+//! How large an image may be. Sizes are checked in its header, before any memory is taken; the
+//! size of the file says nothing, since a blank page compresses to almost nothing.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A gigabyte in 8-bit RGB.
+const MAX_PIXELS: u64 = 360_000_000;
+/// No camera makes longer sides.
+const MAX_SIDE_PX: u32 = 50_000;
+
+static PIXEL_LIMIT: AtomicU64 = AtomicU64::new(MAX_PIXELS);
+
+/// Lowers the limit on the pixels of images and masks for this process. The memory that decoding
+/// takes is proportional to it, which fuzz targets check at a small limit.
+pub fn lower_pixel_limit(pixels: u64) {
+    PIXEL_LIMIT.fetch_min(pixels, Ordering::Relaxed);
+}
+
+/// Of the decoded pixels of one image.
+pub(super) fn max_bytes() -> u64 {
+    3 * PIXEL_LIMIT.load(Ordering::Relaxed)
+}
+
+/// Returns the number of pixels.
+pub(super) fn check((width, height): (u32, u32), pixel_bytes: u64) -> Result<usize, String> {
+    let pixels = u64::from(width) * u64::from(height);
+    let limit = max_bytes() / pixel_bytes.max(3);
+    if pixels > limit || width.max(height) > MAX_SIDE_PX {
+        return Err(format!(
+            "it has {width}x{height} pixels, and the limit for such an image is {limit} pixels and {MAX_SIDE_PX} a side: scale it down, or cut it into tiles"
+        ));
+    }
+    Ok(pixels as usize)
+}
+
+/// For an image that is kept as floats; returns their number.
+pub(super) fn check_values(size: (u32, u32), bands: usize) -> Result<usize, String> {
+    match check(size, size_of::<f32>() as u64 * bands as u64)? * bands {
+        0 => Err("it has no pixels".to_owned()),
+        values => Ok(values),
+    }
+}

@@ -1,0 +1,271 @@
+//! An image with all its bands and levels, and what `[data.pixels]` makes of it.
+
+use convoy_common::spec::{Colour, PixelsSpec};
+use image::{DynamicImage, RgbImage};
+
+use super::limits;
+
+/// Floats beyond this mark missing data, as NaN does.
+const MAX_MEASURED: f32 = 1e30;
+/// Values are kept up to so many times the range, so that a wrong range can't overflow a network.
+const MAX_LEVEL: f64 = 1_000.0;
+/// ITU-R 601-2, as for 8 bits.
+const LUMA: [f32; 3] = [0.299, 0.587, 0.114];
+
+/// The values of a file as they are stored.
+pub(super) struct Raster {
+    /// Width and height.
+    pub(super) size: (u32, u32),
+    /// Alpha counts.
+    pub(super) bands: usize,
+    /// Row by row, pixel by pixel, band by band.
+    pub(super) values: Vec<f32>,
+    pub(super) depth: Depth,
+    pub(super) alpha: Alpha,
+    /// Unless it is empty, the values are indexes into it.
+    pub(super) palette: Vec<[u8; 3]>,
+}
+
+/// The type of a file's values, with its bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Depth {
+    Unsigned(u32),
+    Signed(u32),
+    Float(u32),
+}
+
+/// What the last band is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Alpha {
+    None,
+    Straight,
+    Premultiplied,
+}
+
+/// An image in the channels of a network.
+pub(super) struct Planes {
+    /// Width and height.
+    pub(super) size: (u32, u32),
+    /// Channel by channel, row by row; 0 is black and 1 white.
+    pub(super) values: Vec<f32>,
+}
+
+impl Depth {
+    pub(super) fn bits(self) -> u32 {
+        let (Self::Unsigned(bits) | Self::Signed(bits) | Self::Float(bits)) = self;
+        bits
+    }
+
+    /// Black and white, where nobody says otherwise.
+    pub(super) fn range(self) -> [f64; 2] {
+        let levels = (1_u128 << self.bits()) as f64;
+        match self {
+            Self::Unsigned(_) => [0.0, levels - 1.0],
+            Self::Signed(_) => [-levels / 2.0, levels / 2.0 - 1.0],
+            Self::Float(_) => [0.0, 1.0],
+        }
+    }
+}
+
+/// Whether a value is not a mark of missing data.
+pub(super) fn is_measured(value: f32) -> bool {
+    value.abs() < MAX_MEASURED
+}
+
+impl Raster {
+    pub(super) fn from_image(image: &DynamicImage) -> Result<Self, String> {
+        let (size, colour) = ((image.width(), image.height()), image.color());
+        let bands = usize::from(colour.channel_count());
+        limits::check_values(size, bands)?;
+        let bytes = image.as_bytes();
+        let (depth, values) = match usize::from(colour.bytes_per_pixel()) / bands {
+            1 => (
+                Depth::Unsigned(8),
+                bytes.iter().map(|value| f32::from(*value)).collect(),
+            ),
+            2 => {
+                let value = |bytes: &[u8; 2]| f32::from(u16::from_ne_bytes(*bytes));
+                (
+                    Depth::Unsigned(16),
+                    bytes.as_chunks().0.iter().map(value).collect(),
+                )
+            }
+            _ => {
+                let value = |bytes: &[u8; 4]| f32::from_ne_bytes(*bytes);
+                (
+                    Depth::Float(32),
+                    bytes.as_chunks().0.iter().map(value).collect(),
+                )
+            }
+        };
+        Ok(Self {
+            size,
+            bands,
+            values,
+            depth,
+            alpha: if colour.has_alpha() {
+                Alpha::Straight
+            } else {
+                Alpha::None
+            },
+            palette: Vec::new(),
+        })
+    }
+
+    /// With colours in place of indexes.
+    pub(super) fn without_palette(self) -> Result<Self, String> {
+        if self.palette.is_empty() {
+            return Ok(self);
+        }
+        limits::check_values(self.size, 3)?;
+        let colour = |index: &f32| {
+            self.palette
+                .get(*index as usize)
+                .copied()
+                .unwrap_or_default()
+        };
+        Ok(Self {
+            bands: 3,
+            values: self.values.iter().flat_map(colour).map(f32::from).collect(),
+            depth: Depth::Unsigned(8),
+            palette: Vec::new(),
+            ..self
+        })
+    }
+
+    /// Turned and mirrored as an Exif orientation says.
+    pub(super) fn upright(self, orientation: u64) -> Self {
+        if !(2..=8).contains(&orientation) {
+            return self;
+        }
+        let (width, height) = self.size;
+        let is_transposed = orientation >= 5;
+        let size = if is_transposed {
+            (height, width)
+        } else {
+            self.size
+        };
+        let mut values = Vec::with_capacity(self.values.len());
+        for (x, y) in (0..size.1).flat_map(|y| (0..size.0).map(move |x| (x, y))) {
+            let (x, y) = if is_transposed { (y, x) } else { (x, y) };
+            let x = if matches!(orientation, 2 | 3 | 7 | 8) {
+                width - 1 - x
+            } else {
+                x
+            };
+            let y = if matches!(orientation, 3 | 4 | 6 | 7) {
+                height - 1 - y
+            } else {
+                y
+            };
+            let pixel = y as usize * width as usize + x as usize;
+            values.extend_from_slice(&self.values[pixel * self.bands..][..self.bands]);
+        }
+        Self {
+            size,
+            values,
+            ..self
+        }
+    }
+
+    /// The bands that are not alpha.
+    pub(super) fn colour_bands(&self) -> usize {
+        self.bands - usize::from(self.alpha != Alpha::None)
+    }
+
+    /// From 0 for a transparent pixel to 1.
+    pub(super) fn opacity(&self, pixel: &[f32]) -> f32 {
+        match (self.alpha, pixel.last()) {
+            (Alpha::Straight | Alpha::Premultiplied, Some(alpha)) if is_measured(*alpha) => {
+                (alpha / self.depth.range()[1] as f32).clamp(0.0, 1.0)
+            }
+            _ => 1.0,
+        }
+    }
+
+    /// Without `spec.bands`, one channel is grey and three are red, green and blue.
+    pub(super) fn planes(&self, spec: &PixelsSpec, channels: usize) -> Result<Planes, String> {
+        let mut bands = Vec::from_iter(spec.bands.iter().map(|band| usize::from(*band)));
+        if let Some(band) = bands.iter().find(|band| !(1..=self.bands).contains(*band)) {
+            return Err(format!(
+                "data.pixels.bands names band {band}, and it has {}",
+                self.bands
+            ));
+        }
+        if bands.is_empty() {
+            let is_grey = self.colour_bands() < 3;
+            bands = if is_grey {
+                vec![1; channels]
+            } else {
+                vec![1, 2, 3]
+            };
+        }
+        let mut values = Vec::with_capacity(limits::check_values(self.size, bands.len())?);
+        for (channel, band) in bands.iter().enumerate() {
+            self.push_plane(&mut values, band - 1, channel, spec);
+        }
+        if bands.len() > channels {
+            let plane = values.len() / 3;
+            let grey = |at: usize| {
+                (0..3)
+                    .map(|part| LUMA[part] * values[part * plane + at])
+                    .sum()
+            };
+            values = (0..plane).map(grey).collect();
+        }
+        let size = self.size;
+        Ok(Planes { size, values })
+    }
+
+    fn push_plane(&self, values: &mut Vec<f32>, band: usize, channel: usize, spec: &PixelsSpec) {
+        let is_colour = band < self.colour_bands();
+        let range = spec
+            .value_range
+            .filter(|_| is_colour && self.depth.bits() > 8);
+        let [black, white] = range.unwrap_or(self.depth.range());
+        let level = |value: f32| match is_measured(value) {
+            true => {
+                ((f64::from(value) - black) / (white - black)).clamp(-MAX_LEVEL, MAX_LEVEL) as f32
+            }
+            false => 0.0,
+        };
+        let background = spec.background.as_ref().and_then(Colour::rgb);
+        let background = background.filter(|_| is_colour && self.alpha != Alpha::None);
+        let part = if self.colour_bands() < 3 {
+            channel
+        } else {
+            band
+        };
+        let behind = background.map(|colour| f32::from(colour[part % 3]) / 255.0);
+        values.extend(self.values.chunks_exact(self.bands).map(|pixel| {
+            let Some(behind) = behind else {
+                return level(pixel[band]);
+            };
+            let opacity = self.opacity(pixel);
+            let weight = if self.alpha == Alpha::Premultiplied {
+                1.0
+            } else {
+                opacity
+            };
+            weight * level(pixel[band]) + (1.0 - opacity) * behind
+        }));
+    }
+}
+
+impl Planes {
+    /// The first three channels, or the first as grey, in 8 bits.
+    pub(super) fn to_rgb(&self) -> RgbImage {
+        let (width, height) = self.size;
+        let plane = width as usize * height as usize;
+        let step = if self.values.len() < 3 * plane {
+            0
+        } else {
+            plane
+        };
+        RgbImage::from_fn(width, height, |x, y| {
+            let at = y as usize * width as usize + x as usize;
+            let byte = |colour: usize| (255.0 * self.values[colour * step + at]).round() as u8;
+            [0, 1, 2].map(byte).into()
+        })
+    }
+}

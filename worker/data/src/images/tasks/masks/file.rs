@@ -1,0 +1,161 @@
+//! The pixels of a mask file, as numbers and as colours.
+
+use std::io::Cursor;
+
+use image::ImageFormat;
+use png::Decoder;
+
+use crate::images::raster::{Depth, Raster};
+use crate::images::{decode, limits};
+
+/// What a pixel takes on its way to a class, at least.
+const PIXEL_BYTES: u64 = 8;
+
+pub(in crate::images) struct MaskFile {
+    /// Width and height.
+    pub(super) size: (u32, u32),
+    /// Row by row, pixel by pixel: grey or RGB, then alpha if there is any.
+    values: Vec<u16>,
+    samples: usize,
+    /// The largest value of its type.
+    white: u16,
+    /// Unless it is empty, the values are indexes of these colours with their alpha.
+    palette: Vec<[u8; 4]>,
+    /// Whether its format changes values, as JPEG does.
+    pub(super) is_lossy: bool,
+}
+
+impl MaskFile {
+    pub(in crate::images) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        decode::guarded(bytes, |format| {
+            if format == ImageFormat::Png {
+                return Self::from_png(bytes);
+            }
+            let is_lossy =
+                format == ImageFormat::Jpeg || format == ImageFormat::WebP && is_lossy_webp(bytes);
+            Self::from_raster(&decode::raster(bytes)?, is_lossy)
+        })
+    }
+
+    /// The image crate would turn indexes into colours, and scale values of fewer than 8 bits.
+    fn from_png(bytes: &[u8]) -> Result<Self, String> {
+        let damaged = |error| format!("it is no whole PNG file ({error})");
+        let mut reader = Decoder::new(Cursor::new(bytes))
+            .read_info()
+            .map_err(damaged)?;
+        let pixels = limits::check(reader.info().size(), PIXEL_BYTES)?;
+        let mut rows = vec![0; reader.output_buffer_size().ok_or("it is too large")?];
+        let frame = reader.next_frame(&mut rows).map_err(damaged)?;
+        let (bits, samples) = (frame.bit_depth as usize, frame.color_type.samples());
+        let mut values = Vec::with_capacity(pixels * samples);
+        for row in rows[..frame.buffer_size()].chunks_exact(frame.line_size) {
+            let at = |index: usize| match bits {
+                8 => row[index].into(),
+                16 => u16::from_be_bytes([row[2 * index], row[2 * index + 1]]),
+                _ => {
+                    u16::from(row[index * bits / 8]) >> (8 - bits - index * bits % 8)
+                        & ((1 << bits) - 1)
+                }
+            };
+            values.extend((0..frame.width as usize * samples).map(at));
+        }
+        let info = reader.info();
+        let colours = info.palette.as_deref().filter(|_| samples == 1);
+        let alphas = info
+            .trns
+            .as_deref()
+            .unwrap_or_default()
+            .iter()
+            .chain(std::iter::repeat(&255));
+        let colours = colours.unwrap_or_default().as_chunks().0.iter().zip(alphas);
+        Ok(Self {
+            size: (frame.width, frame.height),
+            values,
+            samples,
+            white: u16::MAX >> (16 - bits),
+            palette: colours
+                .map(|(&[red, green, blue], &alpha)| [red, green, blue, alpha])
+                .collect(),
+            is_lossy: false,
+        })
+    }
+
+    fn from_raster(raster: &Raster, is_lossy: bool) -> Result<Self, String> {
+        if ![1, 3].contains(&raster.colour_bands()) {
+            return Err(format!(
+                "it has {} bands; a mask is grey or RGB",
+                raster.bands
+            ));
+        }
+        let number = |value: &f32| match f32::from(*value as u16) == *value {
+            true => Ok(*value as u16),
+            false => Err(format!(
+                "it has pixels of {value}; a mask holds whole numbers from 0 to 65535"
+            )),
+        };
+        let opaque = |&[red, green, blue]: &[u8; 3]| [red, green, blue, 255];
+        Ok(Self {
+            size: raster.size,
+            values: raster.values.iter().map(number).collect::<Result<_, _>>()?,
+            samples: raster.bands,
+            white: match raster.depth {
+                Depth::Unsigned(bits @ ..=16) => u16::MAX >> (16 - bits),
+                Depth::Unsigned(_) | Depth::Signed(_) | Depth::Float(_) => 255,
+            },
+            palette: raster.palette.iter().map(opaque).collect(),
+            is_lossy,
+        })
+    }
+
+    pub(super) fn pixels(&self) -> std::slice::ChunksExact<'_, u16> {
+        self.values.chunks_exact(self.samples)
+    }
+
+    pub(super) fn has_palette(&self) -> bool {
+        !self.palette.is_empty()
+    }
+
+    /// The index or grey value of a pixel; none if it is a colour.
+    pub(super) fn number(&self, pixel: &[u16]) -> Option<u16> {
+        match *pixel {
+            // Lossy formats tint what was grey.
+            [_, green, _, ..] if self.is_lossy => Some(green),
+            [red, green, blue, ..] if red != green || red != blue => None,
+            _ => pixel.first().copied(),
+        }
+    }
+
+    /// Red, green, blue and alpha in 8 bits.
+    pub(super) fn rgba(&self, pixel: &[u16]) -> [u8; 4] {
+        let white = u32::from(self.white);
+        let byte = |value: u16| ((255 * u32::from(value) + white / 2) / white).min(255) as u8;
+        match *pixel {
+            [index] if self.has_palette() => {
+                let colour = self.palette.get(usize::from(index));
+                colour.copied().unwrap_or([0, 0, 0, 255])
+            }
+            [grey] => [grey, grey, grey, self.white].map(byte),
+            [grey, alpha] => [grey, grey, grey, alpha].map(byte),
+            [red, green, blue] => [red, green, blue, self.white].map(byte),
+            _ => [pixel[0], pixel[1], pixel[2], pixel[3]].map(byte),
+        }
+    }
+
+    pub(super) fn rgb(&self, pixel: &[u16]) -> [u8; 3] {
+        let [rgb @ .., _] = self.rgba(pixel);
+        rgb
+    }
+}
+
+/// Whether the image is in a `VP8 ` chunk, not in `VP8L`.
+fn is_lossy_webp(bytes: &[u8]) -> bool {
+    let mut rest = bytes.get(12..).unwrap_or_default();
+    while let Some((&[a, b, c, d, length @ ..], content)) = rest.split_first_chunk::<8>() {
+        if &[a, b, c, d] == b"VP8 " {
+            return true;
+        }
+        let length = (u32::from_le_bytes(length) as usize).next_multiple_of(2);
+        rest = content.get(length..).unwrap_or_default();
+    }
+    false
+}
