@@ -54,7 +54,7 @@ pub(crate) struct NetworkArguments {
     #[arg(long)]
     pub(crate) size: Option<String>,
     /// 1 for grey images, 3 for colour, up to 16 for multispectral ones.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=convoy_network::MAX_CHANNELS as i64))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=convoy_common::spec::MAX_CHANNELS as i64))]
     pub(crate) channels: Option<u32>,
     /// Take random weights instead of pretrained ones.
     #[arg(long)]

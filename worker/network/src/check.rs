@@ -5,13 +5,10 @@ use std::collections::BTreeMap;
 use convoy_checkpoint::{Dtype, TensorDescription};
 use convoy_common::best;
 use convoy_common::limits::{MAX_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS};
-use convoy_common::spec::MAX_IMAGE_SIZE_PX;
+use convoy_common::spec::{MAX_CHANNELS, MAX_IMAGE_SIZE_PX};
 use convoy_common::task::Task;
 
 use crate::description::{AUTOCAST, AUXILIARY, Computation, Description, Metric, Metrics, Role};
-
-/// Of the images that a network takes.
-pub const MAX_CHANNELS: usize = 16;
 
 /// What begins so reads and writes files, or memory that is not its own; no module needs it.
 const REFUSED: [&str; 4] = [

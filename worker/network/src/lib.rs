@@ -38,7 +38,6 @@ mod varying;
 use convoy_common::spec::ModelName;
 
 pub use built_in::{BuiltIn, Init, NewTensor};
-pub use check::MAX_CHANNELS;
 pub use convoy_common::task::MAX_FIELDS;
 pub use description::{
     AUXILIARY, Call, Computation, Description, Metric, Metrics, Preparation, Role, StateEntry,
