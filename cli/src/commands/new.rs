@@ -11,7 +11,7 @@ use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::{count, printable};
 use convoy_common::spec::{JobSpec, OnBroken, is_remote};
 use convoy_common::task::Task;
-use convoy_data::image_files;
+use convoy_data::{Recognised, image_files};
 use convoy_files::Created;
 use convoy_network::{NetworkFile, Preparation, Split};
 use convoy_output::{answer, notice};
@@ -86,6 +86,13 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
             out.display()
         ),
     }
+    report(&found, &workload, &out);
+    answer(next_steps(&out, &first, workers));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Says how the data were read, and what is in them.
+fn report(found: &Recognised, workload: &Workload, out: &Path) {
     let layout = found
         .images
         .layout
@@ -106,8 +113,6 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         workload.splits(),
         class_list(&workload.class_names)
     ));
-    answer(next_steps(&out, &first, workers));
-    Ok(ExitCode::SUCCESS)
 }
 
 fn check_enough_for(Workers { count, on_gpus }: Workers, samples: u64) -> anyhow::Result<()> {
