@@ -297,7 +297,7 @@ fn wrong_targets_are_refused_with_their_place_and_the_cure() {
             "masks/a.jpg",
             "JFIF",
             mask(None),
-            "no image of a known format",
+            "this is text that begins",
         ),
         (
             "other/a.txt",
