@@ -74,7 +74,12 @@ impl BrokenSamples {
         let (mut files, mut unreadable) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         let mut empty_split = None;
         for (split, &(name, dataset)) in (0..).zip(splits) {
-            let add = |index, sample: &Sample<'_>| content.add(SampleId { split, index }, sample);
+            let add = |index: u32, sample: &Sample<'_>| {
+                content.add(SampleId { split, index }, sample);
+                if dataset.is_truncated(index as usize) {
+                    content.add_truncated(SampleId { split, index });
+                }
+            };
             let errors = errors_in(dataset, &add, &bar);
             empty_split = empty_split.or((errors.len() == dataset.len()).then_some(name));
             for error in errors.into_values() {

@@ -44,18 +44,12 @@ pub(super) fn warnings(
         &found.blank,
         format!("warning: {blank} images are blank, of one colour; {cure}"),
     );
+    let cut = share(&found.truncated, found.samples);
+    let sentence =
+        format!("warning: {cut} images are cut off, and their end is made up; replace them");
+    warn(&found.truncated, sentence);
     let masks = share(&found.uniform_masks, found.with_mask);
-    warn(
-        &found.uniform_masks,
-        match found.uniform_masks.count == found.with_mask {
-            true => format!(
-                "warning: {masks} masks hold one value, so there is no outline to learn; a mask needs the class of each pixel as its grey value or palette index"
-            ),
-            false => format!(
-                "note: {masks} masks hold one value; that is right for images without an object"
-            ),
-        },
-    );
+    warn(&found.uniform_masks, uniform_masks(found, &masks));
     let (boxes, images) = (
         grouped(found.clipped_boxes),
         count(found.clipped.count, "image"),
@@ -72,6 +66,17 @@ pub(super) fn warnings(
         .map_or(&[][..], |(_, train)| train.class_names());
     warnings.extend(similar_names(names, &found.class_counts));
     warnings
+}
+
+fn uniform_masks(found: &ContentFindings, masks: &str) -> String {
+    match found.uniform_masks.count == found.with_mask {
+        true => format!(
+            "warning: {masks} masks hold one value, so there is no outline to learn; a mask needs the class of each pixel as its grey value or palette index"
+        ),
+        false => format!(
+            "note: {masks} masks hold one value; that is right for images without an object"
+        ),
+    }
 }
 
 fn clipping_cure(files: &DataFiles) -> &'static str {

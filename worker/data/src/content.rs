@@ -60,6 +60,8 @@ pub struct ContentFindings {
     pub conflicts: Occurrences,
     /// Images of one colour. They count as neither copies nor conflicts.
     pub blank: Occurrences,
+    /// Images whose file ends early.
+    pub truncated: Occurrences,
     /// Samples that have a mask.
     pub with_mask: u64,
     /// Those with a mask of one value, besides ignored pixels.
@@ -131,6 +133,12 @@ impl ContentCheck {
                 *count += 1;
             }
         }
+    }
+
+    /// Records a sample that [`Dataset::is_truncated`](crate::Dataset::is_truncated).
+    pub fn add_truncated(&self, id: SampleId) {
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.0.truncated.add(id, None);
     }
 
     /// Compares all samples with each other.
