@@ -210,4 +210,5 @@ def role(tensor: Tensor, is_written: bool, step: Tensor | None) -> str:
         return "parameter"
     if tensor.dtype == torch.int64 and tensor.ndim == 0 and step is not None and step == 1:
         return "counter"
-    return "buffer" if is_written else "constant"
+    # Workers skip a step whose buffers are not finite, as a mask of attention is.
+    return "buffer" if is_written and tensor.isfinite().all() else "constant"
