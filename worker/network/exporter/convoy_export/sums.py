@@ -130,6 +130,9 @@ def check_metrics(metrics: Metrics, example: Batch, path: Path | None) -> list[J
             metrics.means |= {name}
         if not undecided:
             break
+    for name in sorted(undecided):
+        if not isinstance(found[name], tuple):
+            note(f"{name} of metrics() is 0 for all made-up samples, and is taken as a sum: if it is a mean, return the pair (sum, count)")
     return [{"name": name, "rows": count} for name, count in rows.items()]
 
 
