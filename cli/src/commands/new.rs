@@ -248,7 +248,9 @@ fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
         say("std", "[0.226]".to_owned());
     }
     // One that learnt nothing has nothing to keep.
-    let can_freeze = network.is_trained && Split::of(&network, &network.evaluation).is_some();
+    let has_head = |graph| Split::of(&network, graph).is_some();
+    let can_freeze =
+        network.is_trained && has_head(&network.evaluation) && has_head(&network.training);
     let model = model + if can_freeze { FREEZE } else { "" };
     Ok(Lines {
         model,
