@@ -68,6 +68,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let data = &DataKeys::new(&found.images)?;
     let mut text = spec(&name, data, network.as_ref(), None);
     let (first, workload) = checked(&text, &out)?;
+    report(&found, &workload);
     if arguments.network.is_some() {
         starting_weights::check(&first, &workload)?;
     }
@@ -79,20 +80,19 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         text = spec(&name, data, network.as_ref(), Some((workers, samples)));
         JobSpec::parse(&text, &out.display().to_string())?;
     }
-    match convoy_files::create_new(&out, |writer| writer.write_all(text.as_bytes()))? {
-        Created::New => {}
-        Created::AlreadyThere => bail!(
-            "{} exists already: name another file with --out",
-            out.display()
-        ),
-    }
-    report(&found, &workload, &out);
+    write_new(&out, &text)?;
+    answer(format_args!(
+        "{} has {} images; {}",
+        out.display(),
+        workload.splits(),
+        class_list(&workload.class_names)
+    ));
     answer(next_steps(&out, &first, workers));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Says how the data were read, and what is in them.
-fn report(found: &Recognised, workload: &Workload, out: &Path) {
+fn report(found: &Recognised, workload: &Workload) {
     let layout = found
         .images
         .layout
@@ -107,12 +107,16 @@ fn report(found: &Recognised, workload: &Workload, out: &Path) {
         .iter()
         .map(|note| format!("note: {}", printable(note)));
     guesses.chain(workload.notes.clone()).for_each(notice);
-    answer(format_args!(
-        "{} has {} images; {}",
-        out.display(),
-        workload.splits(),
-        class_list(&workload.class_names)
-    ));
+}
+
+fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
+    match convoy_files::create_new(out, |writer| writer.write_all(text.as_bytes()))? {
+        Created::New => Ok(()),
+        Created::AlreadyThere => bail!(
+            "{} exists already: name another file with --out",
+            out.display()
+        ),
+    }
 }
 
 fn check_enough_for(Workers { count, on_gpus }: Workers, samples: u64) -> anyhow::Result<()> {
