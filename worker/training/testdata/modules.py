@@ -83,6 +83,14 @@ class CounterAndTeacher(Plain):
         return self.head(torch.where(self.ticks % 2 == 0, x, x.detach()))
 
 
+class FrozenByNoGrad(Plain):
+    """Its convolution gets no gradient."""
+
+    def features(self, images: Tensor) -> Tensor:
+        with torch.no_grad():
+            return super().features(images)
+
+
 class Harmless(Plain):
     """Records, observes, clamps, names a GPU and changes its images; its training_step is the default."""
 

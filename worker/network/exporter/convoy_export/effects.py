@@ -21,7 +21,7 @@ from torch.utils._pytree import tree_leaves
 
 from .hooks import REGISTERED
 from .lines import current_line
-from .problems import explaining, refuse
+from .problems import explaining, note, refuse
 from .python_state import changes, executed, refuse_if_used, snapshot
 from .tasks import Batch, part
 
@@ -109,6 +109,27 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
     registry = nn.modules.module
     with registry.register_module_buffer_registration_hook(assigned), registry.register_module_parameter_registration_hook(assigned), Data(), Writes():
         yield lines
+
+
+def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
+    """PyTorch's optimizers skip a parameter without a gradient, where workers would apply weight decay."""
+    with restoring(module), explaining("the network failed", None):
+        pending: list[Any] = [one.run().grad_fn for one in passes if one.is_training]
+    seen = set()
+    while pending:
+        node = pending.pop()
+        # A reentrant checkpoint hides the parameters within it.
+        if "Checkpoint" in type(node).__name__:
+            return
+        if node is not None and node not in seen:
+            seen.add(node)
+            pending += [following for following, _ in node.next_functions]
+    reached = {id(node.variable) for node in seen if hasattr(node, "variable")}
+    unreached = {name: one for name, one in module.named_parameters() if one.requires_grad and id(one) not in reached}
+    if reached and unreached:
+        note(f"{len(unreached)} parameters get no gradient and stay as they are, such as {next(iter(unreached))}")
+        for one in unreached.values():
+            one.requires_grad_(False)
 
 
 class Effects:

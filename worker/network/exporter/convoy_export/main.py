@@ -14,7 +14,7 @@ from torch import Tensor
 from .autocast import autocast_as_written
 from .bits import Comparison
 from .calls import AUXILIARY, Calls, follow, read_buffers, untraced_batch
-from .effects import Effects, Pass, restoring, tensors_of, watching
+from .effects import Effects, Pass, freeze_unreached, restoring, tensors_of, watching
 from .file import write
 from .hooks import check_batch_norms, check_training_step, guarding_hooks
 from .layouts import for_any_layout, references
@@ -46,6 +46,7 @@ def export(arguments: argparse.Namespace) -> None:
     with restoring(module), watching(module) as writes:
         find_auxiliary(network, path)
         passes, described = methods(network, path)
+    freeze_unreached(module, list(passes.values()))
     effects = Effects(module, list(passes.values()), first_writes | writes)
     calls, tensors = computations(passes, effects, path)
     if "metrics" in calls:

@@ -1,7 +1,7 @@
 //! The modules of `testdata/modules.py` train as in PyTorch, or are refused with their line.
 
 use convoy_common::task::Kind as FieldKind;
-use convoy_network::NetworkFile;
+use convoy_network::{NetworkFile, Role};
 use tch::{Device, Kind, Tensor};
 use tempfile::TempDir;
 
@@ -122,6 +122,20 @@ fn counter_and_teacher_advance_once_a_step_with_any_members() {
         .zip(floats(&before, student));
     for ((old, followed), new) in pairs.zip(floats(&after, teacher)) {
         assert!((old.midpoint(followed) - new).abs() < 1e-7);
+    }
+}
+
+#[test]
+fn parameters_without_a_gradient_are_constants_that_no_weight_decay_shrinks() {
+    if has_torch() {
+        let file = export_class(&tempfile::tempdir().unwrap(), "FrozenByNoGrad", 4).unwrap();
+        let trained = file
+            .network
+            .state
+            .iter()
+            .filter(|one| one.role == Role::Parameter);
+        let names = Vec::from_iter(trained.map(|one| one.name.as_str()));
+        assert_eq!(names, ["head.weight", "head.bias"]);
     }
 }
 
