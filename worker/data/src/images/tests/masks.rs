@@ -245,3 +245,22 @@ fn trained_model_reads_masks_by_the_palette_of_its_training() {
     let dataset = TaskDataset::for_model(spec, Split::Test, case.task, &model).unwrap();
     assert_eq!(rows(&dataset), expected(4, |class| f32::from(3 - class)));
 }
+
+#[test]
+fn masks_with_their_one_object_at_index_0_are_read_by_colour() {
+    fn mask(shift: u32) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut encoder = png::Encoder::new(&mut bytes, WIDTH, HEIGHT);
+        encoder.set_color(png::ColorType::Indexed);
+        encoder.set_palette([COLOURS[1 + shift as usize], COLOURS[0]].concat());
+        let indexes = Vec::from_iter((0..WIDTH * HEIGHT).map(|at| u8::from(at % WIDTH > 7)));
+        encoder
+            .write_header()
+            .unwrap()
+            .write_image_data(&indexes)
+            .unwrap();
+        bytes
+    }
+    let rows = Case::new(3, mask, "").rows().unwrap();
+    assert_eq!([rows[0][0], rows[1][0], rows[0][9]], [1.0, 2.0, 0.0]);
+}

@@ -11,6 +11,8 @@ use super::{MAX_LISTED, MaskFile, WHITE, colour_distance, listed};
 const MAX_PIXELS: usize = 1 << 26;
 /// Different pixels that are counted; photographs have more than any mask.
 const MAX_SHADES: usize = 1 << 16;
+/// With more colours in all, each file has random ones for the same indexes.
+const MAX_SHARED_COLOURS: usize = 32;
 /// Levels closer than this may be indexes, of which some are too large.
 const MIN_GAP: u16 = 16;
 /// In blurred masks, colours within this squared distance are one.
@@ -28,7 +30,7 @@ pub(in crate::images) struct Tally {
     /// With the pixels that lie in runs of at least [`MIN_RUN`].
     shades: BTreeMap<Shade, usize>,
     is_lossy: bool,
-    /// Whether one colour has different indexes in different files.
+    /// Whether colours and indexes go together differently in different files.
     palettes_disagree: bool,
 }
 
@@ -63,7 +65,10 @@ impl Tally {
                 break;
             }
         }
-        tally.palettes_disagree = indexes.values().any(|numbers| numbers.len() > 1);
+        let numbers = Vec::from_iter(indexes.values().flatten());
+        let has_two_colours = BTreeSet::from_iter(&numbers).len() < numbers.len();
+        tally.palettes_disagree = indexes.values().any(|numbers| numbers.len() > 1)
+            || (has_two_colours && indexes.len() <= MAX_SHARED_COLOURS);
         tally
     }
 
@@ -244,6 +249,10 @@ impl Tally {
         let nearest = self.is_lossy || colours.len() > classes + MAX_LISTED;
         if nearest {
             colours = self.dominant_colours();
+            // Compression adds colours, and the rarest are these.
+            if self.is_lossy {
+                colours.truncate(classes);
+            }
         }
         let voc = Vec::from_iter((0..classes.min(255)).map(|class| voc_colour(class as u8)));
         let mut ignore = Vec::new();
