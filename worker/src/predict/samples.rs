@@ -162,7 +162,7 @@ fn table(
         )?;
         return Ok(Samples::Table(table.into()));
     }
-    let (spec, split) = measured(path, &task)?;
+    let (spec, split) = measured(path, &task, model)?;
     if ![&MasksSpec::default(), &model.images.masks].contains(&&*spec.masks) {
         notice(
             "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
@@ -177,7 +177,7 @@ fn table(
 
 /// Of a job spec or a dataset with splits, an evaluation takes the test split, so that no training
 /// sample counts.
-fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
+fn measured(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<(ImagesSpec, Split)> {
     let shown = redacted_path(path);
     let shown = shown.display();
     if path.extension().is_some_and(|own| own == "toml") {
@@ -192,8 +192,17 @@ fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
         ..Choices::default()
     };
     let mut found = Files::default().recognise(path, task, &choices)?;
-    // The model's keys count: a palette guessed from other files may number the classes otherwise.
-    *found.images.masks = MasksSpec::default();
+    // A palette that no label map names may number the classes otherwise than the model's.
+    let is_named =
+        found.images.labels.class_names.is_some() && !found.images.masks.palette.is_empty();
+    if !is_named && ![&model.images.masks, &MasksSpec::default()].contains(&&*found.images.masks) {
+        notice(
+            "warning: these masks look unlike those of training, and are read as those were; a job spec in --data can have its own [data.masks]",
+        );
+    }
+    if !is_named {
+        *found.images.masks = MasksSpec::default();
+    }
     let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
     for note in found.notes.iter().filter(|note| !is_unused(note)) {
         notice(format_args!("note: {note}"));
@@ -219,7 +228,7 @@ fn measured(path: &Path, task: &Task) -> anyhow::Result<(ImagesSpec, Split)> {
 
 /// Where the layout is not clear, folders that are named as the model's classes decide.
 fn labelled(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<Vec<(PathBuf, u32)>> {
-    match measured(path, task) {
+    match measured(path, task, model) {
         Ok((spec, split)) => Ok(labelled_images(&spec, split, &model.classes)?),
         Err(error) => {
             let implied = ImagesSpec::new(path.into(), None);

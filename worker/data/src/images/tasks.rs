@@ -10,15 +10,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use convoy_common::spec::{
-    AugmentSpec, DataFiles, DataSpec, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
+    AugmentSpec, DataFiles, DataLayout, DataSpec, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
 };
-use convoy_common::task::Task;
+use convoy_common::task::{Kind, Task};
 use convoy_common::trained::TrainedModel;
 
-use super::error::{ImagesError, unusable};
+use super::error::{ImagesError, listed, unusable};
 use super::located::Located;
 use super::view::View;
-use super::{all_names, contents, split};
+use super::{all_names, class_list, contents, split};
 use crate::batch::Split;
 use crate::error::DataError;
 use crate::splits::Splits;
@@ -93,6 +93,9 @@ impl TaskDataset {
     ) -> Result<Self, DataError> {
         let (input, located) = (&model.images, Located::new(spec)?);
         check_channels(&located.spec.train, &input.pixels, &task)?;
+        let masks = located
+            .files
+            .scope(|| masks_for(&located.spec, &task, model))?;
         let view = View::whole(
             task.images,
             input.interpolation,
@@ -106,11 +109,53 @@ impl TaskDataset {
             names: model.classes.as_slice().into(),
             normalisation: Transform::evaluation(view.shape(), &input.mean, &input.std)?,
             view,
-            masks: match *spec.masks == MasksSpec::default() {
-                true => input.masks.clone(),
-                false => (*spec.masks).clone(),
-            },
+            masks,
             on_broken: OnBroken::Fail,
         })
     }
+}
+
+/// The keys of the spec, or else those of the model; a palette in the order of the model's classes.
+fn masks_for(
+    spec: &ImagesSpec,
+    task: &Task,
+    model: &TrainedModel,
+) -> Result<MasksSpec, ImagesError> {
+    if *spec.masks == MasksSpec::default() && model.images.masks != MasksSpec::default() {
+        return Ok(model.images.masks.clone());
+    }
+    let (mut masks, has_masks) = (
+        (*spec.masks).clone(),
+        task.fields()
+            .any(|field| matches!(field.kind, Kind::Mask { .. })),
+    );
+    let Some(file) = spec
+        .labels
+        .class_names
+        .as_ref()
+        .filter(|_| has_masks && spec.layout == Some(DataLayout::PairedFiles))
+    else {
+        return Ok(masks);
+    };
+    let names = class_list::read(file)?.names;
+    let order: Option<Vec<usize>> = model
+        .classes
+        .iter()
+        .map(|class| names.iter().position(|name| name == class))
+        .collect();
+    let Some(order) = order.filter(|_| names != model.classes) else {
+        return Ok(masks);
+    };
+    let palette: Option<_> = order
+        .iter()
+        .map(|index| masks.palette.get(*index).cloned())
+        .collect();
+    let reason = || {
+        format!(
+            "its classes are not in the order of the model's ({}), so the numbers in the masks mean others",
+            listed(&model.classes)
+        )
+    };
+    masks.palette = palette.ok_or_else(|| unusable(file, reason()))?;
+    Ok(masks)
 }

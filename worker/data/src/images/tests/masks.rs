@@ -264,3 +264,24 @@ fn masks_with_their_one_object_at_index_0_are_read_by_colour() {
     let rows = Case::new(3, mask, "").rows().unwrap();
     assert_eq!([rows[0][0], rows[1][0], rows[0][9]], [1.0, 2.0, 0.0]);
 }
+
+#[test]
+fn trained_model_takes_the_colours_of_a_label_map_by_name() {
+    let map = "background:0,0,0::\nplum:51,21,255::\nlime:61,245,61::\napple:250,50,83::\n";
+    let mut case = Case::new(4, |shift| coloured(ImageFormat::Png, shift), map);
+    let shape = ImageShape {
+        channels: 3,
+        height: 8,
+        width: 8,
+    };
+    let model = TrainedModel {
+        network: None,
+        stem: Stem::default(),
+        classes: ["background", "apple", "lime", "plum"]
+            .map(str::to_owned)
+            .to_vec(),
+        images: image_input(&case.data, shape).unwrap(),
+    };
+    let dataset = TaskDataset::for_model(images(&mut case.data), Split::Test, case.task, &model);
+    assert_eq!(rows(&dataset.unwrap()), expected(4, f32::from));
+}
