@@ -2,9 +2,9 @@
 
 use convoy_common::spec::{Colour, MAX_CHANNELS, PixelsSpec};
 
-use super::decode;
 use super::listing::Listing;
 use super::raster::{Alpha, Depth, Raster, is_measured};
+use super::{decode, tiff};
 use crate::files::audit;
 
 /// Files that are looked at whenever a command opens a dataset.
@@ -16,6 +16,8 @@ const MAX_VALUES: usize = 1 << 26;
 const MAX_TRANSLUCENT: f64 = 0.9;
 /// Of full brightness: a smaller difference between a drawing and its ground hides it.
 const MIN_CONTRAST: f64 = 0.1;
+/// Of a range: images that fill less of it look flat.
+const MIN_FILLED: f64 = 0.05;
 /// A brighter drawing gets a black background.
 const MAX_ON_WHITE: f64 = 0.8;
 
@@ -27,6 +29,9 @@ pub(super) struct Contents {
     pub(super) all_bands: usize,
     /// Of the files with more than 8 bits: the type, and the least and the largest value.
     levels: Option<(Depth, [f32; 2])>,
+    /// The least and the largest of their values, each with the next different one.
+    ends: Vec<f32>,
+    has_more_pages: bool,
     /// Of the files with transparency: the sums of brightness and of weight of what is visible,
     /// then of what is not.
     layers: [[f64; 2]; 2],
@@ -69,6 +74,17 @@ pub(super) fn note_losses(files: &Listing, spec: &PixelsSpec) {
             "{levels}, and {loss}: set data.pixels.value_range = {range:?}"
         ));
     }
+    if let Some([low, high]) = spec
+        .value_range
+        .and_then(|range| contents.without_outliers(range))
+    {
+        audit::note(format!(
+            "but for one extreme value or two, as of hot pixels or missing data, images use little of data.pixels.value_range and look flat: replace those values, or set it to [{low}, {high}]"
+        ));
+    }
+    if contents.has_more_pages {
+        audit::note("TIFF files have several pages, and only the first is read: save channels as the bands of one page".to_owned());
+    }
     if spec.bands.is_empty() && contents.has_further_bands() {
         audit::note(contents.unused_bands(if contents.bands < 3 { 1 } else { 3 }));
     }
@@ -84,6 +100,8 @@ impl Contents {
     /// Files that can't be decoded are left to the check that names them.
     pub(super) fn new(files: impl Iterator<Item = Vec<u8>>) -> Self {
         let (mut contents, mut values) = (Self::default(), 0);
+        let mut has_more_pages = false;
+        let files = files.inspect(|bytes| has_more_pages |= tiff::has_more_pages(bytes));
         let rich = files.filter(|bytes| !decode::is_plain(bytes));
         for raster in rich.filter_map(|bytes| decode::raster(&bytes).ok()?.without_palette().ok()) {
             values += raster.values.len();
@@ -92,7 +110,10 @@ impl Contents {
                 break;
             }
         }
-        contents
+        Self {
+            has_more_pages,
+            ..contents
+        }
     }
 
     fn add(&mut self, mut raster: Raster) {
@@ -111,6 +132,7 @@ impl Contents {
             for value in values.filter(|value| is_measured(**value)) {
                 let (_, [low, high]) = self.levels.get_or_insert((raster.depth, [*value; 2]));
                 (*low, *high) = (low.min(*value), high.max(*value));
+                keep_ends(&mut self.ends, *value);
             }
         }
         if pixels.clone().any(|pixel| raster.opacity(pixel) < 1.0) {
@@ -124,6 +146,15 @@ impl Contents {
                 }
             }
         }
+    }
+
+    /// The range of all values but the least and the largest, if that is a small part of `range`.
+    fn without_outliers(&self, [black, white]: [f64; 2]) -> Option<[f32; 2]> {
+        let [least, low, high, largest] = self.ends[..] else {
+            return None;
+        };
+        let is_small = |span: f64| f64::from(high - low) < MIN_FILLED * span;
+        (is_small(white - black) && is_small(f64::from(largest - least))).then_some([low, high])
     }
 
     /// Whether files are neither grey nor RGB.
@@ -187,5 +218,16 @@ impl Contents {
     fn is_hidden(&self) -> bool {
         let [visible, hidden] = self.layers.map(|[sum, total]| sum / total);
         (visible - hidden).abs() < MIN_CONTRAST
+    }
+}
+
+/// Keeps the two least and the two largest different values, sorted.
+fn keep_ends(ends: &mut Vec<f32>, value: f32) {
+    let is_inner = matches!(ends[..], [_, low, high, _] if (low..=high).contains(&value));
+    if !is_inner && !ends.contains(&value) {
+        ends.insert(ends.partition_point(|own| *own < value), value);
+        if ends.len() > 4 {
+            ends.remove(2);
+        }
     }
 }

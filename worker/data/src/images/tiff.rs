@@ -188,3 +188,9 @@ fn value(row: &[u8], index: usize, depth: Depth) -> f32 {
         Depth::Float(_) => f64::from_ne_bytes(at(row, index)) as f32,
     }
 }
+
+/// Whether these bytes are a TIFF file of several pages.
+pub(super) fn has_more_pages(bytes: &[u8]) -> bool {
+    let is_tiff = image::guess_format(bytes).is_ok_and(|format| format == image::ImageFormat::Tiff);
+    is_tiff && Directory::new(bytes).has_next()
+}

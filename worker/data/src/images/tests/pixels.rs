@@ -194,6 +194,23 @@ fn spec_without_keys_keeps_its_pixels_and_is_warned_of_what_it_loses() {
 }
 
 #[test]
+fn outliers_and_further_pages_are_warned_of() {
+    let mut paged = grey(&[7], 8, 1);
+    let directory = u32::from_le_bytes(paged[4..8].try_into().unwrap()) as usize;
+    let next = directory + 2 + 12 * usize::from(paged[directory]);
+    paged[next] = 8;
+    let levels = [100, 200, 300, 65_535].map(sixteen);
+    for (files, warning) in [
+        (&levels[..], "set it to [200, 300]"),
+        (&[paged.clone(), paged], "several pages"),
+    ] {
+        let (_folder, data, _) = guessed(files, 3);
+        let warnings = Files::default().inspect(&data, None, None, true).unwrap().1;
+        assert!(warnings.concat().contains(warning), "{warnings:?}");
+    }
+}
+
+#[test]
 fn tiff_files_of_every_layout_show_the_same_image() {
     let colour = |x: u32, y: u32| [(x + 20 * (y % 2)) as u8, y as u8 % 2, 7];
     let expected = RgbImage::from_fn(20, 18, |x, y| colour(x, y).into());

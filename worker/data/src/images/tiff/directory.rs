@@ -36,6 +36,13 @@ impl<'b> Directory<'b> {
         self.entries().filter_map(count).max().unwrap_or(0)
     }
 
+    /// Whether another directory follows.
+    pub(super) fn has_next(&self) -> bool {
+        let end = self.entries().last().map(|entry| entry + 4 + 2 * self.word);
+        end.and_then(|end| self.number(end, self.word))
+            .is_some_and(|next| next != 0)
+    }
+
     pub(super) fn first(&self, tag: Tag) -> Option<u64> {
         self.values(tag).next()
     }
