@@ -217,6 +217,13 @@ fn measured(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<(I
         );
         return Ok((found.images, Split::Train));
     };
+    // A split with a folder of its own goes by that.
+    let folder = test
+        .parent()
+        .filter(|folder| Some(*folder) != found.images.train.parent());
+    let test = folder
+        .filter(|folder| *folder != Path::new(""))
+        .unwrap_or(test);
     let subset = found.images.labels.test_subset.as_ref();
     let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
     notice(format_args!(
