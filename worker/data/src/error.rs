@@ -31,7 +31,7 @@ pub enum DataError {
         tried: usize,
         samples: usize,
         path: PathBuf,
-        defect: Defect,
+        defect: Box<Defect>,
     },
     /// One file is wrong by itself.
     #[error(

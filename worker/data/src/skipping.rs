@@ -49,7 +49,7 @@ impl Files {
                         tried: samples.min(MAX_TRIED),
                         samples,
                         path,
-                        defect,
+                        defect: Box::new(defect),
                     })
                 }
                 other => other.map(drop),
