@@ -29,7 +29,7 @@ pub(super) struct Contents {
     pub(super) all_bands: usize,
     /// Of the files with more than 8 bits: the type, and the least and the largest value.
     levels: Option<(Depth, [f32; 2])>,
-    /// The least and the largest of their values, each with the next different one.
+    /// Of their values, as [`keep_ends`] says.
     ends: Vec<f32>,
     has_more_pages: bool,
     /// Of the files with transparency: the sums of brightness and of weight of what is visible,
@@ -150,7 +150,7 @@ impl Contents {
 
     /// The range of all values but the least and the largest, if that is a small part of `range`.
     fn without_outliers(&self, [black, white]: [f64; 2]) -> Option<[f32; 2]> {
-        let [least, low, high, largest] = self.ends[..] else {
+        let [least, low, _, high, largest] = self.ends[..] else {
             return None;
         };
         let is_small = |span: f64| f64::from(high - low) < MIN_FILLED * span;
@@ -221,12 +221,12 @@ impl Contents {
     }
 }
 
-/// Keeps the two least and the two largest different values, sorted.
+/// Keeps the two least and the two largest different values, and one between them, sorted.
 fn keep_ends(ends: &mut Vec<f32>, value: f32) {
-    let is_inner = matches!(ends[..], [_, low, high, _] if (low..=high).contains(&value));
+    let is_inner = matches!(ends[..], [_, low, _, high, _] if (low..=high).contains(&value));
     if !is_inner && !ends.contains(&value) {
         ends.insert(ends.partition_point(|own| *own < value), value);
-        if ends.len() > 4 {
+        if ends.len() > 5 {
             ends.remove(2);
         }
     }

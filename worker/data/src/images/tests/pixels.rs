@@ -199,7 +199,7 @@ fn outliers_and_further_pages_are_warned_of() {
     let directory = u32::from_le_bytes(paged[4..8].try_into().unwrap()) as usize;
     let next = directory + 2 + 12 * usize::from(paged[directory]);
     paged[next] = 8;
-    let levels = [100, 200, 300, 65_535].map(sixteen);
+    let levels = [100, 200, 250, 300, 65_535].map(sixteen);
     for (files, warning) in [
         (&levels[..], "set it to [200, 300]"),
         (&[paged.clone(), paged], "several pages"),
