@@ -114,7 +114,9 @@ def watching(module: nn.Module) -> Iterator[dict[str, str]]:
 def freeze_unreached(module: nn.Module, passes: list[Pass]) -> None:
     """PyTorch's optimizers skip a parameter without a gradient, where workers would apply weight decay."""
     with restoring(module), explaining("the network failed", None):
-        pending: list[Any] = [one.run().grad_fn for one in passes if one.is_training]
+        # The nodes of custom functions live only as long as their outputs.
+        outputs = [one.run() for one in passes if one.is_training]
+    pending: list[Any] = [output.grad_fn for output in outputs]
     seen = set()
     while pending:
         node = pending.pop()
