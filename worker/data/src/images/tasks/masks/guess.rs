@@ -249,10 +249,6 @@ impl Tally {
         let nearest = self.is_lossy || colours.len() > classes + MAX_LISTED;
         if nearest {
             colours = self.dominant_colours();
-            // Compression adds colours, and the rarest are these.
-            if self.is_lossy {
-                colours.truncate(classes);
-            }
         }
         let voc = Vec::from_iter((0..classes.min(255)).map(|class| voc_colour(class as u8)));
         let mut ignore = Vec::new();
