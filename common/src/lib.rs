@@ -6,6 +6,7 @@ pub mod address;
 pub mod balance;
 pub mod best;
 pub mod config;
+pub mod confinement;
 pub mod course;
 pub mod digest;
 pub mod document;

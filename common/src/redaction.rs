@@ -6,6 +6,8 @@ use serde_json::Value;
 
 /// Stands for the value of a variable that is a secret.
 const HIDDEN: &str = "(hidden)";
+/// Stands for every value of `[env]` in a [`masked_spec`]. No valid spec has this value.
+pub const MASK: &str = "(masked)";
 /// The last words of the names of such variables: `HF_TOKEN`, `AWS_SECRET_ACCESS_KEY`.
 const SECRET_WORDS: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
 
@@ -50,6 +52,26 @@ pub fn redacted_spec(json: &str) -> Option<String> {
     (shown != whole).then(|| shown.to_string())
 }
 
+/// The JSON of a spec for those who are neither its owner nor an admin: all addresses [`redacted`],
+/// and [`MASK`] for every value of `[env]`. It equals `json` if there is nothing to hide. Of text
+/// that is no JSON, nothing is left.
+#[must_use]
+pub fn masked_spec(json: &str) -> String {
+    let Ok(whole) = serde_json::from_str::<Value>(json) else {
+        return "{}".to_owned();
+    };
+    let mut shown = whole.clone();
+    redact_addresses(&mut shown);
+    let variables = shown.get_mut("env").and_then(Value::as_object_mut);
+    for (_, value) in variables.into_iter().flatten() {
+        *value = MASK.into();
+    }
+    match shown == whole {
+        true => json.to_owned(),
+        false => shown.to_string(),
+    }
+}
+
 fn redact_addresses(value: &mut Value) {
     match value {
         Value::String(text) => *text = redacted(text),
@@ -79,6 +101,18 @@ mod tests {
             redacted("https://me:p@ss@example.com/a?x=@y"),
             "https://example.com/a"
         );
+    }
+
+    #[test]
+    fn masked_spec_has_no_value_of_env_and_no_signature() {
+        let spec = |query: &str, value: &str| {
+            let data = json!({"train": format!("https://example.com/a.tar{query}")});
+            json!({"data": data, "env": {"HF_TOKEN": value, "ANYTHING": value}}).to_string()
+        };
+        assert_eq!(masked_spec(&spec("?sig=1", "secret")), spec("", MASK));
+        let plain = r#"{"name": "toy", "env": {}}"#;
+        assert_eq!(masked_spec(plain), plain);
+        assert_eq!(masked_spec(r#"{"env": {"A": "secret""#), "{}");
     }
 
     #[test]

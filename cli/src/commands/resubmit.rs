@@ -19,7 +19,9 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
     let old = &arguments.job;
     block_on(async {
-        let v1::JobSpecReply { spec_json, workers } = match jobs.spec(old).await {
+        let v1::JobSpecReply {
+            spec_json, workers, ..
+        } = match jobs.spec(old).await {
             Ok(submitted) => submitted,
             Err(error) => return Err(explained(&jobs, old, error).await),
         };

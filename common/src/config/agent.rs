@@ -88,6 +88,11 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_INPUT_MB))]
     pub input_limit_mb: Option<u64>,
+    /// Folders in which the jobs of members may read and write, and beginnings of addresses (`s3://bucket/folder`) that they
+    /// may read with this node's credentials. Default: none; members upload their data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(inner(custom(file_path)))]
+    pub member_folders: Vec<PathBuf>,
     /// The worker to run. Default: `convoy-worker` beside the agent.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
@@ -148,6 +153,8 @@ impl Document for AgentConfig {
         let mut paths = vec![&mut self.work_dir];
         paths.extend(&mut self.log_dir);
         paths.extend(&mut self.input_dir);
+        let is_folder = |path: &&mut PathBuf| !path.to_string_lossy().contains("://");
+        paths.extend(self.member_folders.iter_mut().filter(is_folder));
         paths.extend(&mut self.worker_binary);
         paths.extend(&mut self.cluster_key);
         paths

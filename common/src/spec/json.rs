@@ -3,6 +3,7 @@
 use super::{JobSpec, SpecErrors};
 use crate::document;
 use crate::limits::MAX_MESSAGE_BYTES;
+use crate::redaction::MASK;
 
 /// Stands where a file's name would.
 const ORIGIN: &str = "job spec as JSON";
@@ -21,6 +22,25 @@ impl JobSpec {
     /// # Errors
     /// The first thing that can't be read, or else everything that is wrong; without places.
     pub fn from_json(json: &str) -> Result<Self, SpecErrors> {
+        let spec = Self::from_json_unchecked(json)?;
+        spec.check()?;
+        Ok(spec)
+    }
+
+    /// As [`JobSpec::from_json`], for a spec that may be [masked](crate::redaction::masked_spec):
+    /// one to look at, not to submit.
+    ///
+    /// # Errors
+    /// As there, but for masked values.
+    pub fn from_masked_json(json: &str) -> Result<Self, SpecErrors> {
+        let spec = Self::from_json_unchecked(json)?;
+        let mut visible = spec.clone();
+        visible.env.retain(|_, value| value != MASK);
+        visible.check()?;
+        Ok(spec)
+    }
+
+    fn from_json_unchecked(json: &str) -> Result<Self, SpecErrors> {
         if json.len() > MAX_MESSAGE_BYTES {
             return Err(SpecErrors::whole(
                 ORIGIN,
@@ -31,7 +51,6 @@ impl JobSpec {
         let mut spec: Self = serde_json::from_str(json).map_err(unreadable)?;
         let written: serde_json::Value = serde_json::from_str(json).map_err(unreadable)?;
         document::Document::derive_defaults(&mut spec, |table, key| !written[table][key].is_null());
-        spec.check()?;
         Ok(spec)
     }
 

@@ -10,6 +10,7 @@ use super::{Freeze, JobSpec, ModelName, Stem};
 use crate::document::{Finding, KeyPath, quoted};
 use crate::limits::MAX_ENV_VARIABLE_BYTES;
 use crate::partition::MIN_SHARD_SAMPLES;
+use crate::redaction::MASK;
 
 /// Variables that Convoy itself sets, with what to use instead.
 const RESERVED: [(&str, &str); 3] = [
@@ -231,6 +232,12 @@ fn env_variable(name: &str, value: &str) -> Option<Finding> {
     }
     if let Some((_, instead)) = RESERVED.iter().find(|(reserved, _)| *reserved == name) {
         return Some(Finding::key(at, "this variable is set by Convoy").note(*instead));
+    }
+    if value == MASK {
+        let reason = "the value was masked, since only the job's owner and admins may see it";
+        return Some(
+            Finding::value(at, reason).note("write your own value, or remove the variable"),
+        );
     }
     if value.contains('\0') {
         return Some(Finding::value(

@@ -132,6 +132,7 @@ impl Arguments {
             log_dir: None,
             input_dir: None,
             input_limit_mb: None,
+            member_folders: Vec::new(),
             worker_binary: self.worker_binary,
             worker_memory_limit_mib: None,
             stop_grace_ms: self.stop_grace_ms,

@@ -40,6 +40,7 @@ pub(in crate::api) fn submitted_spec(spec: &SubmittedSpec) -> v1::JobSpecReply {
     v1::JobSpecReply {
         spec_json: spec.json.to_string(),
         workers: spec.workers,
+        is_masked: false,
     }
 }
 

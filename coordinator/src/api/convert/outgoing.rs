@@ -115,6 +115,7 @@ fn assignment(desired: DesiredWorker) -> v1::Assignment {
         slot: desired.slot.0,
         spec_json: desired.spec_json.to_string(),
         owner: Some(words::owner::job_owner(desired.owner)),
+        is_confined: false,
     }
 }
 

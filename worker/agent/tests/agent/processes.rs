@@ -230,6 +230,7 @@ pub(crate) fn assignment_with(
     v1::Assignment {
         worker: Some(worker(id, incarnation)),
         slot: id,
+        is_confined: false,
         owner: Some(v1::JobOwner::default()),
         spec_json: serde_json::json!({
             "name": "toy",

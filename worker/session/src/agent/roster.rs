@@ -24,6 +24,8 @@ pub struct Assignment {
     pub spec_json: String,
     /// Finds the folders of its job.
     pub owner: JobOwner,
+    /// Its job is a member's, whose variables, paths and operators are restricted.
+    pub is_confined: bool,
 }
 
 /// A worker whose process runs.

@@ -14,6 +14,7 @@ fn assigned(id: u32, incarnation: u64, slot: u32) -> Assignment {
         slot: SlotIndex(slot),
         spec_json: "{}".to_owned(),
         owner: JobOwner::from_spec(&worker(id, incarnation).job, "{}"),
+        is_confined: false,
     }
 }
 

@@ -1,0 +1,104 @@
+//! What the job of a member may do, as far as its spec shows it. Which paths it may use depends on
+//! the node, and is decided by the agent.
+//!
+//! **Invariant:** no variable that a member may set names a file, a library, a program or a host.
+
+#[cfg(test)]
+mod tests;
+
+use crate::document::quoted;
+use crate::spec::JobSpec;
+
+/// Marks a request whose caller is a member, as an extension of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Confined;
+
+/// The variables that members may set.
+///
+/// Absent on purpose: endpoints (`AWS_ENDPOINT_URL`, `HF_ENDPOINT`), which would receive the
+/// agent's credentials; profiles and roles, which choose among those; `AWS_REQUEST_PAYER`, which
+/// bills their account; and `GOOGLE_SERVICE_ACCOUNT_KEY`, whose JSON may name files and hosts.
+pub const MEMBER_VARIABLES: [&str; 28] = [
+    // The member's own credentials.
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_SKIP_SIGNATURE",
+    "GOOGLE_BEARER_TOKEN",
+    "GOOGLE_SKIP_SIGNATURE",
+    "HF_TOKEN",
+    // Diagnostics, which go to the worker's log.
+    "CUDA_LAUNCH_BLOCKING",
+    "MKL_VERBOSE",
+    "NCCL_DEBUG",
+    "NCCL_DEBUG_SUBSYS",
+    "ONEDNN_VERBOSE",
+    "RUST_BACKTRACE",
+    "TORCH_CPP_LOG_LEVEL",
+    // Choices among kernels, transports and allocators that are loaded anyway.
+    "ATEN_CPU_CAPABILITY",
+    "MALLOC_ARENA_MAX",
+    "MKL_CBWR",
+    "NCCL_ALGO",
+    "NCCL_IB_DISABLE",
+    "NCCL_P2P_DISABLE",
+    "NCCL_PROTO",
+    "NCCL_SHM_DISABLE",
+    "NVIDIA_TF32_OVERRIDE",
+    "ONEDNN_MAX_CPU_ISA",
+    "PYTORCH_ALLOC_CONF",
+    "PYTORCH_CUDA_ALLOC_CONF",
+];
+
+/// Why a member may not submit a spec. Never quotes a value, which may be a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "each field is the name of the variable")]
+pub enum NotAllowed {
+    /// It is none of [`MEMBER_VARIABLES`].
+    #[error(
+        "members may not set {} in [env]: variables can make a node load code, or send its files and credentials elsewhere. Remove it, or have an admin submit the job. Members may set {}",
+        quoted(name),
+        MEMBER_VARIABLES.join(", ")
+    )]
+    Variable { name: String },
+    /// An empty value counts as unset.
+    #[error(
+        "members may not leave {name} in [env] empty: that would remove the node's own setting. Give it a value, or remove it"
+    )]
+    EmptyValue { name: String },
+    /// A region becomes part of the names of hosts that receive credentials.
+    #[error(
+        "members may set {name} in [env] only to a region, since it becomes part of a host name. Write one as \"eu-west-1\", or have an admin submit the job"
+    )]
+    Region { name: String },
+}
+
+/// Checks what a member submits. The coordinator calls it on submission, and each agent again
+/// before it uses the spec.
+///
+/// # Errors
+/// The first variable of `[env]` that a member may not set, or not to its value.
+pub fn check_member_spec(spec: &JobSpec) -> Result<(), NotAllowed> {
+    for (name, value) in &spec.env {
+        let name = name.clone();
+        if !MEMBER_VARIABLES.contains(&name.as_str()) {
+            return Err(NotAllowed::Variable { name });
+        }
+        if value.trim().is_empty() {
+            return Err(NotAllowed::EmptyValue { name });
+        }
+        if name.ends_with("_REGION") && !is_region(value) {
+            return Err(NotAllowed::Region { name });
+        }
+    }
+    Ok(())
+}
+
+/// `us-gov-west-1`, or the `auto` of other stores; not `s3` or `s3-us-west-1`, below which anybody
+/// can own a host name.
+fn is_region(text: &str) -> bool {
+    let words = text.trim_end_matches(|last: char| last.is_ascii_digit());
+    words.len() > 2 && (words.bytes()).all(|byte| byte.is_ascii_lowercase() || byte == b'-')
+}

@@ -1,0 +1,51 @@
+use super::*;
+
+fn check(name: &str, value: &str) -> Result<(), NotAllowed> {
+    let spec = serde_json::json!({
+        "name": "toy",
+        "model": {"name": "small_cnn"},
+        "data": {"format": "cifar10", "folder": "data"},
+        "training": {"epochs": 1, "global_batch": 64},
+        "optimizer": {"name": "sgd", "learning_rate": 0.1},
+        "checkpoints": {"folder": "checkpoints"},
+        "env": {name: value},
+    });
+    check_member_spec(&JobSpec::from_json(&spec.to_string()).unwrap())
+}
+
+#[test]
+fn member_may_bring_credentials_and_ask_for_diagnostics() {
+    for name in ["HF_TOKEN", "AWS_SECRET_ACCESS_KEY", "NCCL_DEBUG"] {
+        assert_eq!(check(name, "value"), Ok(()));
+    }
+}
+
+#[test]
+fn member_may_not_load_code_nor_redirect_files_or_credentials() {
+    let names = "LD_PRELOAD LD_LIBRARY_PATH PATH PYTHONPATH GCONV_PATH HOME TMPDIR HTTPS_PROXY \
+        NCCL_NET_PLUGIN NCCL_DEBUG_FILE NCCL_SOCKET_IFNAME CUDA_INJECTION64_PATH AWS_CA_BUNDLE \
+        CUDA_VISIBLE_DEVICES AWS_ENDPOINT_URL AWS_PROFILE HF_ENDPOINT HF_TOKEN_PATH \
+        GOOGLE_SERVICE_ACCOUNT_KEY hf_token";
+    for name in names.split_whitespace() {
+        let message = check(name, "a-secret").unwrap_err().to_string();
+        assert!(message.contains(&format!("\"{name}\"")), "{message}");
+        assert!(message.contains("have an admin submit"), "{message}");
+        assert!(!message.contains("a-secret"), "{message}");
+    }
+}
+
+#[test]
+fn member_may_not_unset_a_variable_of_the_node() {
+    let name = "AWS_ACCESS_KEY_ID".to_owned();
+    assert_eq!(check(&name, " "), Err(NotAllowed::EmptyValue { name }));
+}
+
+#[test]
+fn region_of_a_member_names_no_other_host() {
+    for region in ["eu-west-1", "us-gov-west-1", "auto", "nyc3"] {
+        assert_eq!(check("AWS_REGION", region), Ok(()));
+    }
+    for region in ["s3", "s3-us-west-1", "mine.s3", "a/b"] {
+        assert!(check("AWS_DEFAULT_REGION", region).is_err(), "{region}");
+    }
+}
