@@ -1,5 +1,6 @@
 // The dashboard: which page an address shows, and when it is drawn.
 
+import { currentPath, toPath, toUrl } from './address.js';
 import { onTurnedAway } from './api/ask.js';
 import { listenToEvents } from './api/events.js';
 import { link } from './api/link.js';
@@ -36,18 +37,19 @@ function redraw() {
   draw(app, frame({ path: shown.path, key: shown.key, content: page.view(), refresh }));
 }
 
-function show(make, { pathname, search }) {
+function show(make) {
+  const { search } = location;
   shown?.leaves.abort();
   const leaves = new AbortController();
   pages += 1;
-  shown = { path: pathname, search, leaves, key: pages };
+  shown = { path: currentPath(), search, leaves, key: pages };
   shown.page = make({ signal: leaves.signal, refresh, go, query: new URLSearchParams(search) });
   redraw();
 }
 
 /** Shows what the address says. Where only its query changed the page stays, and is told; a place within a page is the browser's business. */
 function arrive() {
-  const isSamePage = shown?.path === location.pathname;
+  const isSamePage = shown?.path === currentPath();
   if (isSamePage && shown.search === location.search) return;
   if (isSamePage && shown.page.asked) {
     shown.search = location.search;
@@ -55,14 +57,14 @@ function arrive() {
     refresh();
     return;
   }
-  show(pageAt(location.pathname), location);
+  show(pageAt(currentPath()));
 }
 
 /** Goes to another address of the dashboard, as a link does. */
 function go(address, { replace = false } = {}) {
   const before = location.pathname;
-  if (replace) history.replaceState(null, '', address);
-  else history.pushState(null, '', address);
+  if (replace) history.replaceState(null, '', toUrl(address));
+  else history.pushState(null, '', toUrl(address));
   arrive();
   if (location.pathname === before) return;
   window.scrollTo(0, 0);
@@ -71,18 +73,19 @@ function go(address, { replace = false } = {}) {
 }
 
 document.addEventListener('click', (event) => {
-  const anchor = event.target.closest?.('a[href^="/"]');
+  const anchor = event.target.closest?.('a[href]');
+  const path = anchor && toPath(anchor.getAttribute('href'));
   const isPlain = event.button === 0 && !event.ctrlKey && !event.metaKey && !event.shiftKey && !event.altKey;
-  if (!anchor || !isPlain || event.defaultPrevented || anchor.target) return;
+  if (!path || !isPlain || event.defaultPrevented || anchor.target) return;
   event.preventDefault();
-  go(anchor.getAttribute('href'));
+  go(path);
 });
 window.addEventListener('popstate', arrive);
 link.onChange(refresh);
 onTurnedAway((error) => {
   if (isTurnedAway) return;
   isTurnedAway = true;
-  show(() => turnedAwayPage(error), location);
+  show(() => turnedAwayPage(error));
 });
 
 applyTheme();

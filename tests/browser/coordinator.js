@@ -10,6 +10,7 @@ import { execSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
 
 import { SIZES, launch, openPage } from './browser.js';
+import { startProxy } from './fixture/proxy.js';
 import { stepMoves } from './steps.js';
 
 const { CONVOY_DASHBOARD_URL: link, CONVOY_DASHBOARD_JOB: job, CONVOY_DASHBOARD_DISTURB: disturb } = process.env;
@@ -40,6 +41,22 @@ test('every page opens and fits in both widths', async () => {
       assert.equal(await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth), 0, `${path} scrolls sideways`);
     }
   }
+});
+
+test('pages of every depth open behind a reverse proxy with a prefix', async (t) => {
+  const { origin, search } = new URL(link);
+  const proxy = await startProxy(origin);
+  const proxied = await openPage(browser, proxy.root);
+  t.after(async () => {
+    await proxied.close();
+    await proxy.close();
+  });
+  for (const path of ['', 'jobs/', `jobs/${encodeURIComponent(job)}`]) {
+    await proxied.page.goto(`./${path}${search}`);
+    await proxied.page.locator('main .panel').first().waitFor();
+    assert.equal(proxied.page.url(), `${proxy.root}${path}`);
+  }
+  assert.deepEqual([...proxy.strays, ...proxied.troubles], []);
 });
 
 test('the steps of a job move, also after what disturbs the coordinators', async () => {

@@ -1,5 +1,6 @@
 // Questions to the coordinators, and orders.
 
+import { toUrl } from '../address.js';
 import { heard } from './clock.js';
 import { link } from './link.js';
 import { pause, seen } from './wait.js';
@@ -34,7 +35,7 @@ export function onTurnedAway(listener) {
 /** One question or order. Throws `Refused`, or what `fetch` throws where nobody answers. */
 export async function ask(path, { signal, method = 'GET', headers = {}, body } = {}) {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
-  const response = await fetch(path, {
+  const response = await fetch(toUrl(path), {
     method,
     signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
     headers: body ? { 'content-type': 'application/json', ...headers } : headers,

@@ -1,5 +1,6 @@
 // What changes while somebody looks at it.
 
+import { toUrl } from '../address.js';
 import { Refused, insist } from './ask.js';
 import { link } from './link.js';
 import { pause, seen } from './wait.js';
@@ -50,7 +51,7 @@ export async function follow(path, { signal, event, take }) {
 /** Resolves when the connection ends: true if it is to be made anew, false if nobody needs it any more. */
 function broken(path, { signal, event, came, source }) {
   return new Promise((resolve) => {
-    const stream = new EventSource(path);
+    const stream = new EventSource(toUrl(path));
     const ended = new AbortController();
     const end = (isBroken) => {
       stream.close();

@@ -1,6 +1,8 @@
 // Draws what pages say: `h` describes an element, `draw` makes the document so and touches only what differs, so that focus,
 // selected text and scrolling stay while values move. Whatever comes from outside is set as text, never as HTML.
 
+import { toUrl } from '../address.js';
+
 const SVG = 'http://www.w3.org/2000/svg';
 const HTML = 'http://www.w3.org/1999/xhtml';
 
@@ -9,6 +11,9 @@ const DRAWN = Symbol('drawn');
 
 /** These say what a control holds now; as attributes they would only say what it began with. */
 const PROPERTIES = new Set(['value', 'checked', 'disabled']);
+
+/** A path in one of these gets the prefix of a reverse proxy here, so that no page can forget it. */
+const URL_ATTRIBUTES = new Set(['href', 'src']);
 
 /**
  * An element. `props` are attributes, and: `key` (who it is among its siblings), `style` (CSS properties by name), `on` (handlers by
@@ -138,6 +143,7 @@ function set(element, name, before, now) {
     if (element[name] !== now) element[name] = now ?? '';
   } else if (before !== now) {
     if (now === null || now === undefined || now === false) element.removeAttribute(name);
+    else if (URL_ATTRIBUTES.has(name) && now.startsWith('/')) element.setAttribute(name, toUrl(now));
     else element.setAttribute(name, now === true ? '' : now);
   }
 }

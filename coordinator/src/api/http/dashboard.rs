@@ -1,4 +1,7 @@
 //! The dashboard's files, which are part of the program.
+//!
+//! A reverse proxy may serve them under a prefix that never arrives here, so pages name their
+//! assets by relative URLs.
 
 use axum::Router;
 use axum::body::Body;
@@ -57,7 +60,7 @@ async fn page(
     headers: HeaderMap,
 ) -> Response {
     let Some(token) = token else {
-        return file("index.html", &headers);
+        return index(&uri, &headers);
     };
     match door.sign_in(&token, &headers) {
         // Without the token, which would stay in the browser's history.
@@ -70,10 +73,22 @@ async fn page(
 }
 
 async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    file(&name, &headers)
+    file(&name, &headers, |content| content)
 }
 
-fn file(name: &str, headers: &HeaderMap) -> Response {
+/// `index.html` names its assets as seen from the root; a deeper page climbs there first. A `<base>`
+/// would need a weaker [`POLICY`], and would redirect the links to parts of a page.
+fn index(uri: &Uri, headers: &HeaderMap) -> Response {
+    let depth = uri.path().matches('/').count().saturating_sub(1);
+    let assets = format!("\"./{}assets/", "../".repeat(depth));
+    file("index.html", headers, |content| {
+        let html = String::from_utf8_lossy(&content);
+        html.replace("\"./assets/", &assets).into_bytes()
+    })
+}
+
+/// The `ETag` is that of the embedded file, so `render` may depend on nothing but the URL.
+fn file(name: &str, headers: &HeaderMap, render: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Response {
     let Some(EmbeddedFile { data, metadata }) = Files::get(name) else {
         return Refusal::not_found(format!("the dashboard has no file {name}")).into_response();
     };
@@ -90,7 +105,7 @@ fn file(name: &str, headers: &HeaderMap) -> Response {
         return (StatusCode::NOT_MODIFIED, about).into_response();
     }
     let kind = [(CONTENT_TYPE, kind(name))];
-    (about, kind, Body::from(data.into_owned())).into_response()
+    (about, kind, Body::from(render(data.into_owned()))).into_response()
 }
 
 fn kind(name: &str) -> &'static str {

@@ -1,0 +1,31 @@
+// Where the dashboard is. A reverse proxy may serve it under any prefix, of which the coordinator
+// knows nothing. All other modules use the coordinator's own paths, such as `/jobs` and `/v1/jobs`.
+
+/** Ends with a slash. This file is `assets/address.js` below it. */
+const ROOT = new URL('..', import.meta.url);
+
+/**
+ * The URL at which this browser reaches a path of the coordinator.
+ * @param {string} path begins with a slash, and may have a query
+ * @returns {string}
+ */
+export function toUrl(path) {
+  return `${ROOT.href}${path.slice(1)}`;
+}
+
+/**
+ * The inverse of `toUrl`.
+ * @param {string} url
+ * @returns {?string} null for what is not below the prefix, such as a bare `#fragment`
+ */
+export function toPath(url) {
+  return url.startsWith(ROOT.href) ? url.slice(ROOT.href.length - 1) : null;
+}
+
+/**
+ * The path in the address bar, without the prefix, the query and the fragment.
+ * @returns {string}
+ */
+export function currentPath() {
+  return location.pathname.slice(ROOT.pathname.length - 1);
+}
