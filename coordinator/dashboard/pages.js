@@ -3,7 +3,7 @@
 import { comparePage } from './pages/compare.js';
 import { coordinatorsPage } from './pages/coordinators.js';
 import { eventsPage } from './pages/events.js';
-import { jobPage } from './pages/job.js';
+import { isSection, jobPage } from './pages/job.js';
 import { jobsPage } from './pages/jobs.js';
 import { missingPage } from './pages/missing.js';
 import { nodePage } from './pages/node.js';
@@ -25,12 +25,12 @@ const PAGES_OF_ONE = { jobs: jobPage, nodes: nodePage };
  * It returns `title()`, `view()` and, if it can go on where only the query changes, `asked(query)`.
  */
 export function pageAt(path) {
-  const [kind, id, ...rest] = path.replace(/^\/|\/$/g, '').split('/');
-  if (rest.length > 0) return missingPage;
+  const [kind, id, section, ...rest] = path.replace(/^\/|\/$/g, '').split('/');
+  if (rest.length > 0 || (section !== undefined && !(kind === 'jobs' && isSection(section)))) return missingPage;
   if (id === undefined) return own(PAGES, kind) ?? missingPage;
   const page = own(PAGES_OF_ONE, kind);
   const name = decoded(id);
-  return page && name ? (context) => page({ ...context, id: name }) : missingPage;
+  return page && name ? (context) => page({ ...context, id: name, section }) : missingPage;
 }
 
 /** Null where somebody mistyped an address. */

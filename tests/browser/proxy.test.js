@@ -33,6 +33,15 @@ test('pages of every depth open below the prefix, and all their links stay there
   }
 });
 
+test('a deep link opens a job at its logs', async (t) => {
+  const { page } = await openProxied(t);
+  await page.goto(`./jobs/${JOB}/logs`);
+  await page.getByText(PAGES[`/jobs/${JOB}`]).waitFor();
+  await page.waitForFunction(() => scrollY > 0 && document.getElementById('logs').getBoundingClientRect().top < innerHeight);
+  await page.reload();
+  await stepMoves(page);
+});
+
 test('links, history, streams and actions work below a prefix that looks like a page', async (t) => {
   const { page, root } = await openProxied(t, '/jobs/assets/my%20cluster/');
   await page.goto('./');

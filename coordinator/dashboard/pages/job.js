@@ -24,7 +24,15 @@ const SECTIONS = [
   ['shards', 'Shards'], ['checkpoints', 'Checkpoints'], ['classes', 'Classes'], ['logs', 'Logs'], ['events', 'Events'],
 ];
 
-export function jobPage({ id, signal, refresh }) {
+/**
+ * @param {string} name
+ * @returns {boolean} whether `/jobs/JOB/name` is an address
+ */
+export function isSection(name) {
+  return SECTIONS.some(([section]) => section === name);
+}
+
+export function jobPage({ id, section, signal, refresh }) {
   const path = `/v1/jobs/${encodeURIComponent(id)}`;
   const known = followJob({ id, path, signal, changed: refresh });
   const logs = makeLogs({ path, jobNow: () => known.job, signal, refresh });
@@ -33,10 +41,15 @@ export function jobPage({ id, signal, refresh }) {
   /** The question that is asked before the job is cancelled or paused. */
   let asks = null;
   let notResumed = null;
+  let pendingSection = section;
 
   const showLog = (worker) => {
     logs.show(worker);
     document.getElementById('logs')?.scrollIntoView({ block: 'start' });
+  };
+  const scrollToSection = () => {
+    document.getElementById(pendingSection)?.scrollIntoView({ block: 'start' });
+    pendingSection = undefined;
   };
   const ask = (question) => () => {
     asks = question;
@@ -65,6 +78,8 @@ export function jobPage({ id, signal, refresh }) {
       const { job, refused, happened } = known;
       if (refused) return [title(id), problem(refused), h('p', null, h('a', { href: '/jobs' }, 'All jobs'))];
       if (!job) return [title(id), loading()];
+      // Once, after this view is drawn.
+      if (pendingSection) queueMicrotask(scrollToSection);
       const hasTrained = !isOver(job) || job.generation > 0;
       return [
         heading(job, { cancel: ask(cancelDialog), pause: ask(pauseDialog), resume }),
