@@ -26,6 +26,7 @@ test('the longest names cover nothing', async (t) => {
   const named = await startFixture({ isLong: true });
   t.after(() => named.close());
   const { jobs, nodes } = named.cluster;
+  for (const one of jobs) one.owner = 'maximiliane.wolkenstein-rodenegg'.repeat(2);
   const [job, waits] = [121, 123].map((number) => jobs[number - 1].id);
   const { page, close } = await openPage(shared.browser, named.address);
   for (const path of ['/', '/jobs', `/jobs/${job}`, '/nodes', `/nodes/${nodes[1].node}`, `/compare?a=${job}&b=${waits}`]) {

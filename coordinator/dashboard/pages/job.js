@@ -102,7 +102,8 @@ export function jobPage({ id, section, signal, refresh }) {
 function heading(job, { cancel, pause, resume }) {
   const button = (click, name) => h('button', { type: 'button', class: 'button', on: { click } }, name);
   const isResting = ['paused', 'failed', 'cancelled'].includes(job.state);
-  return title(job.job, state(shownState(job)), h('div', { class: 'actions' },
+  const owner = job.owner && h('span', { class: 'soft id', title: job.owner }, `Owner: ${job.owner}`);
+  return title(job.job, state(shownState(job)), owner, h('div', { class: 'actions' },
     h('a', { class: 'button', href: `/compare?${new URLSearchParams({ a: job.job })}` }, 'Compare'),
     (isResting || (job.state === 'waiting' && job.generation > 0)) && button(resume, 'Resume job'),
     !isOver(job) && !isResting && button(pause, 'Pause job'),

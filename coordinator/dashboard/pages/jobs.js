@@ -107,7 +107,7 @@ function found({ jobs, next, looked }, { asked, picked, pick }) {
       type: 'checkbox', 'aria-label': `Compare ${id}`, checked: picked.has(id), disabled: picked.size === 2 && !picked.has(id), on: { change: () => pick(id) },
     }),
   };
-  const columns = [job, jobState, done, workers, speed, lossNow, tested, ran, submitted, reason, choice];
+  const columns = [job, jobState, ...jobRow.ownerColumns(jobs), done, workers, speed, lossNow, tested, ran, submitted, reason, choice];
   return h('div', { class: 'panel is-bare' }, table({ caption: 'Jobs, newest first', rows: jobs, identity: (row) => row.job, columns }));
 }
 

@@ -12,6 +12,17 @@ export const job = { name: 'Job', class: 'cell-main', cell: ({ job: id }) => job
 export const jobState = { name: 'State', class: 'cell-state', cell: (row) => state(shownState(row)) };
 export const reason = { name: 'Reason', class: 'cell-text', cell: ({ reason: why }) => h('span', { class: 'clamp', title: why }, why.split('\n')[0]) };
 
+const owner = { name: 'Owner', class: 'cell-owner', cell: ({ owner: name }) => (name ? h('span', { class: 'id', title: name }, name) : UNKNOWN) };
+
+/**
+ * The column of owners, or none: clusters without users and older coordinators report no owner.
+ * @param {{owner?: ?string}[]} jobs
+ * @returns {object[]}
+ */
+export function ownerColumns(jobs) {
+  return jobs.some((row) => row.owner) ? [owner] : [];
+}
+
 export const done = {
   name: 'Progress',
   class: 'cell-progress',
