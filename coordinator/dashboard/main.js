@@ -1,7 +1,7 @@
 // The dashboard: which page an address shows, and when it is drawn.
 
 import { currentPath, toPath, toUrl } from './address.js';
-import { onTurnedAway } from './api/ask.js';
+import { ask, onTurnedAway } from './api/ask.js';
 import { listenToEvents } from './api/events.js';
 import { link } from './api/link.js';
 import { draw } from './view/draw.js';
@@ -51,6 +51,8 @@ function show(make) {
 function arrive() {
   const isSamePage = shown?.path === currentPath();
   if (isSamePage && shown.search === location.search) return;
+  // The stream of events has ended for good; a new document finds out whether access is back.
+  if (isTurnedAway) return location.reload();
   if (isSamePage && shown.page.asked) {
     shown.search = location.search;
     shown.page.asked(new URLSearchParams(location.search));
@@ -88,7 +90,19 @@ onTurnedAway((error) => {
   show(() => turnedAwayPage(error));
 });
 
+function start() {
+  if (isTurnedAway) return;
+  listenToEvents();
+  arrive();
+  setInterval(() => document.hidden || refresh(), REDRAWN_EVERY_MS);
+}
+
 applyTheme();
-listenToEvents();
-arrive();
-setInterval(() => document.hidden || refresh(), REDRAWN_EVERY_MS);
+const token = new URLSearchParams(location.search).get('token');
+if (token === null) {
+  start();
+} else {
+  // A valid sign-in link is redirected, so this one was refused. Asked by a script, the coordinator says why.
+  history.replaceState(null, '', toUrl(currentPath()));
+  ask(`/?${new URLSearchParams({ token })}`).then(start, start);
+}

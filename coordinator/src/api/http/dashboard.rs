@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION,
     REFERRER_POLICY, SET_COOKIE, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
@@ -68,8 +68,21 @@ async fn page(
             let headers = [(SET_COOKIE, cookie), (LOCATION, uri.path().to_owned())];
             (StatusCode::SEE_OTHER, headers).into_response()
         }
-        Err(refusal) => refusal.into_response(),
+        Err(refusal) => {
+            let problem = refusal.into_response();
+            if problem.status() != StatusCode::UNAUTHORIZED || !accepts_html(&headers) {
+                return problem;
+            }
+            // People get the dashboard, which fetches the problem and shows how to get a new link.
+            let page = index(&uri, &HeaderMap::new());
+            (problem.status(), [(CACHE_CONTROL, "no-store")], page).into_response()
+        }
     }
+}
+
+fn accepts_html(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    accepted.is_some_and(|accepted| accepted.contains("text/html"))
 }
 
 async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
