@@ -51,7 +51,7 @@ test('pages of every depth open behind a reverse proxy with a prefix', async (t)
     await proxied.close();
     await proxy.close();
   });
-  for (const path of ['', 'jobs/', `jobs/${encodeURIComponent(job)}`, `jobs/${encodeURIComponent(job)}/logs`]) {
+  for (const path of ['', 'jobs', `jobs/${encodeURIComponent(job)}`, `jobs/${encodeURIComponent(job)}/logs`]) {
     await proxied.page.goto(`./${path}${search}`);
     await proxied.page.locator('main .panel').first().waitFor();
     assert.equal(proxied.page.url(), `${proxy.root}${path}`);

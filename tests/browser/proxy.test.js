@@ -24,8 +24,8 @@ async function openProxied(t, prefix) {
 
 test('pages of every depth open below the prefix, and all their links stay there', async (t) => {
   const { page, root } = await openProxied(t);
-  const pages = { ...PAGES, '/jobs/': JOB, '/jobs/a/b/c': PAGES['/nowhere'] };
-  for (const path of ['/', '/jobs/', '/nodes/gpu-03', '/jobs/a/b/c']) {
+  const pages = { ...PAGES, '/nodes/gpu-03/': PAGES['/nodes/gpu-03'], '/jobs/a/b/c': PAGES['/nowhere'] };
+  for (const path of ['/', '/jobs', '/nodes/gpu-03/', '/jobs/a/b/c']) {
     await page.goto(`.${path}`);
     await page.getByText(pages[path]).first().waitFor();
     const urls = await page.locator('[href], [src]').evaluateAll((all) => all.map((one) => one.href ?? one.src));
