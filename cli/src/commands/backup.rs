@@ -1,7 +1,5 @@
 //! `convoy cluster backup`: the replicated state as a file, from which a cluster can be recovered.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -29,10 +27,8 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
         );
     }
     let backup = Backup::decode(&bytes).context("cannot use the backup that was sent")?;
-    convoy_files::replace(file, |output| output.write_all(&bytes))?;
     // Specs may have secrets in `[env]`.
-    fs::set_permissions(file, Permissions::from_mode(0o600))
-        .with_context(|| format!("{} is written, but others can read it", file.display()))?;
+    convoy_files::replace_private(file, |output| output.write_all(&bytes))?;
     answer(format_args!(
         "saved {} to {} ({} bytes)",
         contents(&backup.cluster),

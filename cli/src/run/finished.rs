@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use anyhow::{Context, ensure};
 use convoy_cleanup::names::FINISHED_FILE;
-use convoy_cli::{result_file, spec_file};
+use convoy_cli::spec_file;
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_common::summary::RunSummary;
@@ -31,7 +31,12 @@ pub(crate) fn leave(checked: &Checked, summary: RunSummary) -> anyhow::Result<()
         spec_json: checked.spec_json.clone(),
         summary,
     };
-    result_file::write(&file(&checked.work_dir, checked.job()), &finished)
+    let json = serde_json::to_string_pretty(&finished)?;
+    // The spec may have secrets in `[env]`.
+    let file = file(&checked.work_dir, checked.job());
+    Ok(convoy_files::replace_private(&file, |file| {
+        writeln!(file, "{json}")
+    })?)
 }
 
 /// How the newest run of this spec ended, if it finished.

@@ -84,16 +84,31 @@ pub fn replace(
 ) -> Result<(), FileError> {
     match Target::of(path)? {
         Target::Stream(stream) => write_through(stream, path, write),
-        Target::File(path) => replace_file(&path, write),
+        Target::File(path) => replace_file(&path, unfinished::MODE, write),
+    }
+}
+
+/// As [`replace`], for secrets: the file has mode 0600 before anything is written to it.
+///
+/// # Errors
+/// As there.
+pub fn replace_private(
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> Result<(), FileError> {
+    match Target::of(path)? {
+        Target::Stream(stream) => write_through(stream, path, write),
+        Target::File(path) => replace_file(&path, unfinished::PRIVATE_MODE, write),
     }
 }
 
 fn replace_file(
     path: &Path,
+    mode: rustix::fs::Mode,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
     let folder = Folder::of(path)?;
-    let mut file = Unfinished::in_folder(&folder, path)?;
+    let mut file = Unfinished::with_permissions(&folder, path, mode)?;
     fill(&mut file, path, write)?;
     file.publish_over(path)?;
     folder.sync()

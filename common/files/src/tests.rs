@@ -131,11 +131,11 @@ fn file_systems_without_nameless_files_behave_the_same() {
     let opened = Folder::of(&folder.path().join("file")).unwrap();
     let path = folder.path().join("file");
     let publish = |text: &str| {
-        let mut file = Unfinished::named(&opened, &path).unwrap();
+        let mut file = Unfinished::named(&opened, &path, unfinished::MODE).unwrap();
         file.file_mut().write_all(text.as_bytes()).unwrap();
         file.publish_new(&path).unwrap()
     };
-    drop(Unfinished::named(&opened, &path).unwrap());
+    drop(Unfinished::named(&opened, &path, unfinished::MODE).unwrap());
     assert!(
         names(folder.path()).is_empty(),
         "an abandoned file is removed"
@@ -143,7 +143,7 @@ fn file_systems_without_nameless_files_behave_the_same() {
     assert_eq!(publish("first"), Created::New);
     assert_eq!(publish("second"), Created::AlreadyThere);
     assert_eq!(fs::read_to_string(&path).unwrap(), "first");
-    Unfinished::named(&opened, &path)
+    Unfinished::named(&opened, &path, unfinished::MODE)
         .unwrap()
         .publish_over(&path)
         .unwrap();
@@ -382,7 +382,7 @@ fn what_a_killed_writer_left_goes_when_someone_writes_into_the_folder() {
     fs::write(folder.path().join(&left[0]), "written to just now").unwrap();
     let writer = fs::File::open(folder.path().join(&held)).unwrap();
     writer.lock().unwrap();
-    drop(Unfinished::named(&opened, &path).unwrap());
+    drop(Unfinished::named(&opened, &path, unfinished::MODE).unwrap());
     let mut expected = kept.to_vec();
     expected.sort();
     assert_eq!(names(folder.path()), expected);
@@ -434,7 +434,7 @@ fn file_that_is_being_written_is_swept_by_nobody() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
     let opened = Folder::of(&path).unwrap();
-    let mut file = Unfinished::named(&opened, &path).unwrap();
+    let mut file = Unfinished::named(&opened, &path, unfinished::MODE).unwrap();
     let [name] = names(folder.path()).try_into().unwrap();
     crate::temporary::sweep(&opened);
     assert_eq!(names(folder.path()), [name.as_str()]);

@@ -14,7 +14,9 @@ use crate::folder::{Folder, file_name};
 use crate::temporary;
 
 /// Readable by all, whatever the umask says: checkpoints are read by other users' evaluation jobs.
-const MODE: Mode = Mode::from_raw_mode(0o644);
+pub(crate) const MODE: Mode = Mode::from_raw_mode(0o644);
+/// For files with secrets.
+pub(crate) const PRIVATE_MODE: Mode = Mode::from_raw_mode(0o600);
 
 /// Dropped before it is published, it is gone.
 pub(crate) struct Unfinished<'f> {
@@ -27,27 +29,36 @@ pub(crate) struct Unfinished<'f> {
 impl<'f> Unfinished<'f> {
     /// An empty file in `folder` that is to become `path`: without a name where the file system can do that.
     pub(crate) fn in_folder(folder: &'f Folder, path: &Path) -> Result<Self, FileError> {
+        Self::with_permissions(folder, path, MODE)
+    }
+
+    /// The same with `mode` from its first moment.
+    pub(crate) fn with_permissions(
+        folder: &'f Folder,
+        path: &Path,
+        mode: Mode,
+    ) -> Result<Self, FileError> {
         match rustix::fs::openat(
             folder,
             ".",
             OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC,
-            MODE,
+            mode,
         ) {
-            Ok(handle) => Self::with_mode(folder, path, File::from(handle), None),
+            Ok(handle) => Self::with_mode(folder, path, File::from(handle), None, mode),
             // What kernels and file systems without O_TMPFILE answer (open(2)).
-            Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL) => Self::named(folder, path),
+            Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL) => Self::named(folder, path, mode),
             Err(errno) => Err(FileError::new("create", path, errno)),
         }
     }
 
     /// The same under a hidden temporary name.
-    pub(crate) fn named(folder: &'f Folder, path: &Path) -> Result<Self, FileError> {
+    pub(crate) fn named(folder: &'f Folder, path: &Path, mode: Mode) -> Result<Self, FileError> {
         let failed = |errno| FileError::new("create", path, errno);
         temporary::sweep(folder);
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
         for _ in 0..temporary::MAX_NAMES {
             let name = temporary::name_for(file_name(path)?);
-            let file = match rustix::fs::openat(folder, &name, flags, MODE) {
+            let file = match rustix::fs::openat(folder, &name, flags, mode) {
                 Ok(handle) => File::from(handle),
                 Err(Errno::EXIST) => continue,
                 Err(errno) => return Err(failed(errno)),
@@ -55,7 +66,7 @@ impl<'f> Unfinished<'f> {
             temporary::hold(&file);
             // Before it was held, a sweep on another machine could take it for one that nobody writes to.
             if folder.has_name(&name).map_err(failed)? {
-                return Self::with_mode(folder, path, file, Some(name));
+                return Self::with_mode(folder, path, file, Some(name), mode);
             }
         }
         Err(failed(Errno::EXIST))
@@ -66,13 +77,14 @@ impl<'f> Unfinished<'f> {
         path: &Path,
         file: File,
         name: Option<OsString>,
+        mode: Mode,
     ) -> Result<Self, FileError> {
         let unfinished = Self {
             folder,
             file,
             temporary_name: name,
         };
-        rustix::fs::fchmod(&unfinished.file, MODE)
+        rustix::fs::fchmod(&unfinished.file, mode)
             .map_err(|errno| FileError::new("set the permissions of", path, errno))?;
         Ok(unfinished)
     }
