@@ -34,7 +34,8 @@ pub fn audited(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
 
 fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
     let is_finished = reply.state() == v1::JobState::Finished;
-    let spec = JobSpec::from_json(&reply.spec_json).context("the job's spec can't be read")?;
+    let spec =
+        JobSpec::from_masked_json(&reply.spec_json).context("the job's spec can't be read")?;
     let generation = |known: v1::LedgerGeneration| LedgerGeneration {
         number: Generation(known.number),
         parent: Generation(known.parent),

@@ -1,12 +1,14 @@
 //! `convoy resubmit`.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::bail;
+use convoy_cli::words::printable;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
-use convoy_common::spec::{JobSpec, check_message};
+use convoy_common::spec::{JobSpec, check_message, is_remote};
 use convoy_output::answer;
 use convoy_proto::v1;
 
@@ -20,14 +22,19 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
     let old = &arguments.job;
     block_on(async {
         let v1::JobSpecReply {
-            spec_json, workers, ..
+            spec_json,
+            workers,
+            is_masked,
         } = match jobs.spec(old).await {
             Ok(submitted) => submitted,
             Err(error) => return Err(explained(&jobs, old, error).await),
         };
         let workers = arguments.workers.unwrap_or(workers);
         // The same words as `convoy submit` has for too many workers.
-        let spec = JobSpec::from_json(&spec_json)?;
+        let spec = JobSpec::from_masked_json(&spec_json)?;
+        if is_masked {
+            check_complete(old, &spec)?;
+        }
         spec.check_workers(workers)?;
         check_message(&spec_json, workers.min(MAX_SLOTS))?;
         if !spec.inputs.is_empty() {
@@ -36,6 +43,22 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
         answer(jobs.submit(spec_json, workers).await?);
         Ok(ExitCode::SUCCESS)
     })
+}
+
+/// Fails if masking may have taken something from `spec`.
+fn check_complete(old: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
+    let is_web = |path: &PathBuf| is_remote(path) && path.to_string_lossy().starts_with("http");
+    let masked = if !spec.env.is_empty() {
+        let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));
+        format!("the values of [env] ({})", names.join(", "))
+    } else if spec.data.files.locations().iter().any(is_web) {
+        "the signatures and passwords of its web addresses".to_owned()
+    } else {
+        return Ok(());
+    };
+    bail!(
+        "job {old} can't be resubmitted by you, as only its owner and admins may see {masked}: ask one of them, or run `convoy submit` with a spec that has your own"
+    )
 }
 
 /// Fails if an upload of the old job is on no live node. Passes while that is unknown, because a
@@ -59,4 +82,35 @@ async fn check_uploads(jobs: &JobsClient, old: &JobId, spec: &JobSpec) -> anyhow
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::redaction::masked_spec;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn check(train: &str, env: &Value) -> anyhow::Result<()> {
+        let spec = json!({
+            "name": "toy",
+            "model": {"name": "resnet18"},
+            "data": {"format": "images", "train": train},
+            "training": {"epochs": 1, "global_batch": 64},
+            "optimizer": {"name": "sgd", "learning_rate": 0.1},
+            "checkpoints": {"folder": "checkpoints"},
+            "env": env,
+        });
+        let masked = JobSpec::from_masked_json(&masked_spec(&spec.to_string()))?;
+        check_complete(&"toy-1".to_owned().try_into()?, &masked)
+    }
+
+    #[test]
+    fn job_of_another_user_is_resubmitted_only_if_nothing_was_masked() {
+        check("s3://bucket/photos", &json!({})).unwrap();
+        let error = check("photos", &json!({"HF_TOKEN": "secret"})).unwrap_err();
+        assert!(error.to_string().contains("[env] (HF_TOKEN)"), "{error}");
+        let error = check("https://example.com/a.tar?sig=1", &json!({})).unwrap_err();
+        assert!(error.to_string().contains("`convoy submit`"), "{error}");
+    }
 }

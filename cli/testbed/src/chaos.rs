@@ -170,6 +170,11 @@ impl Stage {
                 "not compared: training.reproducibility is \"fast\"",
             ));
         }
+        if submitted.is_masked {
+            return Ok(Reference::LeftOut(
+                "not compared: only the job's owner and admins may see all of its spec",
+            ));
+        }
         screen.say("the same once more without faults, to compare the weights");
         let (jobs, spec) = (&conductor.jobs, submitted.spec_json);
         let again = self.submission.submit(jobs, spec, submitted.workers);

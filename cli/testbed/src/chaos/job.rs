@@ -178,7 +178,7 @@ fn made_up(scenario: &Scenario, own: &OwnCluster) -> anyhow::Result<JobSpec> {
 
 /// Whether the same spec gives the same bits again.
 pub(super) fn is_bitwise(spec_json: &str) -> anyhow::Result<bool> {
-    let spec = JobSpec::from_json(spec_json).context("the job's spec can't be read")?;
+    let spec = JobSpec::from_masked_json(spec_json).context("the job's spec can't be read")?;
     Ok(match spec.training.reproducibility {
         Reproducibility::Bitwise => true,
         Reproducibility::Fast => false,
