@@ -30,6 +30,7 @@ pub mod example;
 mod exporter;
 mod file;
 mod fit;
+mod operators;
 mod split;
 #[cfg(test)]
 mod tests;
@@ -46,6 +47,7 @@ pub use description::{
 pub use exporter::{EXPORTER, write_exporter};
 pub use file::{NetworkError, NetworkFile, VERSION, task_of, two_losses};
 pub use fit::{Anew, Fit, Misfit, Source};
+pub use operators::{OperatorNotAllowed, check_member_network};
 pub use split::{Split, poolings};
 
 /// The Python of a built-in network, for people who want to change it.
