@@ -12,6 +12,9 @@ use crate::problem::FileProblem;
 /// Why a dataset can't be opened or a batch can't be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
+    /// A [`PathPolicy`](crate::PathPolicy) gave this reason against a file.
+    #[error("{0}")]
+    NotAllowed(String),
     /// Balanced sampling would never take them.
     #[error(
         "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} have none: label them, or leave the key out"

@@ -7,11 +7,13 @@
 
 pub(crate) mod archive;
 pub(crate) mod audit;
+mod guard;
+mod reading;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -21,8 +23,12 @@ use convoy_inputs::{EntryKind, PinnedFiles, Progress, entry_name};
 
 use self::archive::{Archive, Format};
 use self::audit::Audit;
+use self::guard::Guard;
 use crate::error::DataError;
 use crate::splits::{Splits, open_for};
+
+pub use self::guard::PathPolicy;
+pub(crate) use self::reading::{read, stream};
 
 thread_local! {
     static CURRENT: RefCell<Files> = RefCell::default();
@@ -34,6 +40,7 @@ pub struct Files {
     shared: Arc<Shared>,
     archives: Option<Arc<Archives>>,
     audit: Option<Arc<Audit>>,
+    guard: Option<Arc<Guard>>,
     /// See [`audit::refuse`].
     is_strict: bool,
 }
@@ -307,6 +314,7 @@ pub(crate) fn entries(
             .filter(|(name, is_folder)| keep(name, *is_folder))
             .collect());
     }
+    files.admit(folder)?;
     let mut kept = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -343,6 +351,7 @@ pub(crate) fn locate(path: &Path) -> io::Result<PathBuf> {
         return pinned.locate(path);
     }
     if path.is_file() {
+        files.admit(path)?;
         files.note(path, Seen::Read);
     }
     Ok(path.to_path_buf())
@@ -353,44 +362,10 @@ pub(crate) fn unpacked(source: &Path, beside: &Path) -> PathBuf {
     let files = Files::current();
     let path = match files.list_for(source) {
         Some(pinned) => pinned.unpacked(source, beside),
+        // No file can be made at an empty path.
+        None if files.admit(beside).is_err() => PathBuf::new(),
         None => beside.to_path_buf(),
     };
     locked(&files.shared.unpacked).insert(beside.to_path_buf(), path.clone());
     path
-}
-
-/// A file to be read from start to end, and its length. Pinned content was verified when it was
-/// staged.
-pub(crate) fn stream(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
-    if let Some((archive, name)) = Files::current().member(path)? {
-        audit::mark_used(path);
-        return archive.stream(&name);
-    }
-    let file = File::open(locate(path)?)?;
-    let bytes = file.metadata()?.len();
-    Ok((Box::new(file), bytes))
-}
-
-/// All bytes of a file, or the first `max_bytes` of a longer one.
-pub(crate) fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
-    /// An archive may claim any length.
-    const MAX_RESERVED_BYTES: u64 = 16 << 20;
-    let files = Files::current();
-    audit::mark_used(path);
-    let (content, length) = match (files.member(path)?, files.list_for(path)) {
-        (Some((archive, name)), _) => {
-            let (content, length) = archive.stream(&name)?;
-            (content, length.min(MAX_RESERVED_BYTES))
-        }
-        (None, Some(pinned)) => return pinned.read(path, max_bytes),
-        (None, None) => {
-            let file = File::open(path)?;
-            let length = file.metadata()?.len();
-            files.note(path, Seen::Read);
-            (Box::new(file) as Box<dyn Read>, length)
-        }
-    };
-    let mut bytes = Vec::with_capacity(usize::try_from(length.min(max_bytes)).unwrap_or(0));
-    content.take(max_bytes).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }

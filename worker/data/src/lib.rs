@@ -42,7 +42,7 @@ pub use content::{ContentCheck, ContentFindings, Occurrences, SampleId, similar_
 pub use dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
 pub use draws::Draws;
 pub use error::DataError;
-pub use files::Files;
+pub use files::{Files, PathPolicy};
 pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::TaskDataset;
 pub use images::{

@@ -18,7 +18,7 @@ use convoy_inputs::{
 use convoy_stores::Environment;
 
 use crate::error::DataError;
-use crate::files::{Files, Seen};
+use crate::files::{Files, PathPolicy, Seen};
 use crate::images::{self, ImagesError, download};
 
 /// The data of a job, as one machine understands its spec.
@@ -30,6 +30,7 @@ pub struct DataSource {
     origin: Origin,
     /// The job's `[env]`, which may say how buckets are reached.
     env: BTreeMap<String, String>,
+    policy: Option<Arc<dyn PathPolicy>>,
 }
 
 /// Where the nodes of a job get the files that lie on a disk.
@@ -79,7 +80,14 @@ impl DataSource {
             data: resolved.data,
             classes: spec.model.classes,
             env: resolved.env,
+            policy: None,
         }
+    }
+
+    /// From now on [`DataSource::list`] opens no file or folder against `policy`, and fails if the
+    /// data need one.
+    pub fn restrict(&mut self, policy: Arc<dyn PathPolicy>) {
+        self.policy = Some(policy);
     }
 
     /// Its paths, as a list of it will have them.
@@ -157,15 +165,22 @@ impl DataSource {
         let list = |entries: &_| FileList::new(&self.origin, entries).map_err(ImagesError::from);
         let downloaded = PinnedFiles::new(list(&entries)?, store.clone(), self.origin.base.clone());
         progress.begin("listing the data", 0);
-        let files = Files::recording(downloaded, Arc::clone(progress));
-        let splits = files.open(&self.data, self.classes, task)?;
+        let files = Files::recording(downloaded, Arc::clone(progress)).guarded(self.policy.clone());
+        let splits = files.open(&self.data, self.classes, task);
+        files.check_admitted()?;
+        let splits = splits?;
         for split in [&splits.train, &splits.test]
             .into_iter()
             .chain(&splits.validation)
         {
-            split.each_file(&mut |path| files.note(path, Seen::Read));
+            split.each_file(&mut |path| {
+                if files.admit(path).is_ok() {
+                    files.note(path, Seen::Read);
+                }
+            });
         }
         drop(splits);
+        files.check_admitted()?;
         let kind = match delivery {
             Delivery::InPlace => EntryKind::InPlace,
             Delivery::Upload => EntryKind::Stored,

@@ -256,3 +256,59 @@ fn folder_in_which_a_node_works_and_empty_folders_are_not_its_data() {
     assert_eq!([".", "..", "empty", "nothing"].map(is_missing), [true; 4]);
     assert!(!is_missing("set"));
 }
+
+/// Allows what leads into one folder.
+#[derive(Debug)]
+struct Within(PathBuf);
+
+impl PathPolicy for Within {
+    fn check(&self, path: &Path) -> Result<(), String> {
+        match path
+            .canonicalize()
+            .is_ok_and(|real| !real.starts_with(&self.0))
+        {
+            true => Err(format!("{} is closed", path.display())),
+            false => Ok(()),
+        }
+    }
+}
+
+#[test]
+fn policy_is_asked_about_what_tables_links_and_members_of_a_root_name() {
+    let table = |second: &str| format!("file_name,label\nset/a/1.png,x\n{second},y\n");
+    let (inside, outside) = (table("set/b/2.png"), table("../closed/b/2.png"));
+    let folder = Folder::new(&[
+        ("open/set/a/1.png", ""),
+        ("open/set/b/2.png", ""),
+        ("open/inside.csv", &inside),
+        ("open/outside.csv", &outside),
+        ("open/file/a/1.png", ""),
+        ("open/file/b/1.png", ""),
+        ("open/folder/a/1.png", ""),
+        ("closed/b/2.png", ""),
+        ("closed/table.csv", "secret,columns\n1,2\n"),
+    ]);
+    let base = folder.0.path().canonicalize().unwrap();
+    for (link, target) in [("file/b/2.png", "closed/b/2.png"), ("folder/b", "closed/b")] {
+        std::os::unix::fs::symlink(base.join(target), base.join("open").join(link)).unwrap();
+    }
+    let list = |train: &str| {
+        let mut spec = spec(train);
+        if let DataFiles::Images(images) = &mut spec.data.files {
+            images.root = Some("open".into());
+        }
+        let mut source = DataSource::new(&spec, &base);
+        source.restrict(Arc::new(Within(base.join("open"))));
+        let (store, stamps) = (folder.store(), Stamps::default());
+        source.list(None, Delivery::InPlace, &store, &stamps, &Arc::default())
+    };
+    list("set").unwrap();
+    list("inside.csv").unwrap();
+    for train in ["outside.csv", "file", "folder", "../closed/table.csv"] {
+        let error = list(train).unwrap_err();
+        assert!(
+            matches!(error, DataError::NotAllowed(_)),
+            "{train}: {error}"
+        );
+    }
+}
