@@ -1,13 +1,14 @@
 //! Deletes this node's files of jobs that were removed, or that the coordinators have forgotten.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use convoy_checkpoint::Digest;
+use convoy_checkpoint::{Digest, FolderClaim};
 use convoy_cleanup::{Evidence, Keep, Plan, WorkFolder};
 use convoy_common::ids::{JobId, StepIndex};
-use convoy_common::owner::OwnerToken;
+use convoy_common::owner::{Adoption, OwnerToken};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_wire::parse_job_id;
@@ -143,13 +144,31 @@ fn plans(
         .iter()
         .map(|bytes| Digest::try_from(bytes.as_slice()));
     let (work_dir, log_dir) = workplace.folders.roots();
+    let token = OwnerToken(known.owner_token);
+    // A member's spec may name any folder. Where it was refused, the job has left no trace.
+    let paths = workplace.confinement.paths();
+    let may_hold_files = |root: &PathBuf| {
+        let claim = FolderClaim {
+            root,
+            job: &id,
+            token,
+            adoption: Adoption::Never,
+        };
+        let is_below = |folder: &String| Path::new(folder).starts_with(root);
+        known.adopts_logs
+            || known.checkpoint_folders.iter().any(is_below)
+            || paths.may_write(root, &[])
+            || !matches!(claim.find(), Ok(None))
+    };
+    let curves = spec.logging.tensorboard.filter(may_hold_files);
+    let checkpoints = Some(spec.checkpoints.folder).filter(may_hold_files);
     Ok(vec![Plan {
         job: id,
-        token: Some(OwnerToken(known.owner_token)),
+        token: Some(token),
         work_dir: work_dir.to_owned(),
         log_dir: log_dir.map(ToOwned::to_owned),
-        curves: spec.logging.tensorboard,
-        checkpoints: Some(spec.checkpoints.folder),
+        curves,
+        checkpoints,
         keep: match known.keeps_models {
             true => Keep::FinalAnd(known.kept_steps.iter().copied().map(StepIndex).collect()),
             false => Keep::Nothing,

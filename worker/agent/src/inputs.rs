@@ -5,6 +5,7 @@
 //! pinned content, and they are claimed while it runs.
 
 mod fetching;
+mod members;
 mod origins;
 mod repairing;
 mod serving;

@@ -19,6 +19,7 @@ use convoy_process::{
 use convoy_session::agent::{Assignment, Obituary, Started};
 use tokio::sync::oneshot;
 
+use crate::confinement::Confinement;
 use crate::environment::shared;
 use crate::exit_cause::Observed;
 use crate::folders::{Folders, JobFolders};
@@ -44,6 +45,7 @@ pub(crate) struct Workplace {
     pub(crate) log_dir: Option<PathBuf>,
     pub(crate) folders: Folders,
     pub(crate) store: Store,
+    pub(crate) confinement: Confinement,
     pub(crate) endpoints: Endpoints,
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
@@ -247,7 +249,7 @@ async fn launch(
     let mut spec = workplace.spec_as_written(&assignment.spec_json)?;
     let (job, owner) = (&assignment.worker.job, assignment.owner);
     let staged = inputs
-        .stage(job, &spec)
+        .stage(assignment, &spec)
         .await
         .map_err(LaunchError::Inputs)?;
     spec.resolve_paths(&workplace.specs_from);
@@ -272,7 +274,7 @@ async fn launch(
         .preflight
         .ensure(&workplace.spawner, check)
         .await?;
-    write_spec(&spec, &spec_file)?;
+    crate::spec_file::write(&spec_file, &spec.to_json()?)?;
 
     // From here on nothing waits: a cancelled launch can't leave a process that nobody knows of.
     let no_log = |source| LaunchError::Log {
@@ -300,16 +302,6 @@ async fn launch(
         gpu,
         _inputs: staged,
     })
-}
-
-fn write_spec(spec: &JobSpec, file: &Path) -> Result<(), LaunchError> {
-    let json = spec.to_json()?;
-    // The next life of a worker finds it there. To write it again would wait for the disk, and so would all others here: whose workers just
-    // ended, their jobs wait to hear that.
-    if std::fs::read(file).ok().as_deref() != Some(json.as_bytes()) {
-        convoy_files::replace(file, |file| io::Write::write_all(file, json.as_bytes()))?;
-    }
-    Ok(())
 }
 
 fn arguments(workplace: &Workplace, worker: &WorkerRef, spec_file: &Path) -> Vec<OsString> {

@@ -3,7 +3,7 @@
 //! `arguments` and `settings` turn flags or a configuration file into what it works with. Which workers run, and when the agent may go,
 //! is decided purely, in `convoy_session::agent`; `agent` feeds that and performs; `life` is one worker process from start to exit, which `inputs` brings its files first. `fitness` says which slots can be offered, by what `trial` finds out. `load` measures how busy the node is, `status`
 //! tells it, and whether the agent is well, to who asks over HTTP. The session with the leader is `convoy_client`'s. `chaos` causes
-//! faults on purpose, where that is allowed.
+//! faults on purpose, where that is allowed. `confinement` says what the jobs of members may read and write.
 //!
 //! **Invariant:** no worker outlives the agent, however the agent ends.
 //!
@@ -13,6 +13,7 @@ mod agent;
 mod arguments;
 mod chaos;
 mod cleaning;
+mod confinement;
 mod copies;
 mod environment;
 mod exit_cause;
@@ -33,6 +34,7 @@ mod oom_kills;
 mod preflight;
 mod settings;
 mod slice_part;
+mod spec_file;
 mod status;
 mod trial;
 mod wire;

@@ -12,6 +12,7 @@ use convoy_inputs::Store;
 use convoy_process::Spawner;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
+use crate::confinement::Confinement;
 use crate::folders::Folders;
 use crate::gpus::Gpus;
 use crate::interface::{address_of, name_of};
@@ -111,7 +112,17 @@ fn workplace(
     // Hidden, since the relative paths of users start in the same folder.
     let input_dir =
         input_dir.unwrap_or_else(|| work_dir.join(convoy_cleanup::names::INPUTS_FOLDER));
+    crate::spec_file::protect_all(&work_dir);
+    // Closed to members, wherever they lie.
+    let private = [
+        Some(&input_dir),
+        log_dir.as_ref(),
+        config.cluster_key.as_ref(),
+    ];
+    let private = private.into_iter().flatten().map(|path| absolute(path));
+    let private = private.collect::<Result<_, _>>()?;
     Ok(Workplace {
+        confinement: Confinement::new(&config.member_folders, work_dir.clone(), private)?,
         store: Store::new(input_dir, config.input_limit_mb),
         spawner,
         specs_from: work_dir.clone(),

@@ -15,6 +15,7 @@ use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
 use convoy_inputs::{Claim, Progress, digest_of};
 use convoy_proto::v1;
 
+use super::members::Trust;
 use super::{Inputs, locked};
 
 impl Inputs {
@@ -24,9 +25,12 @@ impl Inputs {
         self: &Arc<Self>,
         spec: &JobSpec,
         kind: InputKind,
+        trust: Trust,
         network: Option<&Path>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
+        let (inputs, written) = (Arc::clone(self), spec.clone());
+        let spec = &on_thread(move || inputs.admitted(&written, kind, trust)).await?;
         let origin = match (kind, &spec.model.init) {
             (InputKind::Data, _) => self.data(spec).origin().key(),
             (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
@@ -44,7 +48,7 @@ impl Inputs {
             InputKind::Weights => inputs
                 .pin_weights(&spec, &progress)
                 .context("model.init can't be used"),
-            InputKind::Data => inputs.pin_data(&spec, network, &progress),
+            InputKind::Data => inputs.pin_data(&spec, trust, network, &progress),
         };
         let claim = on_thread(pin).await?;
         tracing::info!(%kind, input = claim.id().short(), "listed");
@@ -52,7 +56,7 @@ impl Inputs {
     }
 
     /// Whether this node has the input `kind` of a spec. Blocks.
-    pub(super) fn find(&self, spec: &JobSpec, kind: InputKind) -> v1::FindReply {
+    pub(super) fn find(&self, spec: &JobSpec, kind: InputKind, trust: Trust) -> v1::FindReply {
         let found = |found: String, identity| v1::FindReply {
             found,
             identity,
@@ -66,6 +70,11 @@ impl Inputs {
         let file = |path: &Path| match path.is_file() {
             true => found(path.display().to_string(), identity_of(path)),
             false => absent(path),
+        };
+        // To a member, what is closed is missing, so that `convoy submit` uploads it.
+        let spec = &match self.admitted(spec, kind, trust) {
+            Ok(admitted) => admitted,
+            Err(denied) => return missing(denied.to_string()),
         };
         let model = self.resolved(spec).model;
         match (kind, &model.init) {
@@ -168,13 +177,17 @@ impl Inputs {
     fn pin_data(
         &self,
         spec: &JobSpec,
+        trust: Trust,
         network: Option<PathBuf>,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
         let mut model = self.resolved(spec).model;
         model.file = network.or(model.file);
         let task = convoy_network::task_of(&model).context("model.file can't be used")?;
-        let (data, store) = (self.data(spec), self.store());
+        let (mut data, store) = (self.data(spec), self.store());
+        if trust == Trust::Confined {
+            data.restrict(Arc::new(self.workplace.confinement.paths()));
+        }
         let stamps = store.stamps(&data.origin().key());
         let listed = data.list(task.as_ref(), Delivery::InPlace, store, &stamps, progress)?;
         stamps.finish();
@@ -189,7 +202,7 @@ impl Inputs {
         Ok(claim)
     }
 
-    fn resolved(&self, spec: &JobSpec) -> JobSpec {
+    pub(super) fn resolved(&self, spec: &JobSpec) -> JobSpec {
         let mut spec = spec.clone();
         spec.resolve_paths(&self.workplace.specs_from);
         spec

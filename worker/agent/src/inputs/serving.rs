@@ -1,7 +1,10 @@
 //! Answers other agents and `convoy submit` about the store.
 //!
 //! **Invariant:** only files that a list in the store names are read, and a list that is uploaded
-//! names none outside the store.
+//! names none outside the store. Members read only the lists of their own surveys, and no files.
+
+#[cfg(test)]
+mod tests;
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -10,6 +13,7 @@ use std::time::Duration;
 use convoy_client::inputs::{
     STALL_TIMEOUT, TransferError, batches, collect, on_thread, parts, receive, wanted_files,
 };
+use convoy_common::confinement::Confined;
 use convoy_common::inputs::{Digest, InputKind};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{Claim, FileList, InputError, PinnedFiles, Progress, Wanted};
@@ -22,6 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::members::{Surveyed, Trust};
 use super::staging::single_file;
 use super::{Inputs, JobWork};
 
@@ -37,12 +42,17 @@ type Answers<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 pub(crate) struct StoreService {
     inputs: Arc<Inputs>,
     calls: Arc<Semaphore>,
+    surveyed: Arc<Surveyed>,
 }
 
 impl StoreService {
     pub(crate) fn new(inputs: Arc<Inputs>) -> Self {
         let calls = Arc::new(Semaphore::new(MAX_CALLS));
-        Self { inputs, calls }
+        Self {
+            inputs,
+            calls,
+            surveyed: Arc::default(),
+        }
     }
 
     fn admit(&self) -> Result<OwnedSemaphorePermit, Status> {
@@ -50,14 +60,20 @@ impl StoreService {
         permit.map_err(|_| Status::aborted("busy"))
     }
 
-    fn spec(&self, json: &str, kind: i32) -> Result<(JobSpec, InputKind), Status> {
+    fn spec(
+        &self,
+        json: &str,
+        kind: i32,
+        caller: Trust,
+    ) -> Result<(JobSpec, InputKind, Trust), Status> {
+        let (trust, json) = caller.unmark(json);
         let spec = self
             .inputs
             .workplace
-            .spec_as_written(json)
+            .spec_as_written(&json)
             .map_err(invalid)?;
         let kind = wire::parse_kind(kind).ok_or_else(|| invalid("unknown kind of input"))?;
-        Ok((spec, kind))
+        Ok((spec, kind, trust))
     }
 
     async fn files(&self, id: &[u8]) -> Result<Arc<PinnedFiles>, Status> {
@@ -146,11 +162,11 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::FindRequest>,
     ) -> Result<Response<v1::FindReply>, Status> {
-        let request = request.into_inner();
-        let (spec, kind) = self.spec(&request.spec_json, request.kind)?;
+        let (caller, request) = (trust(&request), request.into_inner());
+        let (spec, kind, trust) = self.spec(&request.spec_json, request.kind, caller)?;
         let inputs = Arc::clone(&self.inputs);
         Ok(Response::new(
-            on_thread(move || inputs.find(&spec, kind)).await,
+            on_thread(move || inputs.find(&spec, kind, trust)).await,
         ))
     }
 
@@ -158,9 +174,10 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::SurveyRequest>,
     ) -> Result<Response<Self::SurveyStream>, Status> {
-        let request = request.into_inner();
-        let (spec, kind) = self.spec(&request.spec_json, request.kind)?;
+        let (caller, request) = (trust(&request), request.into_inner());
+        let (spec, kind, trust) = self.spec(&request.spec_json, request.kind, caller)?;
         let sources = wire::parse_sources(request.sources).map_err(invalid)?;
+        let surveyed = Arc::clone(&self.surveyed);
         self.report_on(|inputs, progress| async move {
             let mut network = None;
             if kind == InputKind::Data && spec.model.file.is_some() {
@@ -169,19 +186,28 @@ impl inputs_server::Inputs for StoreService {
                     Some(id) => *id,
                     None => {
                         listed = inputs
-                            .pin_here(&spec, InputKind::Network, None, &progress)
+                            .pin_here(&spec, InputKind::Network, trust, None, &progress)
                             .await?;
                         listed.id()
                     }
                 };
                 let fetched = inputs.copy(id, &sources, &progress).await?;
+                if trust == Trust::Confined {
+                    inputs.check_member_files(&fetched.files, &progress).await?;
+                }
                 network = Some((single_file(&fetched).await?, fetched));
             }
             let network = network.as_ref().map(|(path, _)| path.as_path());
-            inputs
-                .pin_here(&spec, kind, network, &progress)
-                .await
-                .map(Arc::new)
+            let claim = inputs
+                .pin_here(&spec, kind, trust, network, &progress)
+                .await?;
+            if caller == Trust::Confined {
+                surveyed.insert(claim.id());
+                if kind == InputKind::Data {
+                    surveyed.insert(inputs.data(&spec).origin().key());
+                }
+            }
+            Ok(Arc::new(claim))
         })
     }
 
@@ -237,7 +263,11 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::LookRequest>,
     ) -> Result<Response<Self::ReadListStream>, Status> {
-        let owner = (self.admit()?, self.files(&request.into_inner().id).await?);
+        let id = &request.get_ref().id;
+        if !self.surveyed.allows(trust(&request), &digest(id)?) {
+            return Err(not_for_members());
+        }
+        let owner = (self.admit()?, self.files(id).await?);
         let parts = parts(owner, |(_, files)| files.list().as_bytes());
         Ok(Response::new(Box::pin(parts.map(Ok))))
     }
@@ -246,10 +276,11 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::LookRequest>,
     ) -> Result<Response<Self::ReadStampsStream>, Status> {
-        let path = self
-            .inputs
-            .store()
-            .stamps_file(&digest(&request.into_inner().id)?);
+        let key = digest(&request.get_ref().id)?;
+        if !self.surveyed.allows(trust(&request), &key) {
+            return Err(not_for_members());
+        }
+        let path = self.inputs.store().stamps_file(&key);
         let owner = (
             self.admit()?,
             on_thread(|| std::fs::read(path).unwrap_or_default()).await,
@@ -263,6 +294,9 @@ impl inputs_server::Inputs for StoreService {
         &self,
         request: Request<v1::WantedFiles>,
     ) -> Result<Response<Self::ReadStream>, Status> {
+        if trust(&request) == Trust::Confined {
+            return Err(not_for_members());
+        }
         let (permit, request) = (self.admit()?, request.into_inner());
         let files = self.files(&request.id).await?;
         let wanted =
@@ -273,6 +307,14 @@ impl inputs_server::Inputs for StoreService {
         });
         Ok(Response::new(Box::pin(batches)))
     }
+}
+
+fn trust<M>(request: &Request<M>) -> Trust {
+    Trust::new(request.extensions().get::<Confined>().is_some())
+}
+
+fn not_for_members() -> Status {
+    Status::permission_denied("members may not read what a node's input store holds; an admin may")
 }
 
 fn state(progress: &Progress) -> Option<v1::InputWork> {

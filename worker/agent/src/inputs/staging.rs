@@ -1,6 +1,6 @@
 //! Brings all inputs of a job to this node, before a worker of it starts.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +10,11 @@ use convoy_common::ids::JobId;
 use convoy_common::inputs::{Digest, InputKind, JobOrder, Source, Step};
 use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
 use convoy_inputs::{Claim, PinnedFiles, Progress, Stamps};
+use convoy_session::agent::Assignment;
 use tokio::time::timeout;
 
 use super::fetching::{Fetch, Fetched, Lack};
+use super::members::{Trust, check_operators};
 use super::{Inputs, JobWork, locked};
 
 /// Before sources that did not answer are asked again.
@@ -44,23 +46,31 @@ struct Stager<'a> {
     job: &'a JobId,
     /// With its paths as written.
     spec: &'a JobSpec,
+    trust: Trust,
     work: &'a JobWork,
     staged: Staged,
 }
 
 impl Inputs {
-    /// Returns when a worker of `job` can start. Dropping the future cancels the work, and what
+    /// Returns when the worker can start. Dropping the future cancels the work, and what
     /// has arrived stays.
     pub(crate) async fn stage(
         self: &Arc<Self>,
-        job: &JobId,
+        assignment: &Assignment,
         spec: &JobSpec,
     ) -> anyhow::Result<Arc<Staged>> {
+        let (job, token) = (&assignment.worker.job, assignment.owner.token);
+        if assignment.is_confined {
+            let (workplace, job) = (Arc::clone(&self.workplace), job.clone());
+            let spec = self.resolved(spec);
+            on_thread(move || workplace.confinement.check_job(&spec, &job, token)).await?;
+        }
         let work = self.work_on(job);
         let stager = Stager {
             inputs: self,
             job,
             spec,
+            trust: Trust::new(assignment.is_confined),
             work: &work,
             staged: Staged::default(),
         };
@@ -78,6 +88,13 @@ impl Stager<'_> {
                 continue;
             };
             let fetched = self.fetch(kind, id).await?;
+            if self.trust == Trust::Confined {
+                let (files, progress) = (&fetched.files, &self.work.progress);
+                self.inputs.check_member_files(files, progress).await?;
+                if kind == InputKind::Network {
+                    check_operators(single_file(&fetched).await?).await?;
+                }
+            }
             match kind {
                 InputKind::Network => self.staged.network = Some(single_file(&fetched).await?),
                 InputKind::Weights => self.staged.weights = Some(single_file(&fetched).await?),
@@ -107,7 +124,8 @@ impl Stager<'_> {
                 Step::UseAsFound => {
                     return match self.spec.inputs.get(&kind) {
                         Some(uploaded) => Ok(Some(*uploaded)),
-                        None if self.is_on_disk(kind) => Ok(None),
+                        // Only listing shows which files a member's tables name.
+                        None if self.trust == Trust::Full && self.is_on_disk(kind) => Ok(None),
                         None => self.pin_here(kind).await.map(Some),
                     };
                 }
@@ -140,7 +158,7 @@ impl Stager<'_> {
         let mut spec = self.spec.clone();
         let order = self.inputs.order(self.job, |_| true).await;
         spec.inputs = order.pins;
-        let (json, kind) = (spec.to_json()?, InputKind::Data);
+        let (json, kind) = (self.trust.mark(spec.to_json()?), InputKind::Data);
         let Ok(remote) = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await
         else {
             return Ok(None);
@@ -159,7 +177,7 @@ impl Stager<'_> {
         let (network, progress) = (self.staged.network.as_deref(), &self.work.progress);
         let claim = self
             .inputs
-            .pin_here(self.spec, kind, network, progress)
+            .pin_here(self.spec, kind, self.trust, network, progress)
             .await?;
         let id = claim.id();
         self.staged.claims.push(Arc::new(claim));
@@ -279,7 +297,9 @@ pub(super) async fn single_file(Fetched { claim, files }: &Fetched) -> anyhow::R
             bail!("input {} is not a single file", claim.id().short());
         };
         let link = claim.view(files.list(), Path::new(""))?.join(entry.name);
-        match link.starts_with(claim.store().folder()) && link.is_file() {
+        // An uploaded list may have any name, also one that leads to a file of this node.
+        let is_plain = |part| matches!(part, Component::Normal(_));
+        match entry.name.components().all(is_plain) && link.is_file() {
             true => Ok(link),
             false => Ok(files.locate(entry.name)?),
         }

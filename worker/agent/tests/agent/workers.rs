@@ -308,3 +308,17 @@ async fn spec_that_makes_no_sense_is_refused() {
     );
     assert!(how.contains("global_bach"), "{how}");
 }
+
+#[tokio::test]
+async fn confined_job_that_sets_a_loader_variable_is_not_started_and_leaves_no_folder() {
+    let mut coordinator = Coordinator::start().await;
+    let agent = Agent::start(&coordinator);
+    let mut session = coordinator.session().await;
+    let mut assigned = assignment_with(0, 1, &[("LD_PRELOAD", "none.so")]);
+    assigned.is_confined = true;
+    session.desire(vec![assigned]).await;
+    let how = session.exited().await.how;
+    let expected = "could not be started: members may not set \"LD_PRELOAD\"";
+    assert!(how.starts_with(expected), "{how}");
+    assert!(!agent.folder.path().join("work/toy-1").exists());
+}
