@@ -11,7 +11,7 @@ use convoy_common::ids::{
     StepIndex, WorkerRef,
 };
 use convoy_common::inputs::{InputOrders, InputReport};
-use convoy_common::owner::JobOwner;
+use convoy_common::owner::{JobOwner, OwnerToken};
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Obituary;
 use convoy_state_machine::membership::{Plan, Succession, WorkerState};
@@ -154,11 +154,14 @@ pub(crate) enum AgentReport {
     },
     Started {
         worker: WorkerRef,
+        /// Of its job; none from older agents.
+        token: Option<OwnerToken>,
         pid: u32,
         log_path: String,
     },
     Exited {
         worker: WorkerRef,
+        token: Option<OwnerToken>,
         obituary: Obituary,
     },
     Leaving {

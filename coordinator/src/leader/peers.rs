@@ -1,9 +1,10 @@
 //! What agents and workers say, and which part of the leader hears it.
 
 use convoy_common::ids::{NodeId, WorkerRef};
+use convoy_common::owner::OwnerToken;
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::command::AgentRef;
-use convoy_state_machine::job::Obituary;
+use convoy_state_machine::job::{Job, Obituary};
 use convoy_state_machine::node::Withheld;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Answer, Command};
@@ -100,8 +101,9 @@ impl<L: Log> Leader<L> {
         };
         let (agent, now) = (agent.agent_ref(node), self.clock.now());
         self.sessions.heard(Peer::Node(node.clone()), now);
-        if let AgentReport::Started { worker, .. } | AgentReport::Exited { worker, .. } = &report
-            && !self.is_placed_on(worker, node)
+        if let AgentReport::Started { worker, token, .. }
+        | AgentReport::Exited { worker, token, .. } = &report
+            && (!self.is_placed_on(worker, node) || self.is_of_another_job(worker, *token, node))
         {
             return tracing::info!(%node, %worker, "report about a worker that has no slot here is not used");
         }
@@ -111,6 +113,7 @@ impl<L: Log> Leader<L> {
                 worker,
                 pid,
                 log_path,
+                ..
             } => {
                 tracing::info!(%worker, pid, %log_path, "worker started");
                 let command = Command::WorkerStarted {
@@ -121,7 +124,9 @@ impl<L: Log> Leader<L> {
                 };
                 self.proposals.propose(command, Waiting::Nobody);
             }
-            AgentReport::Exited { worker, obituary } => self.worker_exited(agent, worker, obituary),
+            AgentReport::Exited {
+                worker, obituary, ..
+            } => self.worker_exited(agent, worker, obituary),
             AgentReport::LogRead { request, part } => {
                 self.clients.files.answered(node, session, request, part);
             }
@@ -186,6 +191,20 @@ impl<L: Log> Leader<L> {
     fn is_placed_on(&self, worker: &WorkerRef, node: &NodeId) -> bool {
         let mut holders = self.cluster.holders_on(node);
         holders.any(|(_, holder)| holder == worker)
+    }
+
+    /// Whether the agent means a worker of an earlier cluster, which gave out the same ids. An agent
+    /// that is asked for the end of a worker may never have learned the token of its job.
+    fn is_of_another_job(
+        &self,
+        worker: &WorkerRef,
+        token: Option<OwnerToken>,
+        node: &NodeId,
+    ) -> bool {
+        let agent = self.sessions.agent(node);
+        let is_asked_for = agent.is_some_and(|agent| agent.departing.contains(worker));
+        let tokens = token.zip(self.cluster.job(&worker.job).map(Job::token));
+        !is_asked_for && tokens.is_some_and(|(reported, own)| reported != own)
     }
 
     pub(super) fn worker_attaches(&mut self, attach: WorkerAttach) {

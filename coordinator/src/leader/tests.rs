@@ -131,6 +131,7 @@ fn worker_that_never_attaches_is_named_with_its_log() {
     let mut scene = Scene::placed();
     let worker = scene.worker(1);
     scene.agent_reports(AgentReport::Started {
+        token: None,
         worker,
         pid: 77,
         log_path: "/logs/worker-1.log".to_owned(),
@@ -371,7 +372,11 @@ fn agent_of_another_node_cannot_bury_a_worker() {
     let session = scene.attach_agent("n2", 2);
     let worker = scene.worker(0);
     let obituary = scene::killed();
-    let report = AgentReport::Exited { worker, obituary };
+    let report = AgentReport::Exited {
+        worker,
+        token: None,
+        obituary,
+    };
     scene.agent_reports_as("n2", session, report);
     scene.pass_ms(1_000, &[0, 1]);
     assert_eq!(scene.phase(), JobPhase::Training);
@@ -388,7 +393,11 @@ fn broken_collective_of_the_first_attempt_waits_for_the_death_that_explains_it()
     assert_eq!(scene.phase(), JobPhase::Forming);
     let worker = scene.worker(1);
     let obituary = scene::killed();
-    scene.agent_reports(AgentReport::Exited { worker, obituary });
+    scene.agent_reports(AgentReport::Exited {
+        worker,
+        token: None,
+        obituary,
+    });
     scene.pass_ms(500, &[0]);
     scene.failed_with(&["worker 1", "SIGKILL"]);
 }

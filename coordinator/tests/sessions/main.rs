@@ -376,6 +376,7 @@ fn exited(worker: &v1::WorkerRef) -> FromAgent {
         last_lines: vec!["the last line".to_owned()],
         log_path: "/logs/worker-1.log".to_owned(),
         cause: v1::ExitCause::Killed.into(),
+        owner_token: None,
     })
 }
 

@@ -359,8 +359,8 @@ impl Agent {
                 // Dropping is telling.
                 self.stops.remove(&worker);
             }
-            Action::ReportStarted(started) => self.report(started.into()).await,
-            Action::ReportEnded(obituary) => self.report(obituary.into()).await,
+            Action::ReportStarted(started) => self.report(self.roster.start_report(&started)).await,
+            Action::ReportEnded(obituary) => self.report(self.roster.exit_report(obituary)).await,
         }
     }
 

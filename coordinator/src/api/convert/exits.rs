@@ -1,5 +1,6 @@
 //! An agent's report that a worker's process ended.
 
+use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
 use convoy_state_machine::job::Obituary;
 use convoy_wire::exit::parse_exit_cause;
@@ -12,6 +13,7 @@ use crate::leader::AgentReport;
 pub(super) fn exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
     Ok(AgentReport::Exited {
         worker: parse_worker_ref(wire.worker.as_ref()).map_err(malformed)?,
+        token: wire.owner_token.map(OwnerToken),
         obituary: Obituary {
             pid: wire.pid,
             how: wire.how,

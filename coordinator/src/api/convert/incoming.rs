@@ -2,6 +2,7 @@
 
 use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
+use convoy_common::owner::OwnerToken;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report as FromAgent;
@@ -133,7 +134,9 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 worker,
                 pid,
                 log_path,
+                owner_token,
             }) => AgentReport::Started {
+                token: owner_token.map(OwnerToken),
                 worker: words::parse_worker_ref(worker.as_ref()).map_err(malformed)?,
                 pid,
                 log_path,

@@ -485,7 +485,11 @@ fn agent_that_reports_a_worker_it_was_told_to_end_frees_its_slot() {
     let awaited = std::slice::from_ref(&worker);
     assert_eq!(*departing, awaited, "its end is waited for");
     let obituary = super::scene::killed();
-    scene.agent_reports(AgentReport::Exited { worker, obituary });
+    scene.agent_reports(AgentReport::Exited {
+        worker,
+        token: None,
+        obituary,
+    });
     scene.re_form(&[(0, position(1, 5, Phase::Train))]);
     scene.next_life(1);
 }

@@ -1,6 +1,7 @@
 //! Workers that don't get going before their job has a generation.
 
 use convoy_common::ids::{Generation, NodeId, Rank, ReplicaId, WorkerId};
+use convoy_common::owner::OwnerToken;
 use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::Withheld;
@@ -23,7 +24,11 @@ fn fails_on_n2(scene: &mut Scene<InMemoryLog>, session: SessionId) {
     let worker = scene.next_life_again(1);
     let mut obituary = killed();
     obituary.how = NO_LIBRARY.to_owned();
-    let report = AgentReport::Exited { worker, obituary };
+    let report = AgentReport::Exited {
+        worker,
+        token: None,
+        obituary,
+    };
     scene.agent_reports_as("n2", session, report);
 }
 
@@ -155,4 +160,20 @@ fn job_waits_for_a_node_that_can_start_workers_and_says_why() {
     assert_eq!(phase(&scene), JobPhase::Waiting);
     scene.agent_reports_as("n2", session, withheld(0));
     assert_eq!(phase(&scene), JobPhase::Forming);
+}
+
+#[test]
+fn exit_of_a_worker_with_the_same_ids_in_an_earlier_cluster_is_ignored() {
+    let mut scene = Scene::attached();
+    let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
+    let (worker, own) = (scene.worker(0), job.token());
+    for (token, is_live) in [(OwnerToken(own.0 ^ 1), true), (own, false)] {
+        scene.agent_reports(AgentReport::Exited {
+            worker: worker.clone(),
+            token: Some(token),
+            obituary: killed(),
+        });
+        let current = scene.leader.cluster.current_worker(&worker);
+        assert_eq!(current.is_ok_and(|(_, worker)| worker.is_live()), is_live);
+    }
 }

@@ -307,7 +307,11 @@ impl<L: Log> Scene<L> {
         let worker = self.worker(index);
         let mut obituary = killed();
         obituary.how = how.to_owned();
-        self.agent_reports(AgentReport::Exited { worker, obituary });
+        self.agent_reports(AgentReport::Exited {
+            worker,
+            token: None,
+            obituary,
+        });
     }
 
     /// The next life of a worker that was replaced, as its agent was told.

@@ -30,6 +30,7 @@ pub(crate) fn stories() -> Vec<Vec<u8>> {
         last_lines: vec!["the last line".to_owned()],
         log_path: "/logs/1".to_owned(),
         cause: v1::ExitCause::Killed.into(),
+        owner_token: None,
     }));
     lost.answer_all();
     whole.end();
@@ -94,6 +95,7 @@ impl Author {
                 worker: self.workers[worker].clone(),
                 pid: 10 + worker as u32,
                 log_path: format!("/logs/{worker}"),
+                owner_token: None,
             }));
             self.worker(worker, hello(worker, self.workers[worker].clone()));
             self.worker(worker, loaded());

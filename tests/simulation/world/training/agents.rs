@@ -269,8 +269,16 @@ impl World {
                         }
                     }
                 }
-                Action::ReportStarted(started) => self.say(process, Up::Agent(started.into())),
-                Action::ReportEnded(obituary) => self.say(process, Up::Agent(obituary.into())),
+                Action::ReportStarted(started) => {
+                    if let Some(agent) = self.agents.get(&process) {
+                        self.say(process, Up::Agent(agent.roster.start_report(&started)));
+                    }
+                }
+                Action::ReportEnded(obituary) => {
+                    if let Some(agent) = self.agents.get(&process) {
+                        self.say(process, Up::Agent(agent.roster.exit_report(obituary)));
+                    }
+                }
             }
         }
     }

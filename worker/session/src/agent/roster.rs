@@ -201,6 +201,10 @@ impl Roster {
         self.lives.is_empty()
     }
 
+    pub(super) fn token(&self, job: &JobId) -> Option<OwnerToken> {
+        self.tokens.get(job).copied()
+    }
+
     /// A new cluster gives out the same job ids and incarnations as the one before it.
     fn forget_other_job(&mut self, job: &JobId, token: OwnerToken) {
         let before = self.tokens.insert(job.clone(), token);

@@ -8,7 +8,7 @@ use convoy_wire::exit::exit_cause;
 use convoy_wire::owner::owner_or_assumed;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
-use super::{Assignment, Obituary, Started};
+use super::{Assignment, Obituary, Roster, Started};
 
 /// Who should run here, who should not any more, and whether an agent that is to leave may do so.
 ///
@@ -36,20 +36,23 @@ pub fn parse_desired(
     ))
 }
 
-impl From<Started> for Report {
-    fn from(started: Started) -> Self {
-        Self::WorkerStarted(v1::WorkerStarted {
+impl Roster {
+    /// The message for [`super::Action::ReportStarted`].
+    #[must_use]
+    pub fn start_report(&self, started: &Started) -> Report {
+        Report::WorkerStarted(v1::WorkerStarted {
             worker: Some(worker_ref(&started.worker)),
             pid: started.pid,
             log_path: started.log_path.to_string_lossy().into_owned(),
+            owner_token: self.token(&started.worker.job).map(|token| token.0),
         })
     }
-}
 
-impl From<Obituary> for Report {
-    fn from(obituary: Obituary) -> Self {
+    /// The message for [`super::Action::ReportEnded`].
+    #[must_use]
+    pub fn exit_report(&self, obituary: Obituary) -> Report {
         let log_path = obituary.log_path.unwrap_or_default();
-        Self::WorkerExited(v1::WorkerExited {
+        Report::WorkerExited(v1::WorkerExited {
             worker: Some(worker_ref(&obituary.worker)),
             pid: obituary.pid.unwrap_or(0),
             how: obituary.how,
@@ -57,6 +60,7 @@ impl From<Obituary> for Report {
             cause: exit_cause(obituary.cause).into(),
             last_lines: obituary.last_lines,
             log_path: log_path.to_string_lossy().into_owned(),
+            owner_token: self.token(&obituary.worker.job).map(|token| token.0),
         })
     }
 }

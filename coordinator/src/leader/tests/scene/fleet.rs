@@ -115,7 +115,11 @@ impl Fleet {
         };
         let worker = self.job().worker_ref(WorkerId(0)).unwrap();
         let session = self.nodes[&node].session;
-        let exited = AgentReport::Exited { worker, obituary };
+        let exited = AgentReport::Exited {
+            worker,
+            token: None,
+            obituary,
+        };
         self.scene.agent_reports_as(&node, session, exited);
     }
 
