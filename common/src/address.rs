@@ -11,13 +11,23 @@ use serde::{Deserialize, Serialize};
 /// Longest host name there is (RFC 1035, section 2.3.4, as text).
 const MAX_HOST_BYTES: usize = 253;
 
-/// Address of a coordinator, `http://host:port`.
+/// Longer than any path under which a proxy serves a cluster.
+const MAX_PATH_BYTES: usize = 256;
+
+const HTTPS_PORT: u16 = 443;
+
+/// Address of a coordinator: `http://host:port`, or `https://host[:port][/path]` for a reverse proxy.
+///
+/// Credentials decide whether TLS is used. `https` also trusts the certificate authorities of the system.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CoordinatorAddress {
     /// A name, an IPv4 address, or an IPv6 address in brackets.
     host: String,
     port: u16,
+    is_https: bool,
+    /// Empty, or with a slash before and none after it.
+    path: String,
 }
 
 /// Why a text is no address of a coordinator.
@@ -42,45 +52,85 @@ impl CoordinatorAddress {
     pub fn port(&self) -> u16 {
         self.port
     }
+
+    /// Whether it may be a reverse proxy with a certificate of its site.
+    #[must_use]
+    pub fn is_https(&self) -> bool {
+        self.is_https
+    }
+
+    /// What stands before the path of each request.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// The same with `https`, for browsers.
+    #[must_use]
+    pub fn with_https(self) -> Self {
+        let is_https = true;
+        Self { is_https, ..self }
+    }
 }
 
 impl FromStr for CoordinatorAddress {
     type Err = InvalidAddress;
 
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        split(text)
-            .map(|(host, port)| Self {
-                host: host.to_owned(),
-                port,
-            })
-            .map_err(|reason| InvalidAddress {
-                text: text.to_owned(),
-                reason,
-            })
+        parse(text).map_err(|reason| InvalidAddress {
+            text: text.to_owned(),
+            reason,
+        })
     }
 }
 
-fn split(text: &str) -> Result<(&str, u16), &'static str> {
-    let rest = text
-        .strip_prefix("http://")
-        .ok_or("it does not start with http://")?;
+fn parse(text: &str) -> Result<CoordinatorAddress, &'static str> {
+    let (rest, is_https) = match text.split_once("://") {
+        Some(("http", rest)) => (rest, false),
+        Some(("https", rest)) => (rest, true),
+        Some(_) | None => return Err("it does not start with http:// or https://"),
+    };
     let rest = rest.strip_suffix('/').unwrap_or(rest);
-    if rest.contains(['/', '?', '#']) {
-        return Err("something follows the port");
-    }
+    let (rest, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    check_path(path, is_https)?;
     let (host, port) = match rest.rfind(']') {
-        Some(end) => (&rest[..=end], rest[end + 1..].strip_prefix(':')),
+        Some(end) if end + 1 == rest.len() => (rest, None),
+        Some(end) => (&rest[..=end], Some(rest[end + 1..].strip_prefix(':').unwrap_or(""))),
         None => rest
             .rsplit_once(':')
             .map_or((rest, None), |(host, port)| (host, Some(port))),
     };
     check_host(host)?;
-    let port = port.ok_or("it names no port")?;
-    let is_number = !port.is_empty() && port.bytes().all(|digit| digit.is_ascii_digit());
+    let port = match port {
+        Some(port) => parse_port(port)?,
+        None if is_https => HTTPS_PORT,
+        None => return Err("it names no port"),
+    };
+    Ok(CoordinatorAddress {
+        host: host.to_owned(),
+        port,
+        is_https,
+        path: path.to_owned(),
+    })
+}
+
+fn parse_port(port: &str) -> Result<u16, &'static str> {
+    let is_number = port.bytes().all(|digit| digit.is_ascii_digit());
     match port.parse::<u16>() {
-        Ok(port) if is_number && port > 0 => Ok((host, port)),
+        Ok(port) if is_number && port > 0 => Ok(port),
         Ok(_) | Err(_) => Err("it names no port from 1 to 65535"),
     }
+}
+
+fn check_path(path: &str, is_https: bool) -> Result<(), &'static str> {
+    let is_plain = |letter: u8| letter.is_ascii_alphanumeric() || b"/-._~".contains(&letter);
+    if !is_https && !path.is_empty() {
+        return Err("something follows the port");
+    }
+    if path.len() > MAX_PATH_BYTES || path.ends_with('/') || !path.bytes().all(is_plain) {
+        return Err("its path must be at most 256 letters, digits, '/', '-', '.', '_' or '~'");
+    }
+    Ok(())
 }
 
 fn check_host(host: &str) -> Result<(), &'static str> {
@@ -108,7 +158,12 @@ fn check_host(host: &str) -> Result<(), &'static str> {
 
 impl fmt::Display for CoordinatorAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}:{}", self.host, self.port)
+        let Self { host, port, is_https, path } = self;
+        match (is_https, *port) {
+            (false, _) => write!(f, "http://{host}:{port}"),
+            (true, HTTPS_PORT) => write!(f, "https://{host}{path}"),
+            (true, _) => write!(f, "https://{host}:{port}{path}"),
+        }
     }
 }
 
@@ -129,6 +184,8 @@ impl From<SocketAddr> for CoordinatorAddress {
         Self {
             host,
             port: address.port(),
+            is_https: false,
+            path: String::new(),
         }
     }
 }
@@ -171,12 +228,14 @@ mod tests {
         check("http://127.0.0.1:7700", Ok("http://127.0.0.1:7700"));
         check("http://[::1]:7700/", Ok("http://[::1]:7700"));
         check("http://train-3.example:1", Ok("http://train-3.example:1"));
+        check("https://[::1]:443/a/b/", Ok("https://[::1]/a/b"));
+        check("https://host:7700", Ok("https://host:7700"));
     }
 
     #[test]
     fn what_is_wrong_with_an_address_is_said() {
         check("127.0.0.1:7700", Err("does not start with http://"));
-        check("https://host:7700", Err("does not start with http://"));
+        check("https://host/a?x", Err("its path must be"));
         check("http://host", Err("names no port"));
         check("http://host:", Err("names no port"));
         check("http://host:0", Err("names no port from 1"));

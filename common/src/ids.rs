@@ -126,6 +126,10 @@ text_id! {
     /// A machine.
     NodeId, "node id"
 }
+text_id! {
+    /// A person or service that uses a cluster.
+    UserName, "user name"
+}
 
 fn is_id(text: &str) -> bool {
     let bytes = text.as_bytes();

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** pure. No clock, no randomness, no I/O, no threads; `clippy.toml` beside this crate enforces it.
 
+pub mod accounts;
 pub mod address;
 pub mod balance;
 pub mod best;

@@ -87,3 +87,6 @@ pub const INPUT_COPIES: usize = 2;
 
 /// Most bytes of a file with a model: a billion weights.
 pub const MAX_MODEL_BYTES: u64 = 4 << 30;
+
+/// Of tokens and certificates. Ten years: as long as a machine that scrapes metrics is left alone.
+pub const MAX_LIFETIME_S: u64 = 3_650 * 86_400;

@@ -1,12 +1,12 @@
-//! Where a process may listen: off loopback only with a cluster key, or where someone said that everyone may come in.
+//! Where a process may listen: off loopback only with certificates or a cluster key, or where someone said that everyone may come in.
 
 use std::net::IpAddr;
 
 /// How a process tells its peers from strangers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
-    /// Whoever connects proves that it knows the cluster key.
-    ClusterKey,
+    /// Whoever connects shows a certificate or a token, or proves the cluster key.
+    Credentials,
     /// Everyone is let in, and someone said so: `--insecure`.
     Insecure,
     /// Nothing was said: only this machine is let in.
@@ -16,8 +16,8 @@ pub enum Guard {
 /// Strangers could come in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{address} can be reached from other machines, and whoever reaches it could run jobs here: give every process of \
-     the cluster the same --cluster-key FILE, or say --insecure to let everyone in, or listen on 127.0.0.1 or [::1]"
+    "{address} can be reached from other machines, and whoever reaches it could run jobs here: set the cluster up with \
+     `convoy cluster init`, or give every process of it the same --cluster-key FILE, or say --insecure to let everyone in, or listen on 127.0.0.1 or [::1]"
 )]
 pub struct OpenToStrangers {
     /// Where it was to listen.
@@ -25,11 +25,11 @@ pub struct OpenToStrangers {
 }
 
 impl Guard {
-    /// What `--cluster-key` and `--insecure` say together.
+    /// What credentials and `--insecure` say together.
     #[must_use]
-    pub fn of(has_key: bool, insecure: bool) -> Self {
-        match (has_key, insecure) {
-            (true, _) => Self::ClusterKey,
+    pub fn of(has_credentials: bool, insecure: bool) -> Self {
+        match (has_credentials, insecure) {
+            (true, _) => Self::Credentials,
             (false, true) => Self::Insecure,
             (false, false) => Self::Loopback,
         }
@@ -41,7 +41,7 @@ impl Guard {
     /// If it is not.
     pub fn check(self, address: IpAddr) -> Result<(), OpenToStrangers> {
         match self {
-            Self::ClusterKey | Self::Insecure => Ok(()),
+            Self::Credentials | Self::Insecure => Ok(()),
             Self::Loopback if address.to_canonical().is_loopback() => Ok(()),
             Self::Loopback => Err(OpenToStrangers { address }),
         }
@@ -72,14 +72,14 @@ mod tests {
                 refused.contains("--cluster-key FILE") && refused.contains("--insecure"),
                 "{refused}"
             );
-            assert_eq!(check(Guard::ClusterKey, address), Ok(()));
+            assert_eq!(check(Guard::Credentials, address), Ok(()));
             assert_eq!(check(Guard::Insecure, address), Ok(()));
         }
     }
 
     #[test]
     fn a_key_counts_more_than_insecure() {
-        assert_eq!(Guard::of(true, true), Guard::ClusterKey);
+        assert_eq!(Guard::of(true, true), Guard::Credentials);
         assert_eq!(Guard::of(false, true), Guard::Insecure);
         assert_eq!(Guard::of(false, false), Guard::Loopback);
     }

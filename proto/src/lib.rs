@@ -3,6 +3,9 @@
 /// Spoken by both ends of every session; a peer that speaks another is refused with both numbers.
 pub const PROTOCOL_VERSION: u32 = 2;
 
+/// The path of every gRPC method.
+pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
 /// Version 1 of the protocol.
 pub mod v1 {
     #![expect(

@@ -7,10 +7,15 @@ use convoy_common::listen::{Guard, OpenToStrangers};
 
 use crate::file::KeyFileError;
 use crate::key::ClusterKey;
+#[cfg(feature = "grpc")]
+use crate::tls::{Credentials, Identity};
 
-/// What a process was told about strangers: `--cluster-key FILE`, `--insecure`, or nothing.
+/// What a process was told about strangers: `credentials`, `--cluster-key FILE`, `--insecure`, or nothing.
 #[derive(Clone, Debug, Default)]
 pub enum Access {
+    /// It has a certificate. While the cluster moves to certificates, it also accepts and uses a key.
+    #[cfg(feature = "grpc")]
+    Certified(Identity, Option<ClusterKey>),
     /// Peers prove that they know the cluster key, and so does this process.
     Keyed(ClusterKey),
     /// Everyone is let in; someone said so.
@@ -45,7 +50,9 @@ impl Access {
     #[must_use]
     pub fn guard(&self) -> Guard {
         match self {
-            Self::Keyed(_) => Guard::ClusterKey,
+            #[cfg(feature = "grpc")]
+            Self::Certified(..) => Guard::Credentials,
+            Self::Keyed(_) => Guard::Credentials,
             Self::Insecure => Guard::Insecure,
             Self::Loopback => Guard::Loopback,
         }
@@ -55,8 +62,41 @@ impl Access {
     #[must_use]
     pub fn key(&self) -> Option<&ClusterKey> {
         match self {
+            #[cfg(feature = "grpc")]
+            Self::Certified(_, key) => key.as_ref(),
             Self::Keyed(key) => Some(key),
             Self::Insecure | Self::Loopback => None,
+        }
+    }
+}
+
+#[cfg(feature = "grpc")]
+impl Access {
+    /// The same with a certificate, if there is one.
+    #[must_use]
+    pub fn with_identity(self, identity: Option<Identity>) -> Self {
+        match identity {
+            Some(identity) => Self::Certified(identity, self.key().cloned()),
+            None => self,
+        }
+    }
+
+    /// The certificate, if there is one.
+    #[must_use]
+    pub fn identity(&self) -> Option<&Identity> {
+        match self {
+            Self::Certified(identity, _) => Some(identity),
+            Self::Keyed(_) | Self::Insecure | Self::Loopback => None,
+        }
+    }
+
+    /// What this process shows to those that it calls.
+    #[must_use]
+    pub fn credentials(&self) -> Credentials {
+        let credentials = Credentials::default().with_key(self.key().cloned());
+        match self.identity() {
+            Some(identity) => credentials.with_identity(identity.clone()),
+            None => credentials,
         }
     }
 }

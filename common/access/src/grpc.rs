@@ -1,6 +1,6 @@
-//! Proofs of the cluster key on gRPC calls, both ways.
+//! Credentials on gRPC calls: tokens, and proofs of the cluster key both ways.
 //!
-//! A client sends `convoy-auth: v1:<unix seconds>:<nonce>:<proof>` with every call, the proof being over the method, the
+//! A client with the key sends `convoy-auth: v1:<unix seconds>:<nonce>:<proof>` with every call, the proof being over the method, the
 //! time and the nonce. A server answers a good one with `convoy-proof: v1:<proof>` over that proof, so that the client knows
 //! that it speaks with its own cluster, whose directives it obeys. [`Authenticated`] is the client's side around a channel,
 //! [`AccessLayer`] the server's side around all its services.
@@ -9,6 +9,7 @@
 //! `deploy/decisions/0004-cluster-key.md`.
 
 mod client;
+mod interrupted;
 mod server;
 mod token;
 
@@ -16,13 +17,18 @@ mod token;
 mod tests;
 
 pub use client::Authenticated;
+pub use interrupted::{Ending, interrupted};
 pub use server::{AccessLayer, Guarded};
+pub(crate) use token::for_now;
 pub use token::is_for_now;
 
 use std::time::Duration;
 
 /// Of the request.
 const AUTH: &str = "convoy-auth";
+
+/// Of a request that a follower should pass on to the leader.
+pub const FORWARD: &str = "convoy-forward";
 
 /// Of the response.
 const PROOF: &str = "convoy-proof";

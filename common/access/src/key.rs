@@ -68,14 +68,20 @@ impl ClusterKey {
         if different < MIN_DIFFERENT_BYTES {
             return Err(WeakKey::NotRandom { different, bytes });
         }
-        Ok(Self {
+        Ok(Self::derive(secret))
+    }
+
+    /// A key from bytes that a program has drawn or derived.
+    #[must_use]
+    pub fn derive(secret: &[u8]) -> Self {
+        Self {
             keys: Arc::new(Keys {
                 #[cfg(feature = "grpc")]
                 calls: Zeroizing::new(blake3::derive_key(CALLS, secret)),
                 connections: Zeroizing::new(blake3::derive_key(CONNECTIONS, secret)),
                 tokens: Zeroizing::new(blake3::derive_key(TOKENS, secret)),
             }),
-        })
+        }
     }
 
     pub(crate) fn keys(&self) -> &Keys {

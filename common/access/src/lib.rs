@@ -1,26 +1,33 @@
-//! How processes of one cluster know each other: the cluster key, proofs of knowing it, and where one may listen without.
+//! Who is let in: certificates, tokens and the cluster key, and where a process may listen without them.
 //!
-//! [`Access`] is what a process was told about strangers. [`ClusterKey`] proves: to the other end of a connection by
-//! [`ClusterKey::prove`] over what both have said, and on gRPC calls by the `grpc` module (feature `grpc`). [`tokens`] are for those who
-//! can't compute a proof, such as browsers.
+//! [`Access`] is what a process was given. With the feature `grpc`, `tls` sets connections up, `gate` finds out who
+//! calls and whether they may, and `grpc` applies both to calls. A [`ClusterKey`] is the older way, without encryption;
+//! it also authenticates the ring of a job. `deploy/decisions/0012-certificates-and-users.md` has the design.
 //!
-//! **Invariant:** the key itself never leaves its process: not to the wire, not to a log, not into `Debug`; it is wiped from
-//! memory when its last holder is dropped. Proofs are compared in constant time.
+//! **Invariant:** no secret is in a log or in `Debug`. The cluster key never leaves its process, and proofs are compared
+//! in constant time.
 //!
-//! **Absent:** secrecy. What is said can be read and, by someone in between, changed; that is left to TLS. What this
-//! keeps out and what not is in `deploy/decisions/0004-cluster-key.md`.
+//! **Absent:** cryptography of our own; rustls, rcgen, ring and BLAKE3 do it.
 
 mod access;
+#[cfg(feature = "grpc")]
+mod bearer;
 mod file;
+#[cfg(feature = "grpc")]
+pub mod gate;
 #[cfg(feature = "grpc")]
 pub mod grpc;
 mod key;
 mod proof;
+#[cfg(feature = "grpc")]
+pub mod tls;
 pub mod tokens;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use access::Access;
+#[cfg(feature = "grpc")]
+pub use bearer::{Fingerprint, InvalidToken, Token, TokenKind};
 pub use file::KeyFileError;
 pub use key::{ClusterKey, WeakKey};
 pub use proof::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};

@@ -1,4 +1,4 @@
-//! Tokens: what browsers, Prometheus and scripts show instead of a proof of the cluster key, which they can't compute.
+//! Tokens of a cluster key: what browsers, Prometheus and scripts show instead of a proof of the cluster key, which they can't compute.
 //!
 //! ```text
 //! convoy1.read.1800000000.<64 hexadecimal digits>      what it allows, until when in Unix seconds, and a keyed hash of both
@@ -101,13 +101,13 @@ impl Tokens {
         now_unix_s: u64,
     ) -> Result<Scope, TokenRefusal> {
         let value = authorization.ok_or(TokenRefusal::Missing)?;
-        let (scheme, token) = value
-            .split_at_checked(BEARER.len())
-            .ok_or(TokenRefusal::Malformed)?;
-        if !scheme.eq_ignore_ascii_case(BEARER) {
-            return Err(TokenRefusal::Malformed);
-        }
-        self.check_token(token.trim(), now_unix_s)
+        self.check_token(bearer(value).ok_or(TokenRefusal::Malformed)?, now_unix_s)
+    }
+
+    /// Whether it looks like one of these, and not like one of a certificate authority.
+    #[must_use]
+    pub fn is_of_a_key(token: &str) -> bool {
+        token.starts_with(VERSION)
     }
 
     /// What a token allows.
@@ -132,6 +132,13 @@ impl Tokens {
         let parts: [&[u8]; 2] = [scope.word().as_bytes(), &until];
         keyed(&self.0.keys().tokens, parts.into_iter())
     }
+}
+
+/// The token in the value of a header `Authorization`.
+#[must_use]
+pub fn bearer(value: &str) -> Option<&str> {
+    let (scheme, token) = value.split_at_checked(BEARER.len())?;
+    scheme.eq_ignore_ascii_case(BEARER).then(|| token.trim())
 }
 
 fn parse(token: &str) -> Option<(Scope, u64, blake3::Hash)> {

@@ -113,6 +113,10 @@ pub struct AgentConfig {
     #[serde(default = "ten_minutes")]
     #[garde(range(max = HOUR_MS))]
     pub coordinator_timeout_ms: u64,
+    /// Folder with the certificate of this node, which `convoy join` writes and the agent renews.
+    #[serde(default)]
+    #[garde(inner(custom(file_path)))]
+    pub credentials: Option<PathBuf>,
     /// File with the cluster's key, the same on every node.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
@@ -157,12 +161,14 @@ impl Document for AgentConfig {
         paths.extend(self.member_folders.iter_mut().filter(is_folder));
         paths.extend(&mut self.worker_binary);
         paths.extend(&mut self.cluster_key);
+        paths.extend(&mut self.credentials);
         paths
     }
 
     fn rules(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(rules::access(self.cluster_key.as_deref(), self.insecure));
+        findings.extend(rules::access("cluster_key", self.cluster_key.as_deref(), self.insecure));
+        findings.extend(rules::access("credentials", self.credentials.as_deref(), self.insecure));
         findings.extend(rules::distinct(&self.coordinators));
         findings.extend(rules::interface(self.interface.as_deref(), self.listen));
         findings.extend(rules::listener("listen", self.listen, self.guard()));
@@ -203,7 +209,7 @@ impl AgentConfig {
     /// How strangers are kept out.
     #[must_use]
     pub fn guard(&self) -> Guard {
-        Guard::of(self.cluster_key.is_some(), self.insecure)
+        Guard::of(self.cluster_key.is_some() || self.credentials.is_some(), self.insecure)
     }
 
     /// The ports that workers may listen on; none means any.

@@ -33,6 +33,10 @@ pub struct ClusterConfig {
     /// Addresses of the coordinators; any of them leads to the others.
     #[garde(length(min = 1, max = MAX_COORDINATORS))]
     pub coordinators: Vec<CoordinatorAddress>,
+    /// File with the user's token, which `convoy login` writes.
+    #[serde(default)]
+    #[garde(inner(custom(file_path)))]
+    pub token_file: Option<PathBuf>,
     /// File with the cluster's key.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
@@ -45,7 +49,7 @@ impl Document for ClientConfig {
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let clusters = self.clusters.values_mut();
         clusters
-            .filter_map(|cluster| cluster.cluster_key.as_mut())
+            .flat_map(|cluster| cluster.cluster_key.iter_mut().chain(&mut cluster.token_file))
             .collect()
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigErrors, rules};
 use crate::address::CoordinatorAddress;
 use crate::document::{self, Document, Finding, file_path};
-use crate::limits::MAX_COORDINATORS;
+use crate::limits::{MAX_COORDINATORS, MAX_LIFETIME_S};
 use crate::listen::Guard;
 
 /// How one coordinator of a cluster runs.
@@ -49,6 +49,22 @@ pub struct CoordinatorConfig {
     #[serde(default)]
     #[garde(dive)]
     pub timings: TimingsConfig,
+    /// Folder with the cluster's certificate authority, which `convoy cluster init` or `convoy join` writes.
+    #[serde(default)]
+    #[garde(inner(custom(file_path)))]
+    pub credentials: Option<PathBuf>,
+    /// Seconds for which the certificates that this coordinator signs are valid.
+    #[serde(default = "ninety_days")]
+    #[garde(range(min = 2, max = MAX_LIFETIME_S))]
+    pub certificate_lifetime_s: u64,
+    /// PEM file with a certificate chain of your site, for browsers and scripts.
+    #[serde(default)]
+    #[garde(inner(custom(file_path)))]
+    pub site_certificate: Option<PathBuf>,
+    /// PEM file with the key of `site_certificate`.
+    #[serde(default)]
+    #[garde(inner(custom(file_path)))]
+    pub site_key: Option<PathBuf>,
     /// File with the cluster's key, the same on every node.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
@@ -124,6 +140,11 @@ impl Default for TimingsConfig {
     }
 }
 
+/// As in Docker Swarm. A node that is switched off for a fifth of it may have to join again.
+fn ninety_days() -> u64 {
+    90 * 86_400
+}
+
 fn convoy() -> String {
     "convoy".to_owned()
 }
@@ -134,14 +155,19 @@ impl Document for CoordinatorConfig {
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let mut paths = vec![&mut self.data_dir];
         paths.extend(&mut self.cluster_key);
+        paths.extend(&mut self.credentials);
+        paths.extend(&mut self.site_certificate);
+        paths.extend(&mut self.site_key);
         paths
     }
 
     fn rules(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(rules::access(self.cluster_key.as_deref(), self.insecure));
+        findings.extend(rules::access("cluster_key", self.cluster_key.as_deref(), self.insecure));
+        findings.extend(rules::access("credentials", self.credentials.as_deref(), self.insecure));
         let ip = Some(self.listen.ip());
         findings.extend(rules::listener("listen", ip, self.guard()));
+        findings.extend(rules::site_certificate(self));
         findings.extend(rules::fixed_port(self.listen));
         findings.extend(rules::peers(self));
         findings.extend(rules::reachable(self));
@@ -176,7 +202,7 @@ impl CoordinatorConfig {
     /// How strangers are kept out.
     #[must_use]
     pub fn guard(&self) -> Guard {
-        Guard::of(self.cluster_key.is_some(), self.insecure)
+        Guard::of(self.cluster_key.is_some() || self.credentials.is_some(), self.insecure)
     }
 
     /// Where others reach this coordinator. `listening` is where it listens, with its port.

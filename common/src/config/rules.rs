@@ -31,15 +31,26 @@ fn path(text: &str) -> KeyPath {
     KeyPath::parse(text)
 }
 
-pub(super) fn access(cluster_key: Option<&Path>, insecure: bool) -> Option<Finding> {
-    (cluster_key.is_some() && insecure).then(|| {
+/// `key` names a cluster key or credentials.
+pub(super) fn access(key: &str, file: Option<&Path>, insecure: bool) -> Option<Finding> {
+    (file.is_some() && insecure).then(|| {
         Finding::value(
             path("insecure"),
-            "can't be combined with cluster_key, which requires authentication",
+            format!("can't be combined with {key}, which requires authentication"),
         )
-        .or_at(path("cluster_key"))
+        .or_at(path(key))
         .note("remove one of the two")
     })
+}
+
+pub(super) fn site_certificate(config: &CoordinatorConfig) -> Option<Finding> {
+    let (key, missing) = match (&config.site_certificate, &config.site_key, &config.credentials) {
+        (None, None, _) | (Some(_), Some(_), Some(_)) => return None,
+        (Some(_), None, _) => ("site_certificate", "site_key"),
+        (None, Some(_), _) => ("site_key", "site_certificate"),
+        (Some(_), Some(_), None) => ("site_certificate", "credentials, which `convoy cluster init` sets"),
+    };
+    Some(Finding::value(path(key), format!("needs {missing}")))
 }
 
 /// The rule that all listeners follow, told at the key that names the address.
@@ -50,7 +61,7 @@ pub(super) fn listener(key: &str, address: Option<IpAddr>, guard: Guard) -> Opti
             path(key),
             format!("{} can be reached from other machines without authentication", refused.address),
         )
-        .note("set cluster_key = \"FILE\", the same file on every node, or insecure = true to allow access without a key"),
+        .note("set the host up with `convoy cluster init` or `convoy join`, or set cluster_key = \"FILE\", the same file on every node, or insecure = true to allow access without a key"),
     )
 }
 

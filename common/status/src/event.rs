@@ -32,6 +32,8 @@ pub struct Event {
     /// One sentence with subject and numbers.
     #[schema(example = "worker 2 on node gpu-01 ended: killed by signal 9 (SIGKILL)")]
     pub text: String,
+    /// The user who asked for it; null if none did.
+    pub actor: Option<String>,
     /// The job that it is about; null if it is about none.
     pub job: Option<String>,
     /// The node that it is about.
@@ -62,6 +64,7 @@ impl From<v1::Event> for Event {
             unix_ms: event.unix_ms,
             kind: event.kind,
             text: event.text,
+            actor: unless_default(event.actor),
             job: unless_default(event.job_id),
             node: unless_default(event.node_id),
             worker: event.worker_id,

@@ -20,6 +20,8 @@ pub struct Job {
     pub job: String,
     /// The name in its spec.
     pub name: String,
+    /// The user who submitted it; null if no user did.
+    pub owner: Option<String>,
     /// Where it stands.
     pub state: JobState,
     /// One sentence with subject and numbers, in every state; of a job that failed, the last lines of a log may follow.
@@ -218,6 +220,7 @@ impl From<v1::JobView> for Job {
         Self {
             job: view.job_id,
             name: view.name,
+            owner: crate::unless_default(view.owner),
             state,
             reason: view.reason,
             generation: view.generation,

@@ -27,6 +27,8 @@ pub struct JobSummary {
     pub number: u64,
     /// The name in its spec.
     pub name: String,
+    /// The user who submitted it; null if no user did.
+    pub owner: Option<String>,
     /// Where it stands.
     pub state: JobState,
     /// One sentence with subject and numbers, in every state.
@@ -90,6 +92,7 @@ impl From<v1::JobSummary> for JobSummary {
             job: job.job_id,
             number: job.number,
             name: job.name,
+            owner: crate::unless_default(job.owner),
             state,
             reason: job.reason,
             workers_wanted: job.workers_wanted,

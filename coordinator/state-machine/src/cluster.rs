@@ -1,5 +1,6 @@
 //! The replicated state: jobs, nodes, generations, checkpoints. Changed by [`Cluster::apply`] alone.
 
+mod accounts;
 mod clients;
 mod copies;
 mod fences;
@@ -23,6 +24,7 @@ mod results;
 mod upgrades;
 mod workers;
 
+use convoy_common::accounts::Accounts;
 use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, WorkerRef};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +66,8 @@ pub struct Cluster {
     endings: Endings,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovery: Option<Recovery>,
+    #[serde(default, skip_serializing_if = "Accounts::is_untouched")]
+    accounts: Accounts,
 }
 
 impl Cluster {
@@ -93,13 +97,15 @@ impl Cluster {
         } = envelope.into();
         self.applied += 1;
         let Some(origin) = origin else {
-            return self.observed(unix_ms, command);
+            return self.observed(unix_ms, command, None);
         };
         Text::ClientId.check(&origin.client_id)?;
+        let origin = origin.scoped();
         if let Some(answer) = self.clients.recall(&origin, self.applied) {
             return answer;
         }
-        let answer = self.observed(unix_ms, command);
+        self.check_owner(&command, origin.actor.as_ref())?;
+        let answer = self.observed(unix_ms, command, origin.actor.as_ref());
         self.assign_owner(&answer, &origin, unix_ms);
         self.clients.remember(origin, answer.clone(), self.applied);
         answer
@@ -207,6 +213,7 @@ impl Cluster {
             } => self.checkpoint_deleted(&worker, generation, step),
             Command::AdoptCheckpoint(adopted) => self.adopt_checkpoint(*adopted),
             Command::FailJob { job, reason } => self.fail_job(&job, reason),
+            Command::ChangeAccounts(change) => self.change_accounts(change),
             Command::SetClusterVersion { version } => self.set_version(version),
             Command::SetCoordinator {
                 replica,

@@ -8,6 +8,7 @@ mod reach;
 mod since;
 mod subject;
 
+use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, WorkerId, WorkerRef,
 };
@@ -334,6 +335,8 @@ pub enum Command {
         /// The first line is one sentence.
         reason: String,
     },
+    /// Changes who is let in.
+    ChangeAccounts(AccountChange),
     /// Allows the commands of a newer cluster version, for good.
     SetClusterVersion {
         /// Which.

@@ -9,7 +9,8 @@
 pub(crate) mod facts;
 mod words;
 
-use convoy_common::ids::{Generation, JobId, NodeId, ReplicaId, StepIndex, WorkerId};
+use convoy_common::accounts::{HostRole, Role};
+use convoy_common::ids::{UserName, Generation, JobId, NodeId, ReplicaId, StepIndex, WorkerId};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENTS};
@@ -33,6 +34,9 @@ pub struct Event {
     text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fact: Option<Fact>,
+    /// The user who asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<UserName>,
     /// What it is about.
     #[serde(flatten)]
     pub about: About,
@@ -50,6 +54,7 @@ impl Event {
             kind,
             text: String::new(),
             fact: Some(fact),
+            actor: None,
             about,
         }
     }
@@ -62,6 +67,7 @@ impl Event {
             kind,
             text: cut(text, MAX_EVENT_BYTES),
             fact: None,
+            actor: None,
             about,
         }
     }
@@ -69,8 +75,9 @@ impl Event {
     /// One sentence with subject and numbers; at most [`MAX_EVENT_BYTES`].
     #[must_use]
     pub fn text(&self) -> String {
+        let by = self.actor.as_ref().map_or_else(String::new, |name| format!(" (by {name})"));
         match &self.fact {
-            Some(fact) => cut(words::sentence(fact, &self.about), MAX_EVENT_BYTES),
+            Some(fact) => cut(words::sentence(fact, &self.about), MAX_EVENT_BYTES - by.len()) + &by,
             None => self.text.clone(),
         }
     }
@@ -235,6 +242,11 @@ pub enum Fact {
     JobRemoved {
         models: bool,
     },
+    UserAdded { user: UserName, role: Role },
+    UserRevoked { user: UserName },
+    JoinTokenCreated { role: HostRole },
+    JoinTokensRevoked,
+    NodeRevoked,
 }
 
 /// The newest events by their numbers, at most [`MAX_EVENTS`].

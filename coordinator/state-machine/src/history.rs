@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use convoy_common::ids::{Generation, StepIndex};
+use convoy_common::ids::{UserName, Generation, StepIndex};
 use convoy_common::ledger::{LedgerEpoch, LedgerGeneration};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::skipped::SkippedSamples;
@@ -39,6 +39,8 @@ pub struct JobLedger {
     pub comparable_until: Option<StepIndex>,
     /// The job's spec.
     pub spec_json: Arc<str>,
+    /// The user who submitted it.
+    pub owner: Option<UserName>,
 }
 
 /// What one generation contributed to a job's history.
@@ -190,6 +192,7 @@ impl Job {
             skipped_samples: SkippedSamples::of_job(self.evaluations.iter().filter_map(skipped)),
             comparable_until: self.comparable_until(),
             spec_json: Arc::clone(self.spec.json()),
+            owner: self.owner_name().cloned(),
         }
     }
 

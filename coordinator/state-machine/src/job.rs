@@ -3,9 +3,11 @@
 mod endings;
 mod obituary;
 mod phase;
+mod times;
 
 use std::collections::BTreeMap;
 
+use convoy_common::accounts::Actor;
 use convoy_common::goodput::Account;
 use convoy_common::ids::Incarnation;
 use convoy_common::ids::{
@@ -30,6 +32,7 @@ pub use crate::cluster::removals::Removed;
 pub use endings::Endings;
 pub use obituary::Obituary;
 pub use phase::{JobPhase, PhaseName};
+pub use times::JobTimes;
 
 /// One training run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub struct Job {
     /// Marks its folders; none if it was submitted before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_token: Option<OwnerToken>,
+    /// Who submitted it; none if that was no user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<Actor>,
     /// What to train.
     pub spec: StoredSpec,
     /// Exactly so many workers.
@@ -126,29 +132,6 @@ pub struct Job {
     /// How its loss, accuracy and speed went; coarse, as the progress is.
     #[serde(default, skip_serializing_if = "Curve::is_empty")]
     pub curve: Curve,
-}
-
-/// Milliseconds of Unix time by the clock of whoever led; none where it did not happen, or nobody wrote it down yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobTimes {
-    /// It was submitted.
-    pub submitted: Option<u64>,
-    /// Its first generation was formed.
-    pub started: Option<u64>,
-    /// It was over.
-    pub ended: Option<u64>,
-    /// Its current pause began. None for a job that had no generation yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub paused: Option<u64>,
-    /// Total of its earlier pauses, and of the times between an end and a resume.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub idle_ms: u64,
-}
-
-impl JobTimes {
-    fn is_unknown(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// A worker that was given a slot.

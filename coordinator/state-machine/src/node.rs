@@ -53,6 +53,9 @@ pub struct NodeOffer {
     /// Slots that can't be used now, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub withheld: Option<Withheld>,
+    /// Whether its agent authenticated with a certificate.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_certificate: bool,
 }
 
 /// Slots in which no worker can be started, as the agent found out.

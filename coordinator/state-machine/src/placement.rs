@@ -208,12 +208,12 @@ fn too_few(wanted: u32, free: usize, open: &[(&NodeId, &Node)], kept: &Kept<'_>)
 /// Nodes that take workers, and that the job does not do without.
 fn open<'a>(cluster: &'a Cluster, job: &'a Job) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
     let open = cluster.nodes().filter(|(_, node)| node.takes_workers());
-    open.filter(|(id, _)| job.barred(id).is_none())
+    open.filter(|(id, node)| job.barred(id).is_none() && job.may_run_on(node))
 }
 
 fn nobody_offers(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
     let alive = || cluster.nodes().filter(|(_, node)| node.is_alive());
-    let usable = || alive().filter(|(id, _)| job.barred(id).is_none());
+    let usable = || alive().filter(|(id, node)| job.barred(id).is_none() && job.may_run_on(node));
     if let Some((node, reason)) = usable().find_map(|(id, node)| Some((id, node.drains()?))) {
         return WaitReason::Draining {
             wanted,

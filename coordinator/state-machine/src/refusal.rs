@@ -1,8 +1,9 @@
 //! Why a command is refused; each refusal carries what was given and what holds.
 
+use convoy_common::accounts::AccountError;
 use convoy_common::ids::{
     Attempt, Generation, Incarnation, JobId, NodeId, Rank, ReplicaId, ShardIndex, SlotIndex,
-    StepIndex, WorkerId, WorkerRef,
+    StepIndex, UserName, WorkerId, WorkerRef,
 };
 use convoy_common::ledger::EpochSums;
 use convoy_common::spec::WorkersRefused;
@@ -33,6 +34,10 @@ pub enum Refusal {
         worker: WorkerId,
         workers: usize,
     },
+    #[error("job {job} is not a job of user {user}: ask its owner or an admin")]
+    NotOwner { job: JobId, user: UserName },
+    #[error(transparent)]
+    Account(AccountError),
     #[error("job name {name:?} makes no id")]
     InvalidName { name: String },
     #[error("job {name} can't run: {why}")]

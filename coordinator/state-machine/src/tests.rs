@@ -1,5 +1,6 @@
 //! Stories of whole jobs, one refusal after another, random histories, and what is kept on disk.
 
+mod accounts;
 mod backups;
 mod causes;
 mod clients;

@@ -8,7 +8,7 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::goodput::Goodput;
-use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex, WorkerId};
+use convoy_common::ids::{UserName, EpochIndex, Generation, JobId, StepIndex, WorkerId};
 use convoy_common::inputs::StagingView;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 
@@ -33,6 +33,8 @@ pub struct JobView {
     pub id: JobId,
     /// The name in its spec.
     pub name: String,
+    /// The user who submitted it.
+    pub owner: Option<UserName>,
     /// Where it stands.
     pub state: PhaseName,
     /// One sentence with subject and numbers, in every phase.
@@ -114,6 +116,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
     JobView {
         id: job.id.clone(),
         name: job.spec.name().to_owned(),
+        owner: job.owner_name().cloned(),
         state: job.state(),
         reason: reason(cluster, job, live),
         generation: job.current_generation(),

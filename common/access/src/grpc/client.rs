@@ -2,30 +2,76 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
+use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response};
 use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::token::{self, CallProof};
-use super::{AUTH, PROOF};
+use super::{AUTH, FORWARD, PROOF};
+use crate::bearer::Token;
 use crate::key::ClusterKey;
 use crate::proof::Nonce;
 use crate::unix_seconds;
 
-/// A channel whose calls prove the cluster key, and whose answers must. Without a key it changes nothing.
+/// A channel whose calls carry a token or prove the cluster key; with a key, its answers must prove it too.
 #[derive(Clone, Debug)]
 pub struct Authenticated<S> {
     inner: S,
     key: Option<ClusterKey>,
+    is_tls: bool,
+    authorization: Option<HeaderValue>,
+    /// The path under which a reverse proxy serves the cluster.
+    prefix: Arc<str>,
+    asks_to_forward: Option<Arc<AtomicBool>>,
 }
 
 impl<S> Authenticated<S> {
     /// Around `inner`, a `tonic::transport::Channel` as a rule.
     #[must_use]
     pub fn new(inner: S, key: Option<ClusterKey>) -> Self {
-        Self { inner, key }
+        Self { inner, key, is_tls: false, authorization: None, prefix: Arc::default(), asks_to_forward: None }
+    }
+
+    pub(crate) fn over_tls(self, token: Option<&Token>, prefix: &str) -> Self {
+        // The letters of a token are a header's value.
+        let value = |token: &Token| HeaderValue::try_from(format!("Bearer {}", token.expose())).ok();
+        let mut authorization = token.and_then(value);
+        if let Some(value) = &mut authorization {
+            value.set_sensitive(true);
+        }
+        Self { is_tls: true, authorization, prefix: prefix.into(), ..self }
+    }
+
+    /// While `flag` is set, a follower is asked to pass calls on instead of naming the leader.
+    #[must_use]
+    pub fn forwarding_while(self, flag: Arc<AtomicBool>) -> Self {
+        let asks_to_forward = Some(flag);
+        Self { asks_to_forward, ..self }
+    }
+
+    /// The channel without credentials, and whether it is encrypted.
+    pub fn into_parts(self) -> (S, bool) {
+        (self.inner, self.is_tls)
+    }
+
+    fn decorate<B>(&self, mut request: Request<B>) -> Request<B> {
+        if let Some(value) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, value.clone());
+        }
+        if self.asks_to_forward.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+            request.headers_mut().insert(FORWARD, HeaderValue::from_static("1"));
+        }
+        if !self.prefix.is_empty()
+            && let Ok(uri) = format!("{}{}", self.prefix, request.uri().path()).parse()
+        {
+            *request.uri_mut() = uri;
+        }
+        request
     }
 }
 
@@ -45,13 +91,13 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let Some(key) = self.key.clone() else {
-            return Box::pin(self.inner.call(request));
+            return Box::pin(self.inner.call(self.decorate(request)));
         };
         let proof = match attach(&key, &mut request) {
             Ok(proof) => proof,
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
-        let answer = self.inner.call(request);
+        let answer = self.inner.call(self.decorate(request));
         Box::pin(async move { Ok(believed(&key, proof, answer.await?)) })
     }
 }

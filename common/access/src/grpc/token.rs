@@ -37,15 +37,18 @@ pub(super) enum Refusal {
 
 impl Refusal {
     pub(super) fn status(&self) -> Status {
-        let mut metadata = MetadataMap::new();
         match self {
-            Self::Missing | Self::Malformed | Self::WrongKey => {}
-            Self::Clock { .. } => {
-                metadata.insert(CLOCKS_DIFFER, MetadataValue::from_static("1"));
-            }
+            Self::Missing | Self::Malformed | Self::WrongKey => Status::unauthenticated(self.to_string()),
+            Self::Clock { .. } => for_now(self.to_string()),
         }
-        Status::with_metadata(Code::Unauthenticated, self.to_string(), metadata)
     }
+}
+
+/// The error for a call that is refused only because clocks differ.
+pub(crate) fn for_now(message: String) -> Status {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(CLOCKS_DIFFER, MetadataValue::from_static("1"));
+    Status::with_metadata(Code::Unauthenticated, message, metadata)
 }
 
 /// Whether a call was refused only because the clocks of both ends differ, so that it will be let in once they agree.

@@ -134,6 +134,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         id,
         number,
         owner_token: None,
+        owner: None,
         spec,
         wanted,
         phase: JobPhase::Waiting,

@@ -1,5 +1,6 @@
 //! What there is to see of a command besides its outcome: events, moments, curves. It came with cluster version 3.
 
+use convoy_common::accounts::Actor;
 use convoy_common::ids::JobId;
 
 use super::Cluster;
@@ -17,7 +18,7 @@ impl Cluster {
     }
 
     /// Runs a command, proposed at `unix_ms`, and writes down what there is to see of it.
-    pub(super) fn observed(&mut self, unix_ms: Option<u64>, command: Command) -> Answer {
+    pub(super) fn observed(&mut self, unix_ms: Option<u64>, command: Command, actor: Option<&Actor>) -> Answer {
         if self.version < ClusterVersion::OBSERVED {
             return self.run(command);
         }
@@ -50,7 +51,8 @@ impl Cluster {
         if let Some((fact, about)) =
             seen.and_then(|command| facts::fact_of(self, &command, outcome))
         {
-            let event = Event::new(self.version, unix_ms, fact, about);
+            let mut event = Event::new(self.version, unix_ms, fact, about);
+            event.actor = actor.map(|actor| actor.name.clone());
             self.events.add(event);
         }
         answer

@@ -10,13 +10,14 @@ use crate::records::Checkpoint;
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// Gives a job that was just submitted its token. Clients draw their ids at random; the time
-    /// separates those that choose a fixed one.
+    /// Gives a job that was just submitted its user and its token. Clients draw their ids at random;
+    /// the time separates those that choose a fixed one.
     pub(super) fn assign_owner(&mut self, answer: &Answer, origin: &Origin, unix_ms: Option<u64>) {
         if self.version >= ClusterVersion::PORTABLE
             && let Ok(Outcome::Submitted(id)) = answer
             && let Some(job) = self.jobs.get_mut(id)
         {
+            job.owner.clone_from(&origin.actor);
             job.owner_token = Some(OwnerToken::from_parts(&[
                 origin.client_id.as_bytes(),
                 &origin.sequence.to_le_bytes(),

@@ -1,5 +1,6 @@
 //! A command on its way: with who wants it, so that it runs once however often it is sent.
 
+use convoy_common::accounts::Actor;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Outcome};
@@ -29,6 +30,19 @@ pub struct Origin {
     pub client_id: String,
     /// Counts its commands.
     pub sequence: u64,
+    /// Its user. There are users only from cluster version 5 on, so no older replica drops this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<Actor>,
+}
+
+impl Origin {
+    /// The same with an id that no other user's client can choose.
+    pub(crate) fn scoped(mut self) -> Self {
+        if let Some(actor) = &self.actor {
+            self.client_id = format!("{}/{}", actor.name, self.client_id);
+        }
+        self
+    }
 }
 
 impl From<Command> for Envelope {
@@ -49,6 +63,7 @@ impl Command {
         self.by(Some(Origin {
             client_id,
             sequence,
+            actor: None,
         }))
     }
 

@@ -23,6 +23,7 @@ impl Command {
             | Self::RecordProgress { .. }
             | Self::RecordVerified { .. }
             | Self::RecordClasses { .. }
+            | Self::ChangeAccounts(_)
             | Self::SetClusterVersion { .. }
             | Self::SetCoordinator { .. }
             | Self::RemoveCoordinator { .. }

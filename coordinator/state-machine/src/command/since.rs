@@ -14,6 +14,8 @@ impl Command {
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
+            Self::ChangeAccounts(_) => ClusterVersion::PORTABLE,
+            Self::RegisterNode { offer, .. } if offer.has_certificate => ClusterVersion::PORTABLE,
             Self::RemoveJob { .. } => ClusterVersion::PORTABLE,
             Self::RecordEvaluation { evaluation, .. }
                 if evaluation.ranking.is_some() || evaluation.skipped_samples.is_some() =>

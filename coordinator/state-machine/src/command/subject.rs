@@ -15,6 +15,7 @@ impl Command {
             | Self::AgentLeaves { .. }
             | Self::DrainNode { .. }
             | Self::RemoveNode { .. }
+            | Self::ChangeAccounts(_)
             | Self::SetClusterVersion { .. }
             | Self::SetCoordinator { .. }
             | Self::RemoveCoordinator { .. }

@@ -1,5 +1,6 @@
 //! What a command that was carried out amounts to, as an event.
 
+use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
@@ -167,6 +168,7 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             (fact, About::node(node))
         }
         Command::RemoveNode { node } => (Fact::NodeRemoved, About::node(node)),
+        Command::ChangeAccounts(change) => account_fact(change)?,
         Command::LeaderElected { replica, term } => {
             let fact = Fact::LeaderElected {
                 coordinator: *replica,
@@ -195,6 +197,18 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
         }
         no_event!() => return None,
     })
+}
+
+fn account_fact(change: &AccountChange) -> Option<Found> {
+    let fact = match change {
+        AccountChange::AddUser { name, user } => Fact::UserAdded { user: name.clone(), role: user.role },
+        AccountChange::RevokeUser { name } => Fact::UserRevoked { user: name.clone() },
+        AccountChange::AddJoinToken(token) => Fact::JoinTokenCreated { role: token.role },
+        AccountChange::RevokeJoinTokens => Fact::JoinTokensRevoked,
+        AccountChange::RevokeNode { node } => return Some((Fact::NodeRevoked, About::node(node))),
+        AccountChange::ReserveCoordinator { .. } => return None,
+    };
+    Some((fact, About::default()))
 }
 
 impl About {

@@ -106,6 +106,11 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         }
         Fact::NodeLost { reason } => format!("node {node} was lost: {reason}"),
         Fact::NodeDrains { reason } => format!("node {node} is draining: {reason}"),
+        Fact::UserAdded { user, role } => format!("user {user} was added as {role}"),
+        Fact::UserRevoked { user } => format!("user {user} was revoked"),
+        Fact::JoinTokenCreated { role } => format!("a join token for {role}s was created"),
+        Fact::JoinTokensRevoked => "all join tokens were revoked".to_owned(),
+        Fact::NodeRevoked => format!("node {node} was revoked, and so were all join tokens"),
         Fact::NodeReturned => format!("node {node} accepts workers again"),
         Fact::NodeRemoved => format!("node {node} was removed from the cluster"),
         Fact::LeaderElected { coordinator, term } => {

@@ -197,7 +197,7 @@ fn golden_commands() {
         vec![samples::withholding()],
         portable::commands(),
         vec![super::recovery::found("a", 7, 20)],
-        vec![inputs::pin()],
+        vec![inputs::pin(), super::accounts::add_user()],
         vec![super::removals::remove(true)],
         vec![portable::skipping_evaluation()],
     ]
@@ -245,6 +245,7 @@ fn golden_snapshots() {
         ("moved", portable::moved_state()),
         ("idle", portable::idle_state()),
         ("pinned", inputs::pinned_state()),
+        ("with users", super::accounts::state()),
         ("removed", super::removals::state()),
     ];
     let goldens = states.map(|(name, state)| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerRef};
+use convoy_common::ids::{UserName, EpochIndex, Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerRef};
 use convoy_common::inputs::StagingView;
 
 use super::{Live, progress, reason};
@@ -22,6 +22,8 @@ pub struct JobSummary {
     pub number: u64,
     /// The name in its spec.
     pub name: String,
+    /// The user who submitted it.
+    pub owner: Option<UserName>,
     /// Where it stands.
     pub phase: PhaseName,
     /// One sentence with subject and numbers, in every phase; cut to [`MAX_SUMMARY_REASON_BYTES`].
@@ -107,6 +109,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
         id: job.id.clone(),
         number: job.number,
         name: job.spec.name().to_owned(),
+        owner: job.owner_name().cloned(),
         phase: job.state(),
         reason: cut(sentence, MAX_SUMMARY_REASON_BYTES),
         wanted: job.wanted,

@@ -21,6 +21,7 @@ pub(super) fn all() -> Vec<Refusal> {
         of_generations(),
         of_results(),
         super::super::removals::refusals(),
+        super::super::accounts::refusals(),
     ]
     .concat()
 }

@@ -1,0 +1,122 @@
+//! Who may call which gRPC method, of coordinators and of agents. A method without a rule is
+//! refused. Handlers check what depends on the request, such as the owner of a job.
+
+use std::fmt;
+
+use convoy_common::accounts::Role;
+
+use super::{Denied, Principal};
+
+/// Who may make a request. The holder of the cluster key may make all that existed with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// This role or a higher one.
+    User(Role),
+    /// The same, or a node.
+    UserOrNode(Role),
+    /// An agent.
+    Node,
+    /// A worker.
+    Worker,
+    /// Another coordinator.
+    Coordinator,
+    /// A host with a join token.
+    Joining,
+}
+
+/// Which server answers a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// A follower passes it on for clients that can't reach the leader.
+    Leader,
+    /// The coordinator that is called.
+    Coordinator,
+    /// The agent that is called.
+    Agent,
+}
+
+/// How a method is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub struct Method {
+    pub rule: Rule,
+    pub route: Route,
+}
+
+const VIEWER: Rule = Rule::User(Role::Viewer);
+const MEMBER: Rule = Rule::User(Role::Member);
+const ADMIN: Rule = Rule::User(Role::Admin);
+
+/// The method with this path.
+#[must_use]
+pub fn method(path: &str) -> Option<Method> {
+    let name = path.strip_prefix("/convoy.v1.").or_else(|| path.strip_prefix("/convoy.raft.v1."))?;
+    let (rule, route) = match name.split_once('/')? {
+        ("Jobs", "Describe" | "Watch" | "ListJobs" | "ListNodes" | "JobSpec" | "ReadLog")
+        | ("Jobs", "ReadSlice" | "Ledger" | "Events" | "Curve")
+        | ("Nodes", "DescribeNode")
+        | ("Coordinators", "Status") => (VIEWER, Route::Leader),
+        ("Jobs", "Submit" | "Cancel" | "Pause" | "Resume" | "Annotate")
+        | ("Removals", "RemoveJob" | "CleanNode") => (MEMBER, Route::Leader),
+        ("Jobs", "DrainNode")
+        | ("Nodes", "RemoveNode")
+        | ("Coordinators", "Add" | "Remove" | "Replace" | "TransferLeader")
+        | ("Accounts", "ListUsers" | "Change" | "ReserveCoordinator")
+        | ("Backups", "Save")
+        | ("Chaos", "DisturbNode") => (ADMIN, Route::Leader),
+        ("Accounts", "Identify" | "IssueToken") => (VIEWER, Route::Coordinator),
+        ("Tunnels", "Open") | ("Networks", "Keep") => (MEMBER, Route::Coordinator),
+        ("Networks", "Read") => (Rule::UserOrNode(Role::Member), Route::Coordinator),
+        ("Chaos", "DisturbCoordinator") => (ADMIN, Route::Coordinator),
+        ("Agents", "Session") | ("Accounts", "Renew") => (Rule::Node, Route::Coordinator),
+        ("Workers", "Session") => (Rule::Worker, Route::Coordinator),
+        ("Raft", "Deliver" | "Install") => (Rule::Coordinator, Route::Coordinator),
+        ("Accounts", "Join") => (Rule::Joining, Route::Coordinator),
+        ("Probes", "Clock") => (VIEWER, Route::Agent),
+        ("Probes", "Measure") => (ADMIN, Route::Agent),
+        ("Inputs", "Reserve" | "Write" | "Fetch") => (MEMBER, Route::Agent),
+        ("Inputs", "Look" | "Find" | "Survey" | "ReadList" | "ReadStamps") => (Rule::UserOrNode(Role::Member), Route::Agent),
+        ("Inputs" | "Copies", "Read") | ("Probes", "Fill") => (Rule::UserOrNode(Role::Admin), Route::Agent),
+        _ => return None,
+    };
+    Some(Method { rule, route })
+}
+
+impl Rule {
+    /// # Errors
+    /// If the rule does not allow this principal.
+    pub fn check(self, principal: &Principal) -> Result<(), Denied> {
+        let has_key = *principal == Principal::Unrestricted;
+        let is_node = matches!(principal, Principal::Node { .. });
+        let is_allowed = match self {
+            Self::User(role) => principal.role() >= Some(role),
+            Self::UserOrNode(role) => principal.role() >= Some(role) || is_node,
+            Self::Node => has_key || is_node,
+            Self::Worker => has_key || matches!(principal, Principal::Worker { .. }),
+            Self::Coordinator => has_key || *principal == Principal::Coordinator,
+            Self::Joining => matches!(principal, Principal::Joining(_)),
+        };
+        match is_allowed {
+            true => Ok(()),
+            false => Err(self.denied(principal)),
+        }
+    }
+
+    /// The error for a principal that a handler does not accept.
+    #[must_use]
+    pub fn denied(self, principal: &Principal) -> Denied {
+        Denied::Forbidden { principal: Box::new(principal.clone()), rule: self }
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(role) | Self::UserOrNode(role) => write!(f, "the role {role}"),
+            Self::Node => write!(f, "the certificate of that node"),
+            Self::Worker => write!(f, "the token of a worker of that job"),
+            Self::Coordinator => write!(f, "the certificate of a coordinator"),
+            Self::Joining => write!(f, "a join token from `convoy cluster token`"),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! The server's side of a connection. One port takes TLS and plaintext; the gate decides what
+//! plaintext may do.
+//!
+//! **Invariant:** handshakes run on a thread of their own, so that thousands of agents that
+//! reconnect don't delay Raft's heartbeats.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::{Stream, StreamExt, future};
+use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
+use tonic::transport::server::{Connected, TcpIncoming};
+
+use super::identity::ForBrowsers;
+use super::root::Root;
+use super::verify::KeyPossession;
+use super::{CONVOY_ALPN, Identity, PROVIDER, RAFT_ALPN, Transport};
+use crate::Access;
+use crate::gate::{Denied, Principal};
+
+/// From the connection to the end of its handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Connections in their handshake; more wait in the listener's queue.
+const MAX_HANDSHAKES: usize = 16_384;
+
+/// Of these, those that claim to be Raft's and skip the queue. Anyone can claim that.
+const MAX_RAFT_HANDSHAKES: usize = 8;
+
+/// The first byte of TLS (RFC 8446, section 5.1), and of no HTTP request.
+const HANDSHAKE_RECORD: u8 = 22;
+
+/// What a server speaks inside TLS.
+#[derive(Clone, Copy, Debug)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub enum Protocols {
+    Http1,
+    Http1And2,
+}
+
+/// The other end of a connection; in the extensions of each request.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// None if the system did not say.
+    pub address: Option<SocketAddr>,
+    pub(crate) is_tls: bool,
+    pub(crate) certificate: Option<Result<Principal, Denied>>,
+}
+
+/// A connection that is ready for HTTP.
+pub struct Accepted {
+    transport: Box<dyn Transport>,
+    peer: Peer,
+}
+
+/// Sets connections up as an [`Access`] says.
+#[derive(Clone, Debug)]
+pub struct Acceptor(Option<Arc<Tls>>);
+
+#[derive(Debug)]
+struct Tls {
+    root: Root,
+    for_convoy: Arc<ServerConfig>,
+    for_browsers: Arc<ServerConfig>,
+    raft_handshakes: Semaphore,
+    thread: Handle,
+    /// Ends the thread when it is dropped.
+    _alive: oneshot::Sender<()>,
+}
+
+impl Acceptor {
+    /// Starts the thread for handshakes, if `access` has a certificate.
+    ///
+    /// # Errors
+    /// If the system has no thread left.
+    pub fn new(access: &Access, protocols: Protocols) -> io::Result<Self> {
+        let tls = access.identity().map(|identity| Tls::new(identity, protocols));
+        Ok(Self(tls.transpose()?.map(Arc::new)))
+    }
+
+    /// The connections to a listener, without those whose handshake fails.
+    pub fn incoming(self, listener: TcpListener) -> impl Stream<Item = io::Result<Accepted>> + Send {
+        // Here and not at the server, which discards it: small answers must not wait for the
+        // acknowledgement of earlier ones.
+        let sockets = TcpIncoming::from(listener).with_nodelay(Some(true));
+        let accepted = sockets.map(move |socket| {
+            let acceptor = self.clone();
+            async move {
+                match socket {
+                    Ok(socket) => acceptor.accept(socket).await.map(Ok),
+                    Err(error) => Some(Err(error)),
+                }
+            }
+        });
+        accepted.buffer_unordered(MAX_HANDSHAKES).filter_map(future::ready)
+    }
+
+    /// None if the handshake fails or takes too long.
+    pub async fn accept(&self, socket: TcpStream) -> Option<Accepted> {
+        let address = socket.peer_addr().ok();
+        let accepted = match &self.0 {
+            None => Ok(Accepted::plaintext(socket)),
+            Some(tls) => within_timeout(Arc::clone(tls).accept(socket)).await,
+        };
+        let mut accepted = accepted
+            .inspect_err(|error| tracing::debug!(?address, %error, "a TLS handshake failed"))
+            .ok()?;
+        accepted.peer.address = address;
+        Some(accepted)
+    }
+}
+
+impl Tls {
+    fn new(identity: &Identity, protocols: Protocols) -> io::Result<Self> {
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(io::Error::other)?;
+        let finish = |mut config: ServerConfig| {
+            config.alpn_protocols = match protocols {
+                Protocols::Http1 => vec![b"http/1.1".to_vec()],
+                Protocols::Http1And2 => vec![b"h2".to_vec(), b"http/1.1".to_vec()],
+            };
+            // A resumed session would outlive its certificate.
+            config.send_tls13_tickets = 0;
+            Arc::new(config)
+        };
+        let for_convoy = builder.clone().with_client_cert_verifier(Arc::new(KeyPossession));
+        let for_browsers = builder.with_no_client_auth();
+        let runtime = Builder::new_current_thread().enable_time().build()?;
+        let (thread, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
+        std::thread::Builder::new()
+            .name("handshakes".to_owned())
+            .spawn(move || runtime.block_on(dropped))?;
+        Ok(Self {
+            root: identity.root.clone(),
+            for_convoy: finish(for_convoy.with_cert_resolver(Arc::new(identity.clone()))),
+            for_browsers: finish(for_browsers.with_cert_resolver(Arc::new(ForBrowsers(identity.clone())))),
+            raft_handshakes: Semaphore::new(MAX_RAFT_HANDSHAKES),
+            thread,
+            _alive: alive,
+        })
+    }
+
+    /// The socket stays with the reactor of the calling runtime, which gets it back.
+    async fn accept(self: Arc<Self>, socket: TcpStream) -> io::Result<Accepted> {
+        let mut first = [0];
+        socket.peek(&mut first).await?;
+        if first != [HANDSHAKE_RECORD] {
+            return Ok(Accepted::plaintext(socket));
+        }
+        let start = LazyConfigAcceptor::new(Default::default(), socket).await?;
+        if offers(&start, RAFT_ALPN)
+            && let Ok(_permit) = self.raft_handshakes.try_acquire()
+        {
+            return self.handshake(start).await;
+        }
+        let thread = self.thread.clone();
+        thread.spawn(async move { within_timeout(self.handshake(start)).await }).await?
+    }
+
+    async fn handshake(&self, start: StartHandshake<TcpStream>) -> io::Result<Accepted> {
+        let config = match offers(&start, CONVOY_ALPN) {
+            true => &self.for_convoy,
+            false => &self.for_browsers,
+        };
+        let stream = start.into_stream(Arc::clone(config)).await?;
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let peer = Peer {
+            address: None,
+            is_tls: true,
+            certificate: shown.map(|leaf| self.root.principal(leaf)),
+        };
+        let transport = Box::new(stream);
+        Ok(Accepted { transport, peer })
+    }
+}
+
+fn offers(start: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
+    let hello = start.client_hello();
+    hello.alpn().is_some_and(|mut offered| offered.any(|one| one == protocol))
+}
+
+async fn within_timeout(step: impl Future<Output = io::Result<Accepted>>) -> io::Result<Accepted> {
+    timeout(HANDSHAKE_TIMEOUT, step).await?
+}
+
+impl Accepted {
+    fn plaintext(socket: TcpStream) -> Self {
+        Self {
+            transport: Box::new(socket),
+            peer: Peer::default(),
+        }
+    }
+}
+
+impl Connected for Accepted {
+    type ConnectInfo = Peer;
+
+    fn connect_info(&self) -> Peer {
+        self.peer.clone()
+    }
+}
+
+impl AsyncRead for Accepted {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.transport).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Accepted {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.transport).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, context: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.transport).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.transport.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.transport).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.transport).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,203 @@
+//! The certificate authority, which every coordinator holds: it signs certificates and tokens.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use convoy_common::ids::{JobId, NodeId};
+use convoy_common::inputs::Digest;
+pub use rcgen::KeyPair;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
+    SigningKey,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use webpki::EndEntityCert;
+use zeroize::Zeroizing;
+
+use super::root::{CLAIMS_CONTEXT, COORDINATOR_URI, NODE_URI, Root};
+use super::{COORDINATOR_NAME, NODE_NAME};
+use crate::bearer::{Fingerprint, Token, TokenKind};
+use crate::gate::Claims;
+use crate::unix_seconds;
+
+/// Twenty years, as in Docker Swarm.
+const LIFETIME_S: u64 = 7_300 * 86_400;
+
+/// Certificates begin so much before their issue, for hosts whose clocks are behind.
+const BACKDATE_S: u64 = 3_600;
+
+/// Of an uncompressed point of P-256.
+const PUBLIC_KEY_BYTES: usize = 65;
+
+const RING_KEYS: &str = "convoy 2026-12-26 authority: ring keys v1";
+
+/// The key and the certificate of an authority. Clones share them.
+#[derive(Clone)]
+pub struct Authority {
+    issuer: Arc<Issuer<'static, KeyPair>>,
+    pub(super) root: Root,
+    pub(super) certificate_pem: String,
+}
+
+/// The public key of a node, as it came over the wire.
+struct PublicKey<'a>(&'a [u8]);
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+impl Authority {
+    /// A new authority.
+    ///
+    /// # Errors
+    /// If the system has no randomness to give.
+    pub fn generate() -> Result<Self, rcgen::Error> {
+        let key = KeyPair::generate()?;
+        let certificate = own_parameters(&key).self_signed(&key)?;
+        Self::from_parts(&key.serialize_pem(), &certificate.pem())
+    }
+
+    /// Reads what [`Authority::to_pem`] wrote.
+    ///
+    /// # Errors
+    /// If it lacks the key or the certificate, or they don't belong together.
+    pub fn from_pem(pem: &str) -> Result<Self, rcgen::Error> {
+        let start = pem.find("-----BEGIN CERTIFICATE");
+        let (key, certificate) = pem.split_at(start.ok_or(rcgen::Error::CouldNotParseCertificate)?);
+        Self::from_parts(key, certificate)
+    }
+
+    pub(super) fn from_parts(key: &str, certificate: &str) -> Result<Self, rcgen::Error> {
+        let key = KeyPair::from_pem(key)?;
+        let der = CertificateDer::from_pem_slice(certificate.as_bytes());
+        let der = der.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        let public = EndEntityCert::try_from(&der).map(|parsed| parsed.subject_public_key_info());
+        if !public.is_ok_and(|public| *public == key.subject_public_key_info()) {
+            return Err(rcgen::Error::CouldNotParseCertificate);
+        }
+        Ok(Self {
+            issuer: Arc::new(Issuer::new(own_parameters(&key), key)),
+            root: Root::new(der),
+            certificate_pem: certificate.to_owned(),
+        })
+    }
+
+    /// The secret key and the certificate, for a backup or a new coordinator.
+    #[must_use]
+    pub fn to_pem(&self) -> Zeroizing<String> {
+        Zeroizing::new(format!("{}{}", *self.key_pem(), self.certificate_pem))
+    }
+
+    pub(super) fn key_pem(&self) -> Zeroizing<String> {
+        Zeroizing::new(self.issuer.key().serialize_pem())
+    }
+
+    /// What tokens pin.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.root.fingerprint
+    }
+
+    /// The chain of a node, in PEM. `epoch` is that of [`convoy_common::accounts::Revocations`].
+    ///
+    /// # Errors
+    /// If `public_key` is no point of P-256.
+    pub fn certify_node(
+        &self,
+        node: &NodeId,
+        epoch: u32,
+        public_key: &[u8],
+        lifetime_s: u64,
+    ) -> Result<String, rcgen::Error> {
+        if public_key.len() != PUBLIC_KEY_BYTES {
+            return Err(rcgen::Error::CouldNotParseKeyPair);
+        }
+        let mut parameters = CertificateParams::new([NODE_NAME.to_owned()])?;
+        parameters.distinguished_name.push(DnType::CommonName, node.as_str());
+        self.certify(parameters, &format!("{NODE_URI}{node}/{epoch}"), public_key, lifetime_s)
+    }
+
+    /// `host` and the names of loopback are for browsers and scripts that trust this authority.
+    pub(super) fn certify_coordinator(
+        &self,
+        host: &str,
+        key: &KeyPair,
+        lifetime_s: u64,
+    ) -> Result<String, rcgen::Error> {
+        let names = [COORDINATOR_NAME, host.trim_matches(['[', ']']), "localhost", "127.0.0.1", "::1"];
+        let mut parameters = CertificateParams::new(names.map(str::to_owned))?;
+        parameters.distinguished_name.push(DnType::CommonName, "Convoy coordinator");
+        self.certify(parameters, COORDINATOR_URI, key.public_key_raw(), lifetime_s)
+    }
+
+    fn certify(
+        &self,
+        mut parameters: CertificateParams,
+        uri: &str,
+        public_key: &[u8],
+        lifetime_s: u64,
+    ) -> Result<String, rcgen::Error> {
+        set_validity(&mut parameters, lifetime_s);
+        parameters.subject_alt_names.push(SanType::URI(uri.try_into()?));
+        parameters.use_authority_key_identifier_extension = true;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        let certificate = parameters.signed_by(&PublicKey(public_key), &self.issuer)?;
+        Ok(certificate.pem() + &self.certificate_pem)
+    }
+
+    /// A token that coordinators and agents can check without having stored it.
+    ///
+    /// # Errors
+    /// If the system has no randomness to give.
+    pub fn sign(&self, claims: &Claims) -> Result<Token, rcgen::Error> {
+        let claims = serde_json::to_vec(claims).map_err(|_| rcgen::Error::RingUnspecified)?;
+        let signature = self.issuer.key().sign(&[CLAIMS_CONTEXT, &claims].concat())?;
+        let secret = [claims, signature].map(|part| URL_SAFE_NO_PAD.encode(part));
+        Ok(Token::new(TokenKind::Signed, self.fingerprint(), &secret.join(".")))
+    }
+
+    /// The secret that the workers of a job prove to each other; the same on every coordinator.
+    #[must_use]
+    pub fn ring_key(&self, job: &JobId) -> [u8; 32] {
+        let key = Zeroizing::new(blake3::derive_key(RING_KEYS, self.issuer.key().serialized_der()));
+        blake3::keyed_hash(&key, job.as_str().as_bytes()).into()
+    }
+}
+
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Authority({})", self.fingerprint())
+    }
+}
+
+/// The name follows from the key alone and must never change: issued certificates repeat it.
+fn own_parameters(key: &KeyPair) -> CertificateParams {
+    let id = Digest(blake3::hash(key.public_key_raw()).into()).short();
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, format!("Convoy cluster {id}"));
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+    set_validity(&mut parameters, LIFETIME_S);
+    parameters
+}
+
+fn set_validity(parameters: &mut CertificateParams, lifetime_s: u64) {
+    let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds());
+    parameters.not_before = now - Duration::from_secs(BACKDATE_S);
+    parameters.not_after = now + Duration::from_secs(lifetime_s);
+}

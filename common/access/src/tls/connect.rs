@@ -1,0 +1,233 @@
+//! The client's side of a connection.
+
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
+
+use convoy_common::address::CoordinatorAddress;
+use futures::future::BoxFuture;
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
+use tower::{ServiceExt, service_fn};
+
+use super::verify::ServerTrust;
+use super::{CONVOY_ALPN, COORDINATOR_NAME, Identity, NODE_NAME, PROVIDER, RAFT_ALPN, Transport};
+use crate::bearer::{Fingerprint, Token};
+use crate::grpc::Authenticated;
+use crate::key::ClusterKey;
+
+type BoxError = Box<dyn Error + Send + Sync>;
+type Opening = BoxFuture<'static, Result<Box<dyn Transport>, BoxError>>;
+
+/// What a process shows to servers. A token or a certificate means TLS. With a key beside it, a
+/// server that has no TLS yet is called in plaintext with the key.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    key: Option<ClusterKey>,
+    fingerprint: Option<Fingerprint>,
+    token: Option<Token>,
+    identity: Option<Identity>,
+}
+
+/// Who is called.
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'a> {
+    /// By a client, an agent or a worker.
+    Coordinator(&'a CoordinatorAddress),
+    /// By another coordinator.
+    Raft,
+    /// An agent.
+    Node,
+}
+
+/// Opens the byte stream below TLS.
+#[derive(Clone)]
+pub struct Opener(Arc<dyn Fn(Uri) -> Opening + Send + Sync>);
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The server is not who it should be; trying again does not help.
+    #[error("{0}")]
+    Untrusted(String),
+    /// Anything else.
+    #[error(transparent)]
+    Transport(#[from] tonic::transport::Error),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum HandshakeError {
+    #[error("{0}")]
+    Untrusted(String),
+    #[error("it does not speak TLS: it has not joined with a token yet, or is no part of this cluster")]
+    Plaintext,
+    #[error("the TLS handshake failed: {0}")]
+    Broken(io::Error),
+}
+
+impl Credentials {
+    /// The same with this key.
+    #[must_use]
+    pub fn with_key(self, key: Option<ClusterKey>) -> Self {
+        Self { key, ..self }
+    }
+
+    /// The same with this token in the place of any other token or certificate.
+    #[must_use]
+    pub fn with_token(self, token: Token) -> Self {
+        Self {
+            key: self.key,
+            fingerprint: Some(token.fingerprint()),
+            token: Some(token),
+            identity: None,
+        }
+    }
+
+    /// The same with this certificate in the place of any other token or certificate.
+    #[must_use]
+    pub fn with_identity(self, identity: Identity) -> Self {
+        Self {
+            key: self.key,
+            fingerprint: Some(identity.fingerprint()),
+            token: None,
+            identity: Some(identity),
+        }
+    }
+
+    /// Checks servers in the same way and shows them nothing: for requests that are passed on.
+    #[must_use]
+    pub fn anonymous(self) -> Self {
+        Self { token: None, identity: None, ..self }
+    }
+
+    /// The cluster key, if there is one.
+    #[must_use]
+    pub fn key(&self) -> Option<&ClusterKey> {
+        self.key.as_ref()
+    }
+
+    /// The token, if there is one.
+    #[must_use]
+    pub fn token(&self) -> Option<&Token> {
+        self.token.as_ref()
+    }
+
+    /// Of the cluster's authority; none without a token or a certificate.
+    #[must_use]
+    pub fn fingerprint(&self) -> Option<Fingerprint> {
+        self.fingerprint
+    }
+
+    /// Connects with the settings of `endpoint`, whose scheme must be `http`.
+    ///
+    /// # Errors
+    /// If the server can't be reached or is not trusted.
+    pub async fn connect(&self, endpoint: &Endpoint, target: Target<'_>, opener: Opener) -> Result<Authenticated<Channel>, ConnectError> {
+        let proxy = match target {
+            Target::Coordinator(address) => Some(address).filter(|address| address.is_https()),
+            Target::Raft | Target::Node => None,
+        };
+        if self.fingerprint.is_some() || proxy.is_some() {
+            let secured = self.secure(opener.clone(), target, proxy)?;
+            match secured.channel(endpoint).await {
+                Ok(channel) => {
+                    let key = self.key.clone().filter(|_| self.fingerprint.is_none());
+                    let prefix = proxy.map_or("", CoordinatorAddress::path);
+                    return Ok(Authenticated::new(channel, key).over_tls(self.token.as_ref(), prefix));
+                }
+                Err(error) => match handshake_error(&error) {
+                    Some(HandshakeError::Untrusted(why)) => return Err(ConnectError::Untrusted(why.clone())),
+                    Some(HandshakeError::Plaintext) if self.key.is_some() => {}
+                    Some(HandshakeError::Plaintext | HandshakeError::Broken(_)) | None => return Err(error.into()),
+                },
+            }
+        }
+        Ok(Authenticated::new(opener.channel(endpoint).await?, self.key.clone()))
+    }
+
+    fn secure(&self, below: Opener, target: Target<'_>, proxy: Option<&CoordinatorAddress>) -> Result<Opener, ConnectError> {
+        let untrusted = |error: &dyn Error| ConnectError::Untrusted(error.to_string());
+        let (role_name, marks) = match target {
+            Target::Coordinator(_) => (COORDINATOR_NAME, [CONVOY_ALPN].as_slice()),
+            Target::Raft => (COORDINATOR_NAME, [CONVOY_ALPN, RAFT_ALPN].as_slice()),
+            Target::Node => (NODE_NAME, [CONVOY_ALPN].as_slice()),
+        };
+        let trust = ServerTrust {
+            fingerprint: self.fingerprint,
+            role_name,
+            trusts_system: proxy.is_some(),
+        };
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(|error| untrusted(&error))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(trust));
+        let mut config = match &self.identity {
+            Some(identity) => builder.with_client_cert_resolver(Arc::new(identity.clone())),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = rustls::client::Resumption::disabled();
+        config.alpn_protocols = [b"h2".as_slice()].iter().chain(marks).map(|name| name.to_vec()).collect();
+        let host = proxy.map_or(role_name, |proxy| proxy.host().trim_matches(['[', ']']));
+        let name = ServerName::try_from(host.to_owned()).map_err(|error| untrusted(&error))?;
+        let connector = TlsConnector::from(Arc::new(config));
+        Ok(Opener::with(move |uri| {
+            let (opening, connector, name) = (below.0(uri), connector.clone(), name.clone());
+            async move {
+                let stream = connector.connect(name, opening.await?).await;
+                Ok::<_, BoxError>(stream.map_err(HandshakeError::from)?)
+            }
+        }))
+    }
+}
+
+impl Opener {
+    /// To the host and port of the endpoint.
+    #[must_use]
+    pub fn tcp() -> Self {
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        Self::with(move |uri| {
+            let connecting = connector.clone().oneshot(uri);
+            async move { connecting.await.map(TokioIo::into_inner) }
+        })
+    }
+
+    /// By a function, which is called again when a connection broke.
+    pub fn with<T: Transport, E: Into<BoxError>, F>(open: impl Fn(Uri) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        Self(Arc::new(move |uri| {
+            let opening = open(uri);
+            Box::pin(async move { Ok(Box::new(opening.await.map_err(Into::into)?) as Box<dyn Transport>) })
+        }))
+    }
+
+    async fn channel(self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
+        let connector = service_fn(move |uri| futures::TryFutureExt::map_ok(self.0(uri), TokioIo::new));
+        endpoint.connect_with_connector(connector).await
+    }
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> Self {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        if let Some(rustls::Error::General(why)) = cause {
+            return Self::Untrusted(why.clone());
+        }
+        match cause {
+            Some(rustls::Error::InvalidMessage(_)) => Self::Plaintext,
+            Some(_) | None => Self::Broken(error),
+        }
+    }
+}
+
+fn handshake_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a HandshakeError> {
+    std::iter::successors(Some(error), |error| (*error).source()).find_map(|error| error.downcast_ref())
+}

@@ -1,0 +1,97 @@
+//! The folder `credentials` of a host.
+//!
+//! | file | on | holds |
+//! |---|---|---|
+//! | `authority.pem` | coordinators | the authority's certificate, which is public |
+//! | `authority.key` | coordinators | its key |
+//! | `node.pem` | nodes | when to renew, the node's key, its certificate and the authority's |
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
+
+use super::{Authority, Identity};
+use crate::bearer::Fingerprint;
+
+/// For `curl --cacert` and browsers.
+pub const AUTHORITY_FILE: &str = "authority.pem";
+const AUTHORITY_KEY_FILE: &str = "authority.key";
+pub(super) const NODE_FILE: &str = "node.pem";
+
+/// A chain of ten large certificates has less.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+
+/// Why credentials can't be read, made or stored.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the message of each case says what its fields are")]
+pub enum CredentialsError {
+    #[error("cannot read {}: {reason}", path.display())]
+    Read { path: PathBuf, reason: io::Error },
+    #[error("there is no {}: set this host up with `convoy join`", path.display())]
+    Missing { path: PathBuf },
+    #[error("{} can't be used: {reason}", path.display())]
+    Invalid { path: PathBuf, reason: String },
+    #[error("cannot create {}: {reason}", path.display())]
+    Folder { path: PathBuf, reason: io::Error },
+    #[error(transparent)]
+    Write(#[from] convoy_files::FileError),
+    #[error("cannot make a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+}
+
+impl Authority {
+    /// Reads the credentials of a coordinator.
+    ///
+    /// # Errors
+    /// If a file is missing or damaged.
+    pub fn read(folder: &Path) -> Result<Self, CredentialsError> {
+        let key = read_own(&folder.join(AUTHORITY_KEY_FILE))?;
+        let certificate = read_own(&folder.join(AUTHORITY_FILE))?;
+        Self::from_parts(&key, &certificate).map_err(|error| CredentialsError::Invalid {
+            path: folder.to_owned(),
+            reason: format!("{error}; remove the folder and run `convoy join` again"),
+        })
+    }
+
+    /// Writes them, and creates the folder.
+    ///
+    /// # Errors
+    /// If the disk refuses.
+    pub fn write(&self, folder: &Path) -> Result<(), CredentialsError> {
+        write(folder, AUTHORITY_FILE, &self.certificate_pem)?;
+        write(folder, AUTHORITY_KEY_FILE, &self.key_pem())
+    }
+}
+
+/// The authority that a coordinator or node with this folder belongs to, if any.
+#[must_use]
+pub fn fingerprint_in(folder: &Path) -> Option<Fingerprint> {
+    let coordinator = Authority::read(folder).map(|authority| authority.fingerprint());
+    let node = || Identity::read_node(folder).map(|node| node.fingerprint());
+    coordinator.or_else(|_| node()).ok()
+}
+
+pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
+    let mut text = Zeroizing::new(String::new());
+    File::open(path)
+        .and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text))
+        .map_err(|reason| CredentialsError::Read { path: path.to_owned(), reason })?;
+    Ok(text)
+}
+
+/// A file that `convoy join` writes.
+pub(super) fn read_own(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
+    match path.try_exists() {
+        Ok(false) => Err(CredentialsError::Missing { path: path.to_owned() }),
+        Ok(true) | Err(_) => read(path),
+    }
+}
+
+pub(super) fn write(folder: &Path, name: &str, text: &str) -> Result<(), CredentialsError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    created.map_err(|reason| CredentialsError::Folder { path: folder.to_owned(), reason })?;
+    Ok(convoy_files::replace_private(&folder.join(name), |file| file.write_all(text.as_bytes()))?)
+}

@@ -1,0 +1,188 @@
+//! The certificate of this process, which can be replaced while connections stay open.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use zeroize::Zeroizing;
+
+use super::files::{self, CredentialsError, NODE_FILE};
+use super::root::Root;
+use super::{Authority, KeyPair, PROVIDER};
+use crate::bearer::Fingerprint;
+use crate::unix_seconds;
+
+/// The first line of a node's file, followed by seconds of Unix time. PEM readers skip it.
+const RENEWAL_LINE: &str = "Renew after: ";
+
+/// A coordinator or a node. Clones share its certificates.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub(crate) root: Root,
+    authority: Option<Authority>,
+    certificates: Arc<RwLock<Certificates>>,
+}
+
+#[derive(Debug)]
+struct Certificates {
+    own: Arc<CertifiedKey>,
+    renew_after_unix_s: u64,
+    site: Option<Arc<CertifiedKey>>,
+}
+
+/// Shows the site's certificate where there is one.
+#[derive(Debug)]
+pub(super) struct ForBrowsers(pub(super) Identity);
+
+impl Identity {
+    /// A coordinator signs its own certificate, and stores none.
+    ///
+    /// # Errors
+    /// If `host` is no name or address.
+    pub fn coordinator(authority: Authority, host: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
+        let key = KeyPair::generate()?;
+        let chain = authority.certify_coordinator(host, &key, lifetime_s)?;
+        let pem = with_renewal(&key, &chain, lifetime_s);
+        let identity = Self::parse(&pem, Path::new("the coordinator's certificate"))?;
+        let authority = Some(authority);
+        Ok(Self { authority, ..identity })
+    }
+
+    /// Reads the credentials of a node.
+    ///
+    /// # Errors
+    /// If the file is missing or damaged.
+    pub fn read_node(folder: &Path) -> Result<Self, CredentialsError> {
+        let path = folder.join(NODE_FILE);
+        Self::parse(&files::read_own(&path)?, &path)
+    }
+
+    /// Stores a chain that a coordinator has signed for `key`, in one atomic write.
+    ///
+    /// # Errors
+    /// If they don't belong together, or the disk refuses.
+    pub fn write_node(folder: &Path, key: &KeyPair, chain: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
+        let pem = with_renewal(key, chain, lifetime_s);
+        let identity = Self::parse(&pem, Path::new("the certificate that was sent"))?;
+        files::write(folder, NODE_FILE, &pem)?;
+        Ok(identity)
+    }
+
+    /// The same in memory alone.
+    ///
+    /// # Errors
+    /// If they don't belong together.
+    pub fn node(key: &KeyPair, chain: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
+        Self::parse(&with_renewal(key, chain, lifetime_s), Path::new("the node's certificate"))
+    }
+
+    fn parse(pem: &str, path: &Path) -> Result<Self, CredentialsError> {
+        let own = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
+        let [_, root] = &own.cert[..] else {
+            return Err(invalid(path, "it lacks the authority's certificate".to_owned()));
+        };
+        let renewal = pem.lines().find_map(|line| line.strip_prefix(RENEWAL_LINE)?.parse().ok());
+        Ok(Self {
+            root: Root::new(root.clone()),
+            authority: None,
+            certificates: Arc::new(RwLock::new(Certificates {
+                own,
+                renew_after_unix_s: renewal.unwrap_or_default(),
+                site: None,
+            })),
+        })
+    }
+
+    /// Of its authority.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.root.fingerprint
+    }
+
+    /// Only coordinators have it.
+    #[must_use]
+    pub fn authority(&self) -> Option<&Authority> {
+        self.authority.as_ref()
+    }
+
+    /// Whether it is time for a new certificate.
+    #[must_use]
+    pub fn needs_renewal(&self) -> bool {
+        unix_seconds() >= self.read(|certificates| certificates.renew_after_unix_s)
+    }
+
+    /// New connections show the certificate of `newer`.
+    pub fn renew(&self, newer: &Self) {
+        let renewed = newer.read(|newer| (Arc::clone(&newer.own), newer.renew_after_unix_s));
+        let mut certificates = self.certificates.write().unwrap_or_else(PoisonError::into_inner);
+        (certificates.own, certificates.renew_after_unix_s) = renewed;
+    }
+
+    /// Browsers and scripts are shown this chain from now on.
+    ///
+    /// # Errors
+    /// If a file can't be read, or they don't belong together; the chain before stays then.
+    pub fn load_site_certificate(&self, chain: &Path, key: &Path) -> Result<(), CredentialsError> {
+        let site = certified_key(&files::read(chain)?, &files::read(key)?);
+        let site = site.map_err(|reason| invalid(chain, format!("{reason} (with the key in {})", key.display())))?;
+        self.certificates.write().unwrap_or_else(PoisonError::into_inner).site = Some(site);
+        Ok(())
+    }
+
+    fn read<T>(&self, take: impl FnOnce(&Certificates) -> T) -> T {
+        take(&self.certificates.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Renewal is due between 50 and 80 % of the lifetime, so that hosts that joined together spread
+/// out. The public key serves as the random number.
+fn with_renewal(key: &KeyPair, chain: &str, lifetime_s: u64) -> Zeroizing<String> {
+    let random = key.public_key_raw().last().copied().unwrap_or_default();
+    let percent = 50 + u64::from(random) % 31;
+    let due = unix_seconds().saturating_add(lifetime_s.saturating_mul(percent) / 100);
+    Zeroizing::new(format!("{RENEWAL_LINE}{due}\n{}{chain}", key.serialize_pem()))
+}
+
+fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
+    let chain = CertificateDer::pem_slice_iter(chain.trim_start_matches('\u{feff}').as_bytes());
+    let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+    if chain.is_empty() {
+        return Err("it holds no certificate in PEM format".to_owned());
+    }
+    let key = PrivateKeyDer::from_pem_slice(key.trim_start_matches('\u{feff}').as_bytes());
+    let key = key.map_err(|_| "there is no private key in PEM format without a passphrase")?;
+    let certified = CertifiedKey::from_der(chain, key, &PROVIDER);
+    certified.map(Arc::new).map_err(|error| error.to_string())
+}
+
+fn invalid(path: impl Into<PathBuf>, reason: String) -> CredentialsError {
+    let path = path.into();
+    CredentialsError::Invalid { path, reason }
+}
+
+impl ResolvesServerCert for Identity {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.read(|certificates| Arc::clone(&certificates.own)))
+    }
+}
+
+impl ResolvesServerCert for ForBrowsers {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.read(|all| Arc::clone(all.site.as_ref().unwrap_or(&all.own))))
+    }
+}
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.read(|certificates| Arc::clone(&certificates.own)))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,133 @@
+//! Which certificates a handshake accepts.
+
+use std::sync::{Arc, LazyLock};
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::verify_tls13_signature;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, RootCertStore,
+    SignatureScheme,
+};
+use webpki::{EndEntityCert, KeyUsage};
+
+use super::PROVIDER;
+use super::root::Root;
+use crate::bearer::Fingerprint;
+
+/// None where the system has no certificate authorities.
+static SYSTEM: LazyLock<Option<Arc<WebPkiServerVerifier>>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let builder = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&PROVIDER));
+    builder.build().ok()
+});
+
+/// What a client expects of a server. Its refusals are [`Error::General`], worded for people.
+#[derive(Debug)]
+pub(super) struct ServerTrust {
+    pub(super) fingerprint: Option<Fingerprint>,
+    /// The name of the role that the server must have.
+    pub(super) role_name: &'static str,
+    /// Whether a reverse proxy with a certificate for its host name will do.
+    pub(super) trusts_system: bool,
+}
+
+impl ServerTrust {
+    fn verify_pinned(&self, root: &Root, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), webpki::Error> {
+        let leaf = EndEntityCert::try_from(leaf)?;
+        root.verify(&leaf, KeyUsage::server_auth(), now)?;
+        let name = ServerName::try_from(self.role_name).map_err(|_| webpki::Error::BadDer)?;
+        leaf.verify_is_valid_for_subject_name(&name)
+    }
+
+    fn explain_pinned(&self, error: &webpki::Error) -> String {
+        if matches!(error, webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }) {
+            return "its certificate is not valid at this time: check the clocks of both hosts".to_owned();
+        }
+        format!("its certificate is not one for {}: {error}", self.role_name)
+    }
+
+    fn explain_unknown(&self, by_system: Option<Error>) -> String {
+        let ours = match self.fingerprint {
+            Some(Fingerprint(digest)) => format!(
+                "it belongs to another cluster than these credentials (authority {}): check the address, or ask its admin for a token",
+                digest.short()
+            ),
+            None => "its certificate is not trusted: run `convoy login ADDRESS`".to_owned(),
+        };
+        match by_system {
+            Some(error) => format!("{ours}. If it is a proxy: {error}; SSL_CERT_FILE names other authorities"),
+            None => ours,
+        }
+    }
+}
+
+impl ServerCertVerifier for ServerTrust {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let mut roots = others.iter().map(|other| Root::new(other.clone().into_owned()));
+        if let Some(root) = roots.find(|root| Some(root.fingerprint) == self.fingerprint) {
+            return match self.verify_pinned(&root, leaf, now) {
+                Ok(()) => Ok(ServerCertVerified::assertion()),
+                Err(error) => Err(Error::General(self.explain_pinned(&error))),
+            };
+        }
+        let system = self.trusts_system.then(|| SYSTEM.as_ref()).flatten();
+        match system.map(|system| system.verify_server_cert(leaf, others, name, ocsp, now)) {
+            Some(Ok(verified)) => Ok(verified),
+            refused => Err(Error::General(self.explain_unknown(refused.and_then(Result::err)))),
+        }
+    }
+
+    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(&self, message: &[u8], leaf: &CertificateDer<'_>, signature: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Checks only that a client has the key of its certificate. [`Root::principal`] checks the
+/// certificate after the handshake, so that the client gets a reason instead of an alert.
+#[derive(Debug)]
+pub(super) struct KeyPossession;
+
+impl ClientCertVerifier for KeyPossession {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(&self, _: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(&self, message: &[u8], leaf: &CertificateDer<'_>, signature: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}

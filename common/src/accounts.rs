@@ -1,0 +1,255 @@
+//! Users, join tokens and revocations: the part of the replicated state that decides who is let in.
+//!
+//! **Invariant:** only hashes of tokens are kept. Expiry is recorded here and checked by whoever has a clock.
+//!
+//! **Boundary:** names of fields and variants are stored in the Raft log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::ids::{NodeId, ReplicaId, UserName};
+use crate::inputs::Digest;
+
+/// Revoked users count too. Every call of a user scans them.
+pub const MAX_USERS: usize = 4_096;
+
+/// Of more join tokens, the one that expires first is dropped.
+pub const MAX_JOIN_TOKENS: usize = 256;
+
+/// Every agent is sent all of them, in one message.
+pub const MAX_REVOKED_NODES: usize = 10_000;
+
+/// What a user may do. Each role includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+pub enum Role {
+    /// Reads everything but secrets.
+    Viewer,
+    /// Submits jobs and manages their own.
+    Member,
+    /// Manages all jobs, nodes, coordinators and users.
+    Admin,
+}
+
+/// What a join token makes of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub enum HostRole {
+    Node,
+    Coordinator,
+}
+
+/// The user behind a command, with the role that they had then.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub struct Actor {
+    pub name: UserName,
+    pub role: Role,
+}
+
+impl Actor {
+    /// Whether they may change a job of this owner and see its secrets.
+    #[must_use]
+    pub fn manages(&self, owner: Option<&UserName>) -> bool {
+        self.role == Role::Admin || (self.role == Role::Member && owner == Some(&self.name))
+    }
+}
+
+/// A person or a service with a token of their own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub struct User {
+    pub role: Role,
+    pub token_hash: Digest,
+    pub expires_unix_s: Option<u64>,
+    /// The record stays, so that the token gets a clear error.
+    pub is_revoked: bool,
+}
+
+/// Lets any number of hosts join until it expires.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub struct JoinToken {
+    pub role: HostRole,
+    pub token_hash: Digest,
+    pub expires_unix_s: u64,
+}
+
+/// How often each name was revoked. A certificate or signed token carries the count at its issue as
+/// its epoch, and is valid until the count exceeds that; so a name can be used again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub struct Revocations {
+    pub users: BTreeMap<UserName, u32>,
+    pub nodes: BTreeMap<NodeId, u32>,
+}
+
+impl Revocations {
+    /// The epoch of credentials that are issued to this user now.
+    #[must_use]
+    pub fn user_epoch(&self, name: &UserName) -> u32 {
+        self.users.get(name).copied().unwrap_or_default()
+    }
+
+    /// The epoch of credentials that are issued to this node now.
+    #[must_use]
+    pub fn node_epoch(&self, node: &NodeId) -> u32 {
+        self.nodes.get(node).copied().unwrap_or_default()
+    }
+}
+
+/// A change that an admin asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub enum AccountChange {
+    /// A revoked name can be added again, and keeps its jobs.
+    AddUser { name: UserName, user: User },
+    RevokeUser { name: UserName },
+    AddJoinToken(JoinToken),
+    RevokeJoinTokens,
+    /// Also ends all join tokens, since the host may know one.
+    RevokeNode { node: NodeId },
+    /// Takes an id for a joining coordinator, so that two hosts never get the same.
+    ReserveCoordinator { id: ReplicaId },
+}
+
+/// Why a change was refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[expect(missing_docs, reason = "the message of each case says what its fields are")]
+pub enum AccountError {
+    #[error("user {name} exists: for a new token or role, run `convoy user revoke {name}` first")]
+    UserExists { name: UserName },
+    #[error("there is no user {name}: `convoy user ls` lists them")]
+    UnknownUser { name: UserName },
+    #[error("the cluster has {MAX_USERS} users, which is the limit: add a revoked name again")]
+    TooManyUsers,
+    #[error("{MAX_REVOKED_NODES} nodes are revoked, which is the limit")]
+    TooManyRevokedNodes,
+    #[error("coordinator id {id} is taken")]
+    IdTaken { id: ReplicaId },
+}
+
+/// Who is let in. Clones share their memory until one changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Accounts(Arc<Tables>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Tables {
+    users: BTreeMap<UserName, User>,
+    join_tokens: Vec<JoinToken>,
+    revocations: Revocations,
+    newest_coordinator: ReplicaId,
+}
+
+impl Accounts {
+    /// Applies all of the change, or nothing.
+    ///
+    /// # Errors
+    /// If it does not fit the accounts as they are.
+    pub fn apply(&mut self, change: AccountChange) -> Result<(), AccountError> {
+        let tables = Arc::make_mut(&mut self.0);
+        match change {
+            AccountChange::AddUser { name, user } => tables.add_user(name, user)?,
+            AccountChange::RevokeUser { name } => tables.revoke_user(name)?,
+            AccountChange::AddJoinToken(token) => {
+                let tokens = &mut tables.join_tokens;
+                tokens.sort_by_key(|token| std::cmp::Reverse(token.expires_unix_s));
+                tokens.truncate(MAX_JOIN_TOKENS - 1);
+                tokens.push(token);
+            }
+            AccountChange::RevokeJoinTokens => tables.join_tokens.clear(),
+            AccountChange::RevokeNode { node } => tables.revoke_node(node)?,
+            AccountChange::ReserveCoordinator { id } if id <= tables.newest_coordinator => {
+                return Err(AccountError::IdTaken { id });
+            }
+            AccountChange::ReserveCoordinator { id } => tables.newest_coordinator = id,
+        }
+        Ok(())
+    }
+
+    /// Whether nothing was ever changed.
+    #[must_use]
+    pub fn is_untouched(&self) -> bool {
+        *self.0 == Tables::default()
+    }
+
+    /// By name, revoked ones too.
+    pub fn users(&self) -> impl Iterator<Item = (&UserName, &User)> {
+        self.0.users.iter()
+    }
+
+    /// Expired ones too.
+    #[must_use]
+    pub fn join_tokens(&self) -> &[JoinToken] {
+        &self.0.join_tokens
+    }
+
+    /// All that an agent needs to know.
+    #[must_use]
+    pub fn revocations(&self) -> &Revocations {
+        &self.0.revocations
+    }
+
+    /// The highest id that was reserved.
+    #[must_use]
+    pub fn newest_coordinator(&self) -> ReplicaId {
+        self.0.newest_coordinator
+    }
+}
+
+impl Tables {
+    fn add_user(&mut self, name: UserName, user: User) -> Result<(), AccountError> {
+        match self.users.get(&name) {
+            Some(known) if !known.is_revoked => Err(AccountError::UserExists { name }),
+            None if self.users.len() >= MAX_USERS => Err(AccountError::TooManyUsers),
+            Some(_) | None => {
+                self.users.insert(name, user);
+                Ok(())
+            }
+        }
+    }
+
+    fn revoke_user(&mut self, name: UserName) -> Result<(), AccountError> {
+        let Some(user) = self.users.get_mut(&name) else {
+            return Err(AccountError::UnknownUser { name });
+        };
+        user.is_revoked = true;
+        *self.revocations.users.entry(name).or_default() += 1;
+        Ok(())
+    }
+
+    fn revoke_node(&mut self, node: NodeId) -> Result<(), AccountError> {
+        let nodes = &mut self.revocations.nodes;
+        if nodes.len() >= MAX_REVOKED_NODES && !nodes.contains_key(&node) {
+            return Err(AccountError::TooManyRevokedNodes);
+        }
+        *nodes.entry(node).or_default() += 1;
+        self.join_tokens.clear();
+        Ok(())
+    }
+}
+
+/// What an agent knows of the accounts.
+impl From<Revocations> for Accounts {
+    fn from(revocations: Revocations) -> Self {
+        Self(Arc::new(Tables {
+            revocations,
+            ..Tables::default()
+        }))
+    }
+}
+
+impl Serialize for Accounts {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Tables::serialize(&self.0, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Accounts {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Tables::deserialize(deserializer).map(|tables| Self(Arc::new(tables)))
+    }
+}

@@ -1,0 +1,155 @@
+//! Users, the owners of jobs, and who may change what.
+
+use convoy_common::accounts::{AccountChange, AccountError, Actor, HostRole, JoinToken, Role, User};
+use convoy_common::ids::{ReplicaId, UserName};
+use convoy_common::inputs::Digest;
+
+use super::fixtures::*;
+use crate::command::{Command, Envelope, Origin, Outcome};
+use crate::node::NodeOffer;
+use crate::placement::{Decision, decide};
+use crate::version::ClusterVersion;
+use crate::{Cluster, Refusal};
+
+fn name(text: &str) -> UserName {
+    UserName::try_from(text.to_owned()).unwrap()
+}
+
+/// All users choose the same client id.
+fn from(user: &str, role: Role, sequence: u64, command: Command) -> Envelope {
+    command.by(Some(Origin {
+        client_id: "client".to_owned(),
+        sequence,
+        actor: Some(Actor { name: name(user), role }),
+    }))
+}
+
+pub(super) fn add_user() -> Command {
+    let user = User {
+        role: Role::Member,
+        token_hash: Digest([1; 32]),
+        expires_unix_s: Some(1_800_000_000),
+        is_revoked: false,
+    };
+    Command::ChangeAccounts(AccountChange::AddUser { name: name("one"), user })
+}
+
+fn change(cluster: &mut Cluster, change: AccountChange) -> Result<Outcome, Refusal> {
+    cluster.apply(Command::ChangeAccounts(change))
+}
+
+fn join_token() -> AccountChange {
+    AccountChange::AddJoinToken(JoinToken {
+        role: HostRole::Node,
+        token_hash: Digest([2; 32]),
+        expires_unix_s: 1_800_000_000,
+    })
+}
+
+fn register(cluster: &mut Cluster, node: &str, has_certificate: bool) {
+    let offer = NodeOffer { has_certificate, ..offer(2) };
+    let agent = agent(node, 1);
+    cluster.apply(Command::RegisterNode { agent, offer }).unwrap();
+}
+
+/// Job `digits-1` of the member `one` waits.
+fn submitted() -> Cluster {
+    let mut cluster = Cluster::default();
+    let refused = cluster.apply(add_user());
+    assert!(matches!(refused, Err(Refusal::ClusterVersionNeeded { .. })));
+    let version = ClusterVersion::PORTABLE;
+    cluster.apply(Command::SetClusterVersion { version }).unwrap();
+    cluster.apply(from("root", Role::Admin, 1, add_user())).unwrap();
+    let submit = Command::SubmitJob { spec: spec(), workers: 2 };
+    cluster.apply(from("one", Role::Member, 1, submit)).unwrap();
+    cluster
+}
+
+pub(super) fn state() -> Cluster {
+    let mut cluster = submitted();
+    register(&mut cluster, "a", true);
+    for one in [
+        AccountChange::RevokeNode { node: node("a") },
+        AccountChange::RevokeUser { name: name("one") },
+        AccountChange::RevokeJoinTokens,
+        AccountChange::ReserveCoordinator { id: ReplicaId(2) },
+        join_token(),
+    ] {
+        change(&mut cluster, one).unwrap();
+    }
+    cluster
+}
+
+pub(super) fn refusals() -> Vec<Refusal> {
+    vec![
+        Refusal::Account(AccountError::UserExists { name: name("one") }),
+        Refusal::NotOwner { job: job("digits-1"), user: name("two") },
+    ]
+}
+
+#[test]
+fn job_is_changed_only_by_its_owner_or_an_admin_and_the_event_names_them() {
+    for (user, role, is_allowed) in [
+        ("two", Role::Member, false),
+        ("one", Role::Viewer, false),
+        ("one", Role::Member, true),
+        ("root", Role::Admin, true),
+    ] {
+        let mut cluster = submitted();
+        let (job, reason) = (job("digits-1"), "wrong data".to_owned());
+        let answer = cluster.apply(from(user, role, 2, Command::CancelJob { job, reason }));
+        assert_eq!(matches!(answer, Err(Refusal::NotOwner { .. })), !is_allowed);
+        let (_, event) = cluster.events().newest_first(0).next().unwrap();
+        let cancelled = format!("job digits-1 was cancelled: wrong data (by {user})");
+        assert_eq!(event.text() == cancelled, is_allowed, "{}", event.text());
+    }
+}
+
+#[test]
+fn client_id_of_another_user_neither_repeats_nor_hides_a_command() {
+    let submit = Command::SubmitJob { spec: spec(), workers: 2 };
+    let answer = submitted().apply(from("two", Role::Member, 1, submit));
+    assert_eq!(answer, Ok(Outcome::Submitted(job("digits-2"))));
+}
+
+#[test]
+fn job_of_a_member_waits_for_a_node_with_a_certificate() {
+    let mut cluster = submitted();
+    let is_placed = |cluster: &Cluster| {
+        let job = cluster.job(&job("digits-1")).unwrap();
+        matches!(decide(cluster, job), Decision::Place(_))
+    };
+    register(&mut cluster, "a", false);
+    assert!(!is_placed(&cluster));
+    register(&mut cluster, "b", true);
+    assert!(is_placed(&cluster));
+}
+
+#[test]
+fn name_is_added_again_only_after_a_revocation_and_gets_a_new_epoch() {
+    let mut cluster = submitted();
+    assert_eq!(cluster.apply(add_user()), Err(refusals()[0].clone()));
+    change(&mut cluster, AccountChange::RevokeUser { name: name("one") }).unwrap();
+    cluster.apply(add_user()).unwrap();
+    assert_eq!(cluster.accounts().revocations().user_epoch(&name("one")), 1);
+}
+
+#[test]
+fn revoking_a_node_ends_the_join_tokens() {
+    let mut cluster = submitted();
+    change(&mut cluster, join_token()).unwrap();
+    let revoke = AccountChange::RevokeNode { node: node("a") };
+    assert!(change(&mut cluster, revoke.clone()).is_err());
+    assert_eq!(cluster.accounts().join_tokens().len(), 1);
+    register(&mut cluster, "a", true);
+    change(&mut cluster, revoke).unwrap();
+    assert_eq!(cluster.accounts().join_tokens(), []);
+}
+
+#[test]
+fn coordinator_id_is_reserved_once() {
+    let reserve = AccountChange::ReserveCoordinator { id: ReplicaId(2) };
+    let mut cluster = submitted();
+    assert_eq!(change(&mut cluster, reserve.clone()), Ok(Outcome::Done));
+    assert!(change(&mut cluster, reserve).is_err());
+}
