@@ -65,7 +65,9 @@ async fn page(
     match door.sign_in(&token, &headers) {
         // Without the token, which would stay in the browser's history.
         Ok(cookie) => {
-            let headers = [(SET_COOKIE, cookie), (LOCATION, uri.path().to_owned())];
+            // Relative, to keep a proxy's prefix. Without `./` a colon would make a scheme.
+            let name = uri.path().rsplit('/').next().unwrap_or_default();
+            let headers = [(SET_COOKIE, cookie), (LOCATION, format!("./{name}"))];
             (StatusCode::SEE_OTHER, headers).into_response()
         }
         Err(refusal) => {
