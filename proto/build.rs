@@ -21,7 +21,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in &descriptors.file {
         for service in &file.service {
             let prefix = format!("/{}.{}", file.package(), service.name());
-            methods.extend(service.method.iter().map(|method| format!("{prefix}/{}", method.name())));
+            methods.extend(
+                service
+                    .method
+                    .iter()
+                    .map(|method| format!("{prefix}/{}", method.name())),
+            );
         }
     }
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);

@@ -22,7 +22,19 @@ pub const MAX_JOIN_TOKENS: usize = 256;
 pub const MAX_REVOKED_NODES: usize = 10_000;
 
 /// What a user may do. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display, strum::EnumString)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    strum::Display,
+    strum::EnumString,
+)]
 #[strum(serialize_all = "lowercase")]
 pub enum Role {
     /// Reads everything but secrets.
@@ -34,7 +46,9 @@ pub enum Role {
 }
 
 /// What a join token makes of a host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString,
+)]
 #[strum(serialize_all = "lowercase")]
 #[expect(missing_docs, reason = "each is what its name says")]
 pub enum HostRole {
@@ -106,19 +120,31 @@ impl Revocations {
 #[expect(missing_docs, reason = "each is what its name says")]
 pub enum AccountChange {
     /// A revoked name can be added again, and keeps its jobs.
-    AddUser { name: UserName, user: User },
-    RevokeUser { name: UserName },
+    AddUser {
+        name: UserName,
+        user: User,
+    },
+    RevokeUser {
+        name: UserName,
+    },
     AddJoinToken(JoinToken),
     RevokeJoinTokens,
     /// Also ends all join tokens, since the host may know one.
-    RevokeNode { node: NodeId },
+    RevokeNode {
+        node: NodeId,
+    },
     /// Takes an id for a joining coordinator, so that two hosts never get the same.
-    ReserveCoordinator { id: ReplicaId },
+    ReserveCoordinator {
+        id: ReplicaId,
+    },
 }
 
 /// Why a change was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[expect(missing_docs, reason = "the message of each case says what its fields are")]
+#[expect(
+    missing_docs,
+    reason = "the message of each case says what its fields are"
+)]
 pub enum AccountError {
     #[error("user {name} exists: for a new token or role, run `convoy user revoke {name}` first")]
     UserExists { name: UserName },

@@ -59,6 +59,19 @@ impl CoordinatorAddress {
         self.is_https
     }
 
+    /// Whether it names this machine by its loopback interface.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        let address = self.host.trim_matches(['[', ']']).parse::<IpAddr>();
+        self.host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    }
+
+    /// `http://HOST:PORT`, for a connector that adds TLS and the path by itself.
+    #[must_use]
+    pub fn socket_url(&self) -> String {
+        format!("http://{}:{}", self.host, self.port)
+    }
+
     /// What stands before the path of each request.
     #[must_use]
     pub fn path(&self) -> &str {
@@ -95,7 +108,10 @@ fn parse(text: &str) -> Result<CoordinatorAddress, &'static str> {
     check_path(path, is_https)?;
     let (host, port) = match rest.rfind(']') {
         Some(end) if end + 1 == rest.len() => (rest, None),
-        Some(end) => (&rest[..=end], Some(rest[end + 1..].strip_prefix(':').unwrap_or(""))),
+        Some(end) => (
+            &rest[..=end],
+            Some(rest[end + 1..].strip_prefix(':').unwrap_or("")),
+        ),
         None => rest
             .rsplit_once(':')
             .map_or((rest, None), |(host, port)| (host, Some(port))),
@@ -158,7 +174,12 @@ fn check_host(host: &str) -> Result<(), &'static str> {
 
 impl fmt::Display for CoordinatorAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port, is_https, path } = self;
+        let Self {
+            host,
+            port,
+            is_https,
+            path,
+        } = self;
         match (is_https, *port) {
             (false, _) => write!(f, "http://{host}:{port}"),
             (true, HTTPS_PORT) => write!(f, "https://{host}{path}"),

@@ -12,6 +12,6 @@ mod tests;
 
 pub use agent::AgentConfig;
 pub use client::{ClientConfig, ClusterConfig};
-pub use coordinator::{CoordinatorConfig, PeerConfig, TimingsConfig};
+pub use coordinator::{CERTIFICATE_LIFETIME_S, CoordinatorConfig, PeerConfig, TimingsConfig};
 
 pub use crate::document::{DocumentErrors as ConfigErrors, Place, Problem};

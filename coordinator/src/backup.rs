@@ -1,24 +1,29 @@
 //! The backup file: the replicated state at one moment, with a checksum.
 //!
 //! ```text
-//! "CVBACKUP", format (u32), Unix time in milliseconds (u64), length of the state (u64),
-//! the state as in a snapshot, BLAKE3 of everything before it (32 bytes)
+//! "CVBACKUP", format (u32), Unix time in milliseconds (u64), length of the content (u64),
+//! the content, BLAKE3 of everything before it (32 bytes)
 //! ```
 //!
-//! Numbers are little-endian. A backup holds no data, networks or checkpoints: those lie on nodes.
+//! In format 1 the content is the state, as in a snapshot. In format 2 the certificate authority stands
+//! before it: its length (u32) and its PEM. Numbers are little-endian. A backup holds no data, networks or checkpoints: those lie on nodes.
 
+use convoy_access::tls::Authority;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::codec::{self, CodecError};
 use convoy_state_machine::limits::MAX_SNAPSHOT_BYTES;
 
 const MAGIC: &[u8; 8] = b"CVBACKUP";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
+const FORMAT_WITHOUT_AUTHORITY: u32 = 1;
+/// Its key and certificate take less than 1 KiB.
+const MAX_AUTHORITY_BYTES: u64 = 16 << 10;
 const LENGTH_OFFSET: usize = 20;
 const HEADER_BYTES: usize = 28;
 const FRAME_BYTES: u64 = (HEADER_BYTES + blake3::OUT_LEN) as u64;
 
 /// No backup is larger, since no state is.
-pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + FRAME_BYTES;
+pub const MAX_BACKUP_BYTES: u64 = MAX_SNAPSHOT_BYTES + MAX_AUTHORITY_BYTES + FRAME_BYTES;
 
 /// Why bytes are no backup that this build can use.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +32,7 @@ pub enum BackupError {
     #[error("it is no backup: it does not begin with \"CVBACKUP\"")]
     OtherKind,
     /// A newer build wrote them.
-    #[error("it has format {found}, and this build reads format {FORMAT}: use a newer build")]
+    #[error("it has format {found}, and this build reads up to format {FORMAT}: use a newer build")]
     OtherFormat {
         /// From the header.
         found: u32,
@@ -49,18 +54,23 @@ pub enum BackupError {
     /// Some of them changed.
     #[error("it is damaged: its content does not match its checksum")]
     Checksum,
+    /// They are intact, and their authority can't be read.
+    #[error("its certificate authority is malformed")]
+    Authority,
     /// They are intact, and their state is not one that this build reads.
     #[error(transparent)]
     State(#[from] CodecError),
 }
 
 /// The content of a backup file.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Backup {
     /// When it was taken, by the coordinator's clock.
     pub unix_ms: u64,
     /// The state at that moment.
     pub cluster: Cluster,
+    /// With its key; none if the cluster has none, or the backup was taken with the cluster key.
+    pub authority: Option<Authority>,
 }
 
 impl Backup {
@@ -69,8 +79,16 @@ impl Backup {
     /// # Errors
     /// If the state is larger than a snapshot may be.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        let (format, unix_ms) = (FORMAT.to_le_bytes(), self.unix_ms.to_le_bytes());
+        let format = self
+            .authority
+            .as_ref()
+            .map_or(FORMAT_WITHOUT_AUTHORITY, |_| FORMAT);
+        let (format, unix_ms) = (format.to_le_bytes(), self.unix_ms.to_le_bytes());
         let mut bytes = [MAGIC.as_slice(), &format, &unix_ms, &[0; 8]].concat();
+        if let Some(pem) = self.authority.as_ref().map(Authority::to_pem) {
+            bytes.extend((pem.len() as u32).to_le_bytes());
+            bytes.extend(pem.as_bytes());
+        }
         codec::write_snapshot(&self.cluster, &mut bytes)?;
         let length = (bytes.len() - HEADER_BYTES) as u64;
         bytes[LENGTH_OFFSET..HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
@@ -89,7 +107,7 @@ impl Backup {
         }
         let found = bytes.len();
         let (format, unix_ms, length) = header(bytes).ok_or(BackupError::NoHeader { found })?;
-        if format != FORMAT {
+        if !(FORMAT_WITHOUT_AUTHORITY..=FORMAT).contains(&format) {
             return Err(BackupError::OtherFormat { found: format });
         }
         let (found, expected) = (found as u64, length.saturating_add(FRAME_BYTES));
@@ -100,9 +118,26 @@ impl Backup {
         if blake3::hash(content) != *checksum {
             return Err(BackupError::Checksum);
         }
-        let cluster = codec::read_snapshot(&content[HEADER_BYTES..])?;
-        Ok(Self { unix_ms, cluster })
+        let (authority, state) = match format {
+            FORMAT_WITHOUT_AUTHORITY => (None, &content[HEADER_BYTES..]),
+            _ => split_authority(&content[HEADER_BYTES..]).ok_or(BackupError::Authority)?,
+        };
+        let cluster = codec::read_snapshot(state)?;
+        Ok(Self {
+            unix_ms,
+            cluster,
+            authority,
+        })
     }
+}
+
+fn split_authority(content: &[u8]) -> Option<(Option<Authority>, &[u8])> {
+    let (length, rest) = content.split_first_chunk()?;
+    let (pem, state) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    Some((
+        Some(Authority::from_pem(str::from_utf8(pem).ok()?).ok()?),
+        state,
+    ))
 }
 
 /// Format, time and length.

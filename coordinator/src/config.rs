@@ -14,6 +14,8 @@ use convoy_consensus::{ReplicaId, ReplicaLimits};
 use convoy_journal::JournalLimits;
 use tokio::sync::mpsc;
 
+use crate::certificates::CertificateSettings;
+
 /// The cluster number of every coordinator that runs inside another process.
 pub(crate) const EMBEDDED_CLUSTER: u64 = 1;
 
@@ -26,6 +28,10 @@ pub struct CoordinatorSettings {
     pub advertised: Option<CoordinatorAddress>,
     /// How strangers are kept out.
     pub access: Access,
+    /// How certificates are made, if `access` has an authority.
+    pub certificates: CertificateSettings,
+    /// Sent to hosts that join.
+    pub cluster_name: String,
     /// Set for a cluster that lives as long as one command: the number of its first job. Job ids name folders, so they must not
     /// repeat where those lie.
     pub first_job: Option<u64>,
@@ -86,6 +92,8 @@ impl CoordinatorSettings {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             advertised: None,
             access: Access::default(),
+            certificates: CertificateSettings::default(),
+            cluster_name: String::new(),
             first_job: Some(1),
             timings: Timings::default(),
             shutdown_ends_agents: true,
@@ -128,6 +136,8 @@ impl CoordinatorSettings {
             listen: file.listen,
             advertised: Some(file.advertised(file.listen)),
             access,
+            certificates: CertificateSettings::from_file(file),
+            cluster_name: file.cluster.clone(),
             first_job: None,
             timings: Timings {
                 silence: Duration::from_millis(timings.silence_ms),

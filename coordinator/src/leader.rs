@@ -34,6 +34,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use convoy_common::accounts::Accounts;
 use convoy_common::ids::{JobId, ReplicaId};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::{Cluster, Command};
@@ -98,6 +99,8 @@ pub(crate) struct Leader<L> {
     views: Views,
     /// The number of the newest event, for whoever waits for the next.
     newest_event: watch::Sender<u64>,
+    /// Those of the state, for the gate.
+    accounts: watch::Sender<Accounts>,
     /// Where the coordinators are, and which of them leads.
     directory: Directory,
     failure: Failure,
@@ -119,6 +122,8 @@ pub(crate) struct Beginning<L> {
     pub(crate) failure: Failure,
     /// Told the number of the newest event, also where another leads.
     pub(crate) newest_event: watch::Sender<u64>,
+    /// Kept equal to those of the state.
+    pub(crate) accounts: watch::Sender<Accounts>,
 }
 
 /// Drives `leader` until it is told to shut down, or log or peers can't reach it any more.
@@ -160,8 +165,10 @@ impl<L: Log> Leader<L> {
             shutdown_ends_agents,
             failure,
             newest_event,
+            accounts,
         } = beginning;
         log.publish_addresses(&cluster);
+        accounts.send_replace(cluster.accounts().clone());
         Self {
             cluster,
             applied: 0,
@@ -176,6 +183,7 @@ impl<L: Log> Leader<L> {
             clients: Clients::default(),
             views: Views::default(),
             newest_event,
+            accounts,
             directory,
             failure,
             clock: PatientClock::new(ms(timings.tick)),

@@ -10,6 +10,7 @@
 
 mod api;
 pub mod backup;
+mod certificates;
 mod chaos;
 mod command_log;
 mod config;
@@ -21,6 +22,7 @@ mod replication;
 mod traces;
 
 pub use api::simulation;
+pub use certificates::CertificateSettings;
 pub use config::{Begin, CoordinatorSettings, ReplicaSettings, Timings};
 pub use convoy_consensus::{ReplicaId, ReplicaLimits};
 pub use convoy_journal::{JOURNAL_VERSION, LOCK_FILE, SNAPSHOT_VERSION};

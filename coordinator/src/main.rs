@@ -6,8 +6,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use convoy_access::Access;
+use convoy_access::tls::Authority;
 use convoy_common::config::CoordinatorConfig;
-use convoy_coordinator::{Coordinator, CoordinatorSettings, backup, recovery};
+use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, backup, recovery};
 use convoy_process::hear_end_requests;
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
@@ -23,7 +24,7 @@ struct Arguments {
     /// Its configuration, a TOML file; relative paths in it start from its folder.
     #[arg(long)]
     config: PathBuf,
-    /// Check the configuration and its key, and end.
+    /// Check the configuration and its credentials, and end.
     #[arg(long)]
     check: bool,
     /// The first start of a new cluster: say it once, for each of its coordinators, and never again. A coordinator that lost
@@ -61,7 +62,15 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Some(source) = &arguments.recover_from {
         return recover(&config, source);
     }
-    let access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+    let authority = config
+        .credentials
+        .as_deref()
+        .map(Authority::read)
+        .transpose()?;
+    let identity =
+        authority.map(|authority| CertificateSettings::from_file(&config).identity(authority));
+    let access = Access::open(config.cluster_key.as_deref(), config.insecure)?
+        .with_identity(identity.transpose()?);
     recovery::check_name(&config)?;
     if arguments.check {
         access.check_listen(config.listen.ip())?;

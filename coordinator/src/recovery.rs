@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
+use convoy_access::tls::{Authority, fingerprint_in};
 use convoy_common::config::CoordinatorConfig;
 use convoy_consensus::{Founder, Survivor};
 use convoy_journal::{Identity, JournalLimits, RealDisk, Snapshots};
@@ -50,10 +51,14 @@ pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Reco
     let (target, limits) = (&config.data_dir, replica_limits().journal);
     check_empty(target)?;
     let read = match source.is_dir() {
-        true => read_survivor(source, limits),
+        true => read_survivor(source, limits).map(|cluster| (cluster, None)),
         false => read_backup(source),
     };
-    let mut cluster = read.with_context(|| format!("cannot recover from {}", source.display()))?;
+    let (mut cluster, authority) =
+        read.with_context(|| format!("cannot recover from {}", source.display()))?;
+    if let Some(authority) = authority {
+        restore_authority(config, &authority)?;
+    }
     let recovery = cluster.recover(unix_ms());
     let renamed = CoordinatorConfig {
         cluster: new_name(&config.cluster, random_u64()),
@@ -140,7 +145,19 @@ fn remove_unfinished(target: &Path) {
     }
 }
 
-fn read_backup(path: &Path) -> anyhow::Result<Cluster> {
+fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyhow::Result<()> {
+    let folder = config.credentials.as_deref().context(
+        "the backup has a certificate authority: add credentials = \"FOLDER\" to the configuration, where it is written",
+    )?;
+    ensure!(
+        fingerprint_in(folder).is_none_or(|there| there == authority.fingerprint()),
+        "{} holds the credentials of another cluster than the backup: move it aside",
+        folder.display()
+    );
+    Ok(authority.write(folder)?)
+}
+
+fn read_backup(path: &Path) -> anyhow::Result<(Cluster, Option<Authority>)> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
     if length > MAX_BACKUP_BYTES {
@@ -148,7 +165,8 @@ fn read_backup(path: &Path) -> anyhow::Result<Cluster> {
     }
     let mut bytes = Vec::new();
     file.take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
-    Ok(Backup::decode(&bytes)?.cluster)
+    let backup = Backup::decode(&bytes)?;
+    Ok((backup.cluster, backup.authority))
 }
 
 fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster> {

@@ -90,7 +90,11 @@ impl Token {
     pub(crate) fn new(kind: TokenKind, fingerprint: Fingerprint, secret: &str) -> Self {
         let text = format!("{VERSION}.{}.{fingerprint}.{secret}", kind.word());
         let text = Arc::new(Zeroizing::new(text));
-        Self { kind, fingerprint, text }
+        Self {
+            kind,
+            fingerprint,
+            text,
+        }
     }
 
     /// What it is for.
@@ -127,12 +131,15 @@ impl FromStr for Token {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let text = text.trim_matches(|letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter));
+        let text = text
+            .trim_matches(|letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter));
         let words: Vec<&str> = text.splitn(4, '.').collect();
         let [VERSION, kind, fingerprint, secret] = words[..] else {
             return Err(InvalidToken);
         };
-        let kind = TokenKind::ALL.into_iter().find(|known| known.word() == kind);
+        let kind = TokenKind::ALL
+            .into_iter()
+            .find(|known| known.word() == kind);
         let kind = kind.ok_or(InvalidToken)?;
         let is_plain = |letter: u8| letter.is_ascii_alphanumeric() || b"-_.".contains(&letter);
         let is_whole = kind == TokenKind::Signed || secret.len() == SECRET_DIGITS;
@@ -161,7 +168,12 @@ mod tests {
         for copied in [format!("\u{feff}{text}\r\n"), format!(" \"{text}\"")] {
             assert_eq!(copied.parse(), Ok(token.clone()));
         }
-        for damaged in [&text[..text.len() - 1], &text[1..], "", &text.replace("user", "root")] {
+        for damaged in [
+            &text[..text.len() - 1],
+            &text[1..],
+            "",
+            &text.replace("user", "root"),
+        ] {
             assert_eq!(damaged.parse::<Token>(), Err(InvalidToken));
         }
         assert!(!format!("{token:?}").contains(token.secret()));

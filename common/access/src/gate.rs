@@ -60,23 +60,36 @@ impl Gate {
     ///
     /// # Errors
     /// Why they are not let in.
-    pub async fn http_caller(&self, authorization: Option<&str>, peer: &Peer) -> Result<Principal, Denied> {
+    pub async fn http_caller(
+        &self,
+        authorization: Option<&str>,
+        peer: &Peer,
+    ) -> Result<Principal, Denied> {
         let shown = authorization.and_then(bearer);
         let is_of_key = shown.is_some_and(Tokens::is_of_a_key);
         match (self.access.identity(), self.access.key()) {
             (None, None) => Ok(Principal::Unrestricted),
             (Some(_), None) if is_of_key => Err(Denied::KeyNotAccepted),
-            (Some(identity), _) if !is_of_key => self.token_holder(identity, authorization, peer).await,
+            (Some(identity), _) if !is_of_key => {
+                self.token_holder(identity, authorization, peer).await
+            }
             (Some(_), None) => Err(Denied::Missing),
-            (_, Some(key)) => Ok(match Tokens::of(key).check(authorization, unix_seconds())? {
-                Scope::Read => Principal::Anonymous(Role::Viewer),
-                Scope::Write => Principal::Anonymous(Role::Admin),
-            }),
+            (_, Some(key)) => Ok(
+                match Tokens::of(key).check(authorization, unix_seconds())? {
+                    Scope::Read => Principal::Anonymous(Role::Viewer),
+                    Scope::Write => Principal::Anonymous(Role::Admin),
+                },
+            ),
         }
     }
 
     /// Who made a gRPC call without a proof of the cluster key.
-    pub(crate) async fn grpc_caller(&self, identity: &Identity, authorization: Option<&str>, peer: &Peer) -> Result<Principal, Denied> {
+    pub(crate) async fn grpc_caller(
+        &self,
+        identity: &Identity,
+        authorization: Option<&str>,
+        peer: &Peer,
+    ) -> Result<Principal, Denied> {
         match (authorization, &peer.certificate) {
             (None, Some(certified)) => {
                 let principal = certified.clone()?;
@@ -88,8 +101,13 @@ impl Gate {
     }
 
     /// Ends when the principal is revoked; none for those that can't be.
-    pub(crate) fn revocation(&self, principal: &Principal) -> Option<impl Future<Output = Denied> + Send + use<>> {
-        let (principal, mut accounts) = principal.is_revocable().then(|| (principal.clone(), self.accounts.clone()))?;
+    pub(crate) fn revocation(
+        &self,
+        principal: &Principal,
+    ) -> Option<impl Future<Output = Denied> + Send + use<>> {
+        let (principal, mut accounts) = principal
+            .is_revocable()
+            .then(|| (principal.clone(), self.accounts.clone()))?;
         Some(async move {
             loop {
                 let current = principal.check_current(accounts.borrow_and_update().revocations());
@@ -103,7 +121,12 @@ impl Gate {
         })
     }
 
-    async fn token_holder(&self, identity: &Identity, authorization: Option<&str>, peer: &Peer) -> Result<Principal, Denied> {
+    async fn token_holder(
+        &self,
+        identity: &Identity,
+        authorization: Option<&str>,
+        peer: &Peer,
+    ) -> Result<Principal, Denied> {
         let shown = bearer(authorization.ok_or(Denied::Missing)?);
         let token: Token = shown.unwrap_or_default().parse()?;
         if !peer.is_tls {
@@ -115,11 +138,15 @@ impl Gate {
         let is_coordinator = identity.authority().is_some();
         let claims = match token.kind() {
             TokenKind::Signed => identity.root.claims(&token).ok_or(Denied::ForeignToken)?,
-            TokenKind::User | TokenKind::Join(_) if is_coordinator => self.await_stored(&token).await?,
+            TokenKind::User | TokenKind::Join(_) if is_coordinator => {
+                self.await_stored(&token).await?
+            }
             TokenKind::User | TokenKind::Join(_) => return Err(Denied::WrongAudience),
         };
         claims.check(is_coordinator, token.kind(), unix_seconds())?;
-        claims.principal.check_current(self.accounts.borrow().revocations())?;
+        claims
+            .principal
+            .check_current(self.accounts.borrow().revocations())?;
         Ok(claims.principal)
     }
 
@@ -129,7 +156,10 @@ impl Gate {
             if let Some(found) = stored(&accounts.borrow_and_update(), token) {
                 return found;
             }
-            if !matches!(timeout(REPLICATION_TIMEOUT, accounts.changed()).await, Ok(Ok(()))) {
+            if !matches!(
+                timeout(REPLICATION_TIMEOUT, accounts.changed()).await,
+                Ok(Ok(()))
+            ) {
                 return Err(match accounts.borrow().is_untouched() {
                     true => Denied::NotCaughtUp,
                     false => Denied::UnknownToken(token.kind()),
@@ -142,18 +172,31 @@ impl Gate {
 /// Hashes are compared, so the time that it takes says nothing about a secret.
 fn stored(accounts: &Accounts, token: &Token) -> Option<Result<Claims, Denied>> {
     let hash = token.hash();
-    let claims = |principal, expires_unix_s| Claims { principal, expires_unix_s, audience: Audience::All };
+    let claims = |principal, expires_unix_s| Claims {
+        principal,
+        expires_unix_s,
+        audience: Audience::All,
+    };
     if let Some((name, user)) = accounts.users().find(|(_, user)| user.token_hash == hash) {
         if user.is_revoked {
             return Some(Err(Denied::RevokedUser(name.clone())));
         }
         let principal = Principal::User {
-            actor: Actor { name: name.clone(), role: user.role },
+            actor: Actor {
+                name: name.clone(),
+                role: user.role,
+            },
             epoch: accounts.revocations().user_epoch(name),
             expires_unix_s: user.expires_unix_s,
         };
         return Some(Ok(claims(principal, user.expires_unix_s)));
     }
-    let joining = accounts.join_tokens().iter().find(|known| known.token_hash == hash)?;
-    Some(Ok(claims(Principal::Joining(joining.role), Some(joining.expires_unix_s))))
+    let joining = accounts
+        .join_tokens()
+        .iter()
+        .find(|known| known.token_hash == hash)?;
+    Some(Ok(claims(
+        Principal::Joining(joining.role),
+        Some(joining.expires_unix_s),
+    )))
 }

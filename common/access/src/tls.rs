@@ -31,6 +31,10 @@ const NODE_NAME: &str = "node.convoy.invalid";
 const CONVOY_ALPN: &[u8] = b"convoy";
 const RAFT_ALPN: &[u8] = b"convoy-raft";
 
+#[expect(
+    deprecated,
+    reason = "the provider with post-quantum key exchange needs a C build"
+)]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 

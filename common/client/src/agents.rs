@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use convoy_access::ClusterKey;
 use convoy_access::grpc::Authenticated;
+use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::probes_client::ProbesClient;
 use convoy_wire::sources::with_sources;
@@ -19,13 +19,13 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// For a measurement, with the agent's own try to connect.
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 
-/// A connection on which both ends prove the key of this cluster.
+/// A connection to an agent of this cluster.
 ///
 /// # Errors
 /// Why there is none.
 pub async fn connect(
     address: &str,
-    key: Option<&ClusterKey>,
+    credentials: &Credentials,
 ) -> Result<Authenticated<Channel>, String> {
     let parsed: SocketAddr = address.parse().map_err(|_| {
         format!(
@@ -38,19 +38,18 @@ pub async fn connect(
         .connect_timeout(CONNECT_LIMIT)
         .http2_keep_alive_interval(PING_PERIOD)
         .keep_alive_timeout(PING_PERIOD);
-    let channel = endpoint
-        .connect()
-        .await
-        .map_err(|error| format!("{address} can't be reached: {}", with_sources(&error)))?;
-    Ok(Authenticated::new(channel, key.cloned()))
+    let connected = credentials
+        .connect(&endpoint, Target::Node, Opener::tcp())
+        .await;
+    connected.map_err(|error| format!("{address} can't be reached: {}", with_sources(&error)))
 }
 
 /// An agent's time, in milliseconds of Unix time.
 ///
 /// # Errors
 /// Why it did not say.
-pub async fn clock(address: &str, key: Option<&ClusterKey>) -> Result<u64, String> {
-    let mut agent = ProbesClient::new(connect(address, key).await?);
+pub async fn clock(address: &str, credentials: &Credentials) -> Result<u64, String> {
+    let mut agent = ProbesClient::new(connect(address, credentials).await?);
     Ok(answer(agent.clock(v1::ClockRequest {})).await?.unix_ms)
 }
 
@@ -58,8 +57,8 @@ pub async fn clock(address: &str, key: Option<&ClusterKey>) -> Result<u64, Strin
 ///
 /// # Errors
 /// Why they could not be measured.
-pub async fn rate(from: &str, to: &str, key: Option<&ClusterKey>) -> Result<f64, String> {
-    let mut agent = ProbesClient::new(connect(to, key).await?);
+pub async fn rate(from: &str, to: &str, credentials: &Credentials) -> Result<f64, String> {
+    let mut agent = ProbesClient::new(connect(to, credentials).await?);
     Ok(answer(agent.measure(v1::MeasureRequest {
         from: from.to_owned(),
     }))

@@ -2,17 +2,19 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_access::grpc::Authenticated;
+use convoy_access::tls::{ConnectError, Opener, Target};
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::VANISHED_COORDINATOR_MS;
 use convoy_common::relay::Opening;
 use convoy_wire::sources::with_sources;
 use tonic::transport::{Channel, Endpoint};
-use tower::service_fn;
 
 use crate::endpoints::Endpoints;
+use crate::error::ClientError;
 use crate::find::Failure;
 use crate::{own_host, relay};
 
@@ -25,51 +27,57 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_PERIOD: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 const PING_TIMEOUT: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 
-/// A connection whose calls prove the cluster key, if there is one. Clones share it.
+/// A connection whose calls carry the credentials, if there are any. Clones share it.
 pub type Connection = Authenticated<Channel>;
 
-/// One try to open a connection to a coordinator, with the key of `endpoints` and as these are reached.
+/// One try to open a connection to a coordinator, with the credentials of `endpoints` and as these are reached.
 pub(crate) async fn dial(
     address: &CoordinatorAddress,
     endpoints: &Endpoints,
 ) -> Result<Connection, Failure> {
-    let lost = |error: tonic::transport::Error| Failure::Lost {
-        message: with_sources(&error),
-        sent: false,
-    };
-    let endpoint = Endpoint::from_shared(address.to_string())
-        .map_err(lost)?
+    let endpoint = Endpoint::from_shared(address.socket_url())
+        .map_err(|error| failure(address, error.into()))?
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(PING_PERIOD)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true);
+    let target = Target::Coordinator(address);
+    let connect = |opener| endpoints.credentials().connect(&endpoint, target, opener);
     let connected = match endpoints.relay() {
-        None => match endpoint.connect().await {
-            Ok(channel) => Ok(channel),
+        None => match connect(Opener::tcp()).await {
+            Ok(connection) => Ok(connection),
             Err(error) => match own_host::other_addresses(address).await {
                 others if others.is_empty() => Err(error),
                 others => {
-                    let connect = move |_| own_host::connect(others.clone());
-                    let elsewhere = endpoint.connect_with_connector(service_fn(connect)).await;
+                    let elsewhere =
+                        connect(Opener::with(move |_| own_host::connect(others.clone())));
                     // What its name led to says more than what was guessed.
-                    elsewhere.map_err(|_| error)
+                    elsewhere.await.map_err(|_| error)
                 }
             },
         },
-        Some(relay) => {
-            let coordinator = address.clone();
-            let connect = move |_| relay::connect(relay, Opening::Coordinator(coordinator.clone()));
-            endpoint.connect_with_connector(service_fn(connect)).await
-        }
+        Some(relay) => connect(relay::opener(relay, Opening::Coordinator(address.clone()))).await,
     };
-    let channel = connected.map_err(|error| match is_refused(&error) {
-        true => Failure::Deserted {
-            message: with_sources(&error),
+    let connection = connected.map_err(|error| failure(address, error))?;
+    Ok(match endpoints.forwarding() {
+        Some(flag) => connection.forwarding_while(Arc::clone(flag)),
+        None => connection,
+    })
+}
+
+fn failure(address: &CoordinatorAddress, error: ConnectError) -> Failure {
+    let message = with_sources(&error);
+    match error {
+        ConnectError::Untrusted(_) => Failure::Final(ClientError::Untrusted {
+            address: address.clone(),
+            message,
+        }),
+        ConnectError::Transport(error) if is_refused(&error) => Failure::Deserted { message },
+        ConnectError::Transport(_) => Failure::Lost {
+            message,
+            sent: false,
         },
-        false => lost(error),
-    })?;
-    Ok(Authenticated::new(channel, endpoints.key().cloned()))
+    }
 }
 
 /// Whether the host answers that nobody listens there.

@@ -3,19 +3,23 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_access::ClusterKey;
+use convoy_access::tls::Credentials;
 use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::limits::MAX_COORDINATORS;
 
-/// The coordinators of one cluster as a client knows them: their addresses, the key that it shares with them, and which of
+/// The coordinators of one cluster as a client knows them: their addresses, its credentials, and which of
 /// them led last. Clones share what is learnt.
 #[derive(Clone, Debug)]
 pub struct Endpoints {
     list: Arc<[CoordinatorAddress]>,
-    key: Option<ClusterKey>,
+    credentials: Credentials,
+    /// Set while followers are asked to pass calls on; none for clients that never ask.
+    forwarding: Option<Arc<AtomicBool>>,
     relay: Option<SocketAddr>,
     should_run: bool,
     learnt: Arc<Mutex<Learnt>>,
@@ -25,6 +29,8 @@ pub struct Endpoints {
 struct Learnt {
     /// Some coordinator answered at least once.
     is_met: bool,
+    /// A session was opened at least once.
+    was_admitted: bool,
     /// Did last what only a leader does.
     leader: Option<CoordinatorAddress>,
     /// Did not answer last time.
@@ -73,7 +79,8 @@ impl Endpoints {
             given if given > MAX_COORDINATORS => Err(InvalidEndpoints::TooMany { given }),
             _ => Ok(Self {
                 list: list.into(),
-                key: None,
+                credentials: Credentials::default(),
+                forwarding: None,
                 relay: None,
                 should_run: false,
                 learnt: Arc::default(),
@@ -84,7 +91,26 @@ impl Endpoints {
     /// The same, for a cluster that has this key.
     #[must_use]
     pub fn with_key(self, key: Option<ClusterKey>) -> Self {
-        Self { key, ..self }
+        let credentials = self.credentials.clone().with_key(key);
+        self.with_credentials(credentials)
+    }
+
+    /// The same with these credentials.
+    #[must_use]
+    pub fn with_credentials(self, credentials: Credentials) -> Self {
+        Self {
+            credentials,
+            ..self
+        }
+    }
+
+    /// The same for a client that may reach only the given addresses, through a proxy or a forwarded
+    /// port. Once that shows, a follower is asked to pass calls on to the leader.
+    #[must_use]
+    pub fn with_forwarding(self) -> Self {
+        let is_proxied = self.list.iter().any(CoordinatorAddress::is_https);
+        let forwarding = Some(Arc::new(AtomicBool::new(is_proxied)));
+        Self { forwarding, ..self }
     }
 
     /// The same, reached through the relay of an agent that allows chaos.
@@ -114,10 +140,10 @@ impl Endpoints {
         self.learnt().leader.clone()
     }
 
-    /// The cluster key, if there is one.
+    /// What is shown to coordinators.
     #[must_use]
-    pub fn key(&self) -> Option<&ClusterKey> {
-        self.key.as_ref()
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
     }
 
     /// The coordinators as a leader named them last; none before that.
@@ -174,6 +200,31 @@ impl Endpoints {
         current
     }
 
+    pub(crate) fn forwarding(&self) -> Option<&Arc<AtomicBool>> {
+        self.forwarding.as_ref()
+    }
+
+    /// A coordinator that was named by another can't be reached, or is unlikely to be.
+    pub(crate) fn doubt(&self, address: &CoordinatorAddress) {
+        if let Some(forwarding) = self.forwarding().filter(|_| !self.list.contains(address)) {
+            forwarding.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_forwarding(&self) -> bool {
+        self.forwarding()
+            .is_some_and(|flag| flag.load(Ordering::Relaxed))
+    }
+
+    /// Whether a leader has welcomed a session of this process.
+    pub(crate) fn was_admitted(&self) -> bool {
+        self.learnt().was_admitted
+    }
+
+    pub(crate) fn admit(&self) {
+        self.learnt().was_admitted = true;
+    }
+
     pub(crate) fn relay(&self) -> Option<SocketAddr> {
         self.relay
     }
@@ -216,6 +267,7 @@ impl Endpoints {
     /// It does not answer, or does not any more.
     pub(crate) fn lost(&self, address: &CoordinatorAddress) {
         self.forget(address);
+        self.doubt(address);
         self.learnt().silent = Some(address.clone());
     }
 
@@ -228,7 +280,8 @@ impl From<CoordinatorAddress> for Endpoints {
     fn from(address: CoordinatorAddress) -> Self {
         Self {
             list: [address].into(),
-            key: None,
+            credentials: Credentials::default(),
+            forwarding: None,
             relay: None,
             should_run: false,
             learnt: Arc::default(),

@@ -42,6 +42,14 @@ pub enum ClientError {
         /// What was noticed.
         message: String,
     },
+    /// The server's certificate is not the expected one; nothing was sent to it.
+    #[error("the server at {address} is not trusted: {message}")]
+    Untrusted {
+        /// Who answered.
+        address: CoordinatorAddress,
+        /// Why, with the cure.
+        message: String,
+    },
     /// The answer makes no sense; the coordinator is of another version.
     #[error("the coordinator at {address} answered what this version does not understand: {what}")]
     Malformed {
@@ -149,8 +157,23 @@ impl ClientError {
     pub fn is_not_found(&self) -> bool {
         match self {
             Self::Refused { code, .. } => *code == Code::NotFound,
-            Self::Unreachable(_) | Self::Lost { .. } | Self::Malformed { .. } => false,
+            Self::Unreachable(_)
+            | Self::Lost { .. }
+            | Self::Untrusted { .. }
+            | Self::Malformed { .. } => false,
         }
+    }
+
+    /// Whether one end does not accept the credentials of the other.
+    pub(crate) fn is_mismatch(&self) -> bool {
+        matches!(
+            self,
+            Self::Untrusted { .. }
+                | Self::Refused {
+                    code: Code::Unauthenticated,
+                    ..
+                }
+        )
     }
 
     /// Whether trying again may help.
@@ -158,7 +181,7 @@ impl ClientError {
     pub fn is_connection_loss(&self) -> bool {
         match self {
             Self::Unreachable(_) | Self::Lost { .. } => true,
-            Self::Refused { .. } | Self::Malformed { .. } => false,
+            Self::Refused { .. } | Self::Untrusted { .. } | Self::Malformed { .. } => false,
         }
     }
 }

@@ -89,6 +89,7 @@ impl Failure {
             },
             error @ (ClientError::Unreachable(_)
             | ClientError::Refused { .. }
+            | ClientError::Untrusted { .. }
             | ClientError::Malformed { .. }) => Self::Final(error),
         }
     }
@@ -144,6 +145,7 @@ where
                     },
                     Err(_) => (Answer::Silence, true),
                 };
+                let answer = through_forwarded_port(endpoints, &address, answer);
                 tracing::debug!(%address, ?answer, operation = operation.what, "asked in vain");
                 remember(endpoints, &address, &answer);
                 search.answered(&address, answer);
@@ -166,6 +168,28 @@ where
     }
     let why = unreachable(search, endpoints, operation, limit, sent_any);
     Err(ClientError::Unreachable(Box::new(why)))
+}
+
+/// A follower on loopback whose leader is not is probably behind a forwarded port. It is then asked
+/// again at once, to pass the call on, so that nobody waits for an address that drops packets.
+fn through_forwarded_port(
+    endpoints: &Endpoints,
+    address: &CoordinatorAddress,
+    answer: Answer,
+) -> Answer {
+    if let Answer::Follower {
+        leader: Some(leader),
+    } = &answer
+        && address.is_loopback()
+        && !leader.is_loopback()
+        && !endpoints.is_forwarding()
+    {
+        endpoints.doubt(leader);
+        if endpoints.is_forwarding() {
+            return Answer::Follower { leader: None };
+        }
+    }
+    answer
 }
 
 /// Whether no coordinator is there, and none is expected.

@@ -6,7 +6,7 @@ mod tunnel;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_access::grpc::Authenticated;
+use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{Digest, InputKind, Source};
 use convoy_common::relay::Opening;
@@ -98,39 +98,51 @@ pub struct RemoteStore {
 }
 
 impl RemoteStore {
-    /// Connects to the agent itself, with the key of `endpoints` and through their relay, if any.
+    /// Connects to the agent itself, with the credentials of `endpoints` and through their relay, if any.
     ///
     /// # Errors
     /// If it can't be reached, or is that of another node.
     pub async fn connect(source: &Source, endpoints: &Endpoints) -> Result<Self, TransferError> {
-        let (endpoint, key) = (endpoint(&source.address)?, endpoints.key());
-        let channel = match endpoints.relay().zip(source.address.parse().ok()) {
-            None => endpoint.connect().await,
-            Some((relay, node)) => {
-                let connect = move |_| relay::connect(relay, Opening::Worker(node));
-                endpoint
-                    .connect_with_connector(tower::service_fn(connect))
-                    .await
-            }
+        let opener = match endpoints.relay().zip(source.address.parse().ok()) {
+            None => Opener::tcp(),
+            Some((relay, node)) => relay::opener(relay, Opening::Worker(node)),
         };
-        let channel = channel.map_err(|error| {
-            let (address, why) = (&source.address, with_sources(&error));
-            TransferError::Unreachable(format!("{address} can't be reached: {why}"))
-        })?;
-        Self::greet(source, Authenticated::new(channel, key.cloned())).await
+        Self::greet(
+            source,
+            endpoint(&source.address)?,
+            endpoints.credentials(),
+            opener,
+        )
+        .await
     }
 
     /// Connects to the agent, or through a coordinator where that fails or takes long.
     ///
     /// # Errors
     /// If neither works.
-    pub async fn connect_any_way(source: &Source, caller: &Caller) -> Result<Self, TransferError> {
-        let key = caller.endpoints().key();
-        let tunnelled = async || {
-            let channel = tunnel::open(&source.node, endpoint(&source.address)?, caller).await?;
-            Self::greet(source, Authenticated::new(channel, key.cloned())).await
+    pub async fn connect_any_way(
+        source: &Source,
+        caller: &Caller,
+        credentials: &Credentials,
+    ) -> Result<Self, TransferError> {
+        let endpoint = endpoint(&source.address)?;
+        let tunnelled = || {
+            let endpoint = endpoint
+                .clone()
+                .connect_timeout(tunnel::OPEN_TIMEOUT + CONNECT_TIMEOUT);
+            Self::greet(
+                source,
+                endpoint,
+                credentials,
+                tunnel::opener(&source.node, caller),
+            )
         };
-        let mut direct = Box::pin(Self::connect(source, caller.endpoints()));
+        let mut direct = Box::pin(Self::greet(
+            source,
+            endpoint.clone(),
+            credentials,
+            Opener::tcp(),
+        ));
         match timeout(HEAD_START, &mut direct).await {
             Ok(Ok(store)) => Ok(store),
             Ok(Err(_)) => tunnelled().await,
@@ -143,7 +155,19 @@ impl RemoteStore {
     }
 
     /// An address such as 127.0.0.1 may mean another node here than in the cluster.
-    async fn greet(source: &Source, connection: Connection) -> Result<Self, TransferError> {
+    async fn greet(
+        source: &Source,
+        endpoint: Endpoint,
+        credentials: &Credentials,
+        opener: Opener,
+    ) -> Result<Self, TransferError> {
+        let connection = credentials
+            .connect(&endpoint, Target::Node, opener)
+            .await
+            .map_err(|error| {
+                let (address, why) = (&source.address, with_sources(&error));
+                TransferError::Unreachable(format!("{address} can't be reached: {why}"))
+            })?;
         let store = Self {
             source: source.clone(),
             stub: InputsClient::new(connection),
@@ -357,7 +381,6 @@ fn endpoint(address: &str) -> Result<Endpoint, TransferError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .http2_keep_alive_interval(crate::agents::PING_PERIOD)

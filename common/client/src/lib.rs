@@ -8,6 +8,7 @@
 //! **Invariant:** a call that changes something runs once, however often it is tried: it carries the number of its client
 //! and its own, and a client has one of them under way at a time.
 
+mod accounts;
 pub mod agents;
 mod answers;
 mod backoff;
@@ -39,6 +40,7 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+pub use accounts::AccountsClient;
 pub use answers::EndpointAnswers;
 pub use backups::BackupDownload;
 pub use caller::{Caller, Origin};

@@ -7,7 +7,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use convoy_common::address::CoordinatorAddress;
-use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, lookup_host};
 
 /// Whose names always mean loopback (RFC 6761, section 6.3).
@@ -40,10 +39,10 @@ fn beyond_loopback(
 }
 
 /// A connection to the first of them that answers.
-pub(crate) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TokioIo<TcpStream>> {
+pub(crate) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(addresses.as_slice()).await?;
     stream.set_nodelay(true)?;
-    Ok(TokioIo::new(stream))
+    Ok(stream)
 }
 
 #[cfg(test)]

@@ -3,16 +3,19 @@
 use std::io;
 use std::net::SocketAddr;
 
+use convoy_access::tls::Opener;
 use convoy_common::relay::Opening;
-use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// One to whom `opening` names, or to whom the relay can't reach: then it hangs up.
-pub(crate) async fn connect(relay: SocketAddr, opening: Opening) -> io::Result<TokioIo<TcpStream>> {
+/// To whom `opening` names. Where the relay can't reach them, it hangs up.
+pub(crate) fn opener(relay: SocketAddr, opening: Opening) -> Opener {
+    Opener::with(move |_| connect(relay, opening.to_string()))
+}
+
+async fn connect(relay: SocketAddr, opening: String) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(relay).await?;
     stream.set_nodelay(true)?;
-    let opening = opening.to_string();
     stream.write_all(opening.as_bytes()).await?;
-    Ok(TokioIo::new(stream))
+    Ok(stream)
 }

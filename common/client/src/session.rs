@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::TryFutureExt;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -64,8 +65,23 @@ impl<S: Side> Session<S> {
         limit: Duration,
     ) -> Result<Self, ClientError> {
         let operation = Operation::unseen(S::OPEN);
-        let open = |address| Self::open_at(endpoints, address, hello.clone());
+        let open = |address| {
+            Self::open_at(endpoints, address, hello.clone()).map_err(|failure| match failure {
+                // Credentials change host by host, and a job must outlive that.
+                Failure::Final(error) if error.is_mismatch() && endpoints.was_admitted() => {
+                    Failure::Lost {
+                        message: error.to_string(),
+                        sent: false,
+                    }
+                }
+                Failure::Final(_)
+                | Failure::Follower { .. }
+                | Failure::Deserted { .. }
+                | Failure::Lost { .. } => failure,
+            })
+        };
         let (_, session) = find(endpoints, operation, limit, open).await?;
+        endpoints.admit();
         Ok(session)
     }
 

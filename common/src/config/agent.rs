@@ -167,8 +167,16 @@ impl Document for AgentConfig {
 
     fn rules(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(rules::access("cluster_key", self.cluster_key.as_deref(), self.insecure));
-        findings.extend(rules::access("credentials", self.credentials.as_deref(), self.insecure));
+        findings.extend(rules::access(
+            "cluster_key",
+            self.cluster_key.as_deref(),
+            self.insecure,
+        ));
+        findings.extend(rules::access(
+            "credentials",
+            self.credentials.as_deref(),
+            self.insecure,
+        ));
         findings.extend(rules::distinct(&self.coordinators));
         findings.extend(rules::interface(self.interface.as_deref(), self.listen));
         findings.extend(rules::listener("listen", self.listen, self.guard()));
@@ -209,7 +217,10 @@ impl AgentConfig {
     /// How strangers are kept out.
     #[must_use]
     pub fn guard(&self) -> Guard {
-        Guard::of(self.cluster_key.is_some() || self.credentials.is_some(), self.insecure)
+        Guard::of(
+            self.cluster_key.is_some() || self.credentials.is_some(),
+            self.insecure,
+        )
     }
 
     /// The ports that workers may listen on; none means any.

@@ -49,7 +49,12 @@ impl Document for ClientConfig {
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let clusters = self.clusters.values_mut();
         clusters
-            .flat_map(|cluster| cluster.cluster_key.iter_mut().chain(&mut cluster.token_file))
+            .flat_map(|cluster| {
+                cluster
+                    .cluster_key
+                    .iter_mut()
+                    .chain(&mut cluster.token_file)
+            })
             .collect()
     }
 

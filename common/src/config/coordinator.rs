@@ -13,6 +13,9 @@ use crate::document::{self, Document, Finding, file_path};
 use crate::limits::{MAX_COORDINATORS, MAX_LIFETIME_S};
 use crate::listen::Guard;
 
+/// The default, as in Docker Swarm. A node that is switched off for a fifth of it may have to join again.
+pub const CERTIFICATE_LIFETIME_S: u64 = 90 * 86_400;
+
 /// How one coordinator of a cluster runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
@@ -140,9 +143,8 @@ impl Default for TimingsConfig {
     }
 }
 
-/// As in Docker Swarm. A node that is switched off for a fifth of it may have to join again.
 fn ninety_days() -> u64 {
-    90 * 86_400
+    CERTIFICATE_LIFETIME_S
 }
 
 fn convoy() -> String {
@@ -163,8 +165,16 @@ impl Document for CoordinatorConfig {
 
     fn rules(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        findings.extend(rules::access("cluster_key", self.cluster_key.as_deref(), self.insecure));
-        findings.extend(rules::access("credentials", self.credentials.as_deref(), self.insecure));
+        findings.extend(rules::access(
+            "cluster_key",
+            self.cluster_key.as_deref(),
+            self.insecure,
+        ));
+        findings.extend(rules::access(
+            "credentials",
+            self.credentials.as_deref(),
+            self.insecure,
+        ));
         let ip = Some(self.listen.ip());
         findings.extend(rules::listener("listen", ip, self.guard()));
         findings.extend(rules::site_certificate(self));
@@ -202,7 +212,10 @@ impl CoordinatorConfig {
     /// How strangers are kept out.
     #[must_use]
     pub fn guard(&self) -> Guard {
-        Guard::of(self.cluster_key.is_some() || self.credentials.is_some(), self.insecure)
+        Guard::of(
+            self.cluster_key.is_some() || self.credentials.is_some(),
+            self.insecure,
+        )
     }
 
     /// Where others reach this coordinator. `listening` is where it listens, with its port.

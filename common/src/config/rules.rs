@@ -44,11 +44,18 @@ pub(super) fn access(key: &str, file: Option<&Path>, insecure: bool) -> Option<F
 }
 
 pub(super) fn site_certificate(config: &CoordinatorConfig) -> Option<Finding> {
-    let (key, missing) = match (&config.site_certificate, &config.site_key, &config.credentials) {
+    let (key, missing) = match (
+        &config.site_certificate,
+        &config.site_key,
+        &config.credentials,
+    ) {
         (None, None, _) | (Some(_), Some(_), Some(_)) => return None,
         (Some(_), None, _) => ("site_certificate", "site_key"),
         (None, Some(_), _) => ("site_key", "site_certificate"),
-        (Some(_), Some(_), None) => ("site_certificate", "credentials, which `convoy cluster init` sets"),
+        (Some(_), Some(_), None) => (
+            "site_certificate",
+            "credentials, which `convoy cluster init` sets",
+        ),
     };
     Some(Finding::value(path(key), format!("needs {missing}")))
 }

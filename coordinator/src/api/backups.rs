@@ -1,5 +1,6 @@
 //! Backups: the state as of one moment, sent as the bytes of a file.
 
+use convoy_access::gate::Principal;
 use convoy_proto::v1;
 use convoy_proto::v1::backups_server::Backups;
 use futures::{TryStreamExt, stream};
@@ -22,7 +23,12 @@ impl Backups for Api {
         &self,
         request: Request<v1::SaveBackupRequest>,
     ) -> Result<Response<Self::SaveStream>, Status> {
-        let event = match request.into_inner().stale {
+        let (caller, request) = self.open(request)?;
+        // The cluster key travels in plaintext, and must not lead to what replaces it.
+        let authority = self
+            .authority()
+            .filter(|_| caller != Principal::Unrestricted);
+        let event = match request.stale {
             true => Event::StaleRead,
             false => Event::Client,
         };
@@ -30,6 +36,7 @@ impl Backups for Api {
         let backup = Backup {
             cluster: cluster.await?,
             unix_ms: unix_ms(),
+            authority: authority.cloned(),
         };
         // Inside the stream: a client that waits long for the response tries another coordinator.
         let parts = async move {

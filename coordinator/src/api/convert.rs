@@ -1,5 +1,6 @@
 //! Between the wire and the coordinator's own words.
 
+mod accounts;
 mod chaos;
 mod copies;
 mod events;
@@ -15,11 +16,11 @@ mod recovery;
 mod slices;
 mod switch;
 
+pub(super) use accounts::{account_change, revocations, users};
 pub(super) use chaos::{coordinator_fault, node_fault};
 pub(super) use events::{curve, events, events_wanted};
 pub(super) use incoming::{
-    agent_hello, agent_report, job_id, node_id, note, origin, submission, worker_hello,
-    worker_report,
+    agent_hello, agent_report, job_id, node_id, note, submission, worker_hello, worker_report,
 };
 pub(super) use lists::{jobs, jobs_wanted, ledger, node, nodes, submitted_spec};
 pub(super) use logs::{parse_wanted as log_wanted, part as log_part};

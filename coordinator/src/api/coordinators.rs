@@ -128,7 +128,7 @@ impl Coordinators for Api {
 }
 
 impl Api {
-    async fn replica_status(&self) -> Result<ReplicaStatus, Status> {
+    pub(super) async fn replica_status(&self) -> Result<ReplicaStatus, Status> {
         self.replica.status().await.ok_or_else(over)
     }
 

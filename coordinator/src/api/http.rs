@@ -17,6 +17,7 @@ mod jobs;
 mod metrics;
 mod nodes;
 mod problem;
+mod rules;
 
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::header::CONTENT_TYPE;
@@ -24,7 +25,6 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use convoy_access::Access;
 use convoy_common::limits::MAX_SPEC_BYTES;
 use tonic::Status;
 use utoipa::OpenApi;
@@ -32,8 +32,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::Api;
+use super::forwarding::Forwarder;
 pub(super) use events::MOST_STREAMS;
-use forward::Way;
 use guard::Door;
 use problem::Refusal;
 
@@ -46,7 +46,7 @@ const MAX_BODY_BYTES: usize = MAX_SPEC_BYTES + (64 << 10);
         title = "Convoy",
         description = "What a Convoy cluster does and why. Every coordinator answers; a follower asks the leader, unless `stale=ok` allows it \
                        to answer from its own copy. Moments are milliseconds since 1970 in UTC. Off loopback each request carries \
-                       `Authorization: Bearer TOKEN`; `convoy token` prints one.",
+                       `Authorization: Bearer TOKEN`; `convoy token` prints one. A viewer reads, a member also changes their own jobs, an admin everything.",
         license(name = "MIT OR Apache-2.0", identifier = "MIT OR Apache-2.0"),
     ),
     tags(
@@ -58,9 +58,8 @@ const MAX_BODY_BYTES: usize = MAX_SPEC_BYTES + (64 << 10);
 struct Description;
 
 /// Everything that is not gRPC.
-pub(super) fn routes(api: Api, access: &Access) -> Router {
-    let door = Door::of(access);
-    let way = Way::new(api.directory.clone());
+pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
+    let door = Door::new(api.gate.clone());
     let (described, document) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(cluster::cluster))
         .routes(routes!(events::events))
@@ -82,7 +81,7 @@ pub(super) fn routes(api: Api, access: &Access) -> Router {
         .split_for_parts();
     let document = Json(document);
     let guarded = described
-        .layer(from_fn_with_state(way, forward::to_the_leader))
+        .layer(from_fn_with_state(forwarder, forward::to_the_leader))
         .route("/metrics", get(metrics::metrics))
         .layer(from_fn_with_state(door.clone(), guard::guard));
     guarded

@@ -4,7 +4,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status};
 
-use super::{Api, convert};
+use super::{Api, callers, convert};
 use crate::leader::{ClientRequest, Event};
 
 #[tonic::async_trait]
@@ -24,13 +24,14 @@ impl Nodes for Api {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeReply>, Status> {
+        let (caller, request) = self.open(request)?;
         let v1::RemoveNodeRequest {
             node_id,
             client_id,
             sequence,
-        } = request.into_inner();
+        } = request;
         let node = convert::node_id(node_id)?;
-        let origin = convert::origin(client_id, sequence);
+        let origin = callers::origin(&caller, client_id, sequence);
         self.ask(|reply| {
             Event::Client(ClientRequest::RemoveNode {
                 node,

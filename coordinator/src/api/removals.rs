@@ -1,12 +1,14 @@
 //! Frees the disks from jobs that have ended.
 
+use convoy_access::gate::Rule;
+use convoy_common::accounts::Role;
 use convoy_common::limits::MAX_NAMED_JOBS;
 use convoy_proto::v1;
 use convoy_proto::v1::removals_server::Removals;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::{Api, convert};
+use super::{Api, callers, convert};
 use crate::leader::{Clean, CleanOptions, CleanWanted, ClientRequest, Event, JobOrder, RemovedJob};
 
 #[tonic::async_trait]
@@ -15,8 +17,8 @@ impl Removals for Api {
         &self,
         request: Request<v1::RemoveJobRequest>,
     ) -> Result<Response<v1::RemoveJobReply>, Status> {
-        let request = request.into_inner();
-        let origin = convert::origin(request.client_id, request.sequence);
+        let (caller, request) = self.open(request)?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
         let models = request.models;
         self.order(&request.job_id, JobOrder::Remove { models }, origin)
             .await?;
@@ -27,7 +29,7 @@ impl Removals for Api {
         &self,
         request: Request<v1::CleanNodeRequest>,
     ) -> Result<Response<v1::CleanNodeReply>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = self.open(request)?;
         let options = request.options.unwrap_or_default();
         if !options.list_after.is_empty() {
             convert::job_id(&options.list_after)?;
@@ -45,6 +47,12 @@ impl Removals for Api {
                 list_after: options.list_after,
             },
         };
+        if wanted.options.forgotten_idle_s.is_some() {
+            Rule::User(Role::Admin).check(&caller)?;
+        }
+        for job in &wanted.jobs {
+            self.check_manages(&caller, job).await?;
+        }
         let clean = |reply| Event::Client(ClientRequest::Clean { wanted, reply });
         let reply = v1::CleanNodeReply::decode(self.ask(clean).await?.as_slice());
         let malformed = |error| format!("the agent's answer is malformed: {error}");

@@ -1,7 +1,10 @@
 //! Sessions of agents and workers: the first message is a hello, then reports come and directives go until either side ends.
 
+mod secrets;
+
 use std::net::SocketAddr;
 
+use convoy_access::gate::Principal;
 use convoy_proto::v1;
 use convoy_proto::v1::agents_server::Agents;
 use convoy_proto::v1::workers_server::Workers;
@@ -12,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Answers, Api, convert};
 use crate::leader::{AgentAttach, Detached, Event, Next, Outgoing, WorkerAttach, channel};
+use secrets::{AgentSecrets, ring_key, with_ring_key};
 
 #[tonic::async_trait]
 impl Agents for Api {
@@ -21,8 +25,9 @@ impl Agents for Api {
         &self,
         request: Request<Streaming<v1::AgentReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let from = request.remote_addr();
-        self.with_epoch(agent(self, from, request.into_inner()).await)
+        let from = super::peer_address(&request);
+        let (caller, reports) = self.open(request)?;
+        self.with_epoch(agent(self, &caller, from, reports).await)
     }
 }
 
@@ -34,7 +39,8 @@ impl Workers for Api {
         &self,
         request: Request<Streaming<v1::WorkerReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        self.with_epoch(worker(self, request.into_inner()).await)
+        let (caller, reports) = self.open(request)?;
+        self.with_epoch(worker(self, &caller, reports).await)
     }
 }
 
@@ -53,10 +59,13 @@ impl Api {
 
 async fn agent(
     api: &Api,
+    caller: &Principal,
     from: Option<SocketAddr>,
     mut reports: Streaming<v1::AgentReport>,
 ) -> Result<Answers<v1::AgentDirective>, Status> {
-    let hello = convert::agent_hello(first(api, &mut reports).await?)?;
+    let mut hello = convert::agent_hello(first(api, &mut reports).await?)?;
+    let secrets = AgentSecrets::new(api, caller, &hello.agent.node)?;
+    hello.offer.has_certificate = secrets.is_some();
     let (node, session) = (hello.agent.node.clone(), api.next_session());
     let (outbound, outgoing, gone) = channel();
     api.ask(|reply| {
@@ -87,14 +96,21 @@ async fn agent(
             why,
         },
     ));
-    Ok(answers(outgoing, convert::agent_directive))
+    let directives = answers(outgoing, convert::agent_directive);
+    Ok(match secrets {
+        Some(secrets) => secrets.added_to(directives),
+        None => directives,
+    })
 }
 
 async fn worker(
     api: &Api,
+    caller: &Principal,
     mut reports: Streaming<v1::WorkerReport>,
 ) -> Result<Answers<v1::WorkerDirective>, Status> {
-    let hello = convert::worker_hello(first(api, &mut reports).await?)?;
+    let mut hello = convert::worker_hello(first(api, &mut reports).await?)?;
+    let ring_key = ring_key(api, caller, &hello.worker.job)?;
+    hello.has_token = ring_key.is_some();
     let (worker, session) = (hello.worker.clone(), api.next_session());
     let (outbound, outgoing, gone) = channel();
     api.ask(|reply| {
@@ -124,7 +140,9 @@ async fn worker(
             why,
         },
     ));
-    Ok(answers(outgoing, convert::worker_directive))
+    Ok(answers(outgoing, move |directive| {
+        with_ring_key(directive, ring_key)
+    }))
 }
 
 async fn first<M>(api: &Api, reports: &mut Streaming<M>) -> Result<M, Status> {
@@ -173,7 +191,7 @@ async fn read<M>(
 
 fn answers<D: Send + 'static, M: Send + 'static>(
     outgoing: Outgoing<D>,
-    to_wire: fn(D) -> M,
+    to_wire: impl Fn(D) -> M + Copy + Send + 'static,
 ) -> Answers<M> {
     Box::pin(stream::unfold(Some(outgoing), move |outgoing| async move {
         let mut outgoing = outgoing?;

@@ -9,6 +9,8 @@ mod sessions;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use convoy_access::Access;
+use convoy_access::gate::Gate;
 use convoy_consensus::{Output, ProposalId, Replica, ReplicaId, Replicas, Role, Start};
 use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft;
@@ -65,7 +67,11 @@ impl<D: Disk> Coordinator<D> {
         } = ends;
         let (events, calls) = mpsc::channel(QUEUED_CALLS);
         let (newest_event, events_known) = watch::channel(0);
+        let (accounts, accounts_known) = watch::channel(Default::default());
         let api = Api {
+            gate: Gate::new(Access::Loopback, accounts_known),
+            cluster_name: Arc::default(),
+            certificate_lifetime_s: 0,
             events,
             hello: timings.hello,
             sessions: Default::default(),
@@ -88,6 +94,7 @@ impl<D: Disk> Coordinator<D> {
             shutdown_ends_agents: false,
             failure: Failure::Tell(told),
             newest_event,
+            accounts,
         });
         Ok(Self {
             leader,

@@ -4,6 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use convoy_access::gate::Gate;
+use convoy_access::tls::{Acceptor, Protocols};
 use convoy_state_machine::Cluster;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -45,6 +47,9 @@ pub(super) struct Parts {
 impl Parts {
     pub(super) async fn start(settings: CoordinatorSettings) -> Result<Self, StartError> {
         let (collector, cluster) = (settings.collector.clone(), settings.replica.cluster);
+        if let Some(identity) = settings.access.identity() {
+            tokio::spawn(settings.certificates.clone().renew(identity.clone()));
+        }
         let mut parts = Self::assemble(settings).await?;
         parts.traces = collector.and_then(|collector| {
             let source = Source {
@@ -60,9 +65,12 @@ impl Parts {
 
     async fn assemble(settings: CoordinatorSettings) -> Result<Self, StartError> {
         let (listener, address) = listen(&settings).await?;
+        let acceptor =
+            Acceptor::new(&settings.access, Protocols::Http1And2).map_err(StartError::Thread)?;
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (stopping, stops) = watch::channel(false);
         let (newest_event, events_known) = watch::channel(0);
+        let (accounts, accounts_known) = watch::channel(Default::default());
         let failure = Failure::of(settings.failures);
         let advertised = settings.advertised.unwrap_or_else(|| address.into());
         let networks = settings.replica.data_dir.join("networks");
@@ -70,7 +78,7 @@ impl Parts {
             settings: settings.replica,
             initial: first_state(settings.first_job),
             advertised,
-            key: settings.access.key().cloned(),
+            credentials: settings.access.credentials(),
             failure: failure.clone(),
             leader_inbox: events.clone(),
             stopping: stops,
@@ -86,12 +94,16 @@ impl Parts {
             shutdown_ends_agents: settings.shutdown_ends_agents,
             failure: failure.clone(),
             newest_event,
+            accounts,
         });
         let (stop_server, stopped) = oneshot::channel();
         let serving = api::Serving {
             listener,
             hello: settings.timings.hello,
-            access: settings.access,
+            acceptor,
+            gate: Gate::new(settings.access, accounts_known),
+            cluster_name: settings.cluster_name,
+            certificate_lifetime_s: settings.certificates.lifetime_s,
             events: events.clone(),
             directory: directory.clone(),
             replica: replication.handle(),

@@ -110,6 +110,14 @@ impl<L: Log> Leader<L> {
                 let command = Command::RemoveNode { node };
                 (command.by(origin), Waiting::Client(reply))
             }
+            ClientRequest::ChangeAccounts {
+                change,
+                origin,
+                reply,
+            } => (
+                Command::ChangeAccounts(*change).by(origin),
+                Waiting::Client(reply),
+            ),
             read @ (ClientRequest::Describe { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::Spec { .. }
@@ -167,6 +175,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Order { .. }
             | ClientRequest::Annotate { .. }
             | ClientRequest::Drain { .. }
+            | ClientRequest::ChangeAccounts { .. }
             | ClientRequest::RemoveNode { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::ReadLog { .. }
@@ -216,6 +225,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Order { .. }
             | ClientRequest::Annotate { .. }
             | ClientRequest::Drain { .. }
+            | ClientRequest::ChangeAccounts { .. }
             | ClientRequest::RemoveNode { .. }) => self.client(write),
         }
     }

@@ -113,6 +113,7 @@ impl<L: Log> Leader<L> {
             worker: assignment.worker,
             slot: assignment.slot,
             owner: assignment.owner,
+            is_confined: assignment.is_confined,
             spec_json: Arc::clone(assignment.spec.json()),
         });
         desired.collect()

@@ -237,6 +237,7 @@ pub(crate) struct DesiredWorker {
     pub(crate) slot: SlotIndex,
     pub(crate) spec_json: Arc<str>,
     pub(crate) owner: JobOwner,
+    pub(crate) is_confined: bool,
 }
 
 #[derive(Debug)]
@@ -254,6 +255,8 @@ pub(crate) struct WorkerHello {
     pub(crate) worker: WorkerRef,
     pub(crate) pid: u32,
     pub(crate) data_address: String,
+    /// Whether it came with the token of its job, and not with the cluster key.
+    pub(crate) has_token: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -345,10 +348,13 @@ pub(crate) enum WorkerDirective {
         job: JobId,
         attempt: Attempt,
         plan: Arc<Plan>,
+        /// Whether all members can be sent the ring key of their job.
+        uses_job_key: bool,
     },
     PrepareNext {
         attempt: Attempt,
         succession: Arc<Succession>,
+        uses_job_key: bool,
     },
     Go {
         attempt: Attempt,

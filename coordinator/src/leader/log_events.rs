@@ -14,6 +14,7 @@ struct Aftermath {
     job: Option<JobId>,
     reach: Reach,
     changes_members: bool,
+    changes_accounts: bool,
     is_upgrade: bool,
     /// A node whose agent is given up on.
     lost: Option<NodeId>,
@@ -47,6 +48,7 @@ impl Aftermath {
                 command,
                 Command::SetCoordinator { .. } | Command::RemoveCoordinator { .. }
             ),
+            changes_accounts: matches!(command, Command::ChangeAccounts(_)),
             is_upgrade: matches!(command, Command::SetClusterVersion { .. }),
             lost,
             copied,
@@ -61,6 +63,7 @@ impl<L: Log> Leader<L> {
             LogEvent::Restored(cluster) => {
                 // Only a follower's state is ever replaced.
                 self.cluster = *cluster;
+                self.accounts.send_replace(self.cluster.accounts().clone());
                 self.proposals.log.publish_addresses(&self.cluster);
             }
             LogEvent::Committed { proposal, envelope } => self.apply(proposal, envelope),
@@ -100,6 +103,9 @@ impl<L: Log> Leader<L> {
         }
         let members = after.changes_members.then(|| self.member_addresses());
         let answer = self.cluster.apply(envelope);
+        if after.changes_accounts {
+            self.accounts.send_replace(self.cluster.accounts().clone());
+        }
         if let Some(before) = members {
             self.announce_members(&before);
             self.proposals.log.publish_addresses(&self.cluster);

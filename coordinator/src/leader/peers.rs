@@ -223,6 +223,7 @@ impl<L: Log> Leader<L> {
             pid,
             build,
             data_address,
+            has_token,
             ..
         } = hello;
         let (term, members) = (self.leadership.term(), self.member_addresses());
@@ -233,6 +234,7 @@ impl<L: Log> Leader<L> {
             id: session,
             outbound,
             data_address,
+            has_token,
             build,
             numerics: None,
             has_loaded: false,

@@ -73,6 +73,8 @@ pub(super) struct WorkerSession {
     pub(super) id: SessionId,
     pub(super) outbound: Outbound<WorkerDirective>,
     pub(super) data_address: String,
+    /// See [`super::WorkerHello::has_token`].
+    pub(super) has_token: bool,
     /// How its build names itself.
     pub(super) build: String,
     /// What its bits depend on, once it has loaded.

@@ -50,7 +50,7 @@ async fn send(
     let SnapshotToSend { to, meta, message } = snapshot;
     let address = network.addresses.borrow().of(to).cloned();
     let address = address.ok_or_else(|| "its address is not known".to_owned())?;
-    let mut client = dial(&address, network.key.as_ref()).await?;
+    let mut client = dial(&address, &network.credentials).await?;
     let (pieces, ready) = mpsc::channel(READY_PIECES);
     let reading = tokio::task::spawn_blocking(move || read(&snapshots, &meta, message, &pieces));
     let installed = client.install(ReceiverStream::new(ready)).await;

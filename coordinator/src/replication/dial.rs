@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use convoy_access::ClusterKey;
 use convoy_access::grpc::Authenticated;
+use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_common::address::CoordinatorAddress;
 use convoy_proto::raft::v1::raft_client::RaftClient;
 use convoy_wire::sources::with_sources;
@@ -24,19 +24,20 @@ pub(super) type Client = RaftClient<Authenticated<Channel>>;
 
 pub(super) async fn dial(
     address: &CoordinatorAddress,
-    key: Option<&ClusterKey>,
+    credentials: &Credentials,
 ) -> Result<Client, String> {
-    let channel = Endpoint::from_shared(address.to_string())
+    let endpoint = Endpoint::from_shared(address.socket_url())
         .map_err(|error| with_sources(&error))?
         .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
         .http2_keep_alive_interval(PING_PERIOD)
         .keep_alive_timeout(PING_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .connect()
-        .await
-        .map_err(|error| with_sources(&error))?;
-    Ok(RaftClient::new(Authenticated::new(channel, key.cloned())))
+        .keep_alive_while_idle(true);
+    let connected = credentials
+        .connect(&endpoint, Target::Raft, Opener::tcp())
+        .await;
+    connected
+        .map(RaftClient::new)
+        .map_err(|error| with_sources(&error))
 }

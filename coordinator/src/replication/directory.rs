@@ -96,6 +96,11 @@ impl Directory {
         self.addresses.borrow().of(id).cloned()
     }
 
+    /// All that are known, this one too.
+    pub(crate) fn addresses(&self) -> BTreeMap<ReplicaId, CoordinatorAddress> {
+        BTreeMap::clone(&self.addresses.borrow().by_id)
+    }
+
     /// Waits until this one is known no longer to lead.
     pub(crate) async fn leads_no_longer(&mut self, leader: ReplicaId) {
         let own = self.own;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use convoy_access::ClusterKey;
+use convoy_access::tls::Credentials;
 use convoy_consensus::{ReplicaId, Replicas, SnapshotToSend};
 use convoy_journal::{RealDisk, Snapshots};
 use convoy_proto::raft::v1;
@@ -22,7 +22,7 @@ const QUEUED_MESSAGES: usize = 512;
 pub(super) struct Network {
     pub(super) introduction: v1::Introduction,
     pub(super) addresses: watch::Receiver<Addresses>,
-    pub(super) key: Option<ClusterKey>,
+    pub(super) credentials: Credentials,
     pub(super) requests: mpsc::Sender<Request>,
 }
 
@@ -120,7 +120,7 @@ mod tests {
         let mut outbox = Outbox::new(Network {
             introduction: v1::Introduction::default(),
             addresses: watch::channel(Addresses::default()).1,
-            key: None,
+            credentials: Credentials::default(),
             requests: mpsc::channel(1).0,
         });
         outbox.isolate(Some(Duration::from_secs(3600)));

@@ -103,7 +103,7 @@ impl Peer {
         // The queue is empty.
         let _ = batches.try_send(hello);
         let opened = async {
-            let mut client = dial(address, self.network.key.as_ref()).await?;
+            let mut client = dial(address, &self.network.credentials).await?;
             let answers = client.deliver(ReceiverStream::new(ready)).await;
             answers.map_err(|status| status.message().to_owned())
         };

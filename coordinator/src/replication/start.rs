@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_access::ClusterKey;
+use convoy_access::tls::Credentials;
 use convoy_common::address::CoordinatorAddress;
 use convoy_consensus::{Rejected, Replica, ReplicaConfig, ReplicaError, ReplicaId, Start, Status};
 use convoy_journal::{JournalError, RealDisk, Snapshots};
@@ -90,7 +90,7 @@ pub(crate) struct StartReplication {
     pub(crate) initial: Cluster,
     /// Where the others reach this coordinator.
     pub(crate) advertised: CoordinatorAddress,
-    pub(crate) key: Option<ClusterKey>,
+    pub(crate) credentials: Credentials,
     pub(crate) failure: Failure,
     /// Of the leader loop.
     pub(crate) leader_inbox: mpsc::Sender<Event>,
@@ -177,7 +177,7 @@ impl StartReplication {
             settings,
             initial,
             advertised,
-            key,
+            credentials,
             failure,
             leader_inbox,
             stopping,
@@ -196,7 +196,7 @@ impl StartReplication {
         let network = Network {
             introduction: introduction.clone(),
             addresses: known.clone(),
-            key,
+            credentials,
             requests: requests.clone(),
         };
         let directory = Directory::new(own, role, known);

@@ -23,6 +23,8 @@ pub struct Assignment<'a> {
     pub spec: &'a StoredSpec,
     /// Finds the job's folders on that node.
     pub owner: JobOwner,
+    /// See [`Job::is_confined`].
+    pub is_confined: bool,
 }
 
 /// What one worker must be told.
@@ -67,6 +69,7 @@ pub fn desired_workers<'a>(
                 slot,
                 spec: &job.spec,
                 owner: job.owner_on(node),
+                is_confined: job.is_confined(),
             });
         }
     }

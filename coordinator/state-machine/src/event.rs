@@ -10,7 +10,7 @@ pub(crate) mod facts;
 mod words;
 
 use convoy_common::accounts::{HostRole, Role};
-use convoy_common::ids::{UserName, Generation, JobId, NodeId, ReplicaId, StepIndex, WorkerId};
+use convoy_common::ids::{Generation, JobId, NodeId, ReplicaId, StepIndex, UserName, WorkerId};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENTS};
@@ -75,9 +75,17 @@ impl Event {
     /// One sentence with subject and numbers; at most [`MAX_EVENT_BYTES`].
     #[must_use]
     pub fn text(&self) -> String {
-        let by = self.actor.as_ref().map_or_else(String::new, |name| format!(" (by {name})"));
+        let by = self
+            .actor
+            .as_ref()
+            .map_or_else(String::new, |name| format!(" (by {name})"));
         match &self.fact {
-            Some(fact) => cut(words::sentence(fact, &self.about), MAX_EVENT_BYTES - by.len()) + &by,
+            Some(fact) => {
+                cut(
+                    words::sentence(fact, &self.about),
+                    MAX_EVENT_BYTES - by.len(),
+                ) + &by
+            }
             None => self.text.clone(),
         }
     }
@@ -242,9 +250,16 @@ pub enum Fact {
     JobRemoved {
         models: bool,
     },
-    UserAdded { user: UserName, role: Role },
-    UserRevoked { user: UserName },
-    JoinTokenCreated { role: HostRole },
+    UserAdded {
+        user: UserName,
+        role: Role,
+    },
+    UserRevoked {
+        user: UserName,
+    },
+    JoinTokenCreated {
+        role: HostRole,
+    },
     JoinTokensRevoked,
     NodeRevoked,
 }

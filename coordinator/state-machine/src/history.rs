@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use convoy_common::ids::{UserName, Generation, StepIndex};
+use convoy_common::ids::{Generation, StepIndex, UserName};
 use convoy_common::ledger::{LedgerEpoch, LedgerGeneration};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::skipped::SkippedSamples;

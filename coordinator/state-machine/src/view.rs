@@ -8,7 +8,7 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::goodput::Goodput;
-use convoy_common::ids::{UserName, EpochIndex, Generation, JobId, StepIndex, WorkerId};
+use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex, UserName, WorkerId};
 use convoy_common::inputs::StagingView;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 

@@ -311,7 +311,10 @@ async fn with_a_cluster_key_a_token_is_needed_and_a_link_signs_a_browser_in() {
     );
     let token = tokens.issue(Scope::Write, FAR);
     let signed_in = get(to, &format!("/?token={token}")).await;
-    assert_eq!((signed_in.status, signed_in.header("location")), (303, "/"));
+    assert_eq!(
+        (signed_in.status, signed_in.header("location")),
+        (303, "./")
+    );
     let cookie = cookie(&signed_in.headers);
     let browser = [
         ("cookie", cookie.as_str()),

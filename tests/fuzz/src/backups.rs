@@ -22,7 +22,12 @@ pub(crate) fn backups() -> Vec<Vec<u8>> {
     let clusters = clusters.filter_map(|bytes| read_snapshot(bytes.as_slice()).ok());
     let encode = |cluster| {
         let unix_ms = 1_800_000_000_000;
-        let encoded = Backup { unix_ms, cluster }.encode();
+        let encoded = Backup {
+            unix_ms,
+            cluster,
+            authority: None,
+        }
+        .encode();
         encoded.expect("a golden state can be written")
     };
     clusters.map(encode).collect()

@@ -18,7 +18,9 @@ pub enum Denied {
         "this cluster needs a token: run `convoy login ADDRESS` with one from your admin; then `convoy dashboard` prints a link for a browser, and `convoy token` a token for scripts"
     )]
     Missing,
-    #[error("this cluster no longer accepts the cluster key or its tokens: use `convoy login` for a user, `convoy join` for a host")]
+    #[error(
+        "this cluster no longer accepts the cluster key or its tokens: use `convoy login` for a user, `convoy join` for a host"
+    )]
     KeyNotAccepted,
     #[error(transparent)]
     KeyToken(#[from] TokenRefusal),
@@ -26,9 +28,13 @@ pub enum Denied {
     Malformed(#[from] InvalidToken),
     #[error("the token came without TLS, so others may have read it: use https://")]
     Plaintext,
-    #[error("the token belongs to another cluster, or is incomplete: ask the admin of this one for a token")]
+    #[error(
+        "the token belongs to another cluster, or is incomplete: ask the admin of this one for a token"
+    )]
     ForeignToken,
-    #[error("the token is not meant for this server: `convoy token` prints one that coordinators and agents accept")]
+    #[error(
+        "the token is not meant for this server: `convoy token` prints one that coordinators and agents accept"
+    )]
     WrongAudience,
     #[error("the token is unknown or was revoked: {}", new_token(*.0))]
     UnknownToken(TokenKind),
@@ -47,7 +53,10 @@ pub enum Denied {
     #[error("the certificate is not valid yet: set the clocks of the coordinators (NTP)")]
     EarlyCertificate,
     #[error("{principal} may not do this: it needs {rule}")]
-    Forbidden { principal: Box<Principal>, rule: Rule },
+    Forbidden {
+        principal: Box<Principal>,
+        rule: Rule,
+    },
 }
 
 fn new_token(kind: TokenKind) -> String {

@@ -23,9 +23,17 @@ pub enum Principal {
     /// An agent with a certificate.
     Node { node: NodeId, epoch: u32 },
     /// A worker of this job on this node.
-    Worker { job: JobId, node: NodeId, epoch: u32 },
+    Worker {
+        job: JobId,
+        node: NodeId,
+        epoch: u32,
+    },
     /// Tokens that are issued to a user expire no later than the user's own.
-    User { actor: Actor, epoch: u32, expires_unix_s: Option<u64> },
+    User {
+        actor: Actor,
+        epoch: u32,
+        expires_unix_s: Option<u64>,
+    },
     /// Holds a token that was made with the cluster key.
     Anonymous(Role),
     /// Holds a join token.
@@ -64,7 +72,11 @@ impl Principal {
     /// The user that jobs and events name.
     #[must_use]
     pub fn actor(&self) -> Option<&Actor> {
-        if let Self::User { actor, .. } = self { Some(actor) } else { None }
+        if let Self::User { actor, .. } = self {
+            Some(actor)
+        } else {
+            None
+        }
     }
 
     /// Whether they may change a job of this owner and see its secrets.
@@ -74,7 +86,10 @@ impl Principal {
     }
 
     pub(super) fn is_revocable(&self) -> bool {
-        matches!(self, Self::User { .. } | Self::Node { .. } | Self::Worker { .. })
+        matches!(
+            self,
+            Self::User { .. } | Self::Node { .. } | Self::Worker { .. }
+        )
     }
 
     pub(super) fn check_current(&self, revocations: &Revocations) -> Result<(), Denied> {
@@ -99,12 +114,20 @@ impl Principal {
 }
 
 impl Claims {
-    pub(super) fn check(&self, is_coordinator: bool, kind: TokenKind, now_unix_s: u64) -> Result<(), Denied> {
+    pub(super) fn check(
+        &self,
+        is_coordinator: bool,
+        kind: TokenKind,
+        now_unix_s: u64,
+    ) -> Result<(), Denied> {
         if is_coordinator && self.audience == Audience::Agents {
             return Err(Denied::WrongAudience);
         }
         match self.expires_unix_s {
-            Some(end) if now_unix_s > end => Err(Denied::ExpiredToken { kind, ago_s: now_unix_s - end }),
+            Some(end) if now_unix_s > end => Err(Denied::ExpiredToken {
+                kind,
+                ago_s: now_unix_s - end,
+            }),
             Some(_) | None => Ok(()),
         }
     }
@@ -117,7 +140,9 @@ impl fmt::Display for Principal {
             Self::Coordinator => write!(f, "a coordinator"),
             Self::Node { node, .. } => write!(f, "node {node}"),
             Self::Worker { job, .. } => write!(f, "a worker of job {job}"),
-            Self::User { actor, .. } => write!(f, "user {} with the role {}", actor.name, actor.role),
+            Self::User { actor, .. } => {
+                write!(f, "user {} with the role {}", actor.name, actor.role)
+            }
             Self::Anonymous(role) => write!(f, "a token with the role {role}"),
             Self::Joining(role) => write!(f, "a join token for {role}s"),
         }

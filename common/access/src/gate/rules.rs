@@ -50,7 +50,9 @@ const ADMIN: Rule = Rule::User(Role::Admin);
 /// The method with this path.
 #[must_use]
 pub fn method(path: &str) -> Option<Method> {
-    let name = path.strip_prefix("/convoy.v1.").or_else(|| path.strip_prefix("/convoy.raft.v1."))?;
+    let name = path
+        .strip_prefix("/convoy.v1.")
+        .or_else(|| path.strip_prefix("/convoy.raft.v1."))?;
     let (rule, route) = match name.split_once('/')? {
         ("Jobs", "Describe" | "Watch" | "ListJobs" | "ListNodes" | "JobSpec" | "ReadLog")
         | ("Jobs", "ReadSlice" | "Ledger" | "Events" | "Curve")
@@ -75,8 +77,12 @@ pub fn method(path: &str) -> Option<Method> {
         ("Probes", "Clock") => (VIEWER, Route::Agent),
         ("Probes", "Measure") => (ADMIN, Route::Agent),
         ("Inputs", "Reserve" | "Write" | "Fetch") => (MEMBER, Route::Agent),
-        ("Inputs", "Look" | "Find" | "Survey" | "ReadList" | "ReadStamps") => (Rule::UserOrNode(Role::Member), Route::Agent),
-        ("Inputs" | "Copies", "Read") | ("Probes", "Fill") => (Rule::UserOrNode(Role::Admin), Route::Agent),
+        ("Inputs", "Look" | "Find" | "Survey" | "ReadList" | "ReadStamps") => {
+            (Rule::UserOrNode(Role::Member), Route::Agent)
+        }
+        ("Inputs" | "Copies", "Read") | ("Probes", "Fill") => {
+            (Rule::UserOrNode(Role::Admin), Route::Agent)
+        }
         _ => return None,
     };
     Some(Method { rule, route })
@@ -105,7 +111,10 @@ impl Rule {
     /// The error for a principal that a handler does not accept.
     #[must_use]
     pub fn denied(self, principal: &Principal) -> Denied {
-        Denied::Forbidden { principal: Box::new(principal.clone()), rule: self }
+        Denied::Forbidden {
+            principal: Box::new(principal.clone()),
+            rule: self,
+        }
     }
 }
 

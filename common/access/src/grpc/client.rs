@@ -34,24 +34,40 @@ impl<S> Authenticated<S> {
     /// Around `inner`, a `tonic::transport::Channel` as a rule.
     #[must_use]
     pub fn new(inner: S, key: Option<ClusterKey>) -> Self {
-        Self { inner, key, is_tls: false, authorization: None, prefix: Arc::default(), asks_to_forward: None }
+        Self {
+            inner,
+            key,
+            is_tls: false,
+            authorization: None,
+            prefix: Arc::default(),
+            asks_to_forward: None,
+        }
     }
 
     pub(crate) fn over_tls(self, token: Option<&Token>, prefix: &str) -> Self {
         // The letters of a token are a header's value.
-        let value = |token: &Token| HeaderValue::try_from(format!("Bearer {}", token.expose())).ok();
+        let value =
+            |token: &Token| HeaderValue::try_from(format!("Bearer {}", token.expose())).ok();
         let mut authorization = token.and_then(value);
         if let Some(value) = &mut authorization {
             value.set_sensitive(true);
         }
-        Self { is_tls: true, authorization, prefix: prefix.into(), ..self }
+        Self {
+            is_tls: true,
+            authorization,
+            prefix: prefix.into(),
+            ..self
+        }
     }
 
     /// While `flag` is set, a follower is asked to pass calls on instead of naming the leader.
     #[must_use]
     pub fn forwarding_while(self, flag: Arc<AtomicBool>) -> Self {
         let asks_to_forward = Some(flag);
-        Self { asks_to_forward, ..self }
+        Self {
+            asks_to_forward,
+            ..self
+        }
     }
 
     /// The channel without credentials, and whether it is encrypted.
@@ -63,8 +79,14 @@ impl<S> Authenticated<S> {
         if let Some(value) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
-        if self.asks_to_forward.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
-            request.headers_mut().insert(FORWARD, HeaderValue::from_static("1"));
+        if self
+            .asks_to_forward
+            .as_ref()
+            .is_some_and(|flag| flag.load(Ordering::Relaxed))
+        {
+            request
+                .headers_mut()
+                .insert(FORWARD, HeaderValue::from_static("1"));
         }
         if !self.prefix.is_empty()
             && let Ok(uri) = format!("{}{}", self.prefix, request.uri().path()).parse()

@@ -38,7 +38,10 @@ impl Body for Interrupted {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some((body, interruption)) = &mut self.open else {
             return Poll::Ready(None);
         };
@@ -50,16 +53,22 @@ impl Body for Interrupted {
             Ending::Error => Err(status),
             Ending::Trailers => {
                 let mut trailers = HeaderMap::new();
-                status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+                status
+                    .add_header(&mut trailers)
+                    .map(|()| Frame::trailers(trailers))
             }
         }))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.open.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        self.open
+            .as_ref()
+            .is_none_or(|(body, _)| body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.open.as_ref().map_or_else(SizeHint::default, |(body, _)| body.size_hint())
+        self.open
+            .as_ref()
+            .map_or_else(SizeHint::default, |(body, _)| body.size_hint())
     }
 }

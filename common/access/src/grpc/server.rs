@@ -96,7 +96,10 @@ where
             if let Some(proof) = proof {
                 answer.headers_mut().insert(PROOF, proof);
             }
-            Ok(answer.map(|body| gate.until_revoked(&principal, Body::new(body), Ending::Trailers)))
+            Ok(
+                answer
+                    .map(|body| gate.until_revoked(&principal, Body::new(body), Ending::Trailers)),
+            )
         })
     }
 }
@@ -112,26 +115,45 @@ impl Gate {
 }
 
 /// The caller, and the answer to their proof of the cluster key.
-async fn admit(gate: &Gate, request: &mut Parts) -> Result<(Principal, Option<HeaderValue>), Status> {
+async fn admit(
+    gate: &Gate,
+    request: &mut Parts,
+) -> Result<(Principal, Option<HeaderValue>), Status> {
     if !is_grpc(request) {
         return Err(Status::invalid_argument("this is no gRPC call"));
     }
     // Nothing behind this needs them.
-    let (proof, authorization) = (request.headers.remove(AUTH), request.headers.remove(AUTHORIZATION));
-    let [proof, authorization] = [&proof, &authorization].map(|value| Some(value.as_ref()?.to_str().unwrap_or("")));
+    let (proof, authorization) = (
+        request.headers.remove(AUTH),
+        request.headers.remove(AUTHORIZATION),
+    );
+    let [proof, authorization] =
+        [&proof, &authorization].map(|value| Some(value.as_ref()?.to_str().unwrap_or("")));
     let path = request.uri.path();
     let (principal, answer) = match (gate.access().identity(), gate.access().key()) {
         (None, None) => (Principal::Unrestricted, None),
         (Some(identity), _) if proof.is_none() => {
-            let peer = request.extensions.get::<Peer>().cloned().unwrap_or_default();
-            (gate.grpc_caller(identity, authorization, &peer).await?, None)
+            let peer = request
+                .extensions
+                .get::<Peer>()
+                .cloned()
+                .unwrap_or_default();
+            (
+                gate.grpc_caller(identity, authorization, &peer).await?,
+                None,
+            )
         }
         (Some(_), None) => return Err(Denied::KeyNotAccepted.into()),
         (_, Some(key)) => {
             let checked = token::check_call(key, path, proof, unix_seconds());
-            let proof = checked.inspect_err(|refusal| log(path, refusal)).map_err(|refusal| refusal.status())?;
+            let proof = checked
+                .inspect_err(|refusal| log(path, refusal))
+                .map_err(|refusal| refusal.status())?;
             // Hexadecimal digits are a header's value.
-            (Principal::Unrestricted, HeaderValue::try_from(token::answer(key, proof)).ok())
+            (
+                Principal::Unrestricted,
+                HeaderValue::try_from(token::answer(key, proof)).ok(),
+            )
         }
     };
     match method(path) {

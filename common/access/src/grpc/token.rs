@@ -38,7 +38,9 @@ pub(super) enum Refusal {
 impl Refusal {
     pub(super) fn status(&self) -> Status {
         match self {
-            Self::Missing | Self::Malformed | Self::WrongKey => Status::unauthenticated(self.to_string()),
+            Self::Missing | Self::Malformed | Self::WrongKey => {
+                Status::unauthenticated(self.to_string())
+            }
             Self::Clock { .. } => for_now(self.to_string()),
         }
     }

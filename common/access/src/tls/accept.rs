@@ -57,6 +57,14 @@ pub struct Peer {
     pub(crate) certificate: Option<Result<Principal, Denied>>,
 }
 
+impl Peer {
+    /// Whether the connection is encrypted.
+    #[must_use]
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+}
+
 /// A connection that is ready for HTTP.
 pub struct Accepted {
     transport: Box<dyn Transport>,
@@ -84,12 +92,17 @@ impl Acceptor {
     /// # Errors
     /// If the system has no thread left.
     pub fn new(access: &Access, protocols: Protocols) -> io::Result<Self> {
-        let tls = access.identity().map(|identity| Tls::new(identity, protocols));
+        let tls = access
+            .identity()
+            .map(|identity| Tls::new(identity, protocols));
         Ok(Self(tls.transpose()?.map(Arc::new)))
     }
 
     /// The connections to a listener, without those whose handshake fails.
-    pub fn incoming(self, listener: TcpListener) -> impl Stream<Item = io::Result<Accepted>> + Send {
+    pub fn incoming(
+        self,
+        listener: TcpListener,
+    ) -> impl Stream<Item = io::Result<Accepted>> + Send {
         // Here and not at the server, which discards it: small answers must not wait for the
         // acknowledgement of earlier ones.
         let sockets = TcpIncoming::from(listener).with_nodelay(Some(true));
@@ -102,7 +115,9 @@ impl Acceptor {
                 }
             }
         });
-        accepted.buffer_unordered(MAX_HANDSHAKES).filter_map(future::ready)
+        accepted
+            .buffer_unordered(MAX_HANDSHAKES)
+            .filter_map(future::ready)
     }
 
     /// None if the handshake fails or takes too long.
@@ -134,7 +149,9 @@ impl Tls {
             config.send_tls13_tickets = 0;
             Arc::new(config)
         };
-        let for_convoy = builder.clone().with_client_cert_verifier(Arc::new(KeyPossession));
+        let for_convoy = builder
+            .clone()
+            .with_client_cert_verifier(Arc::new(KeyPossession));
         let for_browsers = builder.with_no_client_auth();
         let runtime = Builder::new_current_thread().enable_time().build()?;
         let (thread, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
@@ -144,7 +161,9 @@ impl Tls {
         Ok(Self {
             root: identity.root.clone(),
             for_convoy: finish(for_convoy.with_cert_resolver(Arc::new(identity.clone()))),
-            for_browsers: finish(for_browsers.with_cert_resolver(Arc::new(ForBrowsers(identity.clone())))),
+            for_browsers: finish(
+                for_browsers.with_cert_resolver(Arc::new(ForBrowsers(identity.clone()))),
+            ),
             raft_handshakes: Semaphore::new(MAX_RAFT_HANDSHAKES),
             thread,
             _alive: alive,
@@ -165,7 +184,9 @@ impl Tls {
             return self.handshake(start).await;
         }
         let thread = self.thread.clone();
-        thread.spawn(async move { within_timeout(self.handshake(start)).await }).await?
+        thread
+            .spawn(async move { within_timeout(self.handshake(start)).await })
+            .await?
     }
 
     async fn handshake(&self, start: StartHandshake<TcpStream>) -> io::Result<Accepted> {
@@ -174,7 +195,11 @@ impl Tls {
             false => &self.for_browsers,
         };
         let stream = start.into_stream(Arc::clone(config)).await?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let shown = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first);
         let peer = Peer {
             address: None,
             is_tls: true,
@@ -187,7 +212,9 @@ impl Tls {
 
 fn offers(start: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
     let hello = start.client_hello();
-    hello.alpn().is_some_and(|mut offered| offered.any(|one| one == protocol))
+    hello
+        .alpn()
+        .is_some_and(|mut offered| offered.any(|one| one == protocol))
 }
 
 async fn within_timeout(step: impl Future<Output = io::Result<Accepted>>) -> io::Result<Accepted> {
@@ -212,17 +239,29 @@ impl Connected for Accepted {
 }
 
 impl AsyncRead for Accepted {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.transport).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Accepted {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.transport).poll_write(context, bytes)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, context: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.transport).poll_write_vectored(context, slices)
     }
 

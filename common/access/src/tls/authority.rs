@@ -124,8 +124,15 @@ impl Authority {
             return Err(rcgen::Error::CouldNotParseKeyPair);
         }
         let mut parameters = CertificateParams::new([NODE_NAME.to_owned()])?;
-        parameters.distinguished_name.push(DnType::CommonName, node.as_str());
-        self.certify(parameters, &format!("{NODE_URI}{node}/{epoch}"), public_key, lifetime_s)
+        parameters
+            .distinguished_name
+            .push(DnType::CommonName, node.as_str());
+        self.certify(
+            parameters,
+            &format!("{NODE_URI}{node}/{epoch}"),
+            public_key,
+            lifetime_s,
+        )
     }
 
     /// `host` and the names of loopback are for browsers and scripts that trust this authority.
@@ -135,10 +142,23 @@ impl Authority {
         key: &KeyPair,
         lifetime_s: u64,
     ) -> Result<String, rcgen::Error> {
-        let names = [COORDINATOR_NAME, host.trim_matches(['[', ']']), "localhost", "127.0.0.1", "::1"];
+        let names = [
+            COORDINATOR_NAME,
+            host.trim_matches(['[', ']']),
+            "localhost",
+            "127.0.0.1",
+            "::1",
+        ];
         let mut parameters = CertificateParams::new(names.map(str::to_owned))?;
-        parameters.distinguished_name.push(DnType::CommonName, "Convoy coordinator");
-        self.certify(parameters, COORDINATOR_URI, key.public_key_raw(), lifetime_s)
+        parameters
+            .distinguished_name
+            .push(DnType::CommonName, "Convoy coordinator");
+        self.certify(
+            parameters,
+            COORDINATOR_URI,
+            key.public_key_raw(),
+            lifetime_s,
+        )
     }
 
     fn certify(
@@ -149,7 +169,9 @@ impl Authority {
         lifetime_s: u64,
     ) -> Result<String, rcgen::Error> {
         set_validity(&mut parameters, lifetime_s);
-        parameters.subject_alt_names.push(SanType::URI(uri.try_into()?));
+        parameters
+            .subject_alt_names
+            .push(SanType::URI(uri.try_into()?));
         parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = vec![
@@ -166,15 +188,25 @@ impl Authority {
     /// If the system has no randomness to give.
     pub fn sign(&self, claims: &Claims) -> Result<Token, rcgen::Error> {
         let claims = serde_json::to_vec(claims).map_err(|_| rcgen::Error::RingUnspecified)?;
-        let signature = self.issuer.key().sign(&[CLAIMS_CONTEXT, &claims].concat())?;
+        let signature = self
+            .issuer
+            .key()
+            .sign(&[CLAIMS_CONTEXT, &claims].concat())?;
         let secret = [claims, signature].map(|part| URL_SAFE_NO_PAD.encode(part));
-        Ok(Token::new(TokenKind::Signed, self.fingerprint(), &secret.join(".")))
+        Ok(Token::new(
+            TokenKind::Signed,
+            self.fingerprint(),
+            &secret.join("."),
+        ))
     }
 
     /// The secret that the workers of a job prove to each other; the same on every coordinator.
     #[must_use]
     pub fn ring_key(&self, job: &JobId) -> [u8; 32] {
-        let key = Zeroizing::new(blake3::derive_key(RING_KEYS, self.issuer.key().serialized_der()));
+        let key = Zeroizing::new(blake3::derive_key(
+            RING_KEYS,
+            self.issuer.key().serialized_der(),
+        ));
         blake3::keyed_hash(&key, job.as_str().as_bytes()).into()
     }
 }
@@ -189,9 +221,14 @@ impl fmt::Debug for Authority {
 fn own_parameters(key: &KeyPair) -> CertificateParams {
     let id = Digest(blake3::hash(key.public_key_raw()).into()).short();
     let mut parameters = CertificateParams::default();
-    parameters.distinguished_name.push(DnType::CommonName, format!("Convoy cluster {id}"));
+    parameters
+        .distinguished_name
+        .push(DnType::CommonName, format!("Convoy cluster {id}"));
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
+    parameters.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
     set_validity(&mut parameters, LIFETIME_S);
     parameters
 }

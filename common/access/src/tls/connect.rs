@@ -64,7 +64,9 @@ pub enum ConnectError {
 enum HandshakeError {
     #[error("{0}")]
     Untrusted(String),
-    #[error("it does not speak TLS: it has not joined with a token yet, or is no part of this cluster")]
+    #[error(
+        "it does not speak TLS: it has not joined with a token yet, or is no part of this cluster"
+    )]
     Plaintext,
     #[error("the TLS handshake failed: {0}")]
     Broken(io::Error),
@@ -102,7 +104,11 @@ impl Credentials {
     /// Checks servers in the same way and shows them nothing: for requests that are passed on.
     #[must_use]
     pub fn anonymous(self) -> Self {
-        Self { token: None, identity: None, ..self }
+        Self {
+            token: None,
+            identity: None,
+            ..self
+        }
     }
 
     /// The cluster key, if there is one.
@@ -127,7 +133,12 @@ impl Credentials {
     ///
     /// # Errors
     /// If the server can't be reached or is not trusted.
-    pub async fn connect(&self, endpoint: &Endpoint, target: Target<'_>, opener: Opener) -> Result<Authenticated<Channel>, ConnectError> {
+    pub async fn connect(
+        &self,
+        endpoint: &Endpoint,
+        target: Target<'_>,
+        opener: Opener,
+    ) -> Result<Authenticated<Channel>, ConnectError> {
         let proxy = match target {
             Target::Coordinator(address) => Some(address).filter(|address| address.is_https()),
             Target::Raft | Target::Node => None,
@@ -138,19 +149,33 @@ impl Credentials {
                 Ok(channel) => {
                     let key = self.key.clone().filter(|_| self.fingerprint.is_none());
                     let prefix = proxy.map_or("", CoordinatorAddress::path);
-                    return Ok(Authenticated::new(channel, key).over_tls(self.token.as_ref(), prefix));
+                    return Ok(
+                        Authenticated::new(channel, key).over_tls(self.token.as_ref(), prefix)
+                    );
                 }
                 Err(error) => match handshake_error(&error) {
-                    Some(HandshakeError::Untrusted(why)) => return Err(ConnectError::Untrusted(why.clone())),
+                    Some(HandshakeError::Untrusted(why)) => {
+                        return Err(ConnectError::Untrusted(why.clone()));
+                    }
                     Some(HandshakeError::Plaintext) if self.key.is_some() => {}
-                    Some(HandshakeError::Plaintext | HandshakeError::Broken(_)) | None => return Err(error.into()),
+                    Some(HandshakeError::Plaintext | HandshakeError::Broken(_)) | None => {
+                        return Err(error.into());
+                    }
                 },
             }
         }
-        Ok(Authenticated::new(opener.channel(endpoint).await?, self.key.clone()))
+        Ok(Authenticated::new(
+            opener.channel(endpoint).await?,
+            self.key.clone(),
+        ))
     }
 
-    fn secure(&self, below: Opener, target: Target<'_>, proxy: Option<&CoordinatorAddress>) -> Result<Opener, ConnectError> {
+    fn secure(
+        &self,
+        below: Opener,
+        target: Target<'_>,
+        proxy: Option<&CoordinatorAddress>,
+    ) -> Result<Opener, ConnectError> {
         let untrusted = |error: &dyn Error| ConnectError::Untrusted(error.to_string());
         let (role_name, marks) = match target {
             Target::Coordinator(_) => (COORDINATOR_NAME, [CONVOY_ALPN].as_slice()),
@@ -172,7 +197,11 @@ impl Credentials {
             None => builder.with_no_client_auth(),
         };
         config.resumption = rustls::client::Resumption::disabled();
-        config.alpn_protocols = [b"h2".as_slice()].iter().chain(marks).map(|name| name.to_vec()).collect();
+        config.alpn_protocols = [b"h2".as_slice()]
+            .iter()
+            .chain(marks)
+            .map(|name| name.to_vec())
+            .collect();
         let host = proxy.map_or(role_name, |proxy| proxy.host().trim_matches(['[', ']']));
         let name = ServerName::try_from(host.to_owned()).map_err(|error| untrusted(&error))?;
         let connector = TlsConnector::from(Arc::new(config));
@@ -199,18 +228,23 @@ impl Opener {
     }
 
     /// By a function, which is called again when a connection broke.
-    pub fn with<T: Transport, E: Into<BoxError>, F>(open: impl Fn(Uri) -> F + Send + Sync + 'static) -> Self
+    pub fn with<T: Transport, E: Into<BoxError>, F>(
+        open: impl Fn(Uri) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         Self(Arc::new(move |uri| {
             let opening = open(uri);
-            Box::pin(async move { Ok(Box::new(opening.await.map_err(Into::into)?) as Box<dyn Transport>) })
+            Box::pin(async move {
+                Ok(Box::new(opening.await.map_err(Into::into)?) as Box<dyn Transport>)
+            })
         }))
     }
 
     async fn channel(self, endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-        let connector = service_fn(move |uri| futures::TryFutureExt::map_ok(self.0(uri), TokioIo::new));
+        let connector =
+            service_fn(move |uri| futures::TryFutureExt::map_ok(self.0(uri), TokioIo::new));
         endpoint.connect_with_connector(connector).await
     }
 }
@@ -229,5 +263,6 @@ impl From<io::Error> for HandshakeError {
 }
 
 fn handshake_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a HandshakeError> {
-    std::iter::successors(Some(error), |error| (*error).source()).find_map(|error| error.downcast_ref())
+    std::iter::successors(Some(error), |error| (*error).source())
+        .find_map(|error| error.downcast_ref())
 }

@@ -26,7 +26,10 @@ const MAX_FILE_BYTES: u64 = 64 << 10;
 
 /// Why credentials can't be read, made or stored.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the message of each case says what its fields are")]
+#[expect(
+    missing_docs,
+    reason = "the message of each case says what its fields are"
+)]
 pub enum CredentialsError {
     #[error("cannot read {}: {reason}", path.display())]
     Read { path: PathBuf, reason: io::Error },
@@ -78,20 +81,30 @@ pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
     let mut text = Zeroizing::new(String::new());
     File::open(path)
         .and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text))
-        .map_err(|reason| CredentialsError::Read { path: path.to_owned(), reason })?;
+        .map_err(|reason| CredentialsError::Read {
+            path: path.to_owned(),
+            reason,
+        })?;
     Ok(text)
 }
 
 /// A file that `convoy join` writes.
 pub(super) fn read_own(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
     match path.try_exists() {
-        Ok(false) => Err(CredentialsError::Missing { path: path.to_owned() }),
+        Ok(false) => Err(CredentialsError::Missing {
+            path: path.to_owned(),
+        }),
         Ok(true) | Err(_) => read(path),
     }
 }
 
 pub(super) fn write(folder: &Path, name: &str, text: &str) -> Result<(), CredentialsError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    created.map_err(|reason| CredentialsError::Folder { path: folder.to_owned(), reason })?;
-    Ok(convoy_files::replace_private(&folder.join(name), |file| file.write_all(text.as_bytes()))?)
+    created.map_err(|reason| CredentialsError::Folder {
+        path: folder.to_owned(),
+        reason,
+    })?;
+    Ok(convoy_files::replace_private(&folder.join(name), |file| {
+        file.write_all(text.as_bytes())
+    })?)
 }

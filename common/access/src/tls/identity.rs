@@ -44,13 +44,20 @@ impl Identity {
     ///
     /// # Errors
     /// If `host` is no name or address.
-    pub fn coordinator(authority: Authority, host: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
+    pub fn coordinator(
+        authority: Authority,
+        host: &str,
+        lifetime_s: u64,
+    ) -> Result<Self, CredentialsError> {
         let key = KeyPair::generate()?;
         let chain = authority.certify_coordinator(host, &key, lifetime_s)?;
         let pem = with_renewal(&key, &chain, lifetime_s);
         let identity = Self::parse(&pem, Path::new("the coordinator's certificate"))?;
         let authority = Some(authority);
-        Ok(Self { authority, ..identity })
+        Ok(Self {
+            authority,
+            ..identity
+        })
     }
 
     /// Reads the credentials of a node.
@@ -66,7 +73,12 @@ impl Identity {
     ///
     /// # Errors
     /// If they don't belong together, or the disk refuses.
-    pub fn write_node(folder: &Path, key: &KeyPair, chain: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
+    pub fn write_node(
+        folder: &Path,
+        key: &KeyPair,
+        chain: &str,
+        lifetime_s: u64,
+    ) -> Result<Self, CredentialsError> {
         let pem = with_renewal(key, chain, lifetime_s);
         let identity = Self::parse(&pem, Path::new("the certificate that was sent"))?;
         files::write(folder, NODE_FILE, &pem)?;
@@ -78,15 +90,23 @@ impl Identity {
     /// # Errors
     /// If they don't belong together.
     pub fn node(key: &KeyPair, chain: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
-        Self::parse(&with_renewal(key, chain, lifetime_s), Path::new("the node's certificate"))
+        Self::parse(
+            &with_renewal(key, chain, lifetime_s),
+            Path::new("the node's certificate"),
+        )
     }
 
     fn parse(pem: &str, path: &Path) -> Result<Self, CredentialsError> {
         let own = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
         let [_, root] = &own.cert[..] else {
-            return Err(invalid(path, "it lacks the authority's certificate".to_owned()));
+            return Err(invalid(
+                path,
+                "it lacks the authority's certificate".to_owned(),
+            ));
         };
-        let renewal = pem.lines().find_map(|line| line.strip_prefix(RENEWAL_LINE)?.parse().ok());
+        let renewal = pem
+            .lines()
+            .find_map(|line| line.strip_prefix(RENEWAL_LINE)?.parse().ok());
         Ok(Self {
             root: Root::new(root.clone()),
             authority: None,
@@ -119,7 +139,10 @@ impl Identity {
     /// New connections show the certificate of `newer`.
     pub fn renew(&self, newer: &Self) {
         let renewed = newer.read(|newer| (Arc::clone(&newer.own), newer.renew_after_unix_s));
-        let mut certificates = self.certificates.write().unwrap_or_else(PoisonError::into_inner);
+        let mut certificates = self
+            .certificates
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         (certificates.own, certificates.renew_after_unix_s) = renewed;
     }
 
@@ -129,13 +152,26 @@ impl Identity {
     /// If a file can't be read, or they don't belong together; the chain before stays then.
     pub fn load_site_certificate(&self, chain: &Path, key: &Path) -> Result<(), CredentialsError> {
         let site = certified_key(&files::read(chain)?, &files::read(key)?);
-        let site = site.map_err(|reason| invalid(chain, format!("{reason} (with the key in {})", key.display())))?;
-        self.certificates.write().unwrap_or_else(PoisonError::into_inner).site = Some(site);
+        let site = site.map_err(|reason| {
+            invalid(
+                chain,
+                format!("{reason} (with the key in {})", key.display()),
+            )
+        })?;
+        self.certificates
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .site = Some(site);
         Ok(())
     }
 
     fn read<T>(&self, take: impl FnOnce(&Certificates) -> T) -> T {
-        take(&self.certificates.read().unwrap_or_else(PoisonError::into_inner))
+        take(
+            &self
+                .certificates
+                .read()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 }
 
@@ -145,12 +181,17 @@ fn with_renewal(key: &KeyPair, chain: &str, lifetime_s: u64) -> Zeroizing<String
     let random = key.public_key_raw().last().copied().unwrap_or_default();
     let percent = 50 + u64::from(random) % 31;
     let due = unix_seconds().saturating_add(lifetime_s.saturating_mul(percent) / 100);
-    Zeroizing::new(format!("{RENEWAL_LINE}{due}\n{}{chain}", key.serialize_pem()))
+    Zeroizing::new(format!(
+        "{RENEWAL_LINE}{due}\n{}{chain}",
+        key.serialize_pem()
+    ))
 }
 
 fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let chain = CertificateDer::pem_slice_iter(chain.trim_start_matches('\u{feff}').as_bytes());
-    let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+    let chain: Vec<_> = chain
+        .collect::<Result<_, _>>()
+        .map_err(|error| error.to_string())?;
     if chain.is_empty() {
         return Err("it holds no certificate in PEM format".to_owned());
     }
@@ -173,7 +214,10 @@ impl ResolvesServerCert for Identity {
 
 impl ResolvesServerCert for ForBrowsers {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read(|all| Arc::clone(all.site.as_ref().unwrap_or(&all.own))))
+        Some(
+            self.0
+                .read(|all| Arc::clone(all.site.as_ref().unwrap_or(&all.own))),
+        )
     }
 }
 

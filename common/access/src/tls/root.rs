@@ -31,7 +31,10 @@ impl Root {
         let mut hash = [0; 32];
         hash.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, &certificate).as_ref());
         let fingerprint = Fingerprint(Digest(hash));
-        Self { certificate, fingerprint }
+        Self {
+            certificate,
+            fingerprint,
+        }
     }
 
     /// Whether this authority signed `leaf` itself, and it is valid now.

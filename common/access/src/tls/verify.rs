@@ -36,7 +36,12 @@ pub(super) struct ServerTrust {
 }
 
 impl ServerTrust {
-    fn verify_pinned(&self, root: &Root, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), webpki::Error> {
+    fn verify_pinned(
+        &self,
+        root: &Root,
+        leaf: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Result<(), webpki::Error> {
         let leaf = EndEntityCert::try_from(leaf)?;
         root.verify(&leaf, KeyUsage::server_auth(), now)?;
         let name = ServerName::try_from(self.role_name).map_err(|_| webpki::Error::BadDer)?;
@@ -44,8 +49,12 @@ impl ServerTrust {
     }
 
     fn explain_pinned(&self, error: &webpki::Error) -> String {
-        if matches!(error, webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }) {
-            return "its certificate is not valid at this time: check the clocks of both hosts".to_owned();
+        if matches!(
+            error,
+            webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. }
+        ) {
+            return "its certificate is not valid at this time: check the clocks of both hosts"
+                .to_owned();
         }
         format!("its certificate is not one for {}: {error}", self.role_name)
     }
@@ -59,7 +68,9 @@ impl ServerTrust {
             None => "its certificate is not trusted: run `convoy login ADDRESS`".to_owned(),
         };
         match by_system {
-            Some(error) => format!("{ours}. If it is a proxy: {error}; SSL_CERT_FILE names other authorities"),
+            Some(error) => {
+                format!("{ours}. If it is a proxy: {error}; SSL_CERT_FILE names other authorities")
+            }
             None => ours,
         }
     }
@@ -74,7 +85,9 @@ impl ServerCertVerifier for ServerTrust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut roots = others.iter().map(|other| Root::new(other.clone().into_owned()));
+        let mut roots = others
+            .iter()
+            .map(|other| Root::new(other.clone().into_owned()));
         if let Some(root) = roots.find(|root| Some(root.fingerprint) == self.fingerprint) {
             return match self.verify_pinned(&root, leaf, now) {
                 Ok(()) => Ok(ServerCertVerified::assertion()),
@@ -84,20 +97,39 @@ impl ServerCertVerifier for ServerTrust {
         let system = self.trusts_system.then(|| SYSTEM.as_ref()).flatten();
         match system.map(|system| system.verify_server_cert(leaf, others, name, ocsp, now)) {
             Some(Ok(verified)) => Ok(verified),
-            refused => Err(Error::General(self.explain_unknown(refused.and_then(Result::err)))),
+            refused => Err(Error::General(
+                self.explain_unknown(refused.and_then(Result::err)),
+            )),
         }
     }
 
-    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
         Err(PeerIncompatible::Tls12NotOffered.into())
     }
 
-    fn verify_tls13_signature(&self, message: &[u8], leaf: &CertificateDer<'_>, signature: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(
+            message,
+            leaf,
+            signature,
+            &PROVIDER.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -115,19 +147,41 @@ impl ClientCertVerifier for KeyPossession {
         &[]
     }
 
-    fn verify_client_cert(&self, _: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime) -> Result<ClientCertVerified, Error> {
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(&self, _: &[u8], _: &CertificateDer<'_>, _: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
         Err(PeerIncompatible::Tls12NotOffered.into())
     }
 
-    fn verify_tls13_signature(&self, message: &[u8], leaf: &CertificateDer<'_>, signature: &DigitallySignedStruct) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &PROVIDER.signature_verification_algorithms)
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(
+            message,
+            leaf,
+            signature,
+            &PROVIDER.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

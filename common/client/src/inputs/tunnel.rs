@@ -1,45 +1,32 @@
 //! A connection to an agent through a coordinator.
 
-use std::io;
 use std::time::Duration;
 
+use convoy_access::tls::Opener;
 use convoy_common::ids::NodeId;
 use convoy_proto::v1;
 use convoy_proto::v1::tunnels_client::TunnelsClient;
-use convoy_wire::sources::with_sources;
 use futures::{StreamExt, stream};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
-use tower::service_fn;
 
-use super::TransferError;
 use crate::caller::Caller;
 use crate::connection::Connection;
 
 /// Sent at a time, so that a coordinator's other messages never wait long behind them.
 const PART_BYTES: usize = 64 << 10;
 /// Longer than the coordinator waits for the agent.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A channel with the settings of `endpoint`. Once broken it stays so.
-pub(super) async fn open(
-    node: &NodeId,
-    endpoint: Endpoint,
-    caller: &Caller,
-) -> Result<Channel, TransferError> {
-    let call = |connection| pipe(connection, node.to_string());
-    let pipe = caller.ask("reach the node", OPEN_TIMEOUT, call).await;
-    let mut pipe = Some(pipe.map_err(|error| TransferError::Unreachable(error.to_string()))?);
-    let connect = move |_| {
-        let pipe = pipe
-            .take()
-            .ok_or_else(|| io::Error::other("the tunnel broke"));
-        std::future::ready(pipe.map(TokioIo::new))
-    };
-    let channel = endpoint.connect_with_connector(service_fn(connect)).await;
-    channel.map_err(|error| TransferError::Unreachable(with_sources(&error)))
+pub(super) fn opener(node: &NodeId, caller: &Caller) -> Opener {
+    let (node, caller) = (node.to_string(), caller.clone());
+    Opener::with(move |_| {
+        let (node, caller) = (node.clone(), caller.clone());
+        async move {
+            let call = move |connection| pipe(connection, node.clone());
+            caller.ask("reach the node", OPEN_TIMEOUT, call).await
+        }
+    })
 }
 
 async fn pipe(connection: Connection, node_id: String) -> Result<Response<DuplexStream>, Status> {

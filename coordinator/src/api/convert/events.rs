@@ -52,6 +52,7 @@ fn event(number: u64, event: Event) -> v1::Event {
         unix_ms: event.unix_ms,
         kind,
         text,
+        actor: super::accounts::user(event.actor.as_ref()),
         job_id: about.job.map_or_else(String::new, |job| job.to_string()),
         node_id: about.node.map_or_else(String::new, |node| node.to_string()),
         worker_id: about.worker.map(|worker| worker.0),

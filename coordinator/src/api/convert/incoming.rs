@@ -1,5 +1,6 @@
 //! What peers send: parsed once, here; what is missing or malformed is an invalid argument that names it.
 
+use convoy_access::gate::Principal;
 use convoy_common::ids::{ClusterEpoch, EpochIndex, Generation, JobId, NodeId, Rank, StepIndex};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::owner::OwnerToken;
@@ -7,18 +8,18 @@ use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::worker_report::Report as FromWorker;
-use convoy_state_machine::command::{AgentRef, Origin};
+use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::membership::WorkerState;
 use convoy_state_machine::node::{NodeOffer, Withheld};
 use convoy_state_machine::records::{
     CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress, Slice,
     SliceReport,
 };
-use convoy_state_machine::spec::StoredSpec;
 use convoy_wire::{self as words, MalformedMessage};
 use tonic::Status;
 
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, switch};
+use crate::api::callers;
 use crate::leader::{
     Activity, AgentHello, AgentReport, Note, SliceWritten, Submission, WorkerHello, WorkerReport,
 };
@@ -40,32 +41,28 @@ pub(in crate::api) fn job_id(text: &str) -> Result<JobId, Status> {
     words::parse_job_id(text).map_err(malformed)
 }
 
-pub(in crate::api) fn submission(request: v1::SubmitRequest) -> Result<Submission, Status> {
+pub(in crate::api) fn submission(
+    caller: &Principal,
+    request: v1::SubmitRequest,
+) -> Result<Submission, Status> {
     let v1::SubmitRequest {
         client_id,
         sequence,
         spec_json,
         workers,
     } = request;
-    let spec = JobSpec::from_json(&spec_json)
-        .and_then(|spec| StoredSpec::new(&spec))
-        .map_err(|errors| Status::invalid_argument(errors.to_string()))?;
+    let spec = callers::accepted_spec(caller, JobSpec::from_json(&spec_json))?;
     Ok(Submission {
-        origin: origin(client_id, sequence).ok_or_else(|| missing("client_id"))?,
+        origin: callers::origin(caller, client_id, sequence).ok_or_else(|| missing("client_id"))?,
         spec,
         workers,
     })
 }
 
-/// Who wants it and how often they wanted something before; none without a client's id.
-pub(in crate::api) fn origin(client_id: String, sequence: u64) -> Option<Origin> {
-    (!client_id.is_empty()).then_some(Origin {
-        client_id,
-        sequence,
-    })
-}
-
-pub(in crate::api) fn note(request: v1::AnnotateRequest) -> Result<Note, Status> {
+pub(in crate::api) fn note(
+    caller: &Principal,
+    request: v1::AnnotateRequest,
+) -> Result<Note, Status> {
     let v1::AnnotateRequest {
         job_id: job,
         key,
@@ -77,7 +74,7 @@ pub(in crate::api) fn note(request: v1::AnnotateRequest) -> Result<Note, Status>
         job: job_id(&job)?,
         key,
         value,
-        origin: origin(client_id, sequence),
+        origin: callers::origin(caller, client_id, sequence),
     })
 }
 
@@ -105,6 +102,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             worker_memory_bytes: hello.worker_memory_bytes,
             copies_address: hello.copies_address,
             withheld: hello.withheld.and_then(withheld),
+            has_certificate: false,
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),
@@ -169,6 +167,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         ));
     };
     Ok(WorkerHello {
+        has_token: false,
         protocol_version: hello.protocol_version,
         build: hello.build,
         worker: words::parse_worker_ref(hello.worker.as_ref()).map_err(malformed)?,

@@ -1,5 +1,6 @@
 //! Lists of jobs and nodes.
 
+use convoy_access::gate::Principal;
 use convoy_common::metrics::ACCURACY;
 use convoy_proto::v1;
 use convoy_state_machine::history::JobLedger;
@@ -8,6 +9,7 @@ use convoy_wire as words;
 
 use super::load;
 use super::outgoing::{job_state, times};
+use crate::api::callers;
 use crate::leader::{JobsWanted, ListedNode, Page, Selection, SubmittedSpec};
 
 pub(in crate::api) fn jobs(page: Page<JobSummary>) -> v1::ListJobsReply {
@@ -36,11 +38,12 @@ pub(in crate::api) fn nodes(page: Page<ListedNode>) -> v1::ListNodesReply {
     }
 }
 
-pub(in crate::api) fn submitted_spec(spec: &SubmittedSpec) -> v1::JobSpecReply {
+pub(in crate::api) fn submitted_spec(caller: &Principal, spec: &SubmittedSpec) -> v1::JobSpecReply {
+    let masked = callers::masked(caller, spec.owner.as_ref(), &spec.json);
     v1::JobSpecReply {
-        spec_json: spec.json.to_string(),
+        is_masked: masked.is_some(),
+        spec_json: masked.unwrap_or_else(|| spec.json.to_string()),
         workers: spec.workers,
-        is_masked: false,
     }
 }
 
@@ -80,6 +83,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         job_id: job.id.to_string(),
         number: job.number,
         name: job.name,
+        owner: super::accounts::user(job.owner.as_ref()),
         state: job_state(job.phase).into(),
         reason: job.reason,
         workers_wanted: job.wanted,

@@ -36,6 +36,7 @@ pub(in crate::api) fn status(refused: &Refused) -> Status {
         | Refused::State(Refusal::UnknownJob { .. } | Refusal::UnknownNode { .. }) => {
             Status::not_found(text)
         }
+        Refused::State(Refusal::NotOwner { .. }) => Status::permission_denied(text),
         Refused::Invalid(_) | Refused::SequenceReused { .. } => Status::invalid_argument(text),
         Refused::DiskFull { .. } => Status::resource_exhausted(text),
         // Who was silent or slow comes back: it was paused or cut off, and its next session begins anew.
@@ -115,7 +116,8 @@ fn assignment(desired: DesiredWorker) -> v1::Assignment {
         slot: desired.slot.0,
         spec_json: desired.spec_json.to_string(),
         owner: Some(words::owner::job_owner(desired.owner)),
-        is_confined: false,
+        is_confined: desired.is_confined,
+        token: String::new(),
     }
 }
 
@@ -130,12 +132,13 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
         WorkerDirective::Stop { attempt } => ToWorker::Stop(v1::Stop {
             attempt: Some(words::attempt(attempt)),
         }),
-        WorkerDirective::Prepare { job, attempt, plan } => {
-            ToWorker::Prepare(prepare(&job, attempt, &plan))
-        }
+        WorkerDirective::Prepare {
+            job, attempt, plan, ..
+        } => ToWorker::Prepare(prepare(&job, attempt, &plan)),
         WorkerDirective::PrepareNext {
             attempt,
             succession,
+            ..
         } => ToWorker::PrepareNext(prepare_next(attempt, &succession)),
         WorkerDirective::Go {
             attempt,
@@ -171,6 +174,7 @@ fn prepare(job: &JobId, attempt: Attempt, plan: &Plan) -> v1::Prepare {
     } = &plan.start;
     let restore = source.as_ref().and_then(|source| source.restore.as_ref());
     v1::Prepare {
+        ring_key: Vec::new(),
         attempt: Some(words::attempt(attempt)),
         members: plan.members.iter().map(member).collect(),
         start_step: step.0,
@@ -192,6 +196,7 @@ fn prepare_next(attempt: Attempt, succession: &Succession) -> v1::PrepareNext {
         receivers,
     } = succession;
     v1::PrepareNext {
+        ring_key: Vec::new(),
         attempt: Some(words::attempt(attempt)),
         parent_generation: parent.0,
         members: members.iter().map(member).collect(),
@@ -249,6 +254,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
     v1::JobView {
         job_id: view.id.to_string(),
         name: view.name.clone(),
+        owner: super::accounts::user(view.owner.as_ref()),
         state: job_state(view.state).into(),
         reason: view.reason.clone(),
         generation: view.generation.0,

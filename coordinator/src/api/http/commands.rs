@@ -1,16 +1,17 @@
 //! Requests that change something.
 
 use axum::Json;
-use axum::extract::{Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::extract::{FromRequestParts, Path, Query, State};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use convoy_access::gate::Principal;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::command::Origin;
-use convoy_state_machine::spec::StoredSpec;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
-use super::super::{Api, convert};
+use super::super::{Api, callers, convert};
 use super::extract::{Checked, Content, JsonBody};
 use super::forward::IDEMPOTENCY_KEY;
 use super::problem::{Refusal, Refusals};
@@ -57,7 +58,7 @@ pub(super) struct NewId {
 )]
 pub(super) async fn submit(
     State(api): State<Api>,
-    headers: HeaderMap,
+    sender: Sender,
     Checked(Query(toml)): Checked<Query<TomlJob>>,
     content: Content,
 ) -> Result<(StatusCode, Json<NewId>), Refusal> {
@@ -76,10 +77,9 @@ pub(super) async fn submit(
             (JobSpec::from_json(spec.get()), workers)
         }
     };
-    let spec = spec.and_then(|spec| StoredSpec::new(&spec));
     let submission = Box::new(Submission {
-        origin: origin(&headers)?,
-        spec: spec.map_err(|errors| Refusal::invalid(errors.to_string()))?,
+        origin: sender.origin,
+        spec: callers::accepted_spec(&sender.caller, spec)?,
         workers,
     });
     api.await_first_version().await?;
@@ -112,10 +112,10 @@ pub(super) struct Why {
 pub(super) async fn cancel(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    headers: HeaderMap,
+    sender: Sender,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, Refusal> {
-    order(&api, &job, JobOrder::Cancel { reason }, &headers).await
+    order(&api, &job, JobOrder::Cancel { reason }, sender).await
 }
 
 /// Pause a job
@@ -125,10 +125,10 @@ pub(super) async fn cancel(
 pub(super) async fn pause(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    headers: HeaderMap,
+    sender: Sender,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, Refusal> {
-    order(&api, &job, JobOrder::Pause { reason }, &headers).await
+    order(&api, &job, JobOrder::Pause { reason }, sender).await
 }
 
 /// From where a job goes on.
@@ -144,19 +144,19 @@ pub(super) struct Resumption {
 pub(super) async fn resume(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
-    headers: HeaderMap,
+    sender: Sender,
     JsonBody(Resumption { from_start }): JsonBody<Resumption>,
 ) -> Result<StatusCode, Refusal> {
-    order(&api, &job, JobOrder::Resume { from_start }, &headers).await
+    order(&api, &job, JobOrder::Resume { from_start }, sender).await
 }
 
 async fn order(
     api: &Api,
     job: &str,
     order: JobOrder,
-    headers: &HeaderMap,
+    sender: Sender,
 ) -> Result<StatusCode, Refusal> {
-    api.order(job, order, Some(origin(headers)?)).await?;
+    api.order(job, order, Some(sender.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -165,10 +165,10 @@ async fn order(
 pub(super) async fn drain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
-    headers: HeaderMap,
+    sender: Sender,
     JsonBody(Why { reason }): JsonBody<Why>,
 ) -> Result<StatusCode, Refusal> {
-    set_drain(&api, node, Some(reason), &headers).await
+    set_drain(&api, node, Some(reason), sender).await
 }
 
 /// Let a node take workers again
@@ -176,9 +176,9 @@ pub(super) async fn drain(
 pub(super) async fn undrain(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
-    headers: HeaderMap,
+    sender: Sender,
 ) -> Result<StatusCode, Refusal> {
-    set_drain(&api, node, None, &headers).await
+    set_drain(&api, node, None, sender).await
 }
 
 /// Take a node off the list whose machine is gone
@@ -188,9 +188,9 @@ pub(super) async fn undrain(
 pub(super) async fn remove_node(
     State(api): State<Api>,
     Checked(Path(node)): Checked<Path<String>>,
-    headers: HeaderMap,
+    sender: Sender,
 ) -> Result<StatusCode, Refusal> {
-    let (node, origin) = (convert::node_id(node)?, Some(origin(&headers)?));
+    let (node, origin) = (convert::node_id(node)?, Some(sender.origin));
     api.ask(|reply| {
         Event::Client(ClientRequest::RemoveNode {
             node,
@@ -206,9 +206,9 @@ async fn set_drain(
     api: &Api,
     node: String,
     reason: Option<String>,
-    headers: &HeaderMap,
+    sender: Sender,
 ) -> Result<StatusCode, Refusal> {
-    let (node, origin) = (convert::node_id(node)?, Some(origin(headers)?));
+    let (node, origin) = (convert::node_id(node)?, Some(sender.origin));
     api.ask(|reply| {
         Event::Client(ClientRequest::Drain {
             node,
@@ -221,15 +221,28 @@ async fn set_drain(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Who sent a request that changes something.
+pub(super) struct Sender {
+    caller: Principal,
+    origin: Origin,
+}
+
 /// Each request is a client of its own, that wants one thing; [`super::forward`] names it.
-fn origin(headers: &HeaderMap) -> Result<Origin, Refusal> {
-    let key = headers.get(IDEMPOTENCY_KEY);
-    let key = key.and_then(|key| key.to_str().ok()).unwrap_or_default();
-    if key.is_empty() {
-        return Err(Refusal::invalid("the Idempotency-Key is no visible ASCII"));
+impl FromRequestParts<Api> for Sender {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Refusal> {
+        let key = parts.headers.get(IDEMPOTENCY_KEY);
+        let key = key.and_then(|key| key.to_str().ok()).unwrap_or_default();
+        if key.is_empty() {
+            return Err(Refusal::invalid("the Idempotency-Key is no visible ASCII"));
+        }
+        let caller = api.caller(&parts.extensions)?;
+        let origin = Origin {
+            client_id: format!("http {key}"),
+            sequence: 1,
+            actor: caller.actor().cloned(),
+        };
+        Ok(Self { caller, origin })
     }
-    Ok(Origin {
-        client_id: format!("http {key}"),
-        sequence: 1,
-    })
 }

@@ -10,6 +10,7 @@ use axum::http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH, LOCATION,
     REFERRER_POLICY, SET_COOKIE, X_CONTENT_TYPE_OPTIONS,
 };
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -56,13 +57,13 @@ pub(super) fn files(door: Door) -> Router<Api> {
 async fn page(
     State(door): State<Door>,
     Query(SignIn { token }): Query<SignIn>,
-    uri: Uri,
-    headers: HeaderMap,
+    parts: Parts,
 ) -> Response {
+    let (uri, headers) = (&parts.uri, &parts.headers);
     let Some(token) = token else {
-        return index(&uri, &headers);
+        return index(uri, headers);
     };
-    match door.sign_in(&token, &headers) {
+    match door.sign_in(&token, &parts).await {
         // Without the token, which would stay in the browser's history.
         Ok(cookie) => {
             // Relative, to keep a proxy's prefix. Without `./` a colon would make a scheme.
@@ -72,11 +73,11 @@ async fn page(
         }
         Err(refusal) => {
             let problem = refusal.into_response();
-            if problem.status() != StatusCode::UNAUTHORIZED || !accepts_html(&headers) {
+            if problem.status() != StatusCode::UNAUTHORIZED || !accepts_html(headers) {
                 return problem;
             }
             // People get the dashboard, which fetches the problem and shows how to get a new link.
-            let page = index(&uri, &HeaderMap::new());
+            let page = index(uri, &HeaderMap::new());
             (problem.status(), [(CACHE_CONTROL, "no-store")], page).into_response()
         }
     }

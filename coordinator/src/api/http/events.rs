@@ -213,8 +213,12 @@ impl Watcher {
 fn streamed(begin: Message, messages: impl Stream<Item = Message> + Send + 'static) -> Response {
     let begin = stream::once(async { begin.retry(RETRY) });
     let messages = begin.chain(messages).map(Ok::<_, Infallible>);
-    Sse::new(messages)
-        .keep_alive(KeepAlive::default())
+    // nginx would hold the events back.
+    let unbuffered = [("x-accel-buffering", "no")];
+    (
+        unbuffered,
+        Sse::new(messages).keep_alive(KeepAlive::default()),
+    )
         .into_response()
 }
 

@@ -9,21 +9,18 @@ use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::header::{ACCEPT, CONNECTION, CONTENT_TYPE, HOST, ORIGIN, TRANSFER_ENCODING};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Uri};
+use axum::http::{HeaderName, HeaderValue};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use convoy_common::address::CoordinatorAddress;
 use convoy_consensus::ReplicaId;
 use futures::StreamExt;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MAX_BODY_BYTES;
 use super::problem::{MOVED, Refusal};
+use crate::api::forwarding::Forwarder;
 use crate::random::random_u64;
-use crate::replication::Directory;
 
 /// Names a request that changes something: sent again with the same key, it is done once.
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -43,73 +40,48 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The leader begins its answer within this time, or another is looked for. The longest poll is shorter.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
-/// How the leader is reached.
-#[derive(Clone)]
-pub(super) struct Way {
-    directory: Directory,
-    client: Client<HttpConnector, Body>,
+/// Asks this leader while it leads.
+async fn pass_on(
+    forwarder: &Forwarder,
+    leader: ReplicaId,
+    address: &CoordinatorAddress,
+    request: Request,
+) -> Response {
+    let answer = answer(forwarder, leader, address, passed_on(request));
+    let failure = tokio::select! {
+        answer = timeout(ANSWER_LIMIT, answer) => match answer {
+            Ok(Ok(answer)) => return answer,
+            Ok(Err(error)) => format!("could not be asked: {error}"),
+            Err(_) => "did not answer".to_owned(),
+        },
+        () = forwarder.replaced(leader) => "was replaced while it was asked".to_owned(),
+    };
+    Refusal::leaderless(format!("the leader at {address} {failure}")).into_response()
 }
 
-impl Way {
-    pub(super) fn new(directory: Directory) -> Self {
-        let client = Client::builder(TokioExecutor::new()).build_http();
-        Self { directory, client }
-    }
-
-    /// Asks this leader while it leads.
-    async fn pass_on(
-        &self,
-        leader: ReplicaId,
-        address: &CoordinatorAddress,
-        request: Request,
-    ) -> Response {
-        let request = match passed_on(address, request) {
-            Ok(request) => request,
-            Err(refusal) => return refusal.into_response(),
-        };
-        let mut directory = self.directory.clone();
-        let answer = tokio::select! {
-            answer = timeout(ANSWER_LIMIT, self.answer(leader, request)) => answer,
-            () = directory.leads_no_longer(leader) => {
-                let detail = format!("the leader at {address} was replaced while it was asked");
-                return Refusal::leaderless(detail).into_response();
-            }
-        };
-        match answer {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => {
-                let detail = format!("the leader at {address} could not be asked: {error}");
-                Refusal::leaderless(detail).into_response()
-            }
-            Err(_) => Refusal::leaderless(format!("the leader at {address} did not answer"))
-                .into_response(),
-        }
-    }
-
-    /// The whole answer, or a stream that ends when the leader does.
-    async fn answer(&self, leader: ReplicaId, request: Request) -> Result<Response, axum::Error> {
-        let answer = self.client.request(request).await;
-        let (mut parts, body) = answer.map_err(axum::Error::new)?.into_parts();
-        // These are about the connection to the leader.
-        parts.headers.remove(CONNECTION);
-        parts.headers.remove(TRANSFER_ENCODING);
-        let kind = parts.headers.get(CONTENT_TYPE);
-        let body = if kind.is_some_and(|kind| kind == EVENT_STREAM) {
-            let mut directory = self.directory.clone();
-            let over = async move { directory.leads_no_longer(leader).await };
-            let pieces = Body::new(body).into_data_stream();
-            Body::from_stream(pieces.take_until(Box::pin(over)))
-        } else {
-            // Of our own coordinators, which have limits.
-            Body::from(to_bytes(Body::new(body), usize::MAX).await?)
-        };
-        Ok(Response::from_parts(parts, body))
-    }
+/// The whole answer, or a stream that ends when the leader does.
+async fn answer(
+    forwarder: &Forwarder,
+    leader: ReplicaId,
+    address: &CoordinatorAddress,
+    request: Request,
+) -> Result<Response, String> {
+    let (parts, body) = forwarder.send(address, request).await?.into_parts();
+    let kind = parts.headers.get(CONTENT_TYPE);
+    let body = if kind.is_some_and(|kind| kind == EVENT_STREAM) {
+        let pieces = Body::new(body).into_data_stream();
+        Body::from_stream(pieces.take_until(Box::pin(forwarder.replaced(leader))))
+    } else {
+        // Of our own coordinators, which have limits.
+        let whole = to_bytes(Body::new(body), usize::MAX).await;
+        Body::from(whole.map_err(|error| error.to_string())?)
+    };
+    Ok(Response::from_parts(parts, body))
 }
 
 /// Asks the leader, wherever it is, and waits for one while there is none.
 pub(super) async fn to_the_leader(
-    State(way): State<Way>,
+    State(forwarder): State<Forwarder>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -128,9 +100,8 @@ pub(super) async fn to_the_leader(
     let mut deadline = None;
     loop {
         let again = request.clone().map(Body::from);
-        let leader = way.directory.leader();
-        let answer = match leader.zip(way.directory.other_leader()) {
-            Some((leader, address)) => way.pass_on(leader, &address, again).await,
+        let answer = match forwarder.leader() {
+            Some((leader, address)) => pass_on(&forwarder, leader, &address, again).await,
             None => next.clone().run(again).await,
         };
         if !answer.headers().contains_key(MOVED) {
@@ -171,16 +142,12 @@ fn is_for_anyone(request: &Request) -> bool {
         || (accepts == Some(EVENT_STREAM.as_bytes()) && request.uri().path() == "/v1/events")
 }
 
-fn passed_on(leader: &CoordinatorAddress, mut request: Request) -> Result<Request, Refusal> {
-    let asked = request.uri().path_and_query();
-    let asked = asked.map_or("/", |asked| asked.as_str());
-    let uri = format!("{leader}{asked}").parse::<Uri>();
-    *request.uri_mut() = uri.map_err(|error| Refusal::invalid(error.to_string()))?;
+fn passed_on(mut request: Request) -> Request {
     let headers = request.headers_mut();
     // The leader's own host is named anew, and where the page came from was looked at here.
     for own in [HOST, ORIGIN, CONNECTION, TRANSFER_ENCODING] {
         headers.remove(own);
     }
     headers.insert(PASSED_ON, HeaderValue::from_static("true"));
-    Ok(request)
+    request
 }

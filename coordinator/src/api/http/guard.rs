@@ -1,84 +1,131 @@
 //! Who is let in.
 //!
-//! With a cluster key, whoever shows a token made with it: scripts in the header `Authorization`, browsers in a cookie that they got for
-//! the link of `convoy dashboard`. Without one only programs of this machine can connect; but the browser among them also does what
+//! In a cluster with certificates or a key, whoever shows a token: scripts in the header `Authorization`, browsers in a cookie that they got for
+//! the link of `convoy dashboard`. Otherwise only programs of this machine can connect; but the browser among them also does what
 //! pages of others tell it. So requests must be meant for this machine by name, and changes come from no other page.
 
 use std::net::IpAddr;
 
-use axum::extract::{Request, State};
+use axum::body::Body;
+use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use convoy_access::tokens::{Scope, TokenRefusal, Tokens};
-use convoy_access::{Access, unix_seconds};
+use convoy_access::Access;
+use convoy_access::gate::{Gate, Principal};
+use convoy_access::grpc::Ending;
+use convoy_access::tls::Peer;
+use convoy_access::tokens::TokenRefusal;
+use convoy_common::accounts::Role;
+use tonic::Status;
 
 use super::problem::Refusal;
+use super::rules::rule;
 
 /// Browsers say whether a page of this site asks.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
+/// A reverse proxy says how the browser reached it.
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
 /// Decides who comes in.
 #[derive(Clone, Debug)]
 pub(super) struct Door {
-    tokens: Option<Tokens>,
+    gate: Gate,
     /// Whether whoever asks must mean this machine.
     is_local: bool,
 }
 
 impl Door {
-    pub(super) fn of(access: &Access) -> Self {
-        Self {
-            tokens: access.key().map(Tokens::of),
-            is_local: matches!(access, Access::Loopback),
-        }
+    pub(super) fn new(gate: Gate) -> Self {
+        let is_local = matches!(gate.access(), Access::Loopback);
+        Self { gate, is_local }
     }
 
     /// Lets a request in, with its token in the header where the next coordinator looks for it.
-    fn admit(&self, request: &mut Request) -> Result<(), Refusal> {
-        let changes = !request.method().is_safe();
-        if changes && comes_from_elsewhere(request.headers()) {
+    async fn admit(&self, request: &mut Parts) -> Result<Principal, Refusal> {
+        if !request.method.is_safe() && comes_from_elsewhere(&request.headers) {
             return Err(Refusal::forbidden(
                 "the request comes from a page of another site, which may change nothing here",
             ));
         }
-        let Some(tokens) = &self.tokens else {
-            return self.check_host(request.headers());
-        };
-        if !request.headers().contains_key(AUTHORIZATION)
-            && let Some(token) = cookie(request.headers())
+        self.check_host(&request.headers)?;
+        if !request.headers.contains_key(AUTHORIZATION)
+            && let Some(token) = cookie(&request.headers)
             && let Ok(value) = HeaderValue::try_from(format!("Bearer {token}"))
         {
-            request.headers_mut().insert(AUTHORIZATION, value);
+            request.headers.insert(AUTHORIZATION, value);
         }
-        let shown = request.headers().get(AUTHORIZATION);
-        let shown = shown.map(|value| value.to_str().unwrap_or_default());
-        let scope = tokens
-            .check(shown, unix_seconds())
-            .map_err(|why| Refusal::stranger(why.to_string()))?;
-        if changes && scope < Scope::Write {
-            return Err(Refusal::forbidden(TokenRefusal::ReadOnly.to_string()));
+        let shown = request.headers.get(AUTHORIZATION);
+        let caller = self
+            .caller(
+                shown.map(|value| value.to_str().unwrap_or_default()),
+                request,
+            )
+            .await?;
+        let route = request.extensions.get().map_or("", MatchedPath::as_str);
+        match rule(&request.method, route).check(&caller) {
+            Ok(()) => Ok(caller),
+            Err(_) if caller == Principal::Anonymous(Role::Viewer) => {
+                Err(Refusal::forbidden(TokenRefusal::ReadOnly.to_string()))
+            }
+            Err(denied) => Err(Refusal::forbidden(denied.to_string())),
         }
-        Ok(())
+    }
+
+    async fn caller(
+        &self,
+        authorization: Option<&str>,
+        request: &Parts,
+    ) -> Result<Principal, Refusal> {
+        let peer = request
+            .extensions
+            .get::<Peer>()
+            .cloned()
+            .unwrap_or_default();
+        Ok(self
+            .gate
+            .http_caller(authorization, &peer)
+            .await
+            .map_err(Status::from)?)
     }
 
     /// The cookie for whoever comes with this token.
     ///
     /// # Errors
     /// If the token does not count, or none is needed.
-    pub(super) fn sign_in(&self, token: &str, headers: &HeaderMap) -> Result<String, Refusal> {
-        let Some(tokens) = &self.tokens else {
+    pub(super) async fn sign_in(&self, token: &str, request: &Parts) -> Result<String, Refusal> {
+        if !self.gate.is_closed() {
             return Err(Refusal::invalid(
                 "this cluster has no key and needs no token",
             ));
+        }
+        self.caller(Some(&format!("Bearer {token}")), request)
+            .await?;
+        let name = cookie_name(&request.headers);
+        // Without a path the cookie is for the folder of the link: the prefix of a proxy, if any.
+        let path = if request.uri.path().matches('/').count() > 1 {
+            "; Path=/"
+        } else {
+            ""
         };
-        tokens
-            .check_token(token, unix_seconds())
-            .map_err(|why| Refusal::stranger(why.to_string()))?;
-        let name = cookie_name(headers);
-        Ok(format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict"))
+        let is_tls = request.extensions.get().is_some_and(Peer::is_tls);
+        let is_plain_proxy = request
+            .headers
+            .get(FORWARDED_PROTO)
+            .is_some_and(|scheme| scheme == "http");
+        let secure = if is_tls && !is_plain_proxy {
+            "; Secure"
+        } else {
+            ""
+        };
+        Ok(format!(
+            "{name}={}{path}; HttpOnly; SameSite=Strict{secure}",
+            token.trim()
+        ))
     }
 
     /// A name that leads here from elsewhere could be given to a page by its owner (DNS rebinding).
@@ -97,19 +144,30 @@ impl Door {
     }
 }
 
-pub(super) async fn guard(State(door): State<Door>, mut request: Request, next: Next) -> Response {
-    match door.admit(&mut request) {
-        Ok(()) => next.run(request).await,
-        Err(refusal) => refusal.into_response(),
-    }
+pub(super) async fn guard(State(door): State<Door>, request: Request, next: Next) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let caller = match door.admit(&mut parts).await {
+        Ok(caller) => caller,
+        Err(refusal) => return refusal.into_response(),
+    };
+    parts.extensions.insert(caller.clone());
+    let answer = next.run(Request::from_parts(parts, body)).await;
+    answer.map(|body| {
+        Body::new(
+            door.gate
+                .until_revoked(&caller, tonic::body::Body::new(body), Ending::Error),
+        )
+    })
 }
 
+/// `Sec-Fetch-Site` counts first: behind a reverse proxy, `Host` need not be the page's.
 fn comes_from_elsewhere(headers: &HeaderMap) -> bool {
-    let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
-    let is_foreign = site.is_some_and(|site| site != b"same-origin" && site != b"none");
+    if let Some(site) = headers.get(FETCH_SITE) {
+        return site != "same-origin" && site != "none";
+    }
     let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
     let page_host = origin.map(|origin| origin.split_once("://").map_or(origin, |(_, host)| host));
-    is_foreign || page_host.is_some_and(|page_host| Some(page_host) != host(headers))
+    page_host.is_some_and(|page_host| Some(page_host) != host(headers))
 }
 
 /// HTTP/2 names the host in the URI. Here it always stands in the header.
@@ -157,8 +215,9 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
     use convoy_access::ClusterKey;
+    use convoy_access::tokens::{Scope, Tokens};
+    use futures::FutureExt;
 
     use super::*;
 
@@ -168,17 +227,25 @@ mod tests {
         ClusterKey::new(&std::array::from_fn::<u8, 32, _>(|at| at as u8)).unwrap()
     }
 
-    fn request(method: &str, headers: &[(&str, &str)]) -> Request {
+    fn request(method: &str, headers: &[(&str, &str)]) -> Parts {
         let mut request = Request::builder().method(method).uri("/v1/jobs");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        request.body(Body::empty()).unwrap()
+        request.body(()).unwrap().into_parts().0
+    }
+
+    fn door(access: &Access) -> Door {
+        let accounts = tokio::sync::watch::channel(Default::default()).1;
+        Door::new(Gate::new(access.clone(), accounts))
     }
 
     fn admitted(access: &Access, method: &str, headers: &[(&str, &str)]) -> bool {
-        let door = Door::of(access);
-        door.admit(&mut request(method, headers)).is_ok()
+        door(access)
+            .admit(&mut request(method, headers))
+            .now_or_never()
+            .unwrap()
+            .is_ok()
     }
 
     #[test]
@@ -255,15 +322,24 @@ mod tests {
 
     #[test]
     fn link_with_a_token_gives_a_cookie_that_no_script_reads() {
-        let door = Door::of(&Access::Keyed(key()));
+        let door = door(&Access::Keyed(key()));
         let token = Tokens::of(&key()).issue(Scope::Write, FAR);
-        let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static("c1:7700"))]);
-        let cookie = door.sign_in(&token, &headers).unwrap();
+        let headers = request("GET", &[("host", "c1:7700")]);
+        let cookie = door
+            .sign_in(&token, &headers)
+            .now_or_never()
+            .unwrap()
+            .unwrap();
         assert!(
             cookie.starts_with(&format!("convoy-7700={token}; ")),
             "{cookie}"
         );
         assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
-        assert!(door.sign_in("convoy1.write.1.00", &headers).is_err());
+        assert!(
+            door.sign_in("convoy1.write.1.00", &headers)
+                .now_or_never()
+                .unwrap()
+                .is_err()
+        );
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use axum::http::Extensions;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_server::Jobs;
 use convoy_status::{Checkpoint, Curve, History, Job, JobPage, LogPart};
@@ -14,7 +15,7 @@ use tonic::Request;
 use utoipa::{IntoParams, ToSchema};
 
 use super::super::events::LONGEST_WAIT;
-use super::super::{Api, convert};
+use super::super::{Api, callers, convert};
 use super::events::place;
 use super::extract::{Checked, Freshness, Stale, source};
 use super::problem::{Refusal, Refusals};
@@ -181,7 +182,8 @@ pub(super) struct Submitted {
     /// Exactly so many workers.
     workers: u32,
     /// Present if the spec lacks secrets that it was submitted with: queries and passwords of
-    /// addresses, tokens and keys in `env`. Put them back before submitting it again.
+    /// addresses, tokens and keys in `env`, and all values of `env` unless its owner or an admin asks.
+    /// Put them back before submitting it again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     redacted: bool,
@@ -191,6 +193,7 @@ pub(super) struct Submitted {
 #[utoipa::path(get, path = "/v1/jobs/{job}/spec", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Submitted), Refusals))]
 pub(super) async fn spec(
     State(api): State<Api>,
+    extensions: Extensions,
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
 ) -> Result<Json<Submitted>, Refusal> {
@@ -198,7 +201,12 @@ pub(super) async fn spec(
     let submitted = api
         .ask(|reply| source(stale).event(ClientRequest::Spec { job, reply }))
         .await?;
-    let shown = convoy_common::redaction::redacted_spec(&submitted.json);
+    let masked = callers::masked(
+        &api.caller(&extensions)?,
+        submitted.owner.as_ref(),
+        &submitted.json,
+    );
+    let shown = masked.or_else(|| convoy_common::redaction::redacted_spec(&submitted.json));
     let redacted = shown.is_some();
     let spec = RawValue::from_string(shown.unwrap_or_else(|| submitted.json.to_string()));
     Ok(Json(Submitted {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use convoy_common::ids::{JobId, NodeId};
+use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_state_machine::Refusal;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::job::{Job, PhaseName};
@@ -45,6 +45,7 @@ pub(crate) struct ListedNode {
 pub(crate) struct SubmittedSpec {
     pub(crate) json: Arc<str>,
     pub(crate) workers: u32,
+    pub(crate) owner: Option<UserName>,
 }
 
 /// Which jobs somebody wants to see.
@@ -186,6 +187,7 @@ impl<L: Log> Leader<L> {
             Some(job) => Ok(SubmittedSpec {
                 json: Arc::clone(job.spec.json()),
                 workers: job.wanted,
+                owner: job.owner_name().cloned(),
             }),
         }
     }

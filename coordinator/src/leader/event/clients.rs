@@ -1,5 +1,6 @@
 //! What clients ask.
 
+use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_state_machine::Cluster;
 use convoy_state_machine::command::Origin;
@@ -41,6 +42,11 @@ pub(crate) enum ClientRequest {
     },
     RemoveNode {
         node: NodeId,
+        origin: Option<Origin>,
+        reply: Reply<()>,
+    },
+    ChangeAccounts {
+        change: Box<AccountChange>,
         origin: Option<Origin>,
         reply: Reply<()>,
     },
@@ -114,6 +120,7 @@ impl ClientRequest {
             Self::Order { reply, .. }
             | Self::Annotate { reply, .. }
             | Self::Drain { reply, .. }
+            | Self::ChangeAccounts { reply, .. }
             | Self::RemoveNode { reply, .. } => reply.give(Err(why)),
             Self::Describe { reply, .. } => reply.give(Err(why)),
             Self::Watch { reply, .. } => reply.give(Err(why)),

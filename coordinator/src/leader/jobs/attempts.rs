@@ -182,10 +182,12 @@ impl LiveJob {
             Ok(Next::Prepare(plan)) => {
                 cx.mark();
                 let plan = Arc::new(plan);
+                let uses_job_key = cx.have_tokens(plan.members.iter().map(|member| &member.worker));
                 for member in &plan.members {
                     let directive = WorkerDirective::Prepare {
                         attempt,
                         plan: Arc::clone(&plan),
+                        uses_job_key,
                         job: cx.job.id.clone(),
                     };
                     self.tell(cx, &member.worker, directive);

@@ -67,6 +67,16 @@ impl<'a> Context<'a> {
         *self.attention = true;
     }
 
+    /// Whether the ring of these workers can use the key of their job. Older workers, and those of
+    /// nodes without a certificate, know only the cluster key.
+    pub(super) fn have_tokens<'w>(&self, mut workers: impl Iterator<Item = &'w WorkerRef>) -> bool {
+        workers.all(|worker| {
+            self.sessions
+                .worker(worker)
+                .is_none_or(|session| session.has_token)
+        })
+    }
+
     /// Proposes what the leader decided about the job.
     pub(super) fn decide(&mut self, command: Command) {
         let job = self.job.id.clone();

@@ -244,11 +244,13 @@ impl LiveJob {
         tracing::info!(job = %cx.job.id, %attempt, members = next.len(), "prepares the next generation");
         self.switch.planning = Some(planning);
         cx.mark();
+        let uses_job_key = cx.have_tokens(next.iter());
         for worker in concerned {
             let succession = Arc::clone(&succession);
             let directive = WorkerDirective::PrepareNext {
                 attempt,
                 succession,
+                uses_job_key,
             };
             self.tell(cx, &worker, directive);
         }

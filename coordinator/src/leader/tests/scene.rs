@@ -71,6 +71,7 @@ pub(super) fn beginning<L>(log: L) -> Beginning<L> {
         shutdown_ends_agents: true,
         failure: Failure::default(),
         newest_event: watch::Sender::new(0),
+        accounts: watch::Sender::default(),
     }
 }
 

@@ -43,6 +43,7 @@ fn prepared(scene: &mut Scene<InMemoryLog>, index: u32) -> (Attempt, Succession)
             WorkerDirective::PrepareNext {
                 attempt,
                 succession,
+                ..
             },
         ] if !told.iter().any(is_stop) => (*attempt, Succession::clone(succession)),
         _ => panic!("worker {index} was told {told:?}"),

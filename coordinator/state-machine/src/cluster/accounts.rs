@@ -27,7 +27,11 @@ impl Cluster {
     }
 
     /// Only an admin changes the jobs of others.
-    pub(super) fn check_owner(&self, command: &Command, actor: Option<&Actor>) -> Result<(), Refusal> {
+    pub(super) fn check_owner(
+        &self,
+        command: &Command,
+        actor: Option<&Actor>,
+    ) -> Result<(), Refusal> {
         let job = command.job().and_then(|id| self.jobs.get(id));
         match job.zip(actor) {
             Some((job, actor)) if !actor.manages(job.owner_name()) => Err(Refusal::NotOwner {
@@ -49,7 +53,9 @@ impl Job {
     /// Whether agents restrict it by [`convoy_common::confinement`].
     #[must_use]
     pub fn is_confined(&self) -> bool {
-        self.owner.as_ref().is_some_and(|owner| owner.role < Role::Admin)
+        self.owner
+            .as_ref()
+            .is_some_and(|owner| owner.role < Role::Admin)
     }
 
     /// An agent without a certificate may be too old to confine a job, and would give it the cluster key.

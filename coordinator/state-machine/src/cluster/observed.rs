@@ -18,7 +18,12 @@ impl Cluster {
     }
 
     /// Runs a command, proposed at `unix_ms`, and writes down what there is to see of it.
-    pub(super) fn observed(&mut self, unix_ms: Option<u64>, command: Command, actor: Option<&Actor>) -> Answer {
+    pub(super) fn observed(
+        &mut self,
+        unix_ms: Option<u64>,
+        command: Command,
+        actor: Option<&Actor>,
+    ) -> Answer {
         if self.version < ClusterVersion::OBSERVED {
             return self.run(command);
         }

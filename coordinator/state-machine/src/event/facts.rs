@@ -201,7 +201,10 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
 
 fn account_fact(change: &AccountChange) -> Option<Found> {
     let fact = match change {
-        AccountChange::AddUser { name, user } => Fact::UserAdded { user: name.clone(), role: user.role },
+        AccountChange::AddUser { name, user } => Fact::UserAdded {
+            user: name.clone(),
+            role: user.role,
+        },
         AccountChange::RevokeUser { name } => Fact::UserRevoked { user: name.clone() },
         AccountChange::AddJoinToken(token) => Fact::JoinTokenCreated { role: token.role },
         AccountChange::RevokeJoinTokens => Fact::JoinTokensRevoked,

@@ -1,6 +1,8 @@
 //! Users, the owners of jobs, and who may change what.
 
-use convoy_common::accounts::{AccountChange, AccountError, Actor, HostRole, JoinToken, Role, User};
+use convoy_common::accounts::{
+    AccountChange, AccountError, Actor, HostRole, JoinToken, Role, User,
+};
 use convoy_common::ids::{ReplicaId, UserName};
 use convoy_common::inputs::Digest;
 
@@ -20,7 +22,10 @@ fn from(user: &str, role: Role, sequence: u64, command: Command) -> Envelope {
     command.by(Some(Origin {
         client_id: "client".to_owned(),
         sequence,
-        actor: Some(Actor { name: name(user), role }),
+        actor: Some(Actor {
+            name: name(user),
+            role,
+        }),
     }))
 }
 
@@ -31,7 +36,10 @@ pub(super) fn add_user() -> Command {
         expires_unix_s: Some(1_800_000_000),
         is_revoked: false,
     };
-    Command::ChangeAccounts(AccountChange::AddUser { name: name("one"), user })
+    Command::ChangeAccounts(AccountChange::AddUser {
+        name: name("one"),
+        user,
+    })
 }
 
 fn change(cluster: &mut Cluster, change: AccountChange) -> Result<Outcome, Refusal> {
@@ -47,9 +55,14 @@ fn join_token() -> AccountChange {
 }
 
 fn register(cluster: &mut Cluster, node: &str, has_certificate: bool) {
-    let offer = NodeOffer { has_certificate, ..offer(2) };
+    let offer = NodeOffer {
+        has_certificate,
+        ..offer(2)
+    };
     let agent = agent(node, 1);
-    cluster.apply(Command::RegisterNode { agent, offer }).unwrap();
+    cluster
+        .apply(Command::RegisterNode { agent, offer })
+        .unwrap();
 }
 
 /// Job `digits-1` of the member `one` waits.
@@ -58,9 +71,16 @@ fn submitted() -> Cluster {
     let refused = cluster.apply(add_user());
     assert!(matches!(refused, Err(Refusal::ClusterVersionNeeded { .. })));
     let version = ClusterVersion::PORTABLE;
-    cluster.apply(Command::SetClusterVersion { version }).unwrap();
-    cluster.apply(from("root", Role::Admin, 1, add_user())).unwrap();
-    let submit = Command::SubmitJob { spec: spec(), workers: 2 };
+    cluster
+        .apply(Command::SetClusterVersion { version })
+        .unwrap();
+    cluster
+        .apply(from("root", Role::Admin, 1, add_user()))
+        .unwrap();
+    let submit = Command::SubmitJob {
+        spec: spec(),
+        workers: 2,
+    };
     cluster.apply(from("one", Role::Member, 1, submit)).unwrap();
     cluster
 }
@@ -83,7 +103,10 @@ pub(super) fn state() -> Cluster {
 pub(super) fn refusals() -> Vec<Refusal> {
     vec![
         Refusal::Account(AccountError::UserExists { name: name("one") }),
-        Refusal::NotOwner { job: job("digits-1"), user: name("two") },
+        Refusal::NotOwner {
+            job: job("digits-1"),
+            user: name("two"),
+        },
     ]
 }
 
@@ -107,7 +130,10 @@ fn job_is_changed_only_by_its_owner_or_an_admin_and_the_event_names_them() {
 
 #[test]
 fn client_id_of_another_user_neither_repeats_nor_hides_a_command() {
-    let submit = Command::SubmitJob { spec: spec(), workers: 2 };
+    let submit = Command::SubmitJob {
+        spec: spec(),
+        workers: 2,
+    };
     let answer = submitted().apply(from("two", Role::Member, 1, submit));
     assert_eq!(answer, Ok(Outcome::Submitted(job("digits-2"))));
 }
@@ -129,7 +155,11 @@ fn job_of_a_member_waits_for_a_node_with_a_certificate() {
 fn name_is_added_again_only_after_a_revocation_and_gets_a_new_epoch() {
     let mut cluster = submitted();
     assert_eq!(cluster.apply(add_user()), Err(refusals()[0].clone()));
-    change(&mut cluster, AccountChange::RevokeUser { name: name("one") }).unwrap();
+    change(
+        &mut cluster,
+        AccountChange::RevokeUser { name: name("one") },
+    )
+    .unwrap();
     cluster.apply(add_user()).unwrap();
     assert_eq!(cluster.accounts().revocations().user_epoch(&name("one")), 1);
 }

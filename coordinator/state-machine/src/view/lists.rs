@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::ids::{UserName, EpochIndex, Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerRef};
+use convoy_common::ids::{
+    EpochIndex, Generation, JobId, NodeId, SlotIndex, StepIndex, UserName, WorkerRef,
+};
 use convoy_common::inputs::StagingView;
 
 use super::{Live, progress, reason};

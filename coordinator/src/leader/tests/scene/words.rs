@@ -22,6 +22,7 @@ pub(in crate::leader::tests) fn agent_hello(name: &str, slots: u32) -> AgentHell
             incarnation: 1,
         },
         offer: NodeOffer {
+            has_certificate: false,
             slots,
             advertised_host: "127.0.0.1".to_owned(),
             labels: BTreeMap::new(),
@@ -40,6 +41,7 @@ pub(in crate::leader::tests) fn agent_hello(name: &str, slots: u32) -> AgentHell
 /// What a worker of the usual build says first.
 pub(in crate::leader::tests) fn worker_hello(worker: &WorkerRef) -> WorkerHello {
     WorkerHello {
+        has_token: false,
         protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
         worker: worker.clone(),
@@ -91,6 +93,7 @@ pub(in crate::leader::tests) fn checkpoint(
 /// The client `cli`, and how often it wanted something.
 pub(in crate::leader::tests) fn origin(sequence: u64) -> Origin {
     Origin {
+        actor: None,
         client_id: "cli".to_owned(),
         sequence,
     }

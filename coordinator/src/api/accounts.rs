@@ -1,0 +1,238 @@
+//! Users, tokens, joining and certificates. Whatever needs only a signature is answered by any
+//! coordinator, also one without a leader.
+
+use convoy_access::gate::{Audience, Claims, Principal, Rule};
+use convoy_access::tls::{Authority, Identity};
+use convoy_access::unix_seconds;
+use convoy_common::accounts::{AccountChange, HostRole, Role};
+use convoy_common::ids::{NodeId, ReplicaId};
+use convoy_common::limits::MAX_LIFETIME_S;
+use convoy_proto::v1;
+use convoy_proto::v1::accounts_server::Accounts;
+use convoy_proto::v1::join_reply::Credentials;
+use convoy_state_machine::command::Origin;
+use tonic::{Code, Request, Response, Status};
+
+use super::{Api, callers, convert};
+use crate::leader::{ClientRequest, Event};
+
+/// Tries for a free id; each one is lost only to another host that joins at the same moment.
+const MAX_RESERVATIONS: u32 = 32;
+
+#[tonic::async_trait]
+impl Accounts for Api {
+    async fn identify(
+        &self,
+        request: Request<v1::IdentifyRequest>,
+    ) -> Result<Response<v1::IdentifyReply>, Status> {
+        let (caller, _) = self.open(request)?;
+        Ok(Response::new(v1::IdentifyReply {
+            user: caller
+                .actor()
+                .map(|actor| actor.name.to_string())
+                .unwrap_or_default(),
+            role: caller
+                .role()
+                .map(|role| role.to_string())
+                .unwrap_or_default(),
+            cluster: self.cluster_name.to_string(),
+            coordinators: self
+                .coordinator_addresses()
+                .map(|(_, address)| address)
+                .collect(),
+        }))
+    }
+
+    async fn list_users(
+        &self,
+        _: Request<v1::ListUsersRequest>,
+    ) -> Result<Response<v1::ListUsersReply>, Status> {
+        let cluster = self
+            .ask(|reply| Event::Client(ClientRequest::State { reply }))
+            .await?;
+        Ok(Response::new(convert::users(cluster.accounts())))
+    }
+
+    async fn change(
+        &self,
+        request: Request<v1::AccountChange>,
+    ) -> Result<Response<v1::AccountChanged>, Status> {
+        let (caller, request) = self.open(request)?;
+        let change = convert::account_change(request.change, unix_seconds())?;
+        self.await_first_version().await?;
+        self.change_accounts(
+            change,
+            callers::origin(&caller, request.client_id, request.sequence),
+        )
+        .await?;
+        Ok(Response::new(v1::AccountChanged {}))
+    }
+
+    async fn reserve_coordinator(
+        &self,
+        _: Request<v1::ReserveCoordinatorRequest>,
+    ) -> Result<Response<v1::ReserveCoordinatorReply>, Status> {
+        let departed = self.replica_status().await?.departed;
+        let mut tries = 0;
+        loop {
+            let cluster = self
+                .ask(|reply| Event::Client(ClientRequest::State { reply }))
+                .await?;
+            let used = cluster
+                .replicas()
+                .map(|(id, _)| id)
+                .chain(departed.iter().copied());
+            let newest = used.fold(cluster.accounts().newest_coordinator(), ReplicaId::max);
+            let id = newest.max(self.directory.own_id()).next();
+            tries += 1;
+            match self
+                .change_accounts(AccountChange::ReserveCoordinator { id }, None)
+                .await
+            {
+                Err(taken)
+                    if taken.code() == Code::FailedPrecondition && tries < MAX_RESERVATIONS => {}
+                reserved => {
+                    return reserved
+                        .map(|()| Response::new(v1::ReserveCoordinatorReply { id: id.0 }));
+                }
+            }
+        }
+    }
+
+    async fn issue_token(
+        &self,
+        request: Request<v1::IssueTokenRequest>,
+    ) -> Result<Response<v1::IssueTokenReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let Principal::User {
+            mut actor,
+            epoch,
+            expires_unix_s,
+        } = caller
+        else {
+            return Err(Status::failed_precondition(
+                "tokens are issued to users: run `convoy login` first",
+            ));
+        };
+        if request.read_only {
+            actor.role = Role::Viewer;
+        }
+        let wanted = unix_seconds() + request.lifetime_s.min(MAX_LIFETIME_S);
+        let expires_unix_s = Some(wanted.min(expires_unix_s.unwrap_or(wanted)));
+        let claims = Claims {
+            principal: Principal::User {
+                actor,
+                epoch,
+                expires_unix_s,
+            },
+            expires_unix_s,
+            audience: if request.for_nodes {
+                Audience::Agents
+            } else {
+                Audience::All
+            },
+        };
+        let token = self
+            .signer()?
+            .sign(&claims)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let token = token.expose().to_owned();
+        Ok(Response::new(v1::IssueTokenReply { token }))
+    }
+
+    async fn join(
+        &self,
+        request: Request<v1::JoinRequest>,
+    ) -> Result<Response<v1::JoinReply>, Status> {
+        let from = super::peer_address(&request);
+        let (caller, request) = self.open(request)?;
+        let credentials = if caller == Principal::Joining(HostRole::Coordinator) {
+            tracing::info!(?from, "gave the authority to a joining coordinator");
+            Credentials::Authority(self.signer()?.to_pem().to_string())
+        } else {
+            let node = convert::node_id(request.node_id)?;
+            let epoch = self
+                .gate
+                .accounts()
+                .borrow()
+                .revocations()
+                .node_epoch(&node);
+            tracing::info!(?from, %node, "signed the certificate of a joining node");
+            Credentials::Node(self.certify(&node, epoch, &request.public_key)?)
+        };
+        Ok(Response::new(v1::JoinReply {
+            cluster: self.cluster_name.to_string(),
+            coordinators: self.coordinator_addresses().collect(),
+            credentials: Some(credentials),
+        }))
+    }
+
+    async fn renew(
+        &self,
+        request: Request<v1::RenewRequest>,
+    ) -> Result<Response<v1::NodeCertificate>, Status> {
+        let (caller, request) = self.open(request)?;
+        let Principal::Node { node, epoch } = &caller else {
+            // Another coordinator may have a certificate already.
+            return Err(match caller == Principal::Unrestricted {
+                true => Status::unavailable("it was called without a node's certificate"),
+                false => Rule::Node.denied(&caller).into(),
+            });
+        };
+        Ok(Response::new(self.certify(
+            node,
+            *epoch,
+            &request.public_key,
+        )?))
+    }
+}
+
+impl Api {
+    pub(super) fn authority(&self) -> Option<&Authority> {
+        self.gate.access().identity().and_then(Identity::authority)
+    }
+
+    fn signer(&self) -> Result<&Authority, Status> {
+        let missing =
+            || Status::failed_precondition("this coordinator has no certificate authority");
+        self.authority().ok_or_else(missing)
+    }
+
+    fn certify(
+        &self,
+        node: &NodeId,
+        epoch: u32,
+        public_key: &[u8],
+    ) -> Result<v1::NodeCertificate, Status> {
+        let lifetime_s = self.certificate_lifetime_s;
+        let chain = self
+            .signer()?
+            .certify_node(node, epoch, public_key, lifetime_s);
+        let chain =
+            chain.map_err(|error| Status::invalid_argument(format!("public_key: {error}")))?;
+        Ok(v1::NodeCertificate { chain, lifetime_s })
+    }
+
+    fn coordinator_addresses(&self) -> impl Iterator<Item = (u64, String)> {
+        self.directory
+            .addresses()
+            .into_iter()
+            .map(|(id, address)| (id.0, address.to_string()))
+    }
+
+    async fn change_accounts(
+        &self,
+        change: AccountChange,
+        origin: Option<Origin>,
+    ) -> Result<(), Status> {
+        let change = Box::new(change);
+        self.ask(|reply| {
+            Event::Client(ClientRequest::ChangeAccounts {
+                change,
+                origin,
+                reply,
+            })
+        })
+        .await
+    }
+}

@@ -1,0 +1,91 @@
+//! What a handler knows of its caller, whom the gate has let in.
+
+use axum::http::Extensions;
+use convoy_access::gate::{Denied, Principal};
+use convoy_common::accounts::Role;
+use convoy_common::confinement::check_member_spec;
+use convoy_common::ids::{JobId, UserName};
+use convoy_common::redaction::masked_spec;
+use convoy_common::spec::{JobSpec, SpecErrors};
+use convoy_state_machine::command::Origin;
+use convoy_state_machine::spec::StoredSpec;
+use tonic::{Request, Status};
+
+use super::Api;
+use crate::leader::{ClientRequest, Event};
+use crate::random::random_u64;
+
+impl Api {
+    /// The caller of a request with these extensions.
+    pub(super) fn caller(&self, extensions: &Extensions) -> Result<Principal, Status> {
+        match extensions.get::<Principal>() {
+            Some(principal) => Ok(principal.clone()),
+            // Simulations call handlers directly.
+            None if !self.gate.is_closed() => Ok(Principal::Unrestricted),
+            None => Err(Denied::Missing.into()),
+        }
+    }
+
+    /// The caller and the message of a gRPC call.
+    pub(super) fn open<T>(&self, request: Request<T>) -> Result<(Principal, T), Status> {
+        Ok((self.caller(request.extensions())?, request.into_inner()))
+    }
+
+    /// For requests that are no commands; those are checked when they are applied.
+    pub(super) async fn check_manages(
+        &self,
+        caller: &Principal,
+        job: &JobId,
+    ) -> Result<(), Status> {
+        if caller.manages(None) {
+            return Ok(());
+        }
+        let ask = |reply| {
+            Event::Client(ClientRequest::Spec {
+                job: job.clone(),
+                reply,
+            })
+        };
+        match caller.manages(self.ask(ask).await?.owner.as_ref()) {
+            true => Ok(()),
+            false => Err(Status::permission_denied(format!(
+                "job {job} is not a job of {caller}: ask its owner or an admin"
+            ))),
+        }
+    }
+}
+
+/// Who wants a command and how often they wanted one before; none without a client's id or a user.
+pub(super) fn origin(caller: &Principal, client_id: String, sequence: u64) -> Option<Origin> {
+    let actor = caller.actor().cloned();
+    let client_id = match (client_id.is_empty(), &actor) {
+        (false, _) => client_id,
+        (true, Some(_)) => format!("{:016x}", random_u64()),
+        (true, None) => return None,
+    };
+    Some(Origin {
+        client_id,
+        sequence,
+        actor,
+    })
+}
+
+/// Refuses an invalid spec, and at once what the agents would refuse a member.
+pub(super) fn accepted_spec(
+    caller: &Principal,
+    spec: Result<JobSpec, SpecErrors>,
+) -> Result<StoredSpec, Status> {
+    let invalid = |errors: SpecErrors| Status::invalid_argument(errors.to_string());
+    let spec = spec.map_err(invalid)?;
+    if caller.role() != Some(Role::Admin) {
+        check_member_spec(&spec).map_err(|error| Status::permission_denied(error.to_string()))?;
+    }
+    StoredSpec::new(&spec).map_err(invalid)
+}
+
+/// The spec without its secrets, if it has any that the caller may not see.
+pub(super) fn masked(caller: &Principal, owner: Option<&UserName>, json: &str) -> Option<String> {
+    (!caller.manages(owner))
+        .then(|| masked_spec(json))
+        .filter(|masked| masked != json)
+}

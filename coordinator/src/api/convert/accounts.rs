@@ -1,0 +1,93 @@
+//! Users, join tokens and revocations.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use convoy_common::accounts::{AccountChange, Accounts, JoinToken, Revocations, User};
+use convoy_common::ids::UserName;
+use convoy_common::limits::MAX_LIFETIME_S;
+use convoy_proto::v1;
+use convoy_proto::v1::account_change::Change;
+use tonic::Status;
+
+use super::incoming::node_id;
+
+pub(in crate::api) fn account_change(
+    change: Option<Change>,
+    now_unix_s: u64,
+) -> Result<AccountChange, Status> {
+    let expiry = |token: &v1::NewToken| Some(now_unix_s + token.lifetime_s?.min(MAX_LIFETIME_S));
+    Ok(
+        match change.ok_or_else(|| invalid("change", "none that this version knows"))? {
+            Change::AddUser(token) => AccountChange::AddUser {
+                user: User {
+                    role: parse("role", &token.role)?,
+                    token_hash: parse("token_hash", &token.token_hash)?,
+                    expires_unix_s: expiry(&token),
+                    is_revoked: false,
+                },
+                name: user_name(token.name)?,
+            },
+            Change::RevokeUser(name) => AccountChange::RevokeUser {
+                name: user_name(name)?,
+            },
+            Change::AddJoinToken(token) => AccountChange::AddJoinToken(JoinToken {
+                role: parse("role", &token.role)?,
+                token_hash: parse("token_hash", &token.token_hash)?,
+                expires_unix_s: expiry(&token)
+                    .ok_or_else(|| invalid("lifetime_s", "a join token needs one"))?,
+            }),
+            Change::RevokeJoinTokens(_) => AccountChange::RevokeJoinTokens,
+            Change::RevokeNode(node) => AccountChange::RevokeNode {
+                node: node_id(node)?,
+            },
+        },
+    )
+}
+
+pub(in crate::api) fn users(accounts: &Accounts) -> v1::ListUsersReply {
+    let users = accounts.users().map(|(name, user)| v1::UserView {
+        name: name.to_string(),
+        role: user.role.to_string(),
+        expires_unix_s: user.expires_unix_s,
+        is_revoked: user.is_revoked,
+    });
+    v1::ListUsersReply {
+        users: users.collect(),
+    }
+}
+
+pub(in crate::api) fn revocations(all: &Revocations) -> v1::AgentDirective {
+    let revocations = v1::Revocations {
+        users: all
+            .users
+            .iter()
+            .map(|(name, count)| (name.to_string(), *count))
+            .collect(),
+        nodes: all
+            .nodes
+            .iter()
+            .map(|(node, count)| (node.to_string(), *count))
+            .collect(),
+    };
+    v1::AgentDirective {
+        directive: Some(v1::agent_directive::Directive::Revocations(revocations)),
+    }
+}
+
+/// Empty for none.
+pub(super) fn user(name: Option<&UserName>) -> String {
+    name.map(UserName::to_string).unwrap_or_default()
+}
+
+fn user_name(name: String) -> Result<UserName, Status> {
+    UserName::try_from(name).map_err(|error| invalid("name", error))
+}
+
+fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Status> {
+    text.parse().map_err(|error| invalid(field, error))
+}
+
+fn invalid(field: &str, why: impl Display) -> Status {
+    Status::invalid_argument(format!("{field}: {why}"))
+}

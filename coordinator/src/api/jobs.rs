@@ -1,0 +1,247 @@
+//! The service `Jobs`: submitting, changing and reading jobs.
+
+use convoy_proto::v1;
+use convoy_proto::v1::jobs_server::Jobs;
+use convoy_wire::redirect::Redirect;
+use futures::stream;
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::WatchStream;
+use tonic::{Request, Response, Status};
+
+use super::events::Source;
+use super::{Answers, Api, callers, convert};
+use crate::leader::{ClientRequest, Event, JobOrder};
+
+#[tonic::async_trait]
+impl Jobs for Api {
+    async fn submit(
+        &self,
+        request: Request<v1::SubmitRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let submission = Box::new(convert::submission(&caller, request)?);
+        self.await_first_version().await?;
+        let job = self
+            .ask(|reply| Event::Client(ClientRequest::Submit { submission, reply }))
+            .await?;
+        Ok(Response::new(v1::SubmitReply {
+            job_id: job.to_string(),
+        }))
+    }
+
+    async fn cancel(
+        &self,
+        request: Request<v1::CancelRequest>,
+    ) -> Result<Response<v1::CancelReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let v1::CancelRequest {
+            job_id,
+            reason,
+            client_id,
+            sequence,
+        } = request;
+        let origin = callers::origin(&caller, client_id, sequence);
+        self.order(&job_id, JobOrder::Cancel { reason }, origin)
+            .await?;
+        Ok(Response::new(v1::CancelReply {}))
+    }
+
+    async fn pause(
+        &self,
+        request: Request<v1::PauseRequest>,
+    ) -> Result<Response<v1::PauseReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let v1::PauseRequest {
+            job_id,
+            reason,
+            client_id,
+            sequence,
+        } = request;
+        let origin = callers::origin(&caller, client_id, sequence);
+        self.order(&job_id, JobOrder::Pause { reason }, origin)
+            .await?;
+        Ok(Response::new(v1::PauseReply {}))
+    }
+
+    async fn resume(
+        &self,
+        request: Request<v1::ResumeRequest>,
+    ) -> Result<Response<v1::ResumeReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let v1::ResumeRequest {
+            job_id,
+            from_start,
+            client_id,
+            sequence,
+        } = request;
+        let origin = callers::origin(&caller, client_id, sequence);
+        self.order(&job_id, JobOrder::Resume { from_start }, origin)
+            .await?;
+        Ok(Response::new(v1::ResumeReply {}))
+    }
+
+    async fn annotate(
+        &self,
+        request: Request<v1::AnnotateRequest>,
+    ) -> Result<Response<v1::AnnotateReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let note = Box::new(convert::note(&caller, request)?);
+        self.ask(|reply| Event::Client(ClientRequest::Annotate { note, reply }))
+            .await?;
+        Ok(Response::new(v1::AnnotateReply {}))
+    }
+
+    async fn drain_node(
+        &self,
+        request: Request<v1::DrainNodeRequest>,
+    ) -> Result<Response<v1::DrainNodeReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let v1::DrainNodeRequest {
+            node_id,
+            reason,
+            client_id,
+            sequence,
+        } = request;
+        let node = convert::node_id(node_id)?;
+        let origin = callers::origin(&caller, client_id, sequence);
+        self.ask(|reply| {
+            Event::Client(ClientRequest::Drain {
+                node,
+                reason,
+                origin,
+                reply,
+            })
+        })
+        .await?;
+        Ok(Response::new(v1::DrainNodeReply {}))
+    }
+
+    async fn list_jobs(
+        &self,
+        request: Request<v1::ListJobsRequest>,
+    ) -> Result<Response<v1::ListJobsReply>, Status> {
+        let wanted = convert::jobs_wanted(&request.into_inner());
+        let page = self
+            .ask(|reply| Event::Client(ClientRequest::ListJobs { wanted, reply }))
+            .await?;
+        Ok(Response::new(convert::jobs(page)))
+    }
+
+    async fn list_nodes(
+        &self,
+        request: Request<v1::ListNodesRequest>,
+    ) -> Result<Response<v1::ListNodesReply>, Status> {
+        let after = request.into_inner().after_node_id;
+        let after = if after.is_empty() {
+            None
+        } else {
+            Some(convert::node_id(after)?)
+        };
+        let most = None;
+        let page = self
+            .ask(|reply| Event::Client(ClientRequest::ListNodes { after, most, reply }))
+            .await?;
+        Ok(Response::new(convert::nodes(page)))
+    }
+
+    async fn job_spec(
+        &self,
+        request: Request<v1::JobSpecRequest>,
+    ) -> Result<Response<v1::JobSpecReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let job = convert::job_id(&request.job_id)?;
+        let spec = self
+            .ask(|reply| Event::Client(ClientRequest::Spec { job, reply }))
+            .await?;
+        Ok(Response::new(convert::submitted_spec(&caller, &spec)))
+    }
+
+    async fn ledger(
+        &self,
+        request: Request<v1::LedgerRequest>,
+    ) -> Result<Response<v1::LedgerReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let job = convert::job_id(&request.job_id)?;
+        let mut ledger = self
+            .ask(|reply| Event::Client(ClientRequest::Ledger { job, reply }))
+            .await?;
+        if let Some(masked) = callers::masked(&caller, ledger.owner.as_ref(), &ledger.spec_json) {
+            ledger.spec_json = masked.into();
+        }
+        Ok(Response::new(convert::ledger(ledger)))
+    }
+
+    async fn events(
+        &self,
+        request: Request<v1::EventsRequest>,
+    ) -> Result<Response<v1::EventsReply>, Status> {
+        let request = request.into_inner();
+        let page = self.events_page(&request, Source::Leader).await?;
+        Ok(Response::new(page))
+    }
+
+    async fn curve(
+        &self,
+        request: Request<v1::CurveRequest>,
+    ) -> Result<Response<v1::CurveReply>, Status> {
+        let job = convert::job_id(&request.into_inner().job_id)?;
+        let points = self
+            .ask(|reply| Event::Client(ClientRequest::Curve { job, reply }))
+            .await?;
+        Ok(Response::new(convert::curve(&points)))
+    }
+
+    async fn read_log(
+        &self,
+        request: Request<v1::ReadLogRequest>,
+    ) -> Result<Response<v1::LogPart>, Status> {
+        let wanted = convert::log_wanted(request.into_inner())?;
+        let part = self
+            .ask(|reply| Event::Client(ClientRequest::ReadLog { wanted, reply }))
+            .await?;
+        Ok(Response::new(convert::log_part(part)))
+    }
+
+    async fn read_slice(
+        &self,
+        request: Request<v1::ReadSliceRequest>,
+    ) -> Result<Response<v1::SlicePart>, Status> {
+        let wanted = convert::slice_wanted(request.into_inner())?;
+        let part = self
+            .ask(|reply| Event::Client(ClientRequest::ReadSlice { wanted, reply }))
+            .await?;
+        let bytes = part.bytes;
+        Ok(Response::new(v1::SlicePart { bytes }))
+    }
+
+    async fn describe(
+        &self,
+        request: Request<v1::DescribeRequest>,
+    ) -> Result<Response<v1::JobView>, Status> {
+        let job = convert::job_id(&request.into_inner().job_id)?;
+        let view = self
+            .ask(|reply| Event::Client(ClientRequest::Describe { job, reply }))
+            .await?;
+        Ok(Response::new(convert::job_view(&view)))
+    }
+
+    type WatchStream = Answers<v1::JobView>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let job = convert::job_id(&request.into_inner().job_id)?;
+        let views = self
+            .ask(|reply| Event::Client(ClientRequest::Watch { job, reply }))
+            .await?;
+        let answers = WatchStream::new(views).map(|view| Ok(convert::job_view(&view)));
+        // Views end with the leadership of whoever shows them.
+        let directory = self.directory.clone();
+        let end = stream::once(async move {
+            let leader = directory.other_leader();
+            Err(Redirect { leader }.status())
+        });
+        Ok(Response::new(Box::pin(answers.chain(end))))
+    }
+}
