@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
-use convoy_access::Access;
+use convoy_access::tls::Credentials;
+use convoy_access::{Access, ClusterKey, Nonce, TOKEN_VARIABLE};
 use convoy_client::Endpoints;
 use convoy_common::ids::{ClusterEpoch, Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_MESSAGE_BYTES;
@@ -97,7 +98,7 @@ pub(crate) enum Mode {
 
 /// All that a worker starts from.
 pub(crate) struct Work {
-    /// With the cluster's key, if there is one.
+    /// With its credentials, if it has any.
     pub(crate) coordinators: Endpoints,
     pub(crate) me: WorkerRef,
     pub(crate) spec: JobSpec,
@@ -150,8 +151,9 @@ impl Arguments {
             worker: WorkerId(worker),
             incarnation: Incarnation(incarnation),
         };
-        let access = Access::open(self.cluster_key.as_deref(), self.insecure)?;
-        let mut coordinators = coordinator.with_key(access.key().cloned());
+        let (access, credentials) =
+            with_token(Access::open(self.cluster_key.as_deref(), self.insecure)?)?;
+        let mut coordinators = coordinator.with_credentials(credentials);
         coordinators.raise_epoch(ClusterEpoch(self.cluster_epoch));
         let mut listen_host = self.listen_host.unwrap_or(self.advertised_host);
         if let Some(relay) = self.relay {
@@ -171,6 +173,26 @@ impl Arguments {
             relay: self.relay,
         })))
     }
+}
+
+/// What guards the ring, and what is shown to coordinators. A worker with only a token lets nobody
+/// into its ring until it is sent the key of its job.
+fn with_token(access: Access) -> anyhow::Result<(Access, Credentials)> {
+    let credentials = access.credentials();
+    let Some(token) = std::env::var(TOKEN_VARIABLE)
+        .ok()
+        .filter(|token| !token.is_empty())
+    else {
+        return Ok((access, credentials));
+    };
+    let key = access
+        .key()
+        .cloned()
+        .unwrap_or(ClusterKey::derive(&Nonce::fresh()?.0));
+    Ok((
+        Access::Keyed(key),
+        credentials.with_token(token.parse().context(TOKEN_VARIABLE)?),
+    ))
 }
 
 fn ports(text: &str) -> Result<RangeInclusive<u16>, String> {

@@ -3,6 +3,7 @@
 mod groups;
 mod loading;
 mod perform;
+mod ring_keys;
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -32,6 +33,7 @@ use crate::replica::{Checkpoint, Event, Liveness, Outlets, Progress, Replica};
 use crate::room::Unwritten;
 use groups::Place;
 use loading::Loading;
+use ring_keys::RingKeys;
 
 /// Training goes on without a coordinator. How long that makes sense is for the agent to say, which ends this process.
 const REACH_LIMIT: Duration = Duration::from_secs(3600);
@@ -84,6 +86,7 @@ pub(crate) async fn run(
             return Ok(());
         }
     };
+    let ring_keys = RingKeys::new(&listener, &work.access);
     let membership = Membership::new(work.me.clone());
     let checkpoints = work.spec.checkpoints.folder.clone();
     let (replica, outlets) = Replica::start(work.spec, files, work.me, listener, work.processor)
@@ -97,6 +100,7 @@ pub(crate) async fn run(
     let mut worker = Worker {
         membership,
         replica,
+        ring_keys,
         progress,
         liveness,
         unwritten,
@@ -143,6 +147,7 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
 struct Worker<'a> {
     membership: Membership,
     replica: Replica,
+    ring_keys: RingKeys,
     /// Written by the replica at every step.
     progress: watch::Receiver<Progress>,
     /// The same, between two steps too.
@@ -179,26 +184,26 @@ impl Worker<'_> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let flow = tokio::select! {
-                            event = link.next() => self.link_event(event).await?,
-                            event = events.recv() => match event {
-                                Some(event) => self.event(event).await,
-                                None => ControlFlow::Break(End::Failed { reason: "the replica thread ended".to_owned() }),
-                            },
-                            _ = ticks.tick() => {
-                                self.report_progress().await;
-                                self.report_liveness().await;
-                                self.report_unwritten().await;
-                                if self.dataset.is_none() && self.loading.has_moved() {
-             self.send(convert::loading()).await;
-            }
-                                ControlFlow::Continue(())
-                            }
-                            Some(written) = self.manifests.join_next() => match written {
-                                Ok(written) => self.manifest_written(written).await,
-                                Err(error) => ControlFlow::Break(End::Failed { reason: format!("a manifest was not written: {error}") }),
-                            },
-                            Some(signal) = ends.recv() => ControlFlow::Break(End::Terminated(signal)),
-                        };
+                event = link.next() => self.link_event(event).await?,
+                event = events.recv() => match event {
+                    Some(event) => self.event(event).await,
+                    None => ControlFlow::Break(End::Failed { reason: "the replica thread ended".to_owned() }),
+                },
+                _ = ticks.tick() => {
+                    self.report_progress().await;
+                    self.report_liveness().await;
+                    self.report_unwritten().await;
+                    if self.dataset.is_none() && self.loading.has_moved() {
+                        self.send(convert::loading()).await;
+                    }
+                    ControlFlow::Continue(())
+                }
+                Some(written) = self.manifests.join_next() => match written {
+                    Ok(written) => self.manifest_written(written).await,
+                    Err(error) => ControlFlow::Break(End::Failed { reason: format!("a manifest was not written: {error}") }),
+                },
+                Some(signal) = ends.recv() => ControlFlow::Break(End::Terminated(signal)),
+            };
             if let ControlFlow::Break(end) = flow {
                 return Ok(end);
             }
@@ -211,6 +216,7 @@ impl Worker<'_> {
     ) -> anyhow::Result<ControlFlow<End>> {
         match event {
             LinkEvent::Directive(wire) => {
+                self.ring_keys.follow(&wire);
                 let checkpoint = |stored| convert::checkpoint(stored, &self.checkpoints);
                 let instruction = convoy_session::parse_instruction(wire, checkpoint)?;
                 return Ok(self.obey(instruction).await);

@@ -32,7 +32,8 @@ use crate::members::MemberFile;
 use crate::settings::Settings;
 use crate::status::{Board, Seen};
 
-use doors::{serve, with_chaos, with_copies};
+pub(crate) use doors::Doors;
+use doors::with_chaos;
 use stock::Stock;
 
 /// Beyond the workers' grace, how long leaving may take at most: the last reports, and slack.
@@ -95,6 +96,7 @@ struct Agent {
     hello: watch::Sender<v1::AgentHello>,
     /// What others may see of all this.
     board: Board,
+    doors: Doors,
     /// None inside `convoy run`, whose cluster is a new one each time.
     members: Option<MemberFile>,
 }
@@ -111,19 +113,19 @@ pub(crate) async fn run(
         reach_limit,
         drain_limit,
         workplace,
-        copies,
+        doors,
         tries_workers,
         allow_chaos,
-        metrics,
     } = settings;
     let board = Board::new(Seen::new(hello.node_id.clone(), slots));
-    serve(&board, metrics).await?;
+    doors.serve_metrics(&board).await?;
     let (chaos, workplace) = with_chaos(allow_chaos, workplace).await?;
     let inputs = Inputs::new(Arc::clone(&workplace), hello.node_id.clone().try_into()?);
-    let mut hello = with_copies(hello, copies, &inputs).await?;
+    let mut hello = doors.serve_copies(hello, &inputs).await?;
     let (events, inbox) = mpsc::unbounded_channel();
     let (fitness, withheld) = offering::begin(slots, tries_workers, &mut hello, &board);
     let members = recovery::load_members(&workplace, &mut hello)?;
+    doors.start_renewal(&workplace.endpoints);
     let link = Link::start(workplace.endpoints.clone(), hello, reach_limit);
     let agent = Agent {
         workplace,
@@ -143,6 +145,7 @@ pub(crate) async fn run(
         copies: CopiesMade::default(),
         departure: None,
         board,
+        doors,
         members,
     };
     handle_events(agent, link, inbox, ends).await

@@ -22,7 +22,7 @@ pub(crate) struct Arguments {
     /// Configuration of this node, a TOML file; instead of all other flags but --allow-chaos and --check.
     #[arg(long, value_name = "FILE", conflicts_with_all = FLAGS)]
     config: Option<PathBuf>,
-    /// Check the configuration with its key, interface, GPUs and folders, and end.
+    /// Check the configuration with its credentials, interface, GPUs and folders, and end.
     #[arg(long)]
     pub(crate) check: bool,
     /// Addresses of the coordinators, http://HOST:PORT,http://HOST:PORT; any of them leads to the others.
@@ -138,6 +138,7 @@ impl Arguments {
             stop_grace_ms: self.stop_grace_ms,
             drain_s: self.drain_s,
             coordinator_timeout_ms: self.coordinator_timeout_ms,
+            credentials: None,
             cluster_key: self.cluster_key,
             insecure: self.insecure,
             metrics_listen: self.metrics_listen,

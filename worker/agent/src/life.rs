@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use convoy_access::TOKEN_VARIABLE;
 use convoy_client::Endpoints;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{ClusterEpoch, WorkerRef};
@@ -284,10 +285,11 @@ async fn launch(
     let log = LogFile::open(&logs, &assignment.worker).map_err(no_log)?;
     let mut command = crate::preflight::worker_command(&program)?;
     command
-        .args(arguments(workplace, &assignment.worker, &spec_file))
+        .args(arguments(workplace, assignment, &spec_file))
         .args(on_gpu.then_some(GPU_FLAG))
         .envs(environment)
         .envs(staged.environment.iter().cloned())
+        .env(TOKEN_VARIABLE, &assignment.token)
         .stdout(log.writer().map_err(no_log)?)
         .stderr(log.writer().map_err(no_log)?);
     let (sender, exited) = oneshot::channel();
@@ -304,7 +306,8 @@ async fn launch(
     })
 }
 
-fn arguments(workplace: &Workplace, worker: &WorkerRef, spec_file: &Path) -> Vec<OsString> {
+fn arguments(workplace: &Workplace, assignment: &Assignment, spec_file: &Path) -> Vec<OsString> {
+    let worker = &assignment.worker;
     let mut arguments: Vec<OsString> = vec![
         "--coordinator".into(),
         workplace.endpoints.current_list().into(),
@@ -322,6 +325,15 @@ fn arguments(workplace: &Workplace, worker: &WorkerRef, spec_file: &Path) -> Vec
         arguments.extend(["--cluster-epoch".into(), epoch.to_string().into()]);
     }
     arguments.extend(workplace.data_plane.arguments());
+    // The key would make a member an admin.
+    if let Some(key) = workplace
+        .data_plane
+        .cluster_key
+        .as_ref()
+        .filter(|_| !assignment.is_confined)
+    {
+        arguments.extend(["--cluster-key".into(), key.into()]);
+    }
     arguments
 }
 
@@ -332,7 +344,7 @@ impl DataPlane {
             advertised,
             own: _,
             ports,
-            cluster_key,
+            cluster_key: _,
             insecure,
             relay,
         } = self;
@@ -349,9 +361,6 @@ impl DataPlane {
                 let ports = format!("{}-{}", ports.start(), ports.end());
                 arguments.extend(["--data-ports".into(), ports.into()]);
             }
-        }
-        if let Some(key) = cluster_key {
-            arguments.extend(["--cluster-key".into(), key.into()]);
         }
         if *insecure {
             arguments.push("--insecure".into());

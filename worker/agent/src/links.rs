@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use convoy_access::ClusterKey;
+use convoy_access::tls::Credentials;
 use convoy_client::agents;
 use convoy_proto::v1;
 use convoy_proto::v1::probes_client::ProbesClient;
@@ -19,15 +19,15 @@ const PARTS: usize = 256;
 const LONGEST: Duration = Duration::from_millis(500);
 
 pub(crate) struct LinkMeter {
-    key: Option<ClusterKey>,
+    credentials: Credentials,
     /// One at a time: two would halve each other's rate.
     turn: Mutex<()>,
 }
 
 impl LinkMeter {
-    pub(crate) fn new(key: Option<ClusterKey>) -> Self {
+    pub(crate) fn new(credentials: Credentials) -> Self {
         Self {
-            key,
+            credentials,
             turn: Mutex::new(()),
         }
     }
@@ -66,7 +66,7 @@ impl Probes for LinkMeter {
         request: Request<v1::MeasureRequest>,
     ) -> Result<Response<v1::MeasureReply>, Status> {
         let _turn = self.turn.lock().await;
-        let other = agents::connect(&request.into_inner().from, self.key.as_ref())
+        let other = agents::connect(&request.into_inner().from, &self.credentials)
             .await
             .map_err(Status::failed_precondition)?;
         let (began, mut bytes) = (Instant::now(), 0);

@@ -32,6 +32,7 @@ mod memory;
 mod newest_checkpoint;
 mod oom_kills;
 mod preflight;
+mod renewal;
 mod settings;
 mod slice_part;
 mod spec_file;

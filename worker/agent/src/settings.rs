@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_access::Access;
+use convoy_access::tls::Identity;
 use convoy_client::{Endpoints, random_u64};
 use convoy_common::config::AgentConfig;
 use convoy_inputs::Store;
 use convoy_process::Spawner;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
+use crate::agent::Doors;
 use crate::confinement::Confinement;
 use crate::folders::Folders;
 use crate::gpus::Gpus;
@@ -29,22 +31,25 @@ pub(crate) struct Settings {
     /// How long it waits at SIGTERM for its workers' jobs to go on without them.
     pub(crate) drain_limit: Duration,
     pub(crate) workplace: Workplace,
-    /// Where other nodes read the checkpoints of this one, and who may.
-    pub(crate) copies: (SocketAddr, Access),
+    pub(crate) doors: Doors,
     /// Whether it offers slots only once a worker could start.
     pub(crate) tries_workers: bool,
     pub(crate) allow_chaos: bool,
-    /// Where it tells what it measures, and to whom.
-    pub(crate) metrics: Option<(SocketAddr, Access)>,
 }
 
 impl Settings {
     /// Makes the work folder, too.
     ///
     /// # Errors
-    /// If the key can't be read, strangers could come in, there is no such interface, or the folders can't be made.
+    /// If the credentials can't be read, strangers could come in, there is no such interface, or the folders can't be made.
     pub(crate) fn of(config: AgentConfig, spawner: Spawner) -> anyhow::Result<Self> {
-        let access = Access::open(config.cluster_key.as_deref(), config.insecure)?;
+        let identity = config
+            .credentials
+            .as_deref()
+            .map(Identity::read_node)
+            .transpose()?;
+        let access =
+            Access::open(config.cluster_key.as_deref(), config.insecure)?.with_identity(identity);
         let listen = match &config.interface {
             Some(interface) => address_of(interface)?,
             None => config.listen_address(),
@@ -52,7 +57,7 @@ impl Settings {
         access.check_listen(listen)?;
         let advertised = config.advertised_address.unwrap_or(listen);
         let endpoints =
-            Endpoints::new(config.coordinators.clone())?.with_key(access.key().cloned());
+            Endpoints::new(config.coordinators.clone())?.with_credentials(access.credentials());
         let gpus = if config.gpus {
             Gpus::find(config.slots)?
         } else {
@@ -67,8 +72,7 @@ impl Settings {
             drain_limit: Duration::from_secs(config.drain_s),
             tries_workers: true,
             allow_chaos: config.allow_chaos,
-            copies: (SocketAddr::new(listen, config.copy_port), access.clone()),
-            metrics: config.metrics_listen.map(|address| (address, access)),
+            doors: Doors::new(access, &config, SocketAddr::new(listen, config.copy_port)),
             workplace: workplace(config, gpus, (listen, advertised), endpoints, spawner)?,
         })
     }
@@ -118,6 +122,7 @@ fn workplace(
         Some(&input_dir),
         log_dir.as_ref(),
         config.cluster_key.as_ref(),
+        config.credentials.as_ref(),
     ];
     let private = private.into_iter().flatten().map(|path| absolute(path));
     let private = private.collect::<Result<_, _>>()?;

@@ -33,5 +33,5 @@ pub use holders::Holders;
 pub use in_process::InProcess;
 #[doc(hidden)]
 pub use ring::heard;
-pub use ring::{Identity, Peer, RingListener, TcpRing};
+pub use ring::{Identity, Peer, RingKey, RingListener, TcpRing};
 pub use verify::verify;

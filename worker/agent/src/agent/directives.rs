@@ -26,6 +26,10 @@ impl Agent {
                 self.find_checkpoint(query);
                 Vec::new()
             }
+            Directive::Revocations(revocations) => {
+                self.doors.revoke(revocations);
+                Vec::new()
+            }
             Directive::KeepCopy(order) => {
                 self.keep_copy(order);
                 Vec::new()

@@ -5,8 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use anyhow::Context;
-use convoy_access::Access;
+use convoy_access::gate::Gate;
 use convoy_access::grpc::AccessLayer;
+use convoy_access::tls::{Acceptor, Protocols};
 use convoy_checkpoint::{checkpoint_folder, read_manifest};
 use convoy_client::agents::PING_PERIOD;
 use convoy_client::inputs::WINDOW_BYTES;
@@ -19,7 +20,6 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
 use crate::inputs::StoreService;
@@ -40,7 +40,8 @@ const FRAME_BYTES: u32 = 128 << 10;
 #[derive(Debug)]
 pub(crate) struct Shelf {
     listener: TcpListener,
-    access: Access,
+    acceptor: Acceptor,
+    gate: Gate,
 }
 
 impl Shelf {
@@ -48,13 +49,18 @@ impl Shelf {
     ///
     /// # Errors
     /// If strangers could read, or the address can't be listened on.
-    pub(crate) async fn open(address: SocketAddr, access: Access) -> anyhow::Result<Self> {
-        access.check_listen(address.ip())?;
+    pub(crate) async fn open(address: SocketAddr, gate: Gate) -> anyhow::Result<Self> {
+        gate.access().check_listen(address.ip())?;
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| {
             format!("cannot listen on {address} for nodes that copy checkpoints; `copy_port` names another port")
         })?;
-        Ok(Self { listener, access })
+        let acceptor = Acceptor::new(gate.access(), Protocols::Http1And2)?;
+        Ok(Self {
+            listener,
+            acceptor,
+            gate,
+        })
     }
 
     /// The port on which it listens.
@@ -77,13 +83,13 @@ impl Shelf {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(2 * WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES)
-            .layer(AccessLayer::new(self.access.key().cloned()))
+            .layer(AccessLayer::from(self.gate.clone()))
             .add_service(CopiesServer::new(reads))
             .add_service(InputsServer::new(store))
             .add_service(ProbesServer::new(LinkMeter::new(
-                self.access.key().cloned(),
+                self.gate.access().credentials(),
             )))
-            .serve_with_incoming(TcpIncoming::from(self.listener).with_nodelay(Some(true)))
+            .serve_with_incoming(self.acceptor.incoming(self.listener))
             .await;
         if let Err(error) = served {
             tracing::error!(%error, "other nodes can't read the checkpoints of this one any more");

@@ -56,7 +56,7 @@ async fn take_from(
     source: &v1::CopySource,
 ) -> anyhow::Result<()> {
     let mut client = CopiesClient::new(
-        agents::connect(&source.address, workplace.endpoints.key())
+        agents::connect(&source.address, workplace.endpoints.credentials())
             .await
             .map_err(|reason| anyhow!(reason))?,
     );

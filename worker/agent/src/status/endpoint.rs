@@ -6,20 +6,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use convoy_access::tokens::{TokenRefusal, Tokens};
-use convoy_access::{Access, unix_seconds};
+use axum::{Extension, Router};
+use convoy_access::gate::{Denied, Gate, Rule};
+use convoy_access::tls::{Acceptor, Peer, Protocols};
+use convoy_common::accounts::Role;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
+use tonic::transport::server::Connected;
 
 use super::Board;
 use super::metrics::Metrics;
@@ -37,8 +39,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     listener: TcpListener,
+    acceptor: Acceptor,
     /// None where everybody who gets here may ask.
-    tokens: Option<Tokens>,
+    gate: Option<Gate>,
 }
 
 impl Endpoint {
@@ -46,16 +49,16 @@ impl Endpoint {
     ///
     /// # Errors
     /// If strangers could ask, or the address can't be listened on.
-    pub(crate) async fn bind(address: SocketAddr, access: &Access) -> anyhow::Result<Self> {
-        access.check_listen(address.ip())?;
+    pub(crate) async fn bind(address: SocketAddr, gate: Gate) -> anyhow::Result<Self> {
+        gate.access().check_listen(address.ip())?;
         let listener = TcpListener::bind(address).await;
         let listener =
             listener.with_context(|| format!("cannot listen on {address} for metrics"))?;
         let is_for_others = !address.ip().to_canonical().is_loopback();
-        let key = access.key().filter(|_| is_for_others);
         Ok(Self {
             listener,
-            tokens: key.map(Tokens::of),
+            acceptor: Acceptor::new(gate.access(), Protocols::Http1)?,
+            gate: is_for_others.then_some(gate),
         })
     }
 
@@ -69,14 +72,14 @@ impl Endpoint {
 
     /// Answers requests with what stands on the board, for as long as it is polled.
     pub(crate) async fn serve(self, board: Board) {
-        let routes = routes(board, self.tokens);
+        let routes = routes(board, self.gate);
         let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
             // Never closed. Who finds no place waits in the listener's queue.
             let place = Arc::clone(&places).acquire_owned().await;
             match self.listener.accept().await {
                 Ok((stream, _)) => {
-                    let answers = answer(stream, routes.clone());
+                    let answers = answer(self.acceptor.clone(), stream, routes.clone());
                     tokio::spawn(async move {
                         answers.await;
                         drop(place);
@@ -91,7 +94,11 @@ impl Endpoint {
     }
 }
 
-async fn answer(stream: TcpStream, routes: Router) {
+async fn answer(acceptor: Acceptor, stream: TcpStream, routes: Router) {
+    let Some(stream) = acceptor.accept(stream).await else {
+        return;
+    };
+    let routes = routes.layer(Extension(stream.connect_info()));
     let answered = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(REQUEST_LIMIT)
@@ -103,12 +110,12 @@ async fn answer(stream: TcpStream, routes: Router) {
 }
 
 /// Health is told to everyone who gets here, as checks of it can rarely show a token.
-fn routes(board: Board, tokens: Option<Tokens>) -> Router {
+fn routes(board: Board, gate: Option<Gate>) -> Router {
     let metrics = Arc::new(Metrics::of(board.clone()));
     let guarded = Router::new()
         .route("/metrics", get(page))
         .with_state(metrics)
-        .layer(from_fn_with_state(tokens, let_in));
+        .layer(from_fn_with_state(gate, let_in));
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
@@ -138,10 +145,18 @@ async fn page(State(metrics): State<Arc<Metrics>>, headers: HeaderMap) -> Respon
     }
 }
 
-/// Lets in who shows a token of the cluster key, where one is needed. Looking is all that there is to do.
-async fn let_in(State(tokens): State<Option<Tokens>>, request: Request, next: Next) -> Response {
+/// Lets in who shows a token, where one is needed. Looking is all that there is to do.
+async fn let_in(
+    State(gate): State<Option<Gate>>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
     let shown = text(request.headers(), header::AUTHORIZATION);
-    let refused = tokens.and_then(|tokens| check(&tokens, shown).err());
+    let refused = match &gate {
+        Some(gate) => check(gate, shown, &peer).await.err(),
+        None => None,
+    };
     match refused {
         None => next.run(request).await,
         Some(why) => {
@@ -151,9 +166,8 @@ async fn let_in(State(tokens): State<Option<Tokens>>, request: Request, next: Ne
     }
 }
 
-fn check(tokens: &Tokens, shown: Option<&str>) -> Result<(), TokenRefusal> {
-    tokens.check(shown, unix_seconds())?;
-    Ok(())
+async fn check(gate: &Gate, shown: Option<&str>, peer: &Peer) -> Result<(), Denied> {
+    Rule::User(Role::Viewer).check(&gate.http_caller(shown, peer).await?)
 }
 
 /// None where it is not there, or no text.

@@ -228,6 +228,7 @@ pub(crate) fn assignment_with(
         .map(|(name, value)| ((*name).to_owned(), (*value).into()))
         .collect();
     v1::Assignment {
+        token: String::new(),
         worker: Some(worker(id, incarnation)),
         slot: id,
         is_confined: false,

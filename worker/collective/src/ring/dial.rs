@@ -81,7 +81,7 @@ impl Dial {
         Self {
             next,
             me,
-            key: listener.key().cloned(),
+            key: listener.key(),
             relay: listener.relay(),
             stage: Stage::Pausing { until: now },
             pause: FIRST_PAUSE,

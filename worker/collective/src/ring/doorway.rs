@@ -24,7 +24,7 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 pub(super) struct Doorway<'a> {
     listener: &'a TcpListener,
     /// Who comes must know it, if there is one.
-    key: Option<&'a ClusterKey>,
+    key: Option<ClusterKey>,
     me: Identity,
     previous: Peer,
     visitors: Vec<Visitor>,
@@ -239,7 +239,7 @@ impl<'a> Doorway<'a> {
                 return None;
             }
         };
-        let refusal = match (self.key, hello.nonce) {
+        let refusal = match (&self.key, hello.nonce) {
             (None, None) => return Some(self.judged(&hello, address)),
             (Some(key), Some(_)) => match challenge(key, hello) {
                 Ok(stage) => return Some(stage),

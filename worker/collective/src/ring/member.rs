@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use convoy_access::{Access, ClusterKey};
 use convoy_common::ids::{Attempt, Incarnation, JobId, Rank};
@@ -53,14 +54,25 @@ pub struct Peer {
 }
 
 /// Where the previous rank of each ring connects to. Made once per process and used for one ring after the other. Its
-/// cluster key, if it has one, goes for both neighbours.
+/// key, if it has one, goes for both neighbours.
 #[derive(Debug)]
 pub struct RingListener {
     listener: TcpListener,
     address: SocketAddr,
-    key: Option<ClusterKey>,
+    key: RingKey,
     /// Through which the next rank is reached; see `convoy_common::relay`.
     relay: Option<SocketAddr>,
+}
+
+/// The key of a listener, for any thread.
+#[derive(Clone, Debug)]
+pub struct RingKey(Arc<Mutex<Option<ClusterKey>>>);
+
+impl RingKey {
+    /// Rings that are begun from now on use this key.
+    pub fn set(&self, key: ClusterKey) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+    }
 }
 
 impl RingListener {
@@ -87,7 +99,7 @@ impl RingListener {
             let listener = TcpListener::bind(SocketAddr::new(host, port))?;
             listener.set_nonblocking(true)?;
             let address = listener.local_addr()?;
-            let key = access.key().cloned();
+            let key = RingKey(Arc::new(Mutex::new(access.key().cloned())));
             Ok(Self {
                 listener,
                 address,
@@ -132,8 +144,18 @@ impl RingListener {
         &self.listener
     }
 
-    pub(super) fn key(&self) -> Option<&ClusterKey> {
-        self.key.as_ref()
+    /// What changes its key.
+    #[must_use]
+    pub fn ring_key(&self) -> RingKey {
+        self.key.clone()
+    }
+
+    pub(super) fn key(&self) -> Option<ClusterKey> {
+        self.key
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     pub(super) fn relay(&self) -> Option<SocketAddr> {

@@ -38,7 +38,7 @@ use crate::wake::WakeEvent;
 use join::Join;
 use pump::Links;
 
-pub use member::{Identity, Peer, RingListener};
+pub use member::{Identity, Peer, RingKey, RingListener};
 
 /// One rank's part of a ring over TCP. Dropping it closes the connections, which breaks the ring for the others unless
 /// they are through with it, and gives all lent buffers back.

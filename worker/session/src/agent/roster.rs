@@ -26,6 +26,8 @@ pub struct Assignment {
     pub owner: JobOwner,
     /// Its job is a member's, whose variables, paths and operators are restricted.
     pub is_confined: bool,
+    /// Lets the worker open sessions; empty where the cluster key does that.
+    pub token: String,
 }
 
 /// A worker whose process runs.

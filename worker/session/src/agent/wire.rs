@@ -24,6 +24,7 @@ pub fn parse_desired(
             worker,
             slot: SlotIndex(assignment.slot),
             spec_json: assignment.spec_json,
+            token: assignment.token,
             is_confined: assignment.is_confined,
         })
     });

@@ -86,6 +86,7 @@ impl Node {
         let spec_json = spec.to_string();
         let spec = JobSpec::from_json(&spec_json).unwrap();
         let assignment = Assignment {
+            token: String::new(),
             owner: JobOwner::from_spec(&worker.job, &spec_json),
             worker,
             slot: SlotIndex(0),

@@ -10,6 +10,7 @@ fn worker(worker: u32, incarnation: u64) -> WorkerRef {
 
 fn assigned(id: u32, incarnation: u64, slot: u32) -> Assignment {
     Assignment {
+        token: String::new(),
         worker: worker(id, incarnation),
         slot: SlotIndex(slot),
         spec_json: "{}".to_owned(),
