@@ -4,6 +4,7 @@ mod access;
 mod checkpoint;
 mod cluster;
 mod data;
+mod host;
 mod jobs;
 mod machine;
 mod models;
@@ -18,14 +19,17 @@ use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_testbed::{BenchCommand, ChaosArguments};
 
-pub(crate) use access::{DashboardArguments, TokenArguments};
+pub(crate) use access::{
+    DEFAULT_PORT, DashboardArguments, LoginArguments, TokenArguments, UserArguments, UserCommand,
+};
 pub(crate) use checkpoint::{
     CheckpointCommand, ExportArguments, FetchArguments, LsArguments, ShowArguments,
 };
-pub(crate) use cluster::{ClusterArguments, ClusterCommand};
+pub(crate) use cluster::{ClusterArguments, ClusterCommand, ClusterRequest, JOIN_TOKEN_HOURS};
 pub(crate) use data::{
     CheckArguments, DataCommand, PackArguments, ReadingArguments, ShowDataArguments, SplitName,
 };
+pub(crate) use host::{HostOptions, InitArguments, JoinArguments};
 pub(crate) use jobs::{
     AuditArguments, CancelArguments, DescribeArguments, DrainArguments, EventsArguments,
     ForgetArguments, LogsArguments, NodesArguments, PauseArguments, PsArguments, ResubmitArguments,
@@ -43,6 +47,7 @@ First steps:
   convoy demo                          train a first network on this machine
   convoy new photos --workers 2        write photos.toml for a folder of images
   convoy run job.toml --workers 2      train on this machine
+  convoy cluster init                  start a cluster on this host
   convoy submit job.toml --workers 2   hand a job to a cluster
   convoy top                           watch the cluster
 
@@ -121,9 +126,15 @@ pub(crate) enum Command {
     Drain(DrainArguments),
     /// Remove a node that is gone for good.
     Forget(ForgetArguments),
-    /// Show, add, remove or replace coordinators.
+    /// Create a cluster, make join tokens, and manage coordinators.
     Cluster(ClusterArguments),
-    /// Print an access token for Prometheus, curl and scripts, where the cluster has a key.
+    /// Make this host a node or a coordinator of a cluster.
+    Join(JoinArguments),
+    /// Store your token for a cluster.
+    Login(LoginArguments),
+    /// Add, list and revoke users.
+    User(UserArguments),
+    /// Print an access token for Prometheus, curl and scripts.
     Token(TokenArguments),
     /// Check a job spec and its data without training.
     Validate(ValidateArguments),

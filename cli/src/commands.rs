@@ -18,6 +18,8 @@ mod evaluate;
 mod events;
 mod fetch;
 mod forget;
+mod host;
+mod login;
 mod logs;
 mod model;
 mod new;
@@ -32,6 +34,7 @@ mod show_data;
 mod spec;
 mod submit;
 mod unknown;
+mod users;
 
 use std::future::Future;
 
@@ -52,6 +55,8 @@ pub(crate) use evaluate::evaluate;
 pub(crate) use events::events;
 pub(crate) use fetch::fetch;
 pub(crate) use forget::forget;
+pub(crate) use host::join;
+pub(crate) use login::login;
 pub(crate) use logs::logs;
 pub(crate) use model::export_network;
 pub(crate) use new::new;
@@ -65,6 +70,7 @@ pub(crate) use setup::setup;
 pub(crate) use show_data::show_data;
 pub(crate) use spec::{schema, validate};
 pub(crate) use submit::submit;
+pub(crate) use users::user;
 
 /// Runs what a command asks of a cluster.
 pub(crate) fn block_on<T>(asking: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -65,6 +65,9 @@ fn main() -> ExitCode {
         Command::Token(arguments) => commands::token(arguments),
         Command::Chaos(arguments) => convoy_testbed::chaos(arguments),
         Command::Cluster(arguments) => commands::cluster(arguments),
+        Command::Join(arguments) => commands::join(arguments),
+        Command::Login(arguments) => commands::login(arguments),
+        Command::User(arguments) => commands::user(arguments),
         Command::Bench(command) => convoy_testbed::bench(command),
         Command::Completions(arguments) => commands::completions(arguments),
     };

@@ -174,11 +174,12 @@ mod tests {
     #[test]
     fn backup_is_read_as_written_and_refused_with_any_byte_changed_missing_or_added() {
         let backup = Backup {
+            authority: Some(Authority::generate().unwrap()),
             unix_ms: 1_800_000_000_000,
             cluster: Cluster::of_one_command(7),
         };
         let bytes = backup.encode().unwrap();
-        assert_eq!(Backup::decode(&bytes).unwrap(), backup);
+        assert_eq!(Backup::decode(&bytes).unwrap().encode().unwrap(), bytes);
         for index in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[index] ^= 1;

@@ -8,6 +8,7 @@ pub mod linearizability;
 mod network;
 pub mod random;
 mod site;
+mod team;
 mod thread;
 
 use std::collections::BTreeSet;
@@ -26,6 +27,7 @@ pub use daemon::Daemon;
 pub use hosted::{AGENTS, COORDINATORS, HostedCluster};
 pub use network::{Host, Network};
 pub use site::Site;
+pub use team::Team;
 pub use thread::ThreadHolder;
 
 /// Only a hang takes so long.

@@ -78,6 +78,14 @@ impl Network {
         found.unwrap_or_else(|| panic!("there is no host {number}"))
     }
 
+    /// `program` where it sees all ports of the switch. It ends with the thread that starts it.
+    #[must_use]
+    pub fn on_switch(&self, program: &Path) -> Command {
+        let mut command = self.switch.enter();
+        command.args(["sh", "-c", IN_FOLDER, "/"]).arg(program);
+        command
+    }
+
     /// Pulls the host's cable: nothing comes through, either way, and nobody is told.
     pub fn cut(&self, number: u8) {
         self.switch

@@ -276,6 +276,7 @@ fn coordinator_on_a_full_disk_refuses_writes_with_the_numbers_and_serves_reads()
         Err(
             error @ (ClientError::Unreachable(_)
             | ClientError::Lost { .. }
+            | ClientError::Untrusted { .. }
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),
     });

@@ -33,6 +33,7 @@ mod several_hosts;
 mod skipped_samples;
 mod status_api;
 mod strangers;
+mod team;
 mod tensorboard;
 mod traces;
 mod training;

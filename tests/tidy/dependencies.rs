@@ -35,7 +35,10 @@ const ALLOWED: [(&str, &[&str]); 40] = [
         &["convoy-common", "convoy-proto", "convoy-wire"],
     ),
     // Its tests make calls; itself it knows no message.
-    ("convoy-access", &["convoy-common", "convoy-proto"]),
+    (
+        "convoy-access",
+        &["convoy-common", "convoy-files", "convoy-proto"],
+    ),
     (
         "convoy-client",
         &[

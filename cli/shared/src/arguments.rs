@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_access::ClusterKey;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints};
 use convoy_common::ids::{InvalidId, JobId};
 
@@ -41,6 +40,9 @@ pub struct Coordinators {
     /// The variable CONVOY_CLUSTER_KEY does the same.
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     cluster_key: Option<PathBuf>,
+    /// Act as an admin with the credentials of a coordinator on this host, instead of a login.
+    #[arg(long, global = true, value_name = "FOLDER", help_heading = HEADING)]
+    credentials: Option<PathBuf>,
 }
 
 const HEADING: &str = "Which cluster";
@@ -51,21 +53,22 @@ impl Coordinators {
     /// # Errors
     /// As [`Coordinators::endpoints`].
     pub fn caller(&self) -> anyhow::Result<Caller> {
-        Ok(Caller::new(self.endpoints()?.0.that_should_run()))
+        Ok(Caller::new(self.endpoints()?.that_should_run()))
     }
 
-    /// Where they are, and the key that they share with us.
+    /// Where they are, with our credentials.
     ///
     /// # Errors
-    /// If no cluster is named rightly, there are too many of them, or the configuration file or the key can't be read.
-    pub fn endpoints(&self) -> anyhow::Result<(Endpoints, Option<ClusterKey>)> {
+    /// If no cluster is named rightly, there are too many of them, or the configuration file or the credentials can't be read.
+    pub fn endpoints(&self) -> anyhow::Result<Endpoints> {
         let addresses = self.lists.iter().flat_map(Endpoints::addresses);
         let addresses: Vec<CoordinatorAddress> = addresses.cloned().collect();
-        clusters::endpoints(Choice {
+        let choice = Choice {
             coordinators: Some(addresses).filter(|addresses| !addresses.is_empty()),
             cluster: self.cluster.clone(),
             key: self.cluster_key.clone(),
-        })
+        };
+        clusters::endpoints(choice, self.credentials.as_deref())
     }
 }
 

@@ -5,18 +5,23 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use convoy_access::ClusterKey;
+use convoy_access::tls::{Authority, Credentials, Identity};
+use convoy_access::{ClusterKey, TOKEN_VARIABLE};
 use convoy_client::{CoordinatorAddress, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use convoy_common::nearest;
 
 use crate::failure::Misuse;
+use crate::profile::read_token;
 
 /// Names another configuration file.
 const CONFIG: &str = "CONVOY_CONFIG";
 const COORDINATORS: &str = "CONVOY_COORDINATORS";
 const CLUSTER: &str = "CONVOY_CLUSTER";
 const CLUSTER_KEY: &str = "CONVOY_CLUSTER_KEY";
+
+/// Of the certificate that a command makes for itself from a coordinator's credentials.
+const COMMAND_LIFETIME_S: u64 = 86_400;
 
 /// What somebody said about a cluster, in flags or in variables.
 #[derive(Clone, Debug, Default)]
@@ -32,17 +37,62 @@ pub(crate) struct Choice {
 struct Target {
     coordinators: Vec<CoordinatorAddress>,
     key: Option<PathBuf>,
+    token_file: Option<PathBuf>,
 }
 
-/// The cluster that `flags` mean, or what is said elsewhere; with its key, which is read.
+/// The cluster that `flags` mean, or what is said elsewhere; with its credentials, which are read.
+/// `authority` is the folder of a coordinator's.
 ///
 /// # Errors
-/// If what is said names none, or the configuration file or the key can't be read.
-pub(crate) fn endpoints(flags: Choice) -> anyhow::Result<(Endpoints, Option<ClusterKey>)> {
-    let Target { coordinators, key } = target(flags, variables()?, configuration)?;
-    let key = key.as_deref().map(ClusterKey::read).transpose()?;
-    let endpoints = Endpoints::new(coordinators)?;
-    Ok((endpoints.with_key(key.clone()), key))
+/// If what is said names none, or the configuration file or the credentials can't be read.
+pub(crate) fn endpoints(flags: Choice, authority: Option<&Path>) -> anyhow::Result<Endpoints> {
+    let is_key_named = flags.key.is_some() || set(CLUSTER_KEY).is_some();
+    let Target {
+        coordinators,
+        key,
+        token_file,
+    } = target(flags, variables()?, configuration)?;
+    let credentials =
+        Credentials::default().with_key(key.as_deref().map(ClusterKey::read).transpose()?);
+    let stored = || {
+        token_file
+            .or_else(|| token_file_of(&coordinators))
+            .filter(|_| !is_key_named)
+    };
+    let credentials = if let Some(folder) = authority {
+        credentials.with_identity(Identity::coordinator(
+            Authority::read(folder)?,
+            "localhost",
+            COMMAND_LIFETIME_S,
+        )?)
+    } else if let Some(token) = set(TOKEN_VARIABLE) {
+        let token = token.to_string_lossy().parse();
+        credentials.with_token(token.map_err(|error| Misuse(format!("{TOKEN_VARIABLE}: {error}")))?)
+    } else if let Some(file) = stored() {
+        credentials.with_token(read_token(&file)?)
+    } else {
+        credentials
+    };
+    let endpoints = Endpoints::new(coordinators)?.with_credentials(credentials);
+    // A certificate, unlike a token, is not passed on with a call.
+    Ok(if authority.is_some() {
+        endpoints
+    } else {
+        endpoints.with_forwarding()
+    })
+}
+
+/// That of a login to one of these addresses. A broken configuration has none.
+fn token_file_of(coordinators: &[CoordinatorAddress]) -> Option<PathBuf> {
+    let mut clusters = configuration().ok()?.clusters.clusters.into_values();
+    clusters
+        .find(|cluster| {
+            cluster
+                .coordinators
+                .iter()
+                .any(|one| coordinators.contains(one))
+        })?
+        .token_file
 }
 
 /// What was typed comes before variables, and these come before the file, which is read only where it is needed. The file's key of a
@@ -54,15 +104,24 @@ fn target(
 ) -> anyhow::Result<Target> {
     if let Some(coordinators) = flags.coordinators {
         let key = flags.key.or(variables.key);
-        return Ok(Target { coordinators, key });
+        return Ok(Target {
+            coordinators,
+            key,
+            token_file: None,
+        });
     }
     if let Some(name) = flags.cluster {
         let ClusterConfig {
             coordinators,
             cluster_key,
+            token_file,
         } = file()?.cluster(&name)?;
         let key = flags.key.or(cluster_key).or(variables.key);
-        return Ok(Target { coordinators, key });
+        return Ok(Target {
+            coordinators,
+            key,
+            token_file,
+        });
     }
     let key = flags.key.or(variables.key);
     let known = match (variables.coordinators, variables.cluster) {
@@ -70,7 +129,13 @@ fn target(
             let both = format!("{COORDINATORS} and {CLUSTER} are both set: unset one of them");
             return Err(Misuse(both).into());
         }
-        (Some(coordinators), None) => return Ok(Target { coordinators, key }),
+        (Some(coordinators), None) => {
+            return Ok(Target {
+                coordinators,
+                key,
+                token_file: None,
+            });
+        }
         (None, Some(name)) => Some(file()?.cluster(&name)?),
         (None, None) => file()?.default_cluster(),
     };
@@ -78,10 +143,12 @@ fn target(
         Some(known) => Target {
             coordinators: known.coordinators,
             key: key.or(known.cluster_key),
+            token_file: known.token_file,
         },
         None => Target {
             coordinators: vec![DEFAULT.parse()?],
             key,
+            token_file: None,
         },
     })
 }
@@ -147,15 +214,18 @@ impl Configuration {
     }
 }
 
-fn configuration() -> anyhow::Result<Configuration> {
+/// Where the configuration lies or would lie.
+pub(crate) fn config_file() -> Option<PathBuf> {
     let named = set(CONFIG).map(PathBuf::from);
-    let is_named = named.is_some();
-    let file = named.or_else(|| usual_file(set("XDG_CONFIG_HOME"), set("HOME")));
-    let Some(file) = file else {
+    named.or_else(|| usual_file(set("XDG_CONFIG_HOME"), set("HOME")))
+}
+
+fn configuration() -> anyhow::Result<Configuration> {
+    let Some(file) = config_file() else {
         // Who has no home has no configuration, and nothing is looked for where this was started.
         return Ok(Configuration::default());
     };
-    let clusters = read(&file, is_named)?;
+    let clusters = read(&file, set(CONFIG).is_some())?;
     Ok(Configuration { file, clusters })
 }
 
@@ -192,7 +262,9 @@ mod tests {
             })
         };
         match target(flags.clone(), variables.clone(), file) {
-            Ok(Target { coordinators, key }) => {
+            Ok(Target {
+                coordinators, key, ..
+            }) => {
                 let key = key.map_or_else(|| "-".to_owned(), |key| key.display().to_string());
                 format!("{} {key}", coordinators[0].host())
             }

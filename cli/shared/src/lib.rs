@@ -5,12 +5,14 @@
 pub mod arguments;
 pub mod audit;
 pub mod clusters;
+pub mod config_file;
 pub mod display;
 pub mod failure;
 pub mod goodput;
 pub mod inputs;
 mod interrupt;
 pub mod moment;
+pub mod profile;
 pub mod result_file;
 pub mod spec_file;
 pub mod summary;

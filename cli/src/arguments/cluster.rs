@@ -5,8 +5,15 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use convoy_cli::arguments::Coordinators;
 use convoy_client::CoordinatorAddress;
+use convoy_common::accounts::HostRole;
+use convoy_common::ids::NodeId;
 
-use super::OutputForm;
+use super::access::{MAX_HOURS, one_of};
+use super::jobs::node_id;
+use super::{InitArguments, OutputForm};
+
+/// Enough to set a cluster up, as in kubeadm.
+pub(crate) const JOIN_TOKEN_HOURS: u32 = 24;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArguments {
@@ -18,6 +25,32 @@ pub(crate) struct ClusterArguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    /// Make this host the first coordinator of a new cluster, and print the lines for the others.
+    Init(InitArguments),
+    #[command(flatten)]
+    Running(ClusterRequest),
+}
+
+/// What is asked of a cluster that runs.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterRequest {
+    /// Print a line with which hosts join.
+    Token {
+        /// What they become. A coordinator can do everything, so guard its token well.
+        #[arg(value_parser = one_of::<HostRole>(&["node", "coordinator"]))]
+        role: HostRole,
+        /// Hours until it expires.
+        #[arg(long, default_value_t = JOIN_TOKEN_HOURS, value_parser = clap::value_parser!(u32).range(1..=MAX_HOURS))]
+        hours: u32,
+    },
+    /// End all join tokens; hosts that have joined stay.
+    RevokeTokens,
+    /// End the certificate and the sessions of a node at once, and all join tokens.
+    RevokeNode {
+        /// Its name, as `convoy nodes` prints it.
+        #[arg(value_parser = node_id)]
+        node: NodeId,
+    },
     /// Show the leader and the state of the others.
     Status {
         /// Output format.

@@ -204,6 +204,6 @@ pub(crate) struct ResubmitArguments {
     pub(crate) coordinators: Coordinators,
 }
 
-fn node_id(text: &str) -> Result<NodeId, InvalidId> {
+pub(super) fn node_id(text: &str) -> Result<NodeId, InvalidId> {
     NodeId::try_from(text.to_owned())
 }

@@ -1,19 +1,18 @@
-//! `convoy token` and `convoy dashboard`: ways in for those who can't compute a proof of the cluster key.
+//! `convoy token` and `convoy dashboard`: tokens for browsers and scripts.
 
 use std::env::var_os;
 use std::io::{IsTerminal, stdout};
 use std::process::{Command, ExitCode, Stdio};
-use std::time::Duration;
 
-use anyhow::Context;
-use convoy_access::ClusterKey;
 use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::unix_seconds;
 use convoy_cli::failure::Misuse;
-use convoy_cli::moment::now_unix_ms;
-use convoy_client::{Caller, CoordinatorsClient};
+use convoy_client::{AccountsClient, Caller, CoordinatorsClient};
 use convoy_output::{answer, notice};
+use convoy_proto::v1;
 
 use super::block_on;
+use super::users::answering;
 use crate::arguments::{DashboardArguments, TokenArguments};
 
 /// A working day.
@@ -28,28 +27,31 @@ const OPENER: &str = if cfg!(target_os = "macos") {
 
 /// Prints a token.
 pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
-    let (_, key) = arguments.coordinators.endpoints()?;
-    let key = key.ok_or_else(|| {
-        let why = "a token is made with the cluster's key: name its file with --cluster-key; a cluster without a key needs no token";
+    let token = issue(
+        &arguments.coordinators.caller()?,
+        arguments.read_only,
+        arguments.hours,
+    )?;
+    answer(token.ok_or_else(|| {
+        let why = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
         Misuse(why.to_owned())
-    })?;
-    answer(issued(&key, arguments.read_only, arguments.hours));
+    })?);
     Ok(ExitCode::SUCCESS)
 }
 
 /// Prints the address of the dashboard, and opens it where somebody sits in front of a browser and no token is needed.
 pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
-    let (endpoints, key) = arguments.coordinators.endpoints()?;
+    let endpoints = arguments.coordinators.endpoints()?;
     // Every coordinator serves it. The one that leads is there, which is known only by asking.
     let coordinators = CoordinatorsClient::of(Caller::new(endpoints.clone()));
     block_on(async { Ok(coordinators.status().await?) })?;
-    let address = endpoints
-        .leader()
-        .or_else(|| endpoints.addresses().first().cloned());
-    let address = address.context("no coordinator is known")?;
-    if let Some(key) = key {
+    let caller = Caller::new(endpoints);
+    let address = match caller.endpoints().credentials().fingerprint() {
+        Some(_) => answering(&caller).with_https(),
+        None => answering(&caller),
+    };
+    if let Some(token) = issue(&caller, arguments.read_only, DASHBOARD_HOURS)? {
         // Not opened from here: on a machine of many, everybody can read the command lines of browsers.
-        let token = issued(&key, arguments.read_only, DASHBOARD_HOURS);
         answer(format_args!("{address}/?token={token}"));
         return Ok(ExitCode::SUCCESS);
     }
@@ -61,10 +63,26 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-fn issued(key: &ClusterKey, read_only: bool, hours: u32) -> String {
+/// From a coordinator for a user, or else made with the cluster key; none without credentials.
+fn issue(caller: &Caller, read_only: bool, hours: u32) -> anyhow::Result<Option<String>> {
+    let (credentials, lifetime_s) = (caller.endpoints().credentials(), u64::from(hours) * 3_600);
+    if credentials.fingerprint().is_some() {
+        let request = v1::IssueTokenRequest {
+            lifetime_s,
+            read_only,
+            for_nodes: false,
+        };
+        let token = block_on(async {
+            Ok(AccountsClient::new(caller.clone())
+                .issue_token(request)
+                .await?)
+        })?;
+        return Ok(Some(token.expose().to_owned()));
+    }
     let scope = if read_only { Scope::Read } else { Scope::Write };
-    let now_s = Duration::from_millis(now_unix_ms()).as_secs();
-    Tokens::of(key).issue(scope, now_s + u64::from(hours) * 3_600)
+    Ok(credentials
+        .key()
+        .map(|key| Tokens::of(key).issue(scope, unix_seconds() + lifetime_s)))
 }
 
 /// Whether something was there to open the link with.

@@ -7,45 +7,66 @@ use anyhow::bail;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{grouped, one_line};
-use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient};
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
 use convoy_output::{answer, notice};
 use convoy_proto::v1;
+use convoy_proto::v1::account_change::Change;
 use convoy_status::{Cluster, Coordinator, Standing};
 
 use super::backup::backup;
 use super::block_on;
-use crate::arguments::{ClusterArguments, ClusterCommand, OutputForm};
+use super::host::init;
+use super::users::print_join_token;
+use crate::arguments::{ClusterArguments, ClusterCommand, ClusterRequest, OutputForm};
 
 /// Between two looks at a replacement.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 /// Runs one of the commands.
 pub(crate) fn cluster(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
-    block_on(perform(
-        &arguments.coordinators.caller()?,
-        &arguments.command,
-    ))?;
-    Ok(ExitCode::SUCCESS)
+    match &arguments.command {
+        ClusterCommand::Init(arguments) => init(arguments),
+        ClusterCommand::Running(command) => {
+            block_on(perform(&arguments.coordinators.caller()?, command))?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
 }
 
-async fn perform(caller: &Caller, command: &ClusterCommand) -> anyhow::Result<()> {
+async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()> {
     let client = &CoordinatorsClient::of(caller.clone());
+    let accounts = AccountsClient::new(caller.clone());
     match command {
-        ClusterCommand::Backup { file, stale } => backup(caller, file, *stale).await?,
-        ClusterCommand::Status { output } => show(client.status().await?, *output)?,
-        ClusterCommand::Add { id, address } => {
+        ClusterRequest::Token { role, hours } => print_join_token(caller, *role, *hours).await?,
+        ClusterRequest::RevokeTokens => {
+            accounts
+                .change("revoke the join tokens", Change::RevokeJoinTokens(true))
+                .await?;
+            answer("all join tokens are revoked");
+        }
+        ClusterRequest::RevokeNode { node } => {
+            accounts
+                .change("revoke the node", Change::RevokeNode(node.to_string()))
+                .await?;
+            answer(format_args!(
+                "node {node} is revoked, and so are all join tokens"
+            ));
+        }
+        ClusterRequest::Backup { file, stale } => backup(caller, file, *stale).await?,
+        ClusterRequest::Status { output } => show(client.status().await?, *output)?,
+        ClusterRequest::Add { id, address } => {
             client.add(*id, address).await?;
             answer(format_args!(
                 "coordinator {id} is added; it votes as soon as it has caught up"
             ));
         }
-        ClusterCommand::Remove { id } => {
+        ClusterRequest::Remove { id } => {
             client.remove(*id).await?;
             answer(format_args!(
                 "coordinator {id} is removed; stop it, and use its id for no other"
             ));
         }
-        ClusterCommand::Replace {
+        ClusterRequest::Replace {
             old,
             new,
             address,
@@ -55,7 +76,7 @@ async fn perform(caller: &Caller, command: &ClusterCommand) -> anyhow::Result<()
             replace(client, *old, *new, address, limit).await?;
             answer(format_args!("coordinator {new} has taken {old}'s place"));
         }
-        ClusterCommand::TransferLeader { to } => {
+        ClusterRequest::TransferLeader { to } => {
             let leader = client.transfer_leader(*to).await?;
             answer(format_args!("coordinator {leader} leads"));
         }

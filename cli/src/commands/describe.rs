@@ -83,6 +83,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         ("reason", lines(&job.reason)),
         ("generation", job.generation.to_string()),
     ];
+    rows.extend(job.owner.as_deref().map(|owner| ("owner", one_line(owner))));
     let warnings = job.warnings.iter();
     rows.extend(warnings.map(|warning| ("warning", lines(warning))));
     rows.extend(times(job, now_unix_ms).map(|line| ("submitted", line)));

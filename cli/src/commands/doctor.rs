@@ -56,7 +56,7 @@ pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
     if arguments.gpus {
         return gpus::check(&arguments.report);
     }
-    let (endpoints, _) = arguments.coordinators.endpoints()?;
+    let endpoints = arguments.coordinators.endpoints()?;
     for folder in arguments.config_dir.iter().chain(&arguments.data_dir) {
         anyhow::ensure!(folder.is_dir(), "there is no folder {}", folder.display());
     }

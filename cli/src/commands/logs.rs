@@ -233,6 +233,7 @@ impl OneLog {
             Err(
                 error @ (ClientError::Unreachable(_)
                 | ClientError::Lost { .. }
+                | ClientError::Untrusted { .. }
                 | ClientError::Malformed { .. }),
             ) => Err(error.into()),
         }

@@ -77,8 +77,16 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
 
 fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
     let now_unix_ms = now_unix_ms();
+    let mut columns = Vec::from(COLUMNS);
+    // Only where there are users, and before the reason: scripts count columns.
+    if jobs.iter().any(|job| job.owner.is_some()) {
+        let owner = Column::always("OWNER", |line: &Line| {
+            known(line.job.owner.as_deref().map(one_line))
+        });
+        columns.insert(COLUMNS.len() - 1, owner);
+    }
     let lines = jobs.into_iter().map(|job| Line { job, now_unix_ms });
-    list(&COLUMNS, is_wide, &lines.collect::<Vec<_>>())
+    list(&columns, is_wide, &lines.collect::<Vec<_>>())
 }
 
 /// `1,200/5,000`, as far as it is known.

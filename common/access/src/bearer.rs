@@ -19,6 +19,9 @@ use crate::proof::Nonce;
 
 const VERSION: &str = "convoy2";
 
+/// Holds the token of a worker, and of `convoy` where nobody has logged in.
+pub const TOKEN_VARIABLE: &str = "CONVOY_TOKEN";
+
 /// 128 bits can't be guessed.
 const SECRET_DIGITS: usize = 32;
 

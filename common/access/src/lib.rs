@@ -27,7 +27,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use access::Access;
 #[cfg(feature = "grpc")]
-pub use bearer::{Fingerprint, InvalidToken, Token, TokenKind};
+pub use bearer::{Fingerprint, InvalidToken, TOKEN_VARIABLE, Token, TokenKind};
 pub use file::KeyFileError;
 pub use key::{ClusterKey, WeakKey};
 pub use proof::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};

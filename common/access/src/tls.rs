@@ -33,7 +33,7 @@ const RAFT_ALPN: &[u8] = b"convoy-raft";
 
 #[expect(
     deprecated,
-    reason = "the provider with post-quantum key exchange needs a C build"
+    reason = "it lacks post-quantum algorithms; the other provider takes a minute to build"
 )]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));

@@ -93,7 +93,7 @@ fn agent_configuration_is_read_with_its_defaults() {
     assert_eq!(config.labels["rack"], "r1");
     assert_eq!((config.stop_grace_ms, config.drain_s), (5_000, 60));
     assert_eq!(config.coordinator_timeout_ms, 600_000);
-    assert_eq!(config.guard(), Guard::ClusterKey);
+    assert_eq!(config.guard(), Guard::Credentials);
     assert_eq!(config.worker_memory_limit_mib, None);
     assert_eq!(config.check(), Ok(()));
 }

@@ -90,6 +90,13 @@ fn has_token(request: &Request) -> bool {
         .is_some_and(|token| token.parse::<Token>().is_ok())
 }
 
+/// A token that came in plaintext is refused here: the leader could not know that.
+fn may_be_passed_on(request: &Request) -> bool {
+    let is_tls = request.extensions().get().is_some_and(Peer::is_tls);
+    method(request.uri().path()).is_some_and(|method| method.route == Route::Leader)
+        && (is_tls || !has_token(request))
+}
+
 /// Passes a gRPC call on if its client asks for that and only the leader can answer it.
 pub(super) async fn calls(
     State(forwarder): State<Forwarder>,
@@ -97,11 +104,7 @@ pub(super) async fn calls(
     next: Next,
 ) -> Response {
     let is_asked = request.headers_mut().remove(FORWARD).is_some();
-    let is_for_leader =
-        || method(request.uri().path()).is_some_and(|method| method.route == Route::Leader);
-    let is_exposed =
-        || has_token(&request) && !request.extensions().get::<Peer>().is_some_and(Peer::is_tls);
-    let leader = (is_asked && is_for_leader() && !is_exposed()).then(|| forwarder.leader());
+    let leader = (is_asked && may_be_passed_on(&request)).then(|| forwarder.leader());
     let Some((leader, address)) = leader.flatten() else {
         return next.run(request).await;
     };

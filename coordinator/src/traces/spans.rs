@@ -17,8 +17,9 @@ use convoy_state_machine::event::EventKind::{
     AttemptFailed, CheckpointSaved, ClusterRecovered, CoordinatorChanged, CoordinatorRemoved,
     Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobFailed,
     JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved, JobRestored, JobResumed, JobSubmitted,
-    LeaderElected, NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
-    VersionChanged, WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
+    JoinTokenCreated, JoinTokensRevoked, LeaderElected, NodeBarred, NodeDrains, NodeJoined,
+    NodeLost, NodeRemoved, NodeReturned, NodeRevoked, UserAdded, UserRevoked, VersionChanged,
+    WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as Mark, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -137,7 +138,8 @@ impl Trace {
             | WorkerEnded | AttemptFailed | GenerationPlanned | Evaluated | CheckpointSaved
             | NodeBarred | NodeJoined | NodeLost | NodeDrains | NodeReturned | NodeRemoved
             | LeaderElected | CoordinatorChanged | CoordinatorRemoved | VersionChanged
-            | JobPaused | JobResumed | JobRemoved | JobMoved | ClusterRecovered => {}
+            | JobPaused | JobResumed | JobRemoved | JobMoved | ClusterRecovered | UserAdded
+            | UserRevoked | JoinTokenCreated | JoinTokensRevoked | NodeRevoked => {}
         }
         None
     }

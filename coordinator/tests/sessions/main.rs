@@ -2,9 +2,12 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod chaos;
+mod credentials;
 mod http;
 mod logs;
 mod queue;
+mod roles;
+mod secured;
 #[path = "../support/http.rs"]
 mod support;
 

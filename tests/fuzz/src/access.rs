@@ -7,10 +7,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::task::{Context, Poll};
 
 use convoy_access::grpc::{AccessLayer, Authenticated};
+use convoy_access::tls::Authority;
 use convoy_access::tokens::{Scope, Tokens};
-use convoy_access::{ClusterKey, Proof, Role};
+use convoy_access::{ClusterKey, Proof, Role, Token};
 use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
+use tonic::body::Body;
 use tonic::{Code, Status};
 use tower_layer::Layer;
 use tower_service::Service;
@@ -91,17 +93,17 @@ struct Answering(HeaderMap);
 
 const ASKED: &str = "asked";
 
-impl Service<Request<()>> for Answering {
-    type Response = Response<()>;
+impl Service<Request<Body>> for Answering {
+    type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Ready<Result<Response<()>, Infallible>>;
+    type Future = Ready<Result<Response<Body>, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _: Request<()>) -> Self::Future {
-        let mut answer = Response::new(());
+    fn call(&mut self, _: Request<Body>) -> Self::Future {
+        let mut answer = Response::new(Body::empty());
         answer.headers_mut().clone_from(&self.0);
         answer
             .headers_mut()
@@ -120,17 +122,17 @@ pub(crate) fn call_proof(bytes: &[u8]) {
         .version(Version::HTTP_2)
         .header("content-type", "application/grpc")
         .header("convoy-auth", value.clone());
-    let call = call.body(()).expect("a call");
+    let call = call.body(Body::empty()).expect("a call");
     let mut server = AccessLayer::new(Some(key.clone())).layer(Answering(HeaderMap::new()));
     is_refused(server.call(call).now_or_never());
 
     let mut answer = HeaderMap::new();
     answer.insert("convoy-proof", value);
     let mut client = Authenticated::new(Answering(answer), Some(key));
-    is_refused(client.call(Request::new(())).now_or_never());
+    is_refused(client.call(Request::new(Body::empty())).now_or_never());
 }
 
-fn is_refused(answer: Option<Result<Response<()>, Infallible>>) {
+fn is_refused(answer: Option<Result<Response<Body>, Infallible>>) {
     let Ok(answer) = answer.expect("nothing is waited for");
     let status = Status::from_header_map(answer.headers()).expect("a refusal has a status");
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");
@@ -174,4 +176,26 @@ pub(crate) fn token_examples() -> Vec<Vec<u8>> {
     [format!("Bearer {token}"), token, strange]
         .map(String::into_bytes)
         .to_vec()
+}
+
+/// A token of a certificate authority is read as it is written, and damaged PEM is refused.
+pub(crate) fn credentials(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    if let Ok(token) = text.parse::<Token>() {
+        assert_eq!(token.expose().parse().as_ref(), Ok(&token));
+        assert!(HeaderValue::from_str(token.expose()).is_ok());
+    }
+    if let Ok(authority) = Authority::from_pem(&text) {
+        let again = Authority::from_pem(&authority.to_pem()).expect("what was written is read");
+        assert_eq!(again.fingerprint(), authority.fingerprint());
+    }
+}
+
+pub(crate) fn credentials_examples() -> Vec<Vec<u8>> {
+    let fingerprint = "5a".repeat(32);
+    vec![
+        format!("convoy2.user.{fingerprint}.{}\n", "0f".repeat(16)).into_bytes(),
+        format!("convoy2.signed.{fingerprint}.e30.AA").into_bytes(),
+        b"-----BEGIN PRIVATE KEY-----\nMAA=\n-----END PRIVATE KEY-----\n-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n".to_vec(),
+    ]
 }

@@ -58,6 +58,7 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         source_rank: Some(1),
         receiver_ranks: vec![0, 2],
         restore: None,
+        ring_key: vec![7; 32],
     };
     let from_checkpoint = v1::Prepare {
         receiver_ranks: Vec::new(),
@@ -70,6 +71,7 @@ pub(crate) fn examples() -> Vec<Vec<u8>> {
         members: (0..3).map(member).collect(),
         source_rank: 0,
         receiver_ranks: vec![2],
+        ring_key: Vec::new(),
     };
     let write = v1::WriteManifest {
         manifest: Some(manifest(attempt)),

@@ -94,7 +94,7 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 38] = [
+pub const TARGETS: [Target; 39] = [
     target_of(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -190,6 +190,12 @@ pub const TARGETS: [Target; 38] = [
         "what browsers and scripts show; a token for looking allows no more and no longer, however it is changed",
         access::token,
         access::token_examples,
+    ),
+    target_of(
+        "credentials",
+        "the tokens of users and hosts, and a certificate authority in PEM",
+        access::credentials,
+        access::credentials_examples,
     ),
     target_of(
         "command",

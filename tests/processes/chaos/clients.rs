@@ -307,6 +307,7 @@ fn expected<T>(answer: Result<T, ClientError>) -> Told<T> {
         Err(
             error @ (ClientError::Refused { .. }
             | ClientError::Lost { .. }
+            | ClientError::Untrusted { .. }
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),
     }

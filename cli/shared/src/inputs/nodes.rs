@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use convoy_client::inputs::RemoteStore;
-use convoy_client::{Caller, JobsClient};
+use convoy_client::{AccountsClient, Caller, JobsClient};
 use convoy_common::inputs::{Digest, InputKind, Source};
 use convoy_common::limits::MAX_INPUT_SOURCES;
 use convoy_inputs::digest_of;
@@ -67,7 +67,15 @@ impl<'a> Nodes<'a> {
             (node.drains.is_some(), rank)
         });
         let sources = nodes.into_iter().take(MAX_INPUT_SOURCES).filter_map(source);
-        let connect = async |source| (RemoteStore::connect_any_way(&source, caller).await, source);
+        let credentials = &AccountsClient::new(caller.clone())
+            .node_credentials()
+            .await?;
+        let connect = async |source| {
+            (
+                RemoteStore::connect_any_way(&source, caller, credentials).await,
+                source,
+            )
+        };
         let mut nodes = Self {
             caller,
             key,

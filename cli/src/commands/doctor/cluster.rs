@@ -1,8 +1,9 @@
 //! The nodes of a cluster, and the links between them as their agents measure them.
 
+use convoy_access::tls::Credentials;
 use convoy_cli::moment::now_unix_ms;
 use convoy_cli::words::count;
-use convoy_client::{Caller, Endpoints, JobsClient, agents};
+use convoy_client::{AccountsClient, Caller, Endpoints, JobsClient, agents};
 use convoy_proto::v1;
 use futures::future::join_all;
 
@@ -19,13 +20,22 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
         Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check one, name it with --coordinator"),
-        Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, the key and this machine's clock"),
+        Err(error) => return report.problem("cluster", &error.to_string(), "start a majority of its coordinators, and check their addresses, your credentials and this machine's clock"),
     };
     report.fine(
         "cluster",
         &format!("has a leader and {}", count(nodes.len() as u64, "node")),
     );
-    let clocks = join_all(nodes.iter().map(|node| skew_ms(node, &endpoints))).await;
+    let credentials = match AccountsClient::new(Caller::new(endpoints))
+        .node_credentials()
+        .await
+    {
+        Ok(credentials) => credentials,
+        Err(error) => {
+            return report.problem("cluster", &error.to_string(), "run `convoy login` again");
+        }
+    };
+    let clocks = join_all(nodes.iter().map(|node| skew_ms(node, &credentials))).await;
     let nodes = nodes
         .iter()
         .zip(clocks)
@@ -35,7 +45,7 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
     for distance in 1..nodes.len() {
         let pairs = nodes.iter().zip(nodes.iter().cycle().skip(distance));
         let rates = join_all(pairs.clone().map(|(from, to)| {
-            agents::rate(&from.copies_address, &to.copies_address, endpoints.key())
+            agents::rate(&from.copies_address, &to.copies_address, &credentials)
         }))
         .await;
         for ((from, to), rate) in pairs.zip(rates) {
@@ -54,9 +64,9 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
 }
 
 /// By how much the node's clock differs from this one at least.
-async fn skew_ms(node: &v1::NodeView, endpoints: &Endpoints) -> Result<u64, String> {
+async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, String> {
     let before = now_unix_ms();
-    let theirs = agents::clock(&node.copies_address, endpoints.key()).await?;
+    let theirs = agents::clock(&node.copies_address, credentials).await?;
     Ok(before
         .saturating_sub(theirs)
         .max(theirs.saturating_sub(now_unix_ms())))

@@ -92,6 +92,7 @@ async fn from(
             Err(
                 error @ (ClientError::Unreachable(_)
                 | ClientError::Lost { .. }
+                | ClientError::Untrusted { .. }
                 | ClientError::Malformed { .. }),
             ) => return Err(error),
         }

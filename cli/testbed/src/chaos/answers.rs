@@ -32,6 +32,7 @@ impl Answer {
                 may_have_run, code, ..
             } => *may_have_run || *code == Code::DeadlineExceeded,
             ClientError::Lost { .. } | ClientError::Malformed { .. } => true,
+            ClientError::Untrusted { .. } => false,
         };
         match may_be_done {
             true => Self::Lost(error.to_string()),

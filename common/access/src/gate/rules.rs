@@ -75,8 +75,7 @@ pub fn method(path: &str) -> Option<Method> {
         ("Raft", "Deliver" | "Install") => (Rule::Coordinator, Route::Coordinator),
         ("Accounts", "Join") => (Rule::Joining, Route::Coordinator),
         ("Probes", "Clock") => (VIEWER, Route::Agent),
-        ("Probes", "Measure") => (ADMIN, Route::Agent),
-        ("Inputs", "Reserve" | "Write" | "Fetch") => (MEMBER, Route::Agent),
+        ("Inputs", "Reserve" | "Write" | "Fetch") | ("Probes", "Measure") => (MEMBER, Route::Agent),
         ("Inputs", "Look" | "Find" | "Survey" | "ReadList" | "ReadStamps") => {
             (Rule::UserOrNode(Role::Member), Route::Agent)
         }

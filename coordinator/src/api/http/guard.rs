@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use axum::body::Body;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{Request, State};
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
@@ -66,8 +66,7 @@ impl Door {
                 request,
             )
             .await?;
-        let route = request.extensions.get().map_or("", MatchedPath::as_str);
-        match rule(&request.method, route).check(&caller) {
+        match rule(&request.method, request.uri.path()).check(&caller) {
             Ok(()) => Ok(caller),
             Err(_) if caller == Principal::Anonymous(Role::Viewer) => {
                 Err(Refusal::forbidden(TokenRefusal::ReadOnly.to_string()))

@@ -71,10 +71,6 @@ impl Refusal {
         Self::new(StatusCode::NOT_FOUND, detail)
     }
 
-    pub(super) fn stranger(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::UNAUTHORIZED, detail)
-    }
-
     pub(super) fn forbidden(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::FORBIDDEN, detail)
     }

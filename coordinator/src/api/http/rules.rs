@@ -4,15 +4,12 @@ use axum::http::Method;
 use convoy_access::gate::Rule;
 use convoy_common::accounts::Role;
 
-/// `route` is a pattern as in `/openapi.json`. What has no rule needs an admin.
-pub(super) fn rule(method: &Method, route: &str) -> Rule {
-    let is_of_a_job = matches!(
-        route,
-        "/v1/jobs" | "/v1/jobs/{job}/cancel" | "/v1/jobs/{job}/pause" | "/v1/jobs/{job}/resume"
-    );
-    Rule::User(match (method.is_safe(), is_of_a_job) {
-        (true, _) => Role::Viewer,
-        (false, true) => Role::Member,
-        (false, false) => Role::Admin,
+/// Any change that is not named here needs an admin.
+pub(super) fn rule(method: &Method, path: &str) -> Rule {
+    let segments: Vec<&str> = path.splitn(6, '/').collect();
+    Rule::User(match segments[..] {
+        _ if method.is_safe() => Role::Viewer,
+        ["", "v1", "jobs"] | ["", "v1", "jobs", _, "cancel" | "pause" | "resume"] => Role::Member,
+        _ => Role::Admin,
     })
 }

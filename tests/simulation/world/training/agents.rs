@@ -238,6 +238,7 @@ impl World {
             Directive::Inputs(orders) => return self.obey_input_orders(process, orders),
             Directive::ReadLog(_) => panic!("nobody reads logs"),
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
+            Directive::Revocations(_) => panic!("nobody has a certificate"),
             Directive::Clean(_) => panic!("nobody removes jobs"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),
             Directive::KeepCopy(order) => self.order_copy(process, Order::Keep(order)),

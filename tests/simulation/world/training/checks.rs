@@ -337,6 +337,7 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::AdoptCheckpoint(_)
         | Command::ReleaseCheckpoint { .. }
         | Command::FailJob { .. }
+        | Command::ChangeAccounts(_)
         | Command::SetClusterVersion { .. }
         | Command::SetCoordinator { .. }
         | Command::RemoveCoordinator { .. }

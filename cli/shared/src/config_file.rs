@@ -1,0 +1,160 @@
+//! Changes a configuration file, and keeps its comments and everything else.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use convoy_client::CoordinatorAddress;
+use convoy_common::document::{self, Document};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
+
+/// Far more than any configuration has.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// A configuration file in memory, until it is saved.
+#[derive(Debug)]
+pub struct ConfigFile {
+    file: PathBuf,
+    document: DocumentMut,
+    /// What it held, if that is to be kept beside it.
+    replaced: Option<String>,
+}
+
+impl ConfigFile {
+    /// One that does not exist is empty.
+    ///
+    /// # Errors
+    /// If it can't be read, or is no TOML.
+    pub fn open(file: PathBuf) -> anyhow::Result<Self> {
+        let mut text = String::new();
+        let read = match File::open(&file)
+            .and_then(|open| open.take(MAX_FILE_BYTES).read_to_string(&mut text))
+        {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            Ok(_) | Err(_) => text.parse().map_err(anyhow::Error::new),
+        };
+        let document = read.with_context(|| format!("cannot read {}", file.display()))?;
+        Ok(Self {
+            file,
+            document,
+            replaced: None,
+        })
+    }
+
+    /// Where it is saved.
+    #[must_use]
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Whether a key is set, and not to `false`.
+    #[must_use]
+    pub fn has(&self, key: &str) -> bool {
+        self.document
+            .get(key)
+            .is_some_and(|item| item.as_bool() != Some(false))
+    }
+
+    /// The value of a key, if it is text.
+    #[must_use]
+    pub fn text(&self, key: &str) -> Option<String> {
+        self.document.get(key)?.as_str().map(str::to_owned)
+    }
+
+    /// The same as a path, which starts from the folder of the file.
+    #[must_use]
+    pub fn path(&self, key: &str) -> Option<PathBuf> {
+        Some(self.file.parent()?.join(self.text(key)?))
+    }
+
+    /// Starts anew; the old content is saved with the ending `.orig`.
+    pub fn clear(&mut self) {
+        let old = std::mem::take(&mut self.document);
+        self.replaced = (!old.is_empty()).then(|| old.to_string());
+    }
+
+    /// Sets a key.
+    pub fn set(&mut self, key: &str, new: impl Into<Value>) {
+        self.document[key] = value(new);
+    }
+
+    /// Sets a key that is not set yet.
+    pub fn set_default(&mut self, key: &str, new: impl Into<Value>) {
+        self.document.entry(key).or_insert(value(new));
+    }
+
+    /// Sets a key to a list of texts.
+    pub fn set_list(&mut self, key: &str, texts: impl IntoIterator<Item = String>) {
+        self.set(key, Array::from_iter(texts));
+    }
+
+    /// Removes a key, if it is there.
+    pub fn remove(&mut self, key: &str) {
+        self.document.remove(key);
+    }
+
+    /// Sets `[[peers]]`.
+    ///
+    /// # Errors
+    /// If an id does not fit into TOML.
+    pub fn set_peers(&mut self, peers: &BTreeMap<u64, CoordinatorAddress>) -> anyhow::Result<()> {
+        let mut tables = ArrayOfTables::new();
+        for (id, address) in peers {
+            let mut table = Table::new();
+            table["id"] = value(i64::try_from(*id)?);
+            table["address"] = value(address.to_string());
+            tables.push(table);
+        }
+        self.document["peers"] = Item::ArrayOfTables(tables);
+        Ok(())
+    }
+
+    /// The table `[clusters.NAME]` of a file that was checked, made if it is not there.
+    pub(crate) fn cluster(&mut self, name: &str) -> &mut Item {
+        let mut implicit = Table::new();
+        implicit.set_implicit(true);
+        let clusters = self
+            .document
+            .entry("clusters")
+            .or_insert(Item::Table(implicit));
+        let is_inline = clusters.is_inline_table();
+        clusters[name].or_insert(if is_inline {
+            value(toml_edit::InlineTable::new())
+        } else {
+            toml_edit::table()
+        })
+    }
+
+    /// What a program would read from it.
+    ///
+    /// # Errors
+    /// Everything that is wrong with it.
+    pub fn checked<D: Document>(&self) -> anyhow::Result<D> {
+        let name = self.file.display().to_string();
+        let mut checked: D = document::parse(&self.document.to_string(), &name)?;
+        convoy_documents::expand_home(&mut checked, &name)?;
+        document::resolve_paths(&mut checked, self.file.parent().unwrap_or(Path::new(".")));
+        Ok(checked)
+    }
+
+    /// Writes it, whole or not at all, with the permissions that it had.
+    ///
+    /// # Errors
+    /// If the disk refuses.
+    pub fn save(&self) -> anyhow::Result<()> {
+        let permissions = fs::metadata(&self.file).map(|old| old.permissions());
+        convoy_files::ensure_folder(self.file.parent().unwrap_or(Path::new(".")))?;
+        if let Some(old) = &self.replaced {
+            convoy_files::replace(&self.file.with_extension("toml.orig"), |file| {
+                file.write_all(old.as_bytes())
+            })?;
+        }
+        convoy_files::replace(&self.file, |file| write!(file, "{}", self.document))?;
+        if let Ok(permissions) = permissions {
+            fs::set_permissions(&self.file, permissions)?;
+        }
+        Ok(())
+    }
+}

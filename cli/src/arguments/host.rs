@@ -1,0 +1,68 @@
+//! What can be typed to make this host part of a cluster.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use clap::Args;
+use convoy_client::CoordinatorAddress;
+use convoy_common::ids::{NodeId, UserName};
+use convoy_common::limits::MAX_SLOTS;
+
+use super::access::{address, user_name};
+use super::jobs::node_id;
+
+/// How the coordinator or agent of this host is run.
+#[derive(Debug, Args)]
+pub(crate) struct HostOptions {
+    /// IP address at which other hosts reach this one; by default that of the route to them.
+    #[arg(long, value_name = "IP")]
+    pub(crate) advertise: Option<IpAddr>,
+    /// Address and port that a coordinator listens on; by default port 7700 of --advertise, or of all interfaces.
+    #[arg(long, value_name = "IP:PORT")]
+    pub(crate) listen: Option<SocketAddr>,
+    /// Folder for configuration, credentials and data; by default ~/.local/state/convoy.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Set up and start the systemd unit of the .deb, instead of running in the foreground.
+    #[arg(long, conflicts_with = "dir")]
+    pub(crate) systemd: bool,
+    /// Give credentials to the coordinator or agent that runs with this file and a cluster key; nothing is started.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["dir", "systemd"])]
+    pub(crate) config: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArguments {
+    /// Name of a new cluster.
+    #[arg(long, default_value = "convoy")]
+    pub(crate) name: String,
+    /// Name of the first admin, as whom you are logged in.
+    #[arg(long, value_name = "NAME", default_value = "admin", value_parser = user_name)]
+    pub(crate) admin: UserName,
+    #[command(flatten)]
+    pub(crate) host: HostOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinArguments {
+    /// Any coordinator, HOST or HOST:PORT.
+    #[arg(value_parser = address)]
+    pub(crate) address: CoordinatorAddress,
+    /// A token from `convoy cluster init` or `convoy cluster token`; by default it is read from standard input.
+    #[arg(long)]
+    pub(crate) token: Option<String>,
+    /// Name of a node; by default that of this host.
+    #[arg(long, value_parser = node_id)]
+    pub(crate) name: Option<NodeId>,
+    /// Workers that a node runs at once; by default one for each GPU, or else for each CPU.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    pub(crate) slots: Option<u32>,
+    /// Train on CPUs although this host has GPUs.
+    #[arg(long)]
+    pub(crate) no_gpus: bool,
+    /// A folder or address prefix that the jobs of members may use on a node; can be repeated.
+    #[arg(long = "member-folder", value_name = "FOLDER")]
+    pub(crate) member_folders: Vec<String>,
+    #[command(flatten)]
+    pub(crate) host: HostOptions,
+}

@@ -1,0 +1,243 @@
+//! `convoy join`: exchanges a token for the credentials of a node or a coordinator.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use convoy_access::tls::{Authority, Credentials, Identity, KeyPair};
+use convoy_access::{Token, TokenKind};
+use convoy_cli::failure::Misuse;
+use convoy_client::{
+    AccountsClient, Caller, ClientError, CoordinatorAddress, CoordinatorsClient, Endpoints,
+};
+use convoy_common::accounts::HostRole;
+use convoy_common::config::{AgentConfig, CoordinatorConfig};
+use convoy_common::limits::{MAX_COORDINATORS, MAX_SLOTS};
+use convoy_coordinator::CertificateSettings;
+use convoy_output::notice;
+use convoy_proto::v1;
+use convoy_proto::v1::join_reply::Credentials as Issued;
+
+use super::network::own_address;
+use super::{Found, Host, is_empty, text};
+use crate::arguments::JoinArguments;
+use crate::commands::block_on;
+use crate::commands::login::read_token;
+
+/// Coordinators are added one at a time, and several hosts may join at once.
+const MAX_ADD_TRIES: u32 = 40;
+const ADD_RETRY_PERIOD: Duration = Duration::from_millis(250);
+
+const OTHER_ROLE: &str = "the coordinator sent the credentials of another role";
+
+/// Makes this host what its token says, and starts it. Run again, it only starts it.
+pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
+    let token = read_token(arguments.token.as_deref())?;
+    let TokenKind::Join(role) = token.kind() else {
+        bail!(Misuse("this is a user's token, for `convoy login`: `convoy cluster token node` prints one for a host".to_owned()));
+    };
+    let mut host = Host::find(role, &arguments.host)?;
+    host.check_cluster(token.fingerprint())?;
+    block_on(async {
+        match role {
+            HostRole::Node => join_node(&mut host, arguments, token).await,
+            HostRole::Coordinator => join_coordinator(&mut host, arguments, token).await,
+        }
+    })?;
+    host.run()
+}
+
+async fn exchange(
+    arguments: &JoinArguments,
+    token: Token,
+    request: &v1::JoinRequest,
+) -> Result<v1::JoinReply, ClientError> {
+    let endpoints = Endpoints::from(arguments.address.clone()).that_should_run();
+    let endpoints = endpoints.with_credentials(Credentials::default().with_token(token));
+    AccountsClient::new(Caller::new(endpoints))
+        .join(request)
+        .await
+}
+
+fn members(reply: &v1::JoinReply) -> BTreeMap<u64, CoordinatorAddress> {
+    let parsed = reply
+        .coordinators
+        .iter()
+        .filter_map(|(id, address)| Some((*id, address.parse().ok()?)));
+    // One more must fit into a configuration.
+    parsed.rev().take(MAX_COORDINATORS - 1).collect()
+}
+
+async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> anyhow::Result<()> {
+    let named = host.config.text("node_id");
+    let name = arguments
+        .name
+        .as_ref()
+        .map(ToString::to_string)
+        .or(named.clone())
+        .unwrap_or_else(host_name);
+    let key = KeyPair::generate()?;
+    let request = v1::JoinRequest {
+        node_id: name.clone(),
+        public_key: key.public_key_raw().to_vec(),
+    };
+    let is_member = named.as_ref() == Some(&name) && Identity::read_node(&host.credentials).is_ok();
+    let reply = match exchange(arguments, token, &request).await {
+        Ok(reply) => Some(reply),
+        Err(error) if is_member => {
+            notice(format_args!(
+                "node {name} keeps the certificate that it has: {error}"
+            ));
+            None
+        }
+        Err(error) => return Err(error.into()),
+    };
+    host.config.set("node_id", &name);
+    if let Some(reply) = reply.as_ref().filter(|_| host.found == Found::Nothing) {
+        place_node(host, arguments, members(reply).into_values().collect())?;
+    }
+    apply_flags(host, arguments)?;
+    host.checked::<AgentConfig>()?;
+    if let Some(reply) = reply {
+        let Some(Issued::Node(signed)) = reply.credentials else {
+            bail!(OTHER_ROLE)
+        };
+        Identity::write_node(&host.credentials, &key, &signed.chain, signed.lifetime_s)?;
+        notice(format_args!(
+            "this host is node {name} of cluster {}",
+            reply.cluster
+        ));
+    }
+    host.config.save()
+}
+
+/// The defaults of a new node.
+fn place_node(
+    host: &mut Host,
+    arguments: &JoinArguments,
+    mut coordinators: Vec<CoordinatorAddress>,
+) -> anyhow::Result<()> {
+    if !coordinators.contains(&arguments.address) {
+        coordinators.push(arguments.address.clone());
+    }
+    let own = own_address(&arguments.host, coordinators.first())?;
+    host.config
+        .set_list("coordinators", coordinators.iter().map(ToString::to_string));
+    host.config.set("listen", own.to_string());
+    host.config.set("work_dir", text(&host.state)?);
+    let gpus = nvml_wrapper::Nvml::init().and_then(|nvml| nvml.device_count());
+    if gpus.is_ok_and(|count| count > 0) {
+        host.config.set("gpus", true);
+    }
+    Ok(())
+}
+
+/// What is typed counts also for a node that was set up before.
+fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()> {
+    if let Some(address) = arguments.host.advertise {
+        host.config.remove("interface");
+        host.config.set("listen", address.to_string());
+    }
+    if arguments.no_gpus {
+        host.config.remove("gpus");
+    }
+    if let Some(slots) = arguments.slots {
+        host.config.set("slots", i64::from(slots));
+    } else if !host.config.has("gpus") {
+        let cpus = std::thread::available_parallelism()
+            .map_or(1, |cpus| cpus.get().min(MAX_SLOTS as usize));
+        host.config.set_default("slots", i64::try_from(cpus)?);
+    }
+    if !arguments.member_folders.is_empty() {
+        let absolute = |folder: &String| match folder.contains("://") {
+            true => Ok(folder.clone()),
+            false => Ok(text(&std::path::absolute(folder)?)?.to_owned()),
+        };
+        let folders: anyhow::Result<Vec<String>> =
+            arguments.member_folders.iter().map(absolute).collect();
+        host.config.set_list("member_folders", folders?);
+    }
+    Ok(())
+}
+
+/// Without its domain.
+fn host_name() -> String {
+    let system = rustix::system::uname();
+    let name = system.nodename().to_string_lossy();
+    name.split('.').next().unwrap_or_default().to_owned()
+}
+
+async fn join_coordinator(
+    host: &mut Host,
+    arguments: &JoinArguments,
+    token: Token,
+) -> anyhow::Result<()> {
+    let is_new = host.found == Found::Nothing;
+    let own = is_new
+        .then(|| host.place_coordinator(&arguments.host, Some(&arguments.address)))
+        .transpose()?;
+    if host.found != Found::Credentials || Authority::read(&host.credentials).is_err() {
+        let reply = exchange(arguments, token, &v1::JoinRequest::default()).await?;
+        let Some(Issued::Authority(pem)) = &reply.credentials else {
+            bail!(OTHER_ROLE)
+        };
+        let authority =
+            Authority::from_pem(pem).context("the authority that was sent is malformed")?;
+        if let Some(own) = own {
+            let id = AccountsClient::new(as_coordinator(arguments, authority.clone())?)
+                .reserve_coordinator()
+                .await?;
+            let mut peers = members(&reply);
+            peers.retain(|_, address| *address != own);
+            peers.insert(id, own);
+            host.config.set("id", i64::try_from(id)?);
+            host.config.set("cluster", &reply.cluster);
+            host.config.set("join", true);
+            host.config.set_peers(&peers)?;
+        }
+        host.checked::<CoordinatorConfig>()?;
+        authority.write(&host.credentials)?;
+        host.config.save()?;
+    }
+    let config: CoordinatorConfig = host.checked()?;
+    if config.join && is_empty(&config.data_dir) {
+        add(
+            &config,
+            as_coordinator(arguments, Authority::read(&host.credentials)?)?,
+        )
+        .await?;
+    }
+    notice(format_args!(
+        "this host is coordinator {} of cluster {}",
+        config.id, config.cluster
+    ));
+    Ok(())
+}
+
+fn as_coordinator(arguments: &JoinArguments, authority: Authority) -> anyhow::Result<Caller> {
+    let credentials =
+        Credentials::default().with_identity(CertificateSettings::default().identity(authority)?);
+    Ok(Caller::new(
+        Endpoints::from(arguments.address.clone()).with_credentials(credentials),
+    ))
+}
+
+/// It votes once it has started and caught up.
+async fn add(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<()> {
+    let (coordinators, address) = (
+        CoordinatorsClient::of(caller),
+        config.advertised(config.listen),
+    );
+    let mut tries = 1;
+    loop {
+        match coordinators.add(config.id, &address).await {
+            Err(ClientError::Refused { .. }) if tries < MAX_ADD_TRIES => tries += 1,
+            added => {
+                return added
+                    .context("this coordinator was not added; the same command tries again");
+            }
+        }
+        tokio::time::sleep(ADD_RETRY_PERIOD).await;
+    }
+}

@@ -1,0 +1,77 @@
+//! `convoy login`: checks a user's token, and stores it for later commands.
+
+use std::io::{BufRead, IsTerminal, Read, stdin};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail};
+use convoy_access::tls::Credentials;
+use convoy_access::{Token, TokenKind};
+use convoy_cli::failure::Misuse;
+use convoy_cli::profile::{self, Login};
+use convoy_cli::words::one_line;
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
+use convoy_common::limits::MAX_COORDINATORS;
+use convoy_output::{answer, notice};
+
+use super::block_on;
+use crate::arguments::LoginArguments;
+
+/// Several times the longest token.
+const MAX_LINE_BYTES: u64 = 8 << 10;
+
+/// Logs in.
+pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
+    let (address, token) = (&arguments.address, read_token(arguments.token.as_deref())?);
+    if let TokenKind::Join(_) = token.kind() {
+        bail!(Misuse(
+            "this token is for `convoy join`: an admin makes one for you with `convoy user add`"
+                .to_owned()
+        ));
+    }
+    let credentials = Credentials::default().with_token(token.clone());
+    let endpoints = Endpoints::from(address.clone())
+        .with_credentials(credentials)
+        .that_should_run();
+    let me = block_on(async {
+        Ok(AccountsClient::new(Caller::new(endpoints))
+            .identify()
+            .await?)
+    })?;
+    let members = me.coordinators.iter().filter_map(|text| text.parse().ok());
+    let members: Vec<CoordinatorAddress> = members.take(MAX_COORDINATORS).collect();
+    let saved = profile::save(&Login {
+        name: arguments.name.as_deref().unwrap_or(&me.cluster),
+        // Any other address may be a proxy or a forwarded port, and the only one in reach.
+        coordinators: if members.contains(address) {
+            members
+        } else {
+            vec![address.clone()]
+        },
+        token: &token,
+        cluster_key: None,
+    })?;
+    answer(format_args!(
+        "logged in as {} with the role {}; {saved}",
+        one_line(&me.user),
+        one_line(&me.role)
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The token that was typed, or else the first line of standard input, which `ps` does not show.
+pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
+    let mut line = typed.unwrap_or_default().to_owned();
+    if typed.is_none() {
+        if stdin().is_terminal() {
+            notice("paste the token:");
+        }
+        let read = stdin().lock().take(MAX_LINE_BYTES).read_line(&mut line);
+        if read.context("cannot read the token from standard input")? == 0 {
+            bail!(Misuse(
+                "a token is needed: give it with --token, or on standard input".to_owned()
+            ));
+        }
+    }
+    line.parse()
+        .map_err(|error: convoy_access::InvalidToken| Misuse(error.to_string()).into())
+}

@@ -1,0 +1,178 @@
+//! `convoy user`, and the tokens of users and hosts. A token is drawn here; the cluster gets its hash.
+
+use std::process::ExitCode;
+
+use comfy_table::Cell;
+use convoy_access::{Fingerprint, Token, TokenKind, unix_seconds};
+use convoy_cli::display::list::{Column, known, list};
+use convoy_cli::failure::Misuse;
+use convoy_cli::moment::utc;
+use convoy_cli::words::one_line;
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress};
+use convoy_common::accounts::{HostRole, Role};
+use convoy_common::ids::UserName;
+use convoy_output::{answer, notice};
+use convoy_proto::v1;
+use convoy_proto::v1::account_change::Change;
+use serde::Serialize;
+
+use super::block_on;
+use crate::arguments::{OutputForm, UserArguments, UserCommand};
+
+/// A line of `convoy user ls`.
+#[derive(Serialize)]
+struct ListedUser {
+    name: String,
+    role: String,
+    /// `active`, `expired` or `revoked`.
+    state: &'static str,
+    expires_unix_ms: Option<u64>,
+}
+
+const COLUMNS: [Column<ListedUser>; 4] = [
+    Column::always("USER", |user| Cell::new(one_line(&user.name))),
+    Column::always("ROLE", |user| Cell::new(one_line(&user.role))),
+    Column::always("STATE", |user| Cell::new(user.state)),
+    Column::always("EXPIRES", |user| known(user.expires_unix_ms.map(utc))),
+];
+
+/// Runs one of the commands.
+pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
+    let caller = arguments.coordinators.caller()?;
+    let accounts = AccountsClient::new(caller.clone());
+    block_on(async {
+        match &arguments.command {
+            UserCommand::Add { name, role, days } => {
+                let token =
+                    add_user(&accounts, fingerprint(&caller)?, (name, *role), *days).await?;
+                notice(format_args!(
+                    "user {name} was added as {role}; send them this line, which is shown only once:"
+                ));
+                answer(login_line(&answering(&caller), &token));
+            }
+            UserCommand::Ls { output } => show(accounts.users().await?, *output)?,
+            UserCommand::Revoke { name } => {
+                accounts
+                    .change("revoke the user", Change::RevokeUser(name.to_string()))
+                    .await?;
+                answer(format_args!(
+                    "user {name} is revoked, with all their tokens; their jobs continue"
+                ));
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+/// `convoy cluster token`.
+pub(super) async fn print_join_token(
+    caller: &Caller,
+    role: HostRole,
+    hours: u32,
+) -> anyhow::Result<()> {
+    let token = add_join_token(
+        &AccountsClient::new(caller.clone()),
+        fingerprint(caller)?,
+        role,
+        hours,
+    )
+    .await?;
+    notice(format_args!(
+        "within {hours} h, this makes any host a {role}:"
+    ));
+    answer(join_line(&answering(caller), &token));
+    Ok(())
+}
+
+pub(super) async fn add_user(
+    accounts: &AccountsClient,
+    fingerprint: Fingerprint,
+    (name, role): (&UserName, Role),
+    days: Option<u32>,
+) -> anyhow::Result<Token> {
+    let token = Token::generate(TokenKind::User, fingerprint)?;
+    let new = v1::NewToken {
+        name: name.to_string(),
+        role: role.to_string(),
+        token_hash: token.hash().to_string(),
+        lifetime_s: days.map(|days| u64::from(days) * 86_400),
+    };
+    accounts
+        .change("add the user", Change::AddUser(new))
+        .await?;
+    Ok(token)
+}
+
+pub(super) async fn add_join_token(
+    accounts: &AccountsClient,
+    fingerprint: Fingerprint,
+    role: HostRole,
+    hours: u32,
+) -> anyhow::Result<Token> {
+    let token = Token::generate(TokenKind::Join(role), fingerprint)?;
+    let new = v1::NewToken {
+        name: String::new(),
+        role: role.to_string(),
+        token_hash: token.hash().to_string(),
+        lifetime_s: Some(u64::from(hours) * 3_600),
+    };
+    accounts
+        .change("add the join token", Change::AddJoinToken(new))
+        .await?;
+    Ok(token)
+}
+
+pub(super) fn join_line(address: &CoordinatorAddress, token: &Token) -> String {
+    format!("convoy join {} --token {}", typed(address), token.expose())
+}
+
+pub(super) fn login_line(address: &CoordinatorAddress, token: &Token) -> String {
+    format!("convoy login {} --token {}", typed(address), token.expose())
+}
+
+/// Without `http://`, which would suggest plaintext; quoted where a shell would read brackets.
+fn typed(address: &CoordinatorAddress) -> String {
+    let text = address.to_string().replacen("http://", "", 1);
+    match text.contains('[') {
+        true => format!("'{text}'"),
+        false => text,
+    }
+}
+
+/// The coordinator that answered last.
+pub(super) fn answering(caller: &Caller) -> CoordinatorAddress {
+    let endpoints = caller.endpoints();
+    // A list of coordinators is never empty.
+    endpoints
+        .leader()
+        .unwrap_or_else(|| endpoints.addresses()[0].clone())
+}
+
+fn fingerprint(caller: &Caller) -> Result<Fingerprint, Misuse> {
+    caller.endpoints().credentials().fingerprint().ok_or_else(|| {
+        Misuse("tokens need a cluster with certificates: run `convoy login` as an admin, or make one with `convoy cluster init`".to_owned())
+    })
+}
+
+fn show(users: Vec<v1::UserView>, output: OutputForm) -> anyhow::Result<()> {
+    let listed = |user: v1::UserView| ListedUser {
+        state: match (user.is_revoked, user.expires_unix_s) {
+            (true, _) => "revoked",
+            (false, Some(end)) if end < unix_seconds() => "expired",
+            (false, _) => "active",
+        },
+        name: user.name,
+        role: user.role,
+        expires_unix_ms: user
+            .expires_unix_s
+            .map(|seconds| seconds.saturating_mul(1_000)),
+    };
+    let users: Vec<ListedUser> = users.into_iter().map(listed).collect();
+    match output {
+        OutputForm::Table => answer(list(&COLUMNS, false, &users)),
+        OutputForm::Json => answer(serde_json::to_string_pretty(
+            &serde_json::json!({ "users": users }),
+        )?),
+    }
+    Ok(())
+}

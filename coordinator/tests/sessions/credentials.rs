@@ -1,0 +1,400 @@
+//! What credentials allow beyond the rule of a method, and how they end.
+
+use convoy_access::tls::{Authority, Credentials, KeyPair};
+use convoy_access::{Token, TokenKind};
+use convoy_client::{AccountsClient, AgentSession, BackupDownload, JobsClient, WorkerSession};
+use convoy_common::accounts::HostRole;
+use convoy_common::ids::JobId;
+use convoy_coordinator::backup::Backup;
+use convoy_proto::v1::account_change::Change;
+use convoy_proto::v1::agent_directive::Directive as ToAgent;
+use convoy_proto::v1::jobs_client::JobsClient as Stub;
+use convoy_proto::{PROTOCOL_VERSION, v1};
+use http_body_util::BodyExt;
+use tokio::time::timeout;
+
+use super::secured::{HOUR_S, Secured, first_error};
+use super::{PATIENCE, SPEC, agent_hello, cluster_key, support};
+
+const SECRET: &str = "hf_secret_of_the_owner";
+
+fn spec_with(name: &str, value: &str) -> String {
+    SPEC.replacen('{', &format!(r#"{{"env": {{"{name}": "{value}"}},"#), 1)
+}
+
+fn jobs(cluster: &Secured, credentials: &Credentials) -> JobsClient {
+    JobsClient::of(cluster.caller(credentials))
+}
+
+async fn submit(cluster: &Secured, credentials: &Credentials) -> JobId {
+    jobs(cluster, credentials)
+        .submit(spec_with("HF_TOKEN", SECRET), 1)
+        .await
+        .unwrap()
+}
+
+async fn issue(
+    cluster: &Secured,
+    user: &Credentials,
+    read_only: bool,
+    lifetime_s: u64,
+) -> Credentials {
+    let request = v1::IssueTokenRequest {
+        lifetime_s,
+        read_only,
+        for_nodes: false,
+    };
+    let token = AccountsClient::new(cluster.caller(user))
+        .issue_token(request)
+        .await;
+    Credentials::default().with_token(token.unwrap())
+}
+
+async fn open_agent(cluster: &Secured, credentials: &Credentials) -> Result<AgentSession, String> {
+    let opened = AgentSession::open(
+        &cluster.endpoints(credentials),
+        agent_hello(PROTOCOL_VERSION),
+        PATIENCE,
+    )
+    .await;
+    opened.map_err(|error| error.to_string())
+}
+
+async fn assignment(agent: &mut AgentSession) -> v1::Assignment {
+    loop {
+        let next = timeout(PATIENCE, agent.next_directive())
+            .await
+            .unwrap()
+            .unwrap();
+        if let Some(ToAgent::Desired(mut desired)) = next
+            && let Some(assignment) = desired.workers.pop()
+        {
+            return assignment;
+        }
+    }
+}
+
+async fn open_worker(
+    cluster: &Secured,
+    credentials: &Credentials,
+    worker: Option<v1::WorkerRef>,
+) -> Result<WorkerSession, String> {
+    let hello = v1::WorkerHello {
+        protocol_version: PROTOCOL_VERSION,
+        worker,
+        data_address: "127.0.0.1:1".to_owned(),
+        ..Default::default()
+    };
+    let opened = WorkerSession::open(&cluster.endpoints(credentials), hello, PATIENCE).await;
+    opened.map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn assert_says(text: impl ToString, part: &str) {
+    let text = text.to_string();
+    assert!(text.contains(part), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_manages_only_their_own_jobs_and_sets_no_loader_variable() {
+    let cluster = Secured::start(false).await;
+    let (one, two) = (
+        cluster.user("one", "member").await,
+        cluster.user("two", "member").await,
+    );
+    let job = submit(&cluster, &one).await;
+    assert_says(
+        jobs(&cluster, &two).cancel(&job, "mine").await.unwrap_err(),
+        "not a job of user two",
+    );
+    assert_eq!(
+        cluster.http(&two, "POST", "/v1/jobs/talk-1/pause").await.0,
+        403
+    );
+    assert_eq!(
+        cluster.http(&one, "POST", "/v1/jobs/talk-1/cancel").await.0,
+        204
+    );
+    assert_says(
+        cluster.http(&two, "GET", "/v1/jobs/talk-1").await.1,
+        r#""owner":"one""#,
+    );
+    assert_says(
+        cluster
+            .http(&two, "GET", "/v1/events?kinds=job-cancelled")
+            .await
+            .1,
+        r#""actor":"one""#,
+    );
+
+    let loading = || spec_with("LD_PRELOAD", "/tmp/x.so");
+    assert_says(
+        jobs(&cluster, &one).submit(loading(), 1).await.unwrap_err(),
+        "LD_PRELOAD",
+    );
+    let admin = cluster.user("root", "admin").await;
+    jobs(&cluster, &admin).submit(loading(), 1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_of_env_reach_only_the_owner_and_admins() {
+    let cluster = Secured::start(false).await;
+    let owner = cluster.user("one", "member").await;
+    let job = jobs(&cluster, &owner)
+        .submit(spec_with("NCCL_DEBUG", SECRET), 1)
+        .await
+        .unwrap();
+    for (credentials, may_see) in [
+        (issue(&cluster, &owner, true, HOUR_S).await, false),
+        (cluster.user("two", "member").await, false),
+        (cluster.user("three", "viewer").await, false),
+        (cluster.user("root", "admin").await, true),
+        (owner, true),
+    ] {
+        let mut stub = Stub::new(cluster.connect(&credentials).await);
+        let spec = stub
+            .job_spec(v1::JobSpecRequest {
+                job_id: job.to_string(),
+            })
+            .await
+            .unwrap()
+            .into_inner();
+        let ledger = stub
+            .ledger(v1::LedgerRequest {
+                job_id: job.to_string(),
+            })
+            .await
+            .unwrap()
+            .into_inner();
+        let (status, shown) = cluster
+            .http(&credentials, "GET", "/v1/jobs/talk-1/spec")
+            .await;
+        assert_eq!((status, spec.is_masked), (200, !may_see));
+        for text in [spec.spec_json, ledger.spec_json, shown] {
+            assert_says(&text, "NCCL_DEBUG");
+            assert_eq!(text.contains(SECRET), may_see, "{text}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_a_user_ends_their_streams_and_all_their_tokens() {
+    let cluster = Secured::start(false).await;
+    let user = cluster.user("one", "member").await;
+    let (job, browser) = (
+        submit(&cluster, &user).await,
+        issue(&cluster, &user, false, HOUR_S).await,
+    );
+    let watch = v1::WatchRequest {
+        job_id: job.to_string(),
+        ..Default::default()
+    };
+    let mut views = Stub::new(cluster.connect(&user).await)
+        .watch(watch)
+        .await
+        .unwrap()
+        .into_inner();
+    views.message().await.unwrap();
+    let events = cluster.open(&browser, "GET", "/v1/jobs/talk-1/live").await;
+    assert_eq!(events.status(), 200);
+
+    cluster.change(Change::RevokeUser("one".to_owned())).await;
+    let views = tokio::sync::Mutex::new(views);
+    assert_says(
+        first_error(async || views.lock().await.message().await).await,
+        "user one was revoked",
+    );
+    assert!(
+        timeout(PATIENCE, events.into_body().collect())
+            .await
+            .unwrap()
+            .is_err()
+    );
+    assert_says(
+        jobs(&cluster, &user).list_jobs(true).await.unwrap_err(),
+        "user one was revoked",
+    );
+
+    let again = cluster.user("one", "member").await;
+    jobs(&cluster, &again)
+        .cancel(&job, "still mine")
+        .await
+        .unwrap();
+    assert_says(
+        cluster.http(&browser, "GET", "/v1/jobs").await.1,
+        "user one was revoked",
+    );
+    assert_says(
+        cluster.http(&user, "GET", "/v1/jobs").await.1,
+        "unknown or was revoked",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_and_worker_act_only_as_themselves_until_the_node_is_revoked() {
+    let cluster = Secured::start(false).await;
+    assert_says(
+        open_agent(&cluster, &cluster.node("n2")).await.unwrap_err(),
+        "that of node n2, not of n1",
+    );
+    let mut agent = open_agent(&cluster, &cluster.node("n1")).await.unwrap();
+    submit(&cluster, &cluster.user("one", "member").await).await;
+    let assigned = assignment(&mut agent).await;
+    assert!(assigned.is_confined);
+    let of_another =
+        open_worker(&cluster, &cluster.worker("talk-2"), assigned.worker.clone()).await;
+    assert_says(of_another.unwrap_err(), "a worker of job talk-2 may not");
+    let token = Credentials::default().with_token(assigned.token.parse().unwrap());
+    let worker = open_worker(&cluster, &token, assigned.worker)
+        .await
+        .unwrap();
+
+    cluster.change(Change::RevokeNode("n1".to_owned())).await;
+    let (agent, worker) = (
+        tokio::sync::Mutex::new(agent),
+        tokio::sync::Mutex::new(worker),
+    );
+    for error in [
+        first_error(async || agent.lock().await.next_directive().await).await,
+        first_error(async || worker.lock().await.next_directive().await).await,
+        open_agent(&cluster, &cluster.node("n1")).await.unwrap_err(),
+    ] {
+        assert_says(error, "node n1 was revoked: run `convoy join` again");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_credentials_say_so_with_their_cure() {
+    let cluster = Secured::start(false).await;
+    let short = cluster.user_for("one", "viewer", 0).await;
+    let signed = issue(&cluster, &cluster.user("two", "viewer").await, false, 0).await;
+    let joining = cluster.join_token(HostRole::Coordinator, 0).await;
+    let node = Credentials::default().with_identity(cluster.node_identity("n1", 0));
+    let accounts = |credentials| AccountsClient::new(cluster.caller(credentials));
+    let key = KeyPair::generate().unwrap();
+    for (error, cure) in [
+        (
+            first_error(async || accounts(&short).identify().await).await,
+            "ask an admin",
+        ),
+        (
+            first_error(async || accounts(&signed).identify().await).await,
+            "`convoy token`",
+        ),
+        (
+            first_error(async || accounts(&joining).join(&Default::default()).await).await,
+            "`convoy cluster token coordinator`",
+        ),
+        (
+            first_error(async || accounts(&node).renew(key.public_key_raw()).await).await,
+            "`convoy join`",
+        ),
+    ] {
+        assert_says(&error, "expired");
+        assert_says(&error, cure);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn foreign_and_misplaced_credentials_say_so() {
+    let (cluster, other) = (Secured::start(false).await, Secured::start(false).await);
+    let refusal = async |credentials: Credentials| {
+        jobs(&cluster, &credentials)
+            .list_jobs(true)
+            .await
+            .unwrap_err()
+    };
+    assert_says(
+        refusal(other.user("one", "admin").await).await,
+        "belongs to another cluster",
+    );
+    assert_says(
+        refusal(Credentials::default()).await,
+        "run `convoy login ADDRESS`",
+    );
+    assert_says(
+        refusal(Credentials::default().with_key(Some(cluster_key()))).await,
+        "no longer accepts the cluster key",
+    );
+
+    // It trusts this cluster, and shows what another authority has signed.
+    let (node, key) = (
+        "n1".to_owned().try_into().unwrap(),
+        KeyPair::generate().unwrap(),
+    );
+    let leaf = |authority: &Authority| {
+        authority
+            .certify_node(&node, 0, key.public_key_raw(), HOUR_S)
+            .unwrap()
+    };
+    let (ours, theirs) = (leaf(&cluster.authority), leaf(&other.authority));
+    let root_of = |chain: &str| chain.rfind("-----BEGIN").unwrap();
+    let mixed = format!("{}{}", &theirs[..root_of(&theirs)], &ours[root_of(&ours)..]);
+    let mixed = convoy_access::tls::Identity::node(&key, &mixed, HOUR_S).unwrap();
+    assert_says(
+        refusal(Credentials::default().with_identity(mixed)).await,
+        "not signed by this cluster",
+    );
+    let signed = other.worker("talk-1").token().unwrap().expose().to_owned();
+    let forged = signed.replace(
+        &other.authority.fingerprint().to_string(),
+        &cluster.authority.fingerprint().to_string(),
+    );
+    assert_says(
+        refusal(Credentials::default().with_token(forged.parse().unwrap())).await,
+        "belongs to another cluster",
+    );
+
+    let user = cluster.user("one", "admin").await;
+    let for_nodes = AccountsClient::new(cluster.caller(&user))
+        .node_credentials()
+        .await
+        .unwrap();
+    assert_eq!(for_nodes.token().map(Token::kind), Some(TokenKind::Signed));
+    assert_says(refusal(for_nodes).await, "not meant for this server");
+    let header = format!("Bearer {}", user.token().unwrap().expose());
+    let plain = support::send(
+        cluster.coordinator.address(),
+        "GET",
+        "/v1/jobs",
+        &[("authorization", &header)],
+        "",
+    )
+    .await;
+    assert_eq!(plain.status, 401);
+    assert_says(plain.text, "without TLS");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_has_the_authority_unless_it_travels_in_plaintext_and_never_a_token() {
+    let cluster = Secured::start(true).await;
+    let admin = cluster.user("root", "admin").await;
+    let secret = admin
+        .token()
+        .unwrap()
+        .expose()
+        .rsplit('.')
+        .next()
+        .unwrap()
+        .to_owned();
+    for (credentials, has_authority) in [
+        (admin, true),
+        (Credentials::default().with_key(Some(cluster_key())), false),
+    ] {
+        let mut download = BackupDownload::start(&cluster.caller(&credentials), false)
+            .await
+            .unwrap();
+        let mut bytes = Vec::new();
+        while let Some(part) = download.next().await.unwrap() {
+            bytes.extend(part);
+        }
+        let backup = Backup::decode(&bytes).unwrap();
+        let fingerprint = backup.authority.map(|authority| authority.fingerprint());
+        assert_eq!(
+            fingerprint,
+            has_authority.then(|| cluster.authority.fingerprint())
+        );
+        assert_eq!(backup.cluster.accounts().users().count(), 1);
+        assert!(!String::from_utf8_lossy(&bytes).contains(&secret));
+    }
+}

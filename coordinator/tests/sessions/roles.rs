@@ -1,0 +1,206 @@
+//! Every gRPC method and every route against every kind of caller.
+
+use std::collections::BTreeSet;
+
+use convoy_access::Access;
+use convoy_access::gate::{Gate, Route, method};
+use convoy_access::grpc::AccessLayer;
+use convoy_access::tls::{Acceptor, Credentials, Protocols, Target};
+use convoy_client::{AccountsClient, Connection, CoordinatorAddress};
+use convoy_common::accounts::HostRole;
+use serde_json::Value;
+use tokio::net::TcpListener;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic::{Code, Status};
+use tower::ServiceExt;
+
+use super::cluster_key;
+use super::secured::{HOUR_S, Secured, connect};
+
+const VIEWERS: &str = "viewer member admin coordinator key";
+const MEMBERS: &str = "member admin coordinator key";
+const ADMINS: &str = "admin coordinator key";
+
+/// Who may call, and the methods, without their package.
+const METHODS: [(&str, &str); 10] = [
+    (
+        VIEWERS,
+        "Jobs/Describe Jobs/Watch Jobs/ListJobs Jobs/ListNodes Jobs/JobSpec Jobs/ReadLog Jobs/ReadSlice Jobs/Ledger \
+        Jobs/Events Jobs/Curve Nodes/DescribeNode Coordinators/Status Accounts/Identify Accounts/IssueToken Probes/Clock",
+    ),
+    (
+        MEMBERS,
+        "Jobs/Submit Jobs/Cancel Jobs/Pause Jobs/Resume Jobs/Annotate Removals/RemoveJob Removals/CleanNode \
+        Tunnels/Open Networks/Keep Inputs/Reserve Inputs/Write Inputs/Fetch Probes/Measure",
+    ),
+    (
+        ADMINS,
+        "Jobs/DrainNode Nodes/RemoveNode Coordinators/Add Coordinators/Remove Coordinators/Replace \
+        Coordinators/TransferLeader Accounts/ListUsers Accounts/Change Accounts/ReserveCoordinator Backups/Save \
+        Chaos/DisturbNode Chaos/DisturbCoordinator",
+    ),
+    (
+        "member admin coordinator key node",
+        "Networks/Read Inputs/Look Inputs/Find Inputs/Survey Inputs/ReadList Inputs/ReadStamps",
+    ),
+    (
+        "admin coordinator key node",
+        "Inputs/Read Copies/Read Probes/Fill",
+    ),
+    ("key node", "Agents/Session"),
+    ("key node", "Accounts/Renew"),
+    ("key worker", "Workers/Session"),
+    ("coordinator key", "Raft/Deliver Raft/Install"),
+    ("joining", "Accounts/Join"),
+];
+
+/// The same for the status API, which takes tokens alone.
+const ROUTES: [(&str, &str); 3] = [
+    (
+        "viewer member admin",
+        "GET/metrics GET/v1/cluster GET/v1/events GET/v1/nodes GET/v1/nodes/{node} GET/v1/jobs GET/v1/jobs/{job} \
+        GET/v1/jobs/{job}/curve GET/v1/jobs/{job}/history GET/v1/jobs/{job}/spec GET/v1/jobs/{job}/checkpoints \
+        GET/v1/jobs/{job}/workers/{worker}/log GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live",
+    ),
+    (
+        "member admin",
+        "POST/v1/jobs POST/v1/jobs/{job}/cancel POST/v1/jobs/{job}/pause POST/v1/jobs/{job}/resume",
+    ),
+    (
+        "admin",
+        "POST/v1/nodes/{node}/drain DELETE/v1/nodes/{node}/drain DELETE/v1/nodes/{node}",
+    ),
+];
+
+fn allowed<'a>(table: &[(&'a str, &str)], name: &str) -> BTreeSet<&'a str> {
+    let row = table
+        .iter()
+        .find(|(_, names)| names.split_whitespace().any(|one| one == name));
+    let (callers, _) =
+        row.unwrap_or_else(|| panic!("{name} is new: give it a rule, and a line in this test"));
+    callers.split(' ').collect()
+}
+
+async fn callers(cluster: &Secured) -> Vec<(&'static str, Credentials)> {
+    let mut callers = vec![
+        ("stranger", Credentials::default()),
+        ("stranger with TLS", cluster.node("n1").anonymous()),
+        ("key", Credentials::default().with_key(Some(cluster_key()))),
+        ("coordinator", cluster.as_coordinator()),
+        ("node", cluster.node("n1")),
+        ("worker", cluster.worker("talk-1")),
+        ("joining", cluster.join_token(HostRole::Node, HOUR_S).await),
+    ];
+    for role in ["viewer", "member", "admin"] {
+        callers.push((role, cluster.user(role, role).await));
+    }
+    callers
+}
+
+/// The gate of an agent with no service behind it.
+async fn agent(cluster: &Secured) -> CoordinatorAddress {
+    let access = Access::Certified(cluster.node_identity("n2", HOUR_S), Some(cluster_key()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().into();
+    let incoming = Acceptor::new(&access, Protocols::Http1And2)
+        .unwrap()
+        .incoming(listener);
+    let gate = Gate::new(access, tokio::sync::watch::channel(Default::default()).1);
+    let mut server = Server::builder().layer(AccessLayer::from(gate));
+    tokio::spawn(
+        server
+            .add_routes(Routes::default())
+            .serve_with_incoming(incoming),
+    );
+    address
+}
+
+/// A call without a message, which no handler carries out.
+async fn is_let_in(connection: Connection, path: &str) -> bool {
+    let call = Request::post(path).header("content-type", "application/grpc");
+    let answer = connection
+        .oneshot(call.body(Body::empty()).unwrap())
+        .await
+        .unwrap();
+    let code = Status::from_header_map(answer.headers()).map(|status| status.code());
+    !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_method_lets_in_exactly_the_callers_of_its_rule() {
+    let cluster = Secured::start(true).await;
+    let agent = agent(&cluster).await;
+    let mut connections = Vec::new();
+    for (name, credentials) in callers(&cluster).await {
+        let for_nodes = AccountsClient::new(cluster.caller(&credentials))
+            .node_credentials()
+            .await;
+        let to_agent = connect(
+            &agent,
+            Target::Node,
+            &for_nodes.unwrap_or(credentials.clone()),
+        )
+        .await;
+        connections.push((name, cluster.connect(&credentials).await, to_agent));
+    }
+    for path in convoy_proto::METHODS {
+        let route = method(path)
+            .unwrap_or_else(|| panic!("{path} has no rule"))
+            .route;
+        let mut let_in = BTreeSet::new();
+        for (name, to_coordinator, to_agent) in &connections {
+            let connection = if route == Route::Agent {
+                to_agent
+            } else {
+                to_coordinator
+            };
+            let_in.extend(is_let_in(connection.clone(), path).await.then_some(*name));
+        }
+        assert_eq!(
+            let_in,
+            allowed(&METHODS, path.rsplit('.').next().unwrap()),
+            "{path}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_route_lets_in_exactly_the_callers_of_its_rule() {
+    let cluster = Secured::start(false).await;
+    let mut callers = callers(&cluster).await;
+    callers.retain(|(name, _)| *name != "key");
+    let (_, described) = cluster
+        .http(&Credentials::default(), "GET", "/openapi.json")
+        .await;
+    let described: Value = serde_json::from_str(&described).unwrap();
+    let mut routes = vec![("GET".to_owned(), "/metrics")];
+    for (path, methods) in described["paths"].as_object().unwrap() {
+        routes.extend(
+            methods
+                .as_object()
+                .unwrap()
+                .keys()
+                .map(|method| (method.to_uppercase(), path.as_str())),
+        );
+    }
+    assert!(routes.len() > 20, "{routes:?}");
+    for (method, pattern) in routes {
+        let path = pattern
+            .replace("{job}", "none-1")
+            .replace("{node}", "none")
+            .replace("{worker}", "0");
+        let mut let_in = BTreeSet::new();
+        for (name, credentials) in &callers {
+            let status = cluster.open(credentials, &method, &path).await.status();
+            let_in.extend((status != 401 && status != 403).then_some(*name));
+        }
+        assert_eq!(
+            let_in,
+            allowed(&ROUTES, &format!("{method}{pattern}")),
+            "{method} {pattern}"
+        );
+    }
+}

@@ -1,0 +1,320 @@
+//! A cluster for a team: joining with one line, users, encryption, renewal, and the move from a key.
+
+use std::fs;
+use std::path::Path;
+
+use harness::{IMAGES, Team, dataset, eventually, spec};
+use serde_json::Value;
+
+use super::ENDLESS;
+
+const INIT: &str = "convoy cluster init";
+const COORDINATOR_FILE: &str = "state/convoy/coordinator/coordinator.toml";
+const NODE_CERTIFICATE: &str = "state/convoy/node/.credentials/node.pem";
+
+/// The value of a variable in the spec.
+const SECRET: &str = "hf_nobody_may_read_this";
+
+fn holds(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+/// Data and a spec in the home of a host.
+fn write_job(team: &Team, on: u8, epochs: u32) {
+    let home = team.network().host(on).outside();
+    dataset(&home.join("data"), IMAGES);
+    let text = format!("{}[env]\nHF_TOKEN = \"{SECRET}\"\n", spec(epochs));
+    fs::write(home.join("tiny.toml"), text).unwrap();
+}
+
+fn count(list: &Value, key: &str, value: &str) -> usize {
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter(|one| one[key] == value)
+        .count()
+}
+
+fn events(team: &Team, kind: &str) -> usize {
+    let lines = team.run(1, "convoy events --job tiny-1 --since-event 0 -o json");
+    lines.matches(&format!(r#""kind":"{kind}""#)).count()
+}
+
+fn await_members(team: &Team, on: u8, coordinators: usize, nodes: usize) {
+    eventually("all coordinators to vote and all nodes to live", || {
+        count(
+            &team.json(on, "convoy cluster status")["coordinators"],
+            "standing",
+            "voter",
+        ) == coordinators
+            && count(&team.json(on, "convoy nodes")["nodes"], "state", "alive") == nodes
+    });
+}
+
+/// Waits until so many workers have done another step.
+fn goes_on(team: &Team, on: u8, workers: usize) {
+    let step = || {
+        let job = team.json(on, "convoy describe tiny-1");
+        let is_whole = job["reason"]
+            .as_str()?
+            .contains(&format!(" trains with {workers} worker"));
+        job["progress"]["step"].as_u64().filter(|_| is_whole)
+    };
+    let mut first = None;
+    eventually("the job to go on", || {
+        step().is_some_and(|step| step > *first.get_or_insert(step))
+    });
+}
+
+fn edit(file: &Path, change: impl Fn(String) -> String) {
+    fs::write(file, change(fs::read_to_string(file).unwrap())).unwrap();
+}
+
+fn middle(file: &Path) -> Vec<u8> {
+    let bytes = fs::read(file).unwrap();
+    bytes[bytes.len() / 2..][..32].to_vec()
+}
+
+#[test]
+fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosses_in_plaintext() {
+    const LAPTOP: u8 = 7;
+    let Some(mut team) = Team::new(LAPTOP) else {
+        return;
+    };
+    team.start_capture();
+    team.start(1, INIT);
+    let lines = [".coordinator.", ".node.", "convoy login"].map(|words| team.printed(1, words));
+    team.printed(1, "coordinator listens");
+    for host in 2..=6 {
+        match host {
+            2 | 3 => team.start(host, &lines[0]),
+            // All hosts of a test have one name.
+            _ => team.start(host, &format!("{} --name gpu-{host} --slots 1", lines[1])),
+        }
+    }
+    await_members(&team, 1, 3, 3);
+
+    // The laptop reaches one follower and nothing else, as through a forwarded port.
+    let login = team.run(1, "convoy user add member");
+    let mut route = team.network().host(LAPTOP).command(Path::new("sh"));
+    let routes = "ip route del 10.0.0.0/24 && ip route add 10.0.0.2 dev eth0 && ip address add 10.0.1.1/32 dev lo";
+    assert!(route.args(["-c", routes]).status().unwrap().success());
+    team.run(LAPTOP, &login.replace("10.0.0.1", "10.0.0.2"));
+    edit(
+        &team
+            .network()
+            .host(LAPTOP)
+            .outside()
+            .join("config/convoy/config.toml"),
+        |text| {
+            text.replace("\"http://10.0.0.1:7700\", ", "")
+                .replace(", \"http://10.0.0.3:7700\"", "")
+        },
+    );
+    write_job(&team, LAPTOP, 2);
+    team.run(LAPTOP, "convoy submit tiny.toml --workers 2 --wait --plain");
+    assert_eq!(
+        team.json(LAPTOP, "convoy describe tiny-1")["owner"],
+        "member"
+    );
+    team.run(LAPTOP, "convoy fetch tiny-1");
+    team.run(LAPTOP, "convoy audit tiny-1");
+    assert!(
+        team.run(LAPTOP, "convoy logs tiny-1")
+            .contains("training begins")
+    );
+    assert!(
+        team.try_run(LAPTOP, "convoy drain gpu-4")
+            .unwrap_err()
+            .contains("it needs the role admin")
+    );
+    team.run(LAPTOP, "convoy rm tiny-1");
+
+    // A call in plaintext is found, and marks the end of the capture.
+    let refused = team.try_run(
+        4,
+        "convoy describe plain-marker --coordinator http://10.0.0.1:7700",
+    );
+    assert!(refused.unwrap_err().contains("convoy login"));
+    eventually("the capture to hold the plaintext call", || {
+        holds(&team.captured(), b"plain-marker")
+    });
+    let home = team.network().host(LAPTOP).outside();
+    let tokens = lines
+        .iter()
+        .chain([&login])
+        .map(|line| line.rsplit('.').next().unwrap().into());
+    let mut secrets: Vec<Vec<u8>> = tokens.collect();
+    secrets.extend([SECRET, "small_cnn", "PRIVATE KEY"].map(Vec::from));
+    secrets.extend(
+        ["data/train-images-idx3-ubyte", "tiny-1-step-20.safetensors"]
+            .map(|file| middle(&home.join(file))),
+    );
+    let captured = team.captured();
+    for secret in secrets {
+        assert!(
+            !holds(&captured, &secret),
+            "{}",
+            String::from_utf8_lossy(&secret)
+        );
+    }
+}
+
+#[test]
+fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
+    let Some(mut team) = Team::new(2) else { return };
+    team.start(1, INIT);
+    let join = format!("{} --name gpu", team.printed(1, ".node."));
+    team.printed(1, "coordinator listens");
+    team.stop(1);
+    edit(
+        &team.network().host(1).outside().join(COORDINATOR_FILE),
+        |text| text + "certificate_lifetime_s = 8\n",
+    );
+    team.start(1, INIT);
+    await_members(&team, 1, 1, 0);
+    team.start(2, &join);
+    await_members(&team, 1, 1, 1);
+    let file = team.network().host(2).outside().join(NODE_CERTIFICATE);
+    let mut certificates = std::collections::BTreeSet::new();
+    write_job(&team, 1, ENDLESS);
+    team.run(1, "convoy submit tiny.toml --workers 1");
+    eventually(
+        "two renewals, by which the first certificates have expired",
+        || {
+            certificates.insert(fs::read(&file).unwrap());
+            certificates.len() > 2
+        },
+    );
+    goes_on(&team, 1, 1);
+    team.start(1, INIT);
+    goes_on(&team, 1, 1);
+    assert_eq!(events(&team, "worker-started"), 1);
+
+    team.run(1, "convoy cluster revoke-node gpu");
+    let (code, log) = team.ended(2);
+    assert_eq!(code, Some(1));
+    assert!(log.contains("node gpu was revoked"), "{log}");
+    assert!(
+        team.try_run(2, &join)
+            .unwrap_err()
+            .contains("unknown or was revoked")
+    );
+    let again = team.run(1, "convoy cluster token node");
+    team.start(2, &again);
+    goes_on(&team, 1, 1);
+}
+
+#[test]
+fn cluster_is_recovered_with_its_authority_and_its_users_from_a_backup() {
+    let Some(mut team) = Team::new(1) else { return };
+    team.start(1, INIT);
+    team.printed(1, "coordinator listens");
+    team.run(1, "convoy cluster backup cluster.backup");
+    team.stop(1);
+    let file = team.network().host(1).outside().join(COORDINATOR_FILE);
+    for lost in ["data", ".credentials"] {
+        fs::remove_dir_all(file.with_file_name(lost)).unwrap();
+    }
+    let printed = team.run(
+        1,
+        &format!("convoy-coordinator --config {COORDINATOR_FILE} --recover-from cluster.backup"),
+    );
+    edit(&file, |text| {
+        text.replace("cluster = \"convoy\"", printed.lines().last().unwrap())
+    });
+    team.start(1, INIT);
+    eventually("the old token to work", || {
+        count(&team.json(1, "convoy user ls")["users"], "name", "admin") == 1
+    });
+}
+
+/// Coordinators on hosts 1 to 3 and nodes on 4 and 5, with a key; the program of each host.
+fn start_with_a_key(team: &mut Team) -> impl Fn(u8) -> String + use<> {
+    let program = |host| {
+        format!(
+            "convoy-{} --config own.toml",
+            if host <= 3 { "coordinator" } else { "agent" }
+        )
+    };
+    let peers: String = (1..=3)
+        .map(|id| format!("[[peers]]\nid = {id}\naddress = \"http://10.0.0.{id}:7700\"\n"))
+        .collect();
+    for host in 1..=5 {
+        let home = team.network().host(host).outside();
+        let own = match host {
+            1..=3 => format!(
+                "id = {host}\nlisten = \"10.0.0.{host}:7700\"\ndata_dir = \"state\"\n{peers}"
+            ),
+            _ => format!(
+                "node_id = \"gpu-{host}\"\ncoordinators = [\"http://10.0.0.1:7700\"]\nslots = 1\ninterface = \"eth0\"\nwork_dir = \"work\"\n"
+            ),
+        };
+        fs::write(
+            home.join("own.toml"),
+            format!("# Ours.\ncluster_key = \"key\"\n{own}"),
+        )
+        .unwrap();
+        convoy_files::replace_private(&home.join("key"), |file| {
+            file.write_all(&Vec::from_iter(0..32))
+        })
+        .unwrap();
+        team.start(
+            host,
+            &format!(
+                "{}{}",
+                program(host),
+                if host <= 3 { " --create-cluster" } else { "" }
+            ),
+        );
+    }
+    program
+}
+
+#[test]
+fn cluster_moves_from_a_key_to_certificates_host_by_host_without_losing_a_step() {
+    const WITH_KEY: &str = "--coordinator http://10.0.0.1:7700 --cluster-key key";
+    let Some(mut team) = Team::new(5) else { return };
+    let program = start_with_a_key(&mut team);
+    eventually("both nodes", || {
+        count(
+            &team.json(1, &format!("convoy nodes {WITH_KEY}"))["nodes"],
+            "state",
+            "alive",
+        ) == 2
+    });
+    write_job(&team, 1, ENDLESS);
+    team.run(
+        1,
+        &format!("convoy submit tiny.toml --workers 2 {WITH_KEY}"),
+    );
+
+    let printed = team.run(1, "convoy cluster init --config own.toml");
+    goes_on(&team, 1, 2);
+    for host in 1..=5 {
+        if host > 1 {
+            let kind = if host <= 3 { ".coordinator." } else { ".node." };
+            let line = printed.lines().find(|line| line.contains(kind)).unwrap();
+            team.run(host, &line.replace("FILE", "own.toml"));
+        }
+        team.start(host, &program(host));
+        goes_on(&team, 1, 2);
+    }
+    team.run(1, &format!("convoy ps {WITH_KEY}"));
+    for host in 1..=5 {
+        let file = team.network().host(host).outside().join("own.toml");
+        edit(&file, |text| text.replace("cluster_key = \"key\"\n", ""));
+        assert!(fs::read_to_string(file).unwrap().starts_with("# Ours."));
+        team.start(host, &program(host));
+        goes_on(&team, 1, 2);
+    }
+    assert!(
+        team.try_run(1, &format!("convoy ps {WITH_KEY}"))
+            .unwrap_err()
+            .contains("no longer accepts")
+    );
+    assert_eq!(events(&team, "worker-started"), 6);
+    for kind in ["job-restored", "worker-lost", "attempt-failed"] {
+        assert_eq!(events(&team, kind), 0, "{kind}");
+    }
+}
