@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use convoy_client::Endpoints;
 use convoy_process::{Spawner, sibling_binary};
 use convoy_telemetry::LOG_VARIABLE;
 
+use crate::coordinators::Coordinators;
 use crate::hosts::Host;
 use crate::member::Member;
 use crate::steps::LOG_FILTER;
@@ -49,10 +49,13 @@ impl Node<'_> {
     pub(crate) fn start(
         &self,
         spawner: &Spawner,
-        coordinators: &Endpoints,
+        coordinators: &Coordinators,
         more: &[&str],
     ) -> anyhow::Result<Member> {
-        let endpoints = coordinators.addresses().iter();
+        let (endpoints, signer) = (
+            coordinators.endpoints().addresses().iter(),
+            &coordinators.signer,
+        );
         let endpoints: Vec<_> = endpoints.map(ToString::to_string).collect();
         let mut command = Command::new(sibling_binary("convoy-agent")?);
         command
@@ -62,11 +65,18 @@ impl Node<'_> {
             .arg(self.folder.join(self.name))
             .args(["--drain-s", "0", "--advertised-host"])
             .arg(self.host.address.to_string())
-            // Only processes of this machine reach any host of a cluster on it.
-            .arg("--insecure")
             .args(["--coordinator-timeout-ms", COORDINATOR_TIMEOUT_MS])
             .args(more)
             .env(LOG_VARIABLE, LOG_FILTER);
+        match signer {
+            Some(signer) => {
+                let folder = self.folder.join(format!("{}-credentials", self.name));
+                signer.node(self.name, Some(&folder))?;
+                command.arg("--credentials").arg(folder)
+            }
+            // Only processes of this machine reach any host of a cluster on it.
+            None => command.arg("--insecure"),
+        };
         if self.gpus {
             command.arg("--gpus");
         }

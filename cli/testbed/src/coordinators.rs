@@ -10,12 +10,16 @@ use convoy_client::{Caller, CoordinatorsClient, Endpoints};
 use convoy_process::{Spawner, sibling_binary};
 use convoy_proto::v1;
 
+use crate::certificates::{Security, Signer};
 use crate::hosts::Host;
 use crate::member::Member;
 use crate::workplace::eventually;
 
 /// Until somebody leads; the files of a new log are written before.
 const START_LIMIT: Duration = Duration::from_secs(30);
+
+/// The folder that all of them share.
+const CREDENTIALS: &str = "credentials";
 
 /// Coordinators of one cluster, with folders of their own.
 pub(crate) struct Coordinators {
@@ -25,6 +29,8 @@ pub(crate) struct Coordinators {
     addresses: Vec<SocketAddr>,
     members: Vec<Option<Member>>,
     caller: Caller,
+    /// None in plaintext.
+    pub(crate) signer: Option<Signer>,
 }
 
 impl Coordinators {
@@ -34,10 +40,17 @@ impl Coordinators {
         host: &Host,
         folder: &Path,
         count: usize,
+        security: Security,
         more: &str,
     ) -> anyhow::Result<Self> {
         let addresses = host.free_addresses(count)?;
-        let endpoints = Endpoints::new(addresses.iter().map(|address| (*address).into()))?;
+        let mut endpoints = Endpoints::new(addresses.iter().map(|address| (*address).into()))?;
+        let signer = (security == Security::Tls)
+            .then(|| Signer::create(&folder.join(CREDENTIALS)))
+            .transpose()?;
+        if let Some(signer) = &signer {
+            endpoints = endpoints.with_credentials(signer.coordinator()?);
+        }
         let mut coordinators = Self {
             program: sibling_binary("convoy-coordinator")?,
             host: host.clone(),
@@ -45,6 +58,7 @@ impl Coordinators {
             addresses,
             members: Vec::new(),
             caller: Caller::new(endpoints),
+            signer,
         };
         for place in 0..count {
             coordinators.write_config(place, more)?;
@@ -52,6 +66,11 @@ impl Coordinators {
             coordinators.members.push(Some(member));
         }
         coordinators.leader().await?;
+        if let Some(signer) = &coordinators.signer {
+            let admin = signer.admin(coordinators.caller()).await?;
+            coordinators.caller =
+                Caller::new(coordinators.endpoints().clone().with_credentials(admin));
+        }
         Ok(coordinators)
     }
 
@@ -77,9 +96,13 @@ impl Coordinators {
 
     fn write_config(&self, place: usize, more: &str) -> anyhow::Result<()> {
         let (id, listen) = (place + 1, self.addresses[place]);
-        // Only processes of this machine reach any host of a cluster on it.
+        let access = match self.signer {
+            Some(_) => format!("credentials = \"{CREDENTIALS}\""),
+            // Only processes of this machine reach any host of a cluster on it.
+            None => "insecure = true".to_owned(),
+        };
         let mut text = format!(
-            "id = {id}\nlisten = \"{listen}\"\ndata_dir = \"coordinator-{id}\"\ninsecure = true\n{more}"
+            "id = {id}\nlisten = \"{listen}\"\ndata_dir = \"coordinator-{id}\"\n{access}\n{more}"
         );
         for (place, address) in self.addresses.iter().enumerate() {
             let id = place + 1;

@@ -4,6 +4,7 @@
 
 mod agents;
 mod bench;
+mod certificates;
 mod chaos;
 mod coordinators;
 mod disk;

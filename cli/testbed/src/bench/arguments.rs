@@ -179,6 +179,9 @@ pub struct CoordinatorArguments {
     /// Seconds for which the coordinators are watched while the agents send their heartbeats.
     #[arg(long, default_value = "10", value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub(super) watch_s: u32,
+    /// Compare coordinators with TLS and in plaintext, instead of Convoy and etcd.
+    #[arg(long)]
+    pub(super) tls: bool,
     /// Folder for the data of all members; on a disk, or its fsync means nothing. What is written there is removed again.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,
@@ -205,6 +208,9 @@ pub struct RecoveryArguments {
     /// Heartbeat timeouts of torchft in milliseconds, one contender each.
     #[arg(long, default_value = "1000,100", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(10..=60_000))]
     pub(super) heartbeats_ms: Vec<u32>,
+    /// Add Convoy with TLS as a contender.
+    #[arg(long)]
+    pub(super) tls: bool,
     /// Folder for the data of all contenders. What is written there is removed again.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,

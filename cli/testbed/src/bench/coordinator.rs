@@ -9,6 +9,7 @@ mod load;
 mod ours;
 mod storm;
 mod table;
+mod tls;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,13 +17,13 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use convoy_output::{answer, notice};
 use convoy_process::{Spawner, raise_open_files};
-use futures::future::try_join_all;
 use serde::Serialize;
 use serde_json::json;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 
 use super::arguments::CoordinatorArguments;
 use super::report::Report;
+use crate::certificates::Security;
 use crate::statistics::rotation;
 use crate::workplace::Folder;
 use etcd::{Etcd, Program};
@@ -87,6 +88,9 @@ struct Contenders {
 
 /// Measures everything that was asked for, prints it and writes it.
 pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> anyhow::Result<()> {
+    if arguments.tls {
+        return tls::run(arguments, spawner).await;
+    }
     let report = Report::without_python(arguments.rounds.get(), &arguments.file)?;
     let program = match arguments.etcd.without_etcd {
         true => None,
@@ -150,7 +154,7 @@ async fn start(
     program: Option<Program>,
     folder: &Folder,
 ) -> anyhow::Result<Contenders> {
-    let mut ours = Ours::start(spawner, folder.path()).await?;
+    let mut ours = Ours::start(spawner, folder.path(), Security::Plaintext).await?;
     let writers = arguments.writers.iter().copied();
     let everyone = writers.chain([arguments.readers]).max().unwrap_or(1) as usize;
     ours.prepare(everyone).await?;
@@ -284,12 +288,4 @@ fn allow_files(agents: u32) -> anyhow::Result<()> {
 fn endpoint(address: SocketAddr) -> anyhow::Result<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     Ok(endpoint.tcp_nodelay(true))
-}
-
-async fn connect(address: SocketAddr, connections: usize) -> anyhow::Result<Vec<Channel>> {
-    let endpoint = endpoint(address)?;
-    let connections = (0..connections).map(|_| endpoint.connect());
-    try_join_all(connections)
-        .await
-        .with_context(|| format!("can't connect to {address}"))
 }

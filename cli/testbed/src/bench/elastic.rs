@@ -11,6 +11,7 @@ use convoy_proto::v1;
 use convoy_status::JobState;
 
 use crate::agents::Node;
+use crate::certificates::Security;
 use crate::coordinators::Coordinators;
 use crate::hosts::{Host, Hosts};
 use crate::member::Member;
@@ -43,6 +44,7 @@ pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<Dataset> {
 pub(super) struct Size {
     pub(super) coordinators: usize,
     pub(super) workers: u32,
+    pub(super) security: Security,
 }
 
 /// A job that trains until it is dropped, with everything that it needs.
@@ -64,8 +66,14 @@ impl ElasticJob {
         dataset: &Dataset,
         size: Size,
     ) -> anyhow::Result<Self> {
-        let coordinators =
-            Coordinators::start(spawner, hosts.center(), folder, size.coordinators, "");
+        let coordinators = Coordinators::start(
+            spawner,
+            hosts.center(),
+            folder,
+            size.coordinators,
+            size.security,
+            "",
+        );
         let coordinators = coordinators.await?;
         let jobs = JobsClient::of(coordinators.caller());
         let job = jobs.submit(spec(folder, dataset, size.workers), size.workers);
@@ -107,7 +115,7 @@ impl ElasticJob {
             host,
             folder,
         };
-        node.start(spawner, self.coordinators.endpoints(), &[])
+        node.start(spawner, &self.coordinators, &[])
     }
 
     /// What the coordinators say of it.

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use super::arguments::GoodputArguments;
 use super::elastic::{BATCH, DATA_SHARDS, ElasticJob, Size, write_dataset};
 use super::report::Report;
+use crate::certificates::Security;
 use crate::hosts::Hosts;
 use crate::processes::usage;
 use crate::small_job::Dataset;
@@ -114,6 +115,7 @@ fn kills(minutes: f64, every_s: u32) -> u32 {
 
 async fn start(spawner: &Spawner, folder: &Path, dataset: &Dataset) -> anyhow::Result<ElasticJob> {
     let size = Size {
+        security: Security::Plaintext,
         coordinators: COORDINATORS,
         workers: WORKERS as u32,
     };

@@ -42,6 +42,8 @@ const COLLECTIVE_TIMEOUT_MS: u32 = 30_000;
 #[serde(tag = "program", rename_all = "lowercase")]
 enum Contender {
     Convoy,
+    #[serde(rename = "convoy-tls")]
+    ConvoyTls,
     Torchrun,
     /// A replica is lost when its last heartbeat is so old.
     Torchft {
@@ -53,6 +55,7 @@ impl Contender {
     fn name(self) -> String {
         match self {
             Self::Convoy => "Convoy".to_owned(),
+            Self::ConvoyTls => "Convoy with TLS".to_owned(),
             Self::Torchrun => "torchrun".to_owned(),
             Self::Torchft { heartbeat_ms } => format!("torchft, {heartbeat_ms} ms"),
         }
@@ -70,7 +73,7 @@ impl Timers {
     /// With a worker that says nothing every one of them takes the same time to act.
     fn of(contender: Contender, disturbance: Disturbance) -> Self {
         let heartbeat_timeout_ms = match contender {
-            Contender::Convoy | Contender::Torchrun => SILENCE_MS,
+            Contender::Convoy | Contender::ConvoyTls | Contender::Torchrun => SILENCE_MS,
             Contender::Torchft { heartbeat_ms } => heartbeat_ms,
         };
         Self {
@@ -123,6 +126,7 @@ struct Turns<'a> {
     dataset: &'a Dataset,
     below: &'a Path,
     rounds: u32,
+    with_tls: bool,
 }
 
 /// Measures everything that was asked for, prints it and writes it.
@@ -141,6 +145,7 @@ pub(super) async fn run(arguments: &RecoveryArguments, spawner: &Spawner) -> any
         dataset: &dataset,
         below: folder.path(),
         rounds: arguments.common.rounds.get(),
+        with_tls: arguments.tls,
     };
     let killed = turns
         .all(
@@ -188,7 +193,7 @@ pub(super) async fn run(arguments: &RecoveryArguments, spawner: &Spawner) -> any
 fn fail_with_ours<'a>(mut rows: impl Iterator<Item = &'a Row>) -> anyhow::Result<()> {
     let failure = rows
         .by_ref()
-        .filter(|row| row.contender == Contender::Convoy)
+        .filter(|row| matches!(row.contender, Contender::Convoy | Contender::ConvoyTls))
         .find_map(|row| row.turns.iter().find_map(|turn| turn.failed.as_ref()));
     match failure {
         Some(failure) => bail!("Convoy did not go on: {}", one_line(failure)),
@@ -284,7 +289,10 @@ impl Turns<'_> {
             Some(_) => usize::MAX,
             None => 0,
         };
-        [Contender::Convoy].into_iter().chain(others.take(count))
+        [Contender::Convoy]
+            .into_iter()
+            .chain(self.with_tls.then_some(Contender::ConvoyTls))
+            .chain(others.take(count))
     }
 
     fn stage<'a>(&'a self, folder: &'a Path) -> Stage<'a> {

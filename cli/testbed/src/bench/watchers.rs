@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use super::arguments::WatchersArguments;
 use super::elastic::{ElasticJob, Size, write_dataset};
 use super::report::{Report, headed};
+use crate::certificates::Security;
 use crate::hosts::Hosts;
 use crate::statistics::{Interval, Spread, quantile, rotation};
 use crate::steps::{Watched, until_whole};
@@ -48,6 +49,7 @@ pub(super) async fn run(arguments: &WatchersArguments, spawner: &Spawner) -> any
     let folder = Folder::create(&arguments.data_dir, "bench-watchers")?;
     let dataset = write_dataset(folder.path())?;
     let size = Size {
+        security: Security::Plaintext,
         coordinators: 1,
         workers: arguments.workers,
     };

@@ -15,6 +15,7 @@ use super::arguments::ChaosArguments;
 use super::network::Network;
 use super::orders::Subject;
 use crate::agents::Node;
+use crate::certificates::Security;
 use crate::coordinators::Coordinators;
 use crate::disk::SmallDisk;
 use crate::member::Member;
@@ -82,6 +83,7 @@ impl OwnCluster {
             network.center(),
             folder.path(),
             size.coordinators as usize,
+            Security::Plaintext,
             "allow_chaos = true\n",
         );
         let mut cluster = Self {
@@ -147,8 +149,7 @@ impl OwnCluster {
             host: &host,
             folder: self.folder.path(),
         };
-        let coordinators = self.coordinators.endpoints();
-        node.start(&self.spawner, coordinators, &["--allow-chaos"])
+        node.start(&self.spawner, &self.coordinators, &["--allow-chaos"])
     }
 
     /// Nodes whose links can be cut here.

@@ -12,7 +12,7 @@ use convoy_process::Spawner;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
-use super::{MEMBERS, VALUE_BYTES, connect};
+use super::{MEMBERS, VALUE_BYTES};
 use crate::member::{Member, free_addresses};
 use crate::workplace::eventually;
 use wire::Kv;
@@ -242,4 +242,12 @@ pub(super) async fn write_anywhere(clients: &mut [Client], place: &mut usize) {
 async fn status(address: SocketAddr) -> anyhow::Result<wire::StatusResponse> {
     let channel = super::endpoint(address)?.connect().await?;
     Ok(Kv::new(channel).status().await?)
+}
+
+async fn connect(address: SocketAddr, connections: usize) -> anyhow::Result<Vec<Channel>> {
+    let endpoint = super::endpoint(address)?;
+    let connections = (0..connections).map(|_| endpoint.connect());
+    futures::future::try_join_all(connections)
+        .await
+        .with_context(|| format!("can't connect to {address}"))
 }

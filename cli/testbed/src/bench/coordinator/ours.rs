@@ -4,14 +4,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_client::{Caller, ClientError, JobsClient, Origin, random_u64};
+use convoy_access::tls::{Opener, Target};
+use convoy_client::{Caller, ClientError, Connection, JobsClient, Origin, random_u64};
 use convoy_common::ids::JobId;
 use convoy_process::Spawner;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
-use tonic::transport::Channel;
+use futures::future::try_join_all;
 
 use super::{MEMBERS, VALUE_BYTES};
+use crate::certificates::Security;
 use crate::coordinators::Coordinators;
 use crate::hosts::Host;
 
@@ -29,7 +31,7 @@ pub(super) struct Ours {
 
 /// One writer or reader.
 pub(super) struct Client {
-    stub: Stub<Channel>,
+    stub: Stub<Connection>,
     job: String,
     read_job: String,
     key: String,
@@ -39,9 +41,21 @@ pub(super) struct Client {
 
 impl Ours {
     /// Starts them with their data below `folder` and waits until one leads.
-    pub(super) async fn start(spawner: &Spawner, folder: &Path) -> anyhow::Result<Self> {
+    pub(super) async fn start(
+        spawner: &Spawner,
+        folder: &Path,
+        security: Security,
+    ) -> anyhow::Result<Self> {
         Ok(Self {
-            coordinators: Coordinators::start(spawner, &Host::here(), folder, MEMBERS, "").await?,
+            coordinators: Coordinators::start(
+                spawner,
+                &Host::here(),
+                folder,
+                MEMBERS,
+                security,
+                "",
+            )
+            .await?,
             jobs: Vec::new(),
         })
     }
@@ -69,7 +83,12 @@ impl Ours {
         connections: usize,
     ) -> anyhow::Result<Vec<Client>> {
         let (address, _) = self.coordinators.leading_member().await?;
-        let channels = super::connect(address, connections).await?;
+        let (endpoint, leader) = (super::endpoint(address)?, address.into());
+        let credentials = self.coordinators.endpoints().credentials();
+        let connect =
+            |_| credentials.connect(&endpoint, Target::Coordinator(&leader), Opener::tcp());
+        let channels = try_join_all((0..connections).map(connect)).await;
+        let channels = channels.with_context(|| format!("can't connect to {address}"))?;
         let read_job = self.jobs.last().context("nothing is prepared")?;
         let client = |number: usize| Client {
             stub: Stub::new(channels[number % channels.len()].clone()),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use convoy_client::{AgentSide, CoordinatorsClient, Endpoints, Link, LinkEvent};
+use convoy_client::{AgentSide, CoordinatorsClient, Link, LinkEvent};
 use convoy_process::Spawner;
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::ours::Ours;
 use super::{agents, gap};
+use crate::coordinators::Coordinators;
 
 /// Leaders that are killed.
 const KILLS: usize = 3;
@@ -56,7 +57,7 @@ pub(super) async fn measure(
         agents: count,
         ..Figures::default()
     };
-    let mut crowd = Crowd::gather(ours.coordinators.endpoints(), count).await?;
+    let mut crowd = Crowd::gather(&ours.coordinators, count).await?;
     for _ in 0..KILLS {
         // An agent that starts no worker fails its job in the end.
         ours.renew().await?;
@@ -74,7 +75,7 @@ async fn term(ours: &Ours) -> anyhow::Result<u64> {
 }
 
 impl Crowd {
-    async fn gather(endpoints: &Endpoints, count: usize) -> anyhow::Result<Self> {
+    async fn gather(coordinators: &Coordinators, count: usize) -> anyhow::Result<Self> {
         let (tell, seen) = mpsc::unbounded_channel();
         let mut crowd = Self {
             count,
@@ -83,7 +84,11 @@ impl Crowd {
         };
         for number in 0..count {
             let hello = agents::hello(number, "127.0.0.1".to_owned());
-            let link = Link::start(endpoints.clone(), hello, LIMIT);
+            let mut endpoints = coordinators.endpoints().clone();
+            if let Some(signer) = &coordinators.signer {
+                endpoints = endpoints.with_credentials(signer.node(&hello.node_id, None)?);
+            }
+            let link = Link::start(endpoints, hello, LIMIT);
             crowd.attending.spawn(attend(link, tell.clone()));
             if number >= AT_ONCE {
                 crowd.next_welcome().await?;

@@ -13,6 +13,7 @@ use super::super::elastic::{BATCH, ElasticJob, Size};
 use super::super::python::Python;
 use super::turn::Stage;
 use super::{COORDINATORS, Contender, MEMBERS, Timers};
+use crate::certificates::Security;
 use crate::hosts::{Host, Hosts};
 use crate::member::Member;
 use crate::processes::children;
@@ -81,8 +82,13 @@ impl Group {
             Scripts::write(python, hosts, folder, timers)
         };
         match contender {
-            Contender::Convoy => {
+            Contender::Convoy | Contender::ConvoyTls => {
                 let size = Size {
+                    security: if contender == Contender::ConvoyTls {
+                        Security::Tls
+                    } else {
+                        Security::Plaintext
+                    },
                     coordinators: COORDINATORS,
                     workers: MEMBERS as u32,
                 };

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::super::elastic::{ElasticJob, Size};
 use super::turn::{STEADY_STEPS, Stage};
 use super::{COORDINATORS, MEMBERS};
+use crate::certificates::Security;
 use crate::statistics::{Spread, quantile};
 use crate::steps::{Watched, until_whole};
 use crate::timeline::{Timeline, UnixMicros};
@@ -45,6 +46,7 @@ pub(super) async fn measure(stage: Stage<'_>, kills: u32) -> anyhow::Result<Figu
     let folder = stage.folder;
     std::fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
     let size = Size {
+        security: Security::Plaintext,
         coordinators: COORDINATORS,
         workers: MEMBERS as u32,
     };
