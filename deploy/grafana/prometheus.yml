@@ -1,5 +1,6 @@
-# Scrapes every coordinator; figures of jobs and nodes come from the one that leads. With a cluster key each request shows a token:
+# Scrapes every coordinator; figures of jobs and nodes come from the one that leads. Each request shows a token:
 #     (umask 077; convoy token --read-only --hours 8760 > /etc/prometheus/convoy.token)
+# Copy authority.pem from the credentials of a coordinator. For a cluster with a key, remove `scheme` and `tls_config`.
 rule_files: [alerts.yml]
 
 scrape_configs:
@@ -7,6 +8,10 @@ scrape_configs:
     # Jobs of Convoy are labelled `job` as well; Prometheus' own label of this name would hide them.
     honor_labels: true
     scrape_interval: 10s
+    scheme: https
+    tls_config:
+      ca_file: /etc/prometheus/authority.pem
+      server_name: coordinator.convoy.invalid
     authorization:
       credentials_file: /etc/prometheus/convoy.token
     static_configs:
@@ -16,6 +21,10 @@ scrape_configs:
   - job_name: convoy-agents
     honor_labels: true
     scrape_interval: 10s
+    scheme: https
+    tls_config:
+      ca_file: /etc/prometheus/authority.pem
+      server_name: node.convoy.invalid
     authorization:
       credentials_file: /etc/prometheus/convoy.token
     static_configs:
