@@ -137,18 +137,18 @@ impl Team {
     }
 
     /// Waits for a line with these words in what runs on a host, and returns it.
+    ///
+    /// # Panics
+    /// If that ends with an error first.
     pub fn printed(&self, on: u8, words: &str) -> String {
         let find = || {
             let log = self.daemons.get(&on)?.log();
             let mut whole_lines = log
                 .split_inclusive('\n')
                 .filter(|line| line.ends_with('\n'));
-            Some(
-                whole_lines
-                    .find(|line| line.contains(words))?
-                    .trim()
-                    .to_owned(),
-            )
+            let found = whole_lines.find(|line| line.contains(words));
+            assert!(found.is_some() || !log.contains("error: "), "{log}");
+            Some(found?.trim().to_owned())
         };
         eventually(&format!("host {on} to print {words:?}"), || {
             find().is_some()

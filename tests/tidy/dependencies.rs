@@ -198,6 +198,7 @@ const ALLOWED: [(&str, &[&str]); 40] = [
     (
         "convoy-testbed",
         &[
+            "convoy-access",
             "convoy-checkpoint",
             "convoy-cli",
             "convoy-client",

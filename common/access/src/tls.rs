@@ -17,7 +17,7 @@ use rustls::crypto::CryptoProvider;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use accept::{Accepted, Acceptor, Peer, Protocols};
-pub use authority::{Authority, KeyPair};
+pub use authority::{Authority, generate_key};
 pub use connect::{ConnectError, Credentials, Opener, Target};
 pub use files::{AUTHORITY_FILE, CredentialsError, fingerprint_in};
 pub use identity::Identity;

@@ -1,6 +1,6 @@
 //! What credentials allow beyond the rule of a method, and how they end.
 
-use convoy_access::tls::{Authority, Credentials, KeyPair};
+use convoy_access::tls::{Authority, Credentials, generate_key};
 use convoy_access::{Token, TokenKind};
 use convoy_client::{AccountsClient, AgentSession, BackupDownload, JobsClient, WorkerSession};
 use convoy_common::accounts::HostRole;
@@ -271,7 +271,7 @@ async fn expired_credentials_say_so_with_their_cure() {
     let joining = cluster.join_token(HostRole::Coordinator, 0).await;
     let node = Credentials::default().with_identity(cluster.node_identity("n1", 0));
     let accounts = |credentials| AccountsClient::new(cluster.caller(credentials));
-    let key = KeyPair::generate().unwrap();
+    let key = generate_key().unwrap();
     for (error, cure) in [
         (
             first_error(async || accounts(&short).identify().await).await,
@@ -318,10 +318,7 @@ async fn foreign_and_misplaced_credentials_say_so() {
     );
 
     // It trusts this cluster, and shows what another authority has signed.
-    let (node, key) = (
-        "n1".to_owned().try_into().unwrap(),
-        KeyPair::generate().unwrap(),
-    );
+    let (node, key) = ("n1".to_owned().try_into().unwrap(), generate_key().unwrap());
     let leaf = |authority: &Authority| {
         authority
             .certify_node(&node, 0, key.public_key_raw(), HOUR_S)

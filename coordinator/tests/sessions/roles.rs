@@ -63,7 +63,7 @@ const ROUTES: [(&str, &str); 3] = [
         "viewer member admin",
         "GET/metrics GET/v1/cluster GET/v1/events GET/v1/nodes GET/v1/nodes/{node} GET/v1/jobs GET/v1/jobs/{job} \
         GET/v1/jobs/{job}/curve GET/v1/jobs/{job}/history GET/v1/jobs/{job}/spec GET/v1/jobs/{job}/checkpoints \
-        GET/v1/jobs/{job}/workers/{worker}/log GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live",
+        GET/v1/jobs/{job}/logs/{worker} GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live",
     ),
     (
         "member admin",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use convoy_access::gate::{Audience, Claims, Principal};
-use convoy_access::tls::{Authority, Credentials, Identity, KeyPair, Opener, Target};
+use convoy_access::tls::{Authority, Credentials, Identity, Opener, Target, generate_key};
 use convoy_access::{Access, Token, TokenKind};
 use convoy_client::{AccountsClient, Caller, Connection, CoordinatorAddress, Endpoints};
 use convoy_common::accounts::HostRole;
@@ -101,10 +101,7 @@ impl Secured {
     }
 
     pub(super) fn node_identity(&self, name: &str, lifetime_s: u64) -> Identity {
-        let (node, key) = (
-            name.to_owned().try_into().unwrap(),
-            KeyPair::generate().unwrap(),
-        );
+        let (node, key) = (name.to_owned().try_into().unwrap(), generate_key().unwrap());
         let chain = self
             .authority
             .certify_node(&node, 0, key.public_key_raw(), lifetime_s);

@@ -57,6 +57,9 @@ pub(crate) struct Arguments {
     /// train for nobody, are ended. Longer than a restart of a process takes.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(..=HOUR_MS))]
     coordinator_timeout_ms: u64,
+    /// Folder with the certificate of this node, which `convoy join` writes.
+    #[arg(long, value_name = "FOLDER")]
+    credentials: Option<PathBuf>,
     /// File with the cluster's key, the same on every node.
     #[arg(long, value_name = "FILE")]
     cluster_key: Option<PathBuf>,
@@ -81,7 +84,7 @@ pub(crate) struct Arguments {
 }
 
 /// What a configuration file says as well.
-const FLAGS: [&str; 13] = [
+const FLAGS: [&str; 14] = [
     "coordinator",
     "node_id",
     "slots",
@@ -92,6 +95,7 @@ const FLAGS: [&str; 13] = [
     "stop_grace_ms",
     "drain_s",
     "coordinator_timeout_ms",
+    "credentials",
     "cluster_key",
     "insecure",
     "metrics_listen",
@@ -138,7 +142,7 @@ impl Arguments {
             stop_grace_ms: self.stop_grace_ms,
             drain_s: self.drain_s,
             coordinator_timeout_ms: self.coordinator_timeout_ms,
-            credentials: None,
+            credentials: self.credentials,
             cluster_key: self.cluster_key,
             insecure: self.insecure,
             metrics_listen: self.metrics_listen,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use convoy_access::tls::{Identity, KeyPair};
+use convoy_access::tls::{Identity, generate_key};
 use convoy_client::{AccountsClient, Caller, Endpoints};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -38,7 +38,7 @@ pub(crate) async fn keep_renewed(identity: Identity, folder: PathBuf, endpoints:
 
 /// Each certificate gets a new key.
 async fn renewed(folder: PathBuf, endpoints: &Endpoints) -> anyhow::Result<Identity> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let accounts = AccountsClient::new(Caller::new(endpoints.clone()));
     let signed = accounts.renew(key.public_key_raw()).await?;
     let write = move || Identity::write_node(&folder, &key, &signed.chain, signed.lifetime_s);

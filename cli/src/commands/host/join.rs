@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use convoy_access::tls::{Authority, Credentials, Identity, KeyPair};
+use convoy_access::tls::{Authority, Credentials, Identity, generate_key};
 use convoy_access::{Token, TokenKind};
 use convoy_cli::failure::Misuse;
 use convoy_client::{
@@ -77,7 +77,7 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
         .map(ToString::to_string)
         .or(named.clone())
         .unwrap_or_else(host_name);
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let request = v1::JoinRequest {
         node_id: name.clone(),
         public_key: key.public_key_raw().to_vec(),

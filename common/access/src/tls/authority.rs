@@ -8,9 +8,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::Digest;
-pub use rcgen::KeyPair;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
     SigningKey,
 };
@@ -44,6 +43,14 @@ pub struct Authority {
     pub(super) certificate_pem: String,
 }
 
+/// A key for a certificate. All are of P-256, whose handshakes are fast and which every browser knows.
+///
+/// # Errors
+/// If the system has no randomness to give.
+pub fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// The public key of a node, as it came over the wire.
 struct PublicKey<'a>(&'a [u8]);
 
@@ -63,7 +70,7 @@ impl Authority {
     /// # Errors
     /// If the system has no randomness to give.
     pub fn generate() -> Result<Self, rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = own_parameters(&key).self_signed(&key)?;
         Self::from_parts(&key.serialize_pem(), &certificate.pem())
     }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
+use rcgen::KeyPair;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject;
@@ -13,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::files::{self, CredentialsError, NODE_FILE};
 use super::root::Root;
-use super::{Authority, KeyPair, PROVIDER};
+use super::{Authority, PROVIDER, generate_key};
 use crate::bearer::Fingerprint;
 use crate::unix_seconds;
 
@@ -49,7 +50,7 @@ impl Identity {
         host: &str,
         lifetime_s: u64,
     ) -> Result<Self, CredentialsError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let chain = authority.certify_coordinator(host, &key, lifetime_s)?;
         let pem = with_renewal(&key, &chain, lifetime_s);
         let identity = Self::parse(&pem, Path::new("the coordinator's certificate"))?;
