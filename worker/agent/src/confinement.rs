@@ -4,6 +4,7 @@
 //! closed to members even below a folder of `member_folders`.
 
 mod addresses;
+mod credentials;
 mod paths;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ use convoy_common::redaction::redacted;
 use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
 use convoy_inputs::{EntryKind, FileList, Progress};
 
+pub(crate) use credentials::CredentialFiles;
 pub(crate) use paths::{Paths, is_job_id};
 
 /// The agent's configuration, as far as it confines members. All paths are absolute.
@@ -44,6 +46,10 @@ pub(crate) enum Denied {
         "members may not read {0:?} with this node's credentials and network: send the files with `convoy submit --upload`, or ask an admin to add the address to the agent's member_folders"
     )]
     Address(String),
+    #[error(
+        "{0:?} is named like a key or token of Convoy, and is not read for another host: rename it if it is none"
+    )]
+    Credential(PathBuf),
     #[error(
         "{key} = {path:?}: members may not write there on this node, as it is not in the agent's member_folders, or belongs to the agent or another job: name a plain relative folder such as \"checkpoints\", or ask an admin to add this one"
     )]

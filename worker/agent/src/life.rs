@@ -20,7 +20,7 @@ use convoy_process::{
 use convoy_session::agent::{Assignment, Obituary, Started};
 use tokio::sync::oneshot;
 
-use crate::confinement::Confinement;
+use crate::confinement::{Confinement, CredentialFiles};
 use crate::environment::shared;
 use crate::exit_cause::Observed;
 use crate::folders::{Folders, JobFolders};
@@ -47,6 +47,7 @@ pub(crate) struct Workplace {
     pub(crate) folders: Folders,
     pub(crate) store: Store,
     pub(crate) confinement: Confinement,
+    pub(crate) credential_files: CredentialFiles,
     pub(crate) endpoints: Endpoints,
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,

@@ -14,7 +14,7 @@ use convoy_process::Spawner;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
 use crate::agent::Doors;
-use crate::confinement::Confinement;
+use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::Gpus;
 use crate::interface::{address_of, name_of};
@@ -128,6 +128,9 @@ fn workplace(
     let private = private.collect::<Result<_, _>>()?;
     Ok(Workplace {
         confinement: Confinement::new(&config.member_folders, work_dir.clone(), private)?,
+        credential_files: CredentialFiles::new(
+            config.credentials.iter().chain(&config.cluster_key),
+        ),
         store: Store::new(input_dir, config.input_limit_mb),
         spawner,
         specs_from: work_dir.clone(),

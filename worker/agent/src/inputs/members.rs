@@ -26,6 +26,8 @@ const MAX_SURVEYED: usize = 256;
 pub(crate) enum Trust {
     /// An admin's.
     Full,
+    /// An admin's, by the word of another host.
+    Remote,
     /// A member's.
     Confined,
 }
@@ -41,7 +43,7 @@ impl Trust {
     /// The JSON of a spec for another agent.
     pub(super) fn mark(self, json: String) -> String {
         match self {
-            Self::Full => json,
+            Self::Full | Self::Remote => json,
             Self::Confined => json.replacen('{', CONFINED_JSON, 1),
         }
     }
@@ -68,7 +70,7 @@ impl Surveyed {
     }
 
     pub(super) fn allows(&self, trust: Trust, id: &Digest) -> bool {
-        trust == Trust::Full || locked(&self.0).contains(id)
+        trust != Trust::Confined || locked(&self.0).contains(id)
     }
 }
 
@@ -81,6 +83,9 @@ impl Inputs {
         trust: Trust,
     ) -> Result<JobSpec, Denied> {
         let (mut spec, confinement) = (spec.clone(), &self.workplace.confinement);
+        if trust == Trust::Remote {
+            (self.workplace.credential_files).check_spec(&self.resolved(&spec))?;
+        }
         if trust == Trust::Confined {
             confinement.check_input(&self.resolved(&spec), kind)?;
             if kind == InputKind::Weights {

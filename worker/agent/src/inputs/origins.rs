@@ -185,8 +185,10 @@ impl Inputs {
         model.file = network.or(model.file);
         let task = convoy_network::task_of(&model).context("model.file can't be used")?;
         let (mut data, store) = (self.data(spec), self.store());
-        if trust == Trust::Confined {
-            data.restrict(Arc::new(self.workplace.confinement.paths()));
+        match trust {
+            Trust::Confined => data.restrict(Arc::new(self.workplace.confinement.paths())),
+            Trust::Remote => data.restrict(Arc::new(self.workplace.credential_files.clone())),
+            Trust::Full => {}
         }
         let stamps = store.stamps(&data.origin().key());
         let listed = data.list(task.as_ref(), Delivery::InPlace, store, &stamps, progress)?;

@@ -310,7 +310,10 @@ impl inputs_server::Inputs for StoreService {
 }
 
 fn trust<M>(request: &Request<M>) -> Trust {
-    Trust::new(request.extensions().get::<Confined>().is_some())
+    match request.extensions().get::<Confined>() {
+        Some(Confined) => Trust::Confined,
+        None => Trust::Remote,
+    }
 }
 
 fn not_for_members() -> Status {

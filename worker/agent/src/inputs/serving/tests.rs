@@ -231,3 +231,20 @@ fn removal_leaves_alone_a_closed_folder_that_the_job_never_claimed() {
     crate::cleaning::clean(&node.service.inputs.workplace, &directive);
     assert!(!folder.exists(), "an admin's job has claimed it");
 }
+
+#[tokio::test]
+async fn credentials_are_not_read_for_another_host() {
+    let node = Node::new();
+    let at = |name: &str| node.root.path().join(name);
+    std::fs::create_dir(at(".credentials")).unwrap();
+    for name in [".credentials/node.pem", "authority.key", "team.token"] {
+        std::fs::write(at(name), "secret").unwrap();
+    }
+    std::os::unix::fs::symlink(at("authority.key"), at("link.pt")).unwrap();
+    for name in [".credentials/node.pem", "link.pt", "team.token"] {
+        let mut spec = node.spec("open");
+        spec["model"]["init"] = json!(at(name));
+        let error = node.survey(&spec, Trust::Remote).await.unwrap_err();
+        assert!(error.message().contains("named like a key"), "{error}");
+    }
+}
