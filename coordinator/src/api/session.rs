@@ -110,7 +110,9 @@ async fn worker(
 ) -> Result<Answers<v1::WorkerDirective>, Status> {
     let mut hello = convert::worker_hello(first(api, &mut reports).await?)?;
     let ring_key = ring_key(api, caller, &hello.worker.job)?;
-    hello.has_token = ring_key.is_some();
+    if let Principal::Worker { node, .. } = caller {
+        hello.token_node = Some(node.clone());
+    }
     let (worker, session) = (hello.worker.clone(), api.next_session());
     let (outbound, outgoing, gone) = channel();
     api.ask(|reply| {

@@ -255,8 +255,8 @@ pub(crate) struct WorkerHello {
     pub(crate) worker: WorkerRef,
     pub(crate) pid: u32,
     pub(crate) data_address: String,
-    /// Whether it came with the token of its job, and not with the cluster key.
-    pub(crate) has_token: bool,
+    /// The node that was given its token; none if it came with the cluster key.
+    pub(crate) token_node: Option<NodeId>,
 }
 
 #[derive(Clone, Debug)]

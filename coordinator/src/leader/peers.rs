@@ -223,7 +223,7 @@ impl<L: Log> Leader<L> {
             pid,
             build,
             data_address,
-            has_token,
+            token_node,
             ..
         } = hello;
         let (term, members) = (self.leadership.term(), self.member_addresses());
@@ -234,7 +234,7 @@ impl<L: Log> Leader<L> {
             id: session,
             outbound,
             data_address,
-            has_token,
+            has_token: token_node.is_some(),
             build,
             numerics: None,
             has_loaded: false,
@@ -248,6 +248,14 @@ impl<L: Log> Leader<L> {
 
     fn admit_worker(&mut self, hello: &WorkerHello) -> Result<(), Refused> {
         check_life(&self.cluster, &hello.worker)?;
+        if let Some(node) = &hello.token_node
+            && !self.is_placed_on(&hello.worker, node)
+        {
+            return Err(Refused::Invalid(format!(
+                "{} does not run on node {node}, whose token it shows",
+                hello.worker
+            )));
+        }
         match self.job(&hello.worker.job) {
             Some((job, mut cx)) => job.admits(&mut cx, hello),
             None => Ok(()),

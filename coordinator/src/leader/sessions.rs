@@ -73,7 +73,7 @@ pub(super) struct WorkerSession {
     pub(super) id: SessionId,
     pub(super) outbound: Outbound<WorkerDirective>,
     pub(super) data_address: String,
-    /// See [`super::WorkerHello::has_token`].
+    /// Whether it came with the token of its job, and not with the cluster key.
     pub(super) has_token: bool,
     /// How its build names itself.
     pub(super) build: String,

@@ -241,9 +241,14 @@ async fn node_and_worker_act_only_as_themselves_until_the_node_is_revoked() {
     submit(&cluster, &cluster.user("one", "member").await).await;
     let assigned = assignment(&mut agent).await;
     assert!(assigned.is_confined);
-    let of_another =
-        open_worker(&cluster, &cluster.worker("talk-2"), assigned.worker.clone()).await;
-    assert_says(of_another.unwrap_err(), "a worker of job talk-2 may not");
+    for (job, node, refusal) in [
+        ("talk-2", "n1", "a worker of job talk-2 may not"),
+        ("talk-1", "n2", "does not run on node n2"),
+    ] {
+        let token = cluster.worker(job, node);
+        let opened = open_worker(&cluster, &token, assigned.worker.clone()).await;
+        assert_says(opened.unwrap_err(), refusal);
+    }
     let token = Credentials::default().with_token(assigned.token.parse().unwrap());
     let worker = open_worker(&cluster, &token, assigned.worker)
         .await
@@ -296,7 +301,7 @@ async fn expired_credentials_say_so_with_their_cure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn foreign_and_misplaced_credentials_say_so() {
+async fn foreign_credentials_say_so() {
     let (cluster, other) = (Secured::start(false).await, Secured::start(false).await);
     let refusal = async |credentials: Credentials| {
         jobs(&cluster, &credentials)
@@ -332,7 +337,12 @@ async fn foreign_and_misplaced_credentials_say_so() {
         refusal(Credentials::default().with_identity(mixed)).await,
         "not signed by this cluster",
     );
-    let signed = other.worker("talk-1").token().unwrap().expose().to_owned();
+    let signed = other
+        .worker("talk-1", "n1")
+        .token()
+        .unwrap()
+        .expose()
+        .to_owned();
     let forged = signed.replace(
         &other.authority.fingerprint().to_string(),
         &cluster.authority.fingerprint().to_string(),
@@ -341,14 +351,19 @@ async fn foreign_and_misplaced_credentials_say_so() {
         refusal(Credentials::default().with_token(forged.parse().unwrap())).await,
         "belongs to another cluster",
     );
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn token_for_agents_and_token_in_plaintext_are_refused() {
+    let cluster = Secured::start(false).await;
     let user = cluster.user("one", "admin").await;
     let for_nodes = AccountsClient::new(cluster.caller(&user))
         .node_credentials()
         .await
         .unwrap();
     assert_eq!(for_nodes.token().map(Token::kind), Some(TokenKind::Signed));
-    assert_says(refusal(for_nodes).await, "not meant for this server");
+    let refused = jobs(&cluster, &for_nodes).list_jobs(true).await;
+    assert_says(refused.unwrap_err(), "not meant for this server");
     let header = format!("Bearer {}", user.token().unwrap().expose());
     let plain = support::send(
         cluster.coordinator.address(),

@@ -91,7 +91,7 @@ async fn callers(cluster: &Secured) -> Vec<(&'static str, Credentials)> {
         ("key", Credentials::default().with_key(Some(cluster_key()))),
         ("coordinator", cluster.as_coordinator()),
         ("node", cluster.node("n1")),
-        ("worker", cluster.worker("talk-1")),
+        ("worker", cluster.worker("talk-1", "n1")),
         ("joining", cluster.join_token(HostRole::Node, HOUR_S).await),
     ];
     for role in ["viewer", "member", "admin"] {

@@ -112,11 +112,10 @@ impl Secured {
         Credentials::default().with_identity(self.node_identity(name, HOUR_S))
     }
 
-    /// One on node `n1`.
-    pub(super) fn worker(&self, job: &str) -> Credentials {
+    pub(super) fn worker(&self, job: &str, node: &str) -> Credentials {
         let (job, node) = (
             job.to_owned().try_into().unwrap(),
-            "n1".to_owned().try_into().unwrap(),
+            node.to_owned().try_into().unwrap(),
         );
         let claims = Claims {
             principal: Principal::Worker {

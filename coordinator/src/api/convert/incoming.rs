@@ -167,7 +167,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         ));
     };
     Ok(WorkerHello {
-        has_token: false,
+        token_node: None,
         protocol_version: hello.protocol_version,
         build: hello.build,
         worker: words::parse_worker_ref(hello.worker.as_ref()).map_err(malformed)?,

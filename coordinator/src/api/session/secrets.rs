@@ -1,5 +1,5 @@
 //! What only sessions with a certificate or a token are sent: revocations, the tokens of workers,
-//! and ring keys. The leader loop never sees a secret.
+//! and ring keys. The leader loop sees none of them.
 
 use convoy_access::gate::{Audience, Claims, Principal, Rule};
 use convoy_access::tls::Authority;

@@ -41,7 +41,7 @@ pub(in crate::leader::tests) fn agent_hello(name: &str, slots: u32) -> AgentHell
 /// What a worker of the usual build says first.
 pub(in crate::leader::tests) fn worker_hello(worker: &WorkerRef) -> WorkerHello {
     WorkerHello {
-        has_token: false,
+        token_node: None,
         protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
         worker: worker.clone(),
