@@ -126,7 +126,10 @@ pub(crate) async fn serve(serving: Serving, stopped: oneshot::Receiver<()>) {
         .add_service(RaftServer::new(serving.raft).max_decoding_message_size(MAX_DELIVERY_BYTES))
         .into_axum_router()
         .layer(AccessLayer::from(api.gate.clone()))
-        .layer(from_fn_with_state(forwarder.clone(), forwarding::calls));
+        .layer(from_fn_with_state(
+            (forwarder.clone(), api.gate.clone()),
+            forwarding::calls,
+        ));
     let served = Server::builder()
         // For browsers and scripts; gRPC speaks HTTP/2 on the same port.
         .accept_http1(true)

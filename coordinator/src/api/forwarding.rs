@@ -9,7 +9,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use convoy_access::Token;
-use convoy_access::gate::{Route, method};
+use convoy_access::gate::{Gate, Route, method};
 use convoy_access::grpc::{Ending, FORWARD, interrupted};
 use convoy_access::tls::{Credentials, Opener, Peer, Target};
 use convoy_access::tokens::bearer;
@@ -99,7 +99,7 @@ fn may_be_passed_on(request: &Request) -> bool {
 
 /// Passes a gRPC call on if its client asks for that and only the leader can answer it.
 pub(super) async fn calls(
-    State(forwarder): State<Forwarder>,
+    State((forwarder, gate)): State<(Forwarder, Gate)>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -108,6 +108,13 @@ pub(super) async fn calls(
     let Some((leader, address)) = leader.flatten() else {
         return next.run(request).await;
     };
+    // A stranger must not cost a connection to the leader.
+    let (head, body) = request.into_parts();
+    let proof = match gate.check_call(&head).await {
+        Ok(proof) => proof,
+        Err(status) => return status.into_http(),
+    };
+    let request = Request::from_parts(head, body);
     let lost = || Redirect { leader: None }.undecided_status();
     let sent = tokio::select! {
         sent = forwarder.send(&address, request) => sent,
@@ -128,7 +135,9 @@ pub(super) async fn calls(
         }
         Err(reason) => {
             tracing::debug!(%address, reason, "a call was not passed on to the leader");
-            lost().into_http()
+            let mut answer: Response = lost().into_http();
+            answer.headers_mut().extend(proof);
+            answer
         }
     }
 }

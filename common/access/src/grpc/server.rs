@@ -9,7 +9,7 @@ use convoy_common::accounts::Role;
 use convoy_common::confinement::Confined;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -27,7 +27,8 @@ use crate::{Access, unix_seconds};
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Authenticates gRPC calls, checks them against the rules, and ends those of a revoked caller.
-/// Without credentials it lets in every program, but no page that a browser shows: pages may post bytes to any address, and would be understood.
+/// Without credentials it lets in every program, but no page that a browser shows: pages may post
+/// bytes to any address, and would be understood.
 #[derive(Clone, Debug)]
 pub struct AccessLayer(Gate);
 
@@ -105,6 +106,17 @@ where
 }
 
 impl Gate {
+    /// Checks a call that is passed on with its credentials. Returns the headers with which an
+    /// answer of this server's own proves the cluster key.
+    ///
+    /// # Errors
+    /// Why the call is not let in.
+    pub async fn check_call(&self, request: &Parts) -> Result<HeaderMap, Status> {
+        let (_, proof) = admit(self, &mut request.clone()).await?;
+        let name = HeaderName::from_static(PROOF);
+        Ok(HeaderMap::from_iter(proof.map(|proof| (name, proof))))
+    }
+
     /// `body` for as long as the principal is not revoked.
     pub fn until_revoked(&self, principal: &Principal, body: Body, ending: Ending) -> Body {
         match self.revocation(principal) {
