@@ -277,3 +277,55 @@ impl AsyncWrite for Accepted {
         Pin::new(&mut self.transport).poll_shutdown(context)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+    use rustls::{ClientConfig, RootCertStore};
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+    use crate::tls::{Authority, COORDINATOR_NAME, generate_key};
+
+    const SITE: &str = "site.example";
+
+    /// Whether a browser that asks for `name` trusts the server by the root of `chain`.
+    async fn is_trusted(acceptor: &Acceptor, name: &'static str, chain: &str) -> bool {
+        let mut roots = RootCertStore::empty();
+        let root = CertificateDer::pem_slice_iter(chain.as_bytes()).last();
+        roots.add(root.unwrap().unwrap()).unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let browser =
+            TlsConnector::from(Arc::new(config)).connect(name.try_into().unwrap(), socket.unwrap());
+        let server = acceptor.accept(listener.accept().await.unwrap().0);
+        future::join(browser, server).await.0.is_ok()
+    }
+
+    #[tokio::test]
+    async fn site_certificate_is_shown_unless_the_clusters_is_asked_for() {
+        let (key, folder) = (generate_key().unwrap(), tempfile::tempdir().unwrap());
+        let [own, other] = [(); 2].map(|()| Authority::generate().unwrap());
+        let [own_chain, site_chain] =
+            [&own, &other].map(|one| one.certify_coordinator(SITE, &key, 60).unwrap());
+        let [chain_file, key_file] = ["chain", "key"].map(|name| folder.path().join(name));
+        std::fs::write(&chain_file, &site_chain).unwrap();
+        std::fs::write(&key_file, key.serialize_pem()).unwrap();
+        let identity = Identity::coordinator(own, "localhost", 60).unwrap();
+        identity
+            .load_site_certificate(&chain_file, &key_file)
+            .unwrap();
+        let access = Access::Certified(identity, None);
+        let acceptor = Acceptor::new(&access, Protocols::Http1And2).unwrap();
+
+        assert!(is_trusted(&acceptor, SITE, &site_chain).await);
+        assert!(!is_trusted(&acceptor, SITE, &own_chain).await);
+        assert!(is_trusted(&acceptor, COORDINATOR_NAME, &own_chain).await);
+    }
+}

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::files::{self, CredentialsError, NODE_FILE};
 use super::root::Root;
-use super::{Authority, PROVIDER, generate_key};
+use super::{Authority, COORDINATOR_NAME, PROVIDER, generate_key};
 use crate::bearer::Fingerprint;
 use crate::unix_seconds;
 
@@ -36,7 +36,7 @@ struct Certificates {
     site: Option<Arc<CertifiedKey>>,
 }
 
-/// Shows the site's certificate where there is one.
+/// Shows the site's certificate where there is one, unless the cluster's is asked for by its name.
 #[derive(Debug)]
 pub(super) struct ForBrowsers(pub(super) Identity);
 
@@ -199,7 +199,12 @@ fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let key = PrivateKeyDer::from_pem_slice(key.trim_start_matches('\u{feff}').as_bytes());
     let key = key.map_err(|_| "there is no private key in PEM format without a passphrase")?;
     let certified = CertifiedKey::from_der(chain, key, &PROVIDER);
-    certified.map(Arc::new).map_err(|error| error.to_string())
+    certified.map(Arc::new).map_err(|error| {
+        match matches!(error, rustls::Error::InconsistentKeys(_)) {
+            true => "the key is not that of the first certificate".to_owned(),
+            false => format!("{error}; keys may be RSA, ECDSA P-256 or P-384, or Ed25519"),
+        }
+    })
 }
 
 fn invalid(path: impl Into<PathBuf>, reason: String) -> CredentialsError {
@@ -214,11 +219,12 @@ impl ResolvesServerCert for Identity {
 }
 
 impl ResolvesServerCert for ForBrowsers {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(
-            self.0
-                .read(|all| Arc::clone(all.site.as_ref().unwrap_or(&all.own))),
-        )
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let wants_own = hello.server_name() == Some(COORDINATOR_NAME);
+        Some(self.0.read(|all| {
+            let site = all.site.as_ref().filter(|_| !wants_own);
+            Arc::clone(site.unwrap_or(&all.own))
+        }))
     }
 }
 
