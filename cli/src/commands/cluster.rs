@@ -7,7 +7,8 @@ use anyhow::bail;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{grouped, one_line};
-use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient, JobsClient};
+use convoy_common::ids::NodeId;
 use convoy_output::{answer, notice};
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
@@ -44,14 +45,7 @@ async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()
                 .await?;
             answer("all join tokens are revoked");
         }
-        ClusterRequest::RevokeNode { node } => {
-            accounts
-                .change("revoke the node", Change::RevokeNode(node.to_string()))
-                .await?;
-            answer(format_args!(
-                "node {node} is revoked, and so are all join tokens"
-            ));
-        }
+        ClusterRequest::RevokeNode { node } => revoke_node(caller, node).await?,
         ClusterRequest::Backup { file, stale } => backup(caller, file, *stale).await?,
         ClusterRequest::Status { output } => show(client.status().await?, *output)?,
         ClusterRequest::Add { id, address } => {
@@ -147,6 +141,23 @@ const COLUMNS: [Column<Coordinator>; 6] = [
     Column::always("BUILD", |one| Cell::new(one_line(&one.build))),
     Column::always("ADDRESS", |one| Cell::new(one_line(&one.address))),
 ];
+
+/// Also one that was removed or never registered: it has a certificate all the same.
+async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
+    AccountsClient::new(caller.clone())
+        .change("revoke the node", Change::RevokeNode(node.to_string()))
+        .await?;
+    answer(format_args!(
+        "node {node} is revoked, and so are all join tokens"
+    ));
+    let nodes = JobsClient::of(caller.clone()).list_nodes().await?;
+    if !nodes.iter().any(|known| known.node_id == node.as_str()) {
+        notice(format_args!(
+            "warning: `convoy nodes` lists no node {node}; check the spelling"
+        ));
+    }
+    Ok(())
+}
 
 #[cfg(test)]
 mod tests {

@@ -17,11 +17,6 @@ impl Cluster {
     }
 
     pub(super) fn change_accounts(&mut self, change: AccountChange) -> Answer {
-        if let AccountChange::RevokeNode { node } = &change
-            && self.nodes.get(node).is_none()
-        {
-            return Err(Refusal::UnknownNode { node: node.clone() });
-        }
         self.accounts.apply(change).map_err(Refusal::Account)?;
         Ok(Outcome::Done)
     }
