@@ -200,6 +200,9 @@ pub(crate) struct ResubmitArguments {
     /// Number of workers; the same as before by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) workers: Option<u32>,
+    /// Run another user's spec with your rights as an admin, without the limits on members' jobs.
+    #[arg(long)]
+    pub(crate) as_admin: bool,
     #[command(flatten)]
     pub(crate) coordinators: Coordinators,
 }

@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use convoy_cli::words::printable;
-use convoy_client::JobsClient;
+use convoy_client::{AccountsClient, Caller, JobsClient};
+use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::spec::{JobSpec, check_message, is_remote};
@@ -18,7 +19,8 @@ use crate::arguments::ResubmitArguments;
 
 /// Submits what was submitted, as a new job; the old one stays as it is.
 pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let caller = arguments.coordinators.caller()?;
+    let jobs = JobsClient::of(caller.clone());
     let old = &arguments.job;
     block_on(async {
         let v1::JobSpecReply {
@@ -35,6 +37,9 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
         if is_masked {
             check_complete(old, &spec)?;
         }
+        if !arguments.as_admin {
+            check_rights(&jobs, caller, old).await?;
+        }
         spec.check_workers(workers)?;
         check_message(&spec_json, workers.min(MAX_SLOTS))?;
         if !spec.inputs.is_empty() {
@@ -43,6 +48,21 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
         answer(jobs.submit(spec_json, workers).await?);
         Ok(ExitCode::SUCCESS)
     })
+}
+
+/// Fails if the spec of another user would run with the rights of an admin.
+async fn check_rights(jobs: &JobsClient, caller: Caller, old: &JobId) -> anyhow::Result<()> {
+    let Some(owner) = convoy_status::Job::from(jobs.describe(old).await?).owner else {
+        return Ok(());
+    };
+    let me = AccountsClient::new(caller).identify().await?;
+    if me.role == Role::Admin.to_string() && me.user != owner {
+        bail!(
+            "job {old} belongs to {}, and would run with your rights as an admin: let them resubmit it, or read its spec and add --as-admin",
+            printable(&owner)
+        );
+    }
+    Ok(())
 }
 
 /// Fails if masking may have taken something from `spec`.
