@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use convoy_cli::moment::now_unix_ms;
 use convoy_cli::words::count;
-use convoy_client::{ClientError, JobsClient, RemovalsClient};
+use convoy_client::{AccountsClient, Caller, ClientError, JobsClient, RemovalsClient};
+use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;
 use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_NAMED_JOBS};
 use convoy_common::nearest;
@@ -32,7 +33,10 @@ pub(super) async fn remove(
     report: &mut Report,
 ) -> anyhow::Result<()> {
     let caller = options.coordinators.caller()?;
-    let (jobs, removals) = (JobsClient::of(caller.clone()), RemovalsClient::new(caller));
+    let (jobs, removals) = (
+        JobsClient::of(caller.clone()),
+        RemovalsClient::new(caller.clone()),
+    );
     let known = jobs.list_jobs(false).await;
     let known = known.context(
         "no jobs of a cluster are listed; for those of `convoy run`, add --work-dir .convoy",
@@ -41,13 +45,7 @@ pub(super) async fn remove(
         .into_iter()
         .map(|job| (job.job_id.clone(), job))
         .collect();
-    let (selected, idle) = match selection {
-        Selection::Named(named) => (
-            check_named(named, &known, options.forgotten)?,
-            Duration::ZERO,
-        ),
-        Selection::OlderThan(age) => (older_than(age, &known, now_unix_ms()), age),
-    };
+    let (selected, idle) = select(selection, &known, options, caller).await?;
     let nodes = jobs.list_nodes().await?;
     if selected.len() > MAX_CLEANED_JOBS {
         let (jobs, nodes) = (
@@ -84,6 +82,38 @@ pub(super) async fn remove(
         }
     }
     Ok(())
+}
+
+/// The jobs to remove, and for how long a forgotten one must have been idle.
+async fn select(
+    selection: Selection<'_>,
+    known: &Known,
+    options: &RemovalOptions,
+    caller: Caller,
+) -> anyhow::Result<(Vec<String>, Duration)> {
+    let member = match caller.endpoints().credentials().fingerprint() {
+        Some(_) => Some(AccountsClient::new(caller).identify().await?),
+        None => None,
+    };
+    let member = member.filter(|me| me.role != Role::Admin.to_string());
+    let is_of_another = |id: &String| {
+        let both = known.get(id).zip(member.as_ref());
+        both.is_some_and(|(job, me)| job.owner != me.user)
+    };
+    match selection {
+        Selection::Named(named) => {
+            let ids = check_named(named, known, options.forgotten)?;
+            if let Some(job) = ids.iter().find(|id| is_of_another(id)) {
+                bail!("job {job} is not yours, so nothing was removed: ask its owner or an admin");
+            }
+            Ok((ids, Duration::ZERO))
+        }
+        Selection::OlderThan(age) => {
+            let mut ids = older_than(age, known, now_unix_ms());
+            ids.retain(|id| !is_of_another(id));
+            Ok((ids, age))
+        }
+    }
 }
 
 /// Their ids, each once, if all of them can be removed.
