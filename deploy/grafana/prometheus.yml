@@ -1,5 +1,6 @@
 # Scrapes every coordinator; figures of jobs and nodes come from the one that leads. Each request shows a token:
 #     (umask 077; convoy token --read-only --hours 8760 > /etc/prometheus/convoy.token)
+#     (umask 077; convoy token --read-only --hours 8760 --for-agents > /etc/prometheus/convoy-agents.token)
 # Copy authority.pem from the credentials of a coordinator. For a cluster with a key, remove `scheme` and `tls_config`.
 rule_files: [alerts.yml]
 
@@ -26,6 +27,6 @@ scrape_configs:
       ca_file: /etc/prometheus/authority.pem
       server_name: node.convoy.invalid
     authorization:
-      credentials_file: /etc/prometheus/convoy.token
+      credentials_file: /etc/prometheus/convoy-agents.token
     static_configs:
       - targets: ["10.0.1.11:7710", "10.0.1.12:7710"]

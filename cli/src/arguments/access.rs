@@ -27,12 +27,15 @@ pub(crate) struct DashboardArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct TokenArguments {
-    /// Hours until it expires. Revoking its user ends it earlier; one made with a cluster key ends only with that key.
+    /// Hours until it expires. It ends earlier with your own token, or when you are revoked; one made with a cluster key ends only with that key.
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=MAX_HOURS))]
     pub(crate) hours: u32,
     /// Allow read access only.
     #[arg(long)]
     pub(crate) read_only: bool,
+    /// For the metrics of agents. Coordinators refuse it, so a node gains nothing by it; a cluster with a key ignores this.
+    #[arg(long)]
+    pub(crate) for_agents: bool,
     #[command(flatten)]
     pub(crate) coordinators: Coordinators,
 }

@@ -27,11 +27,11 @@ const OPENER: &str = if cfg!(target_os = "macos") {
 
 /// Prints a token.
 pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
-    let token = issue(
-        &arguments.coordinators.caller()?,
-        arguments.read_only,
-        arguments.hours,
-    )?;
+    let request = v1::IssueTokenRequest {
+        for_nodes: arguments.for_agents,
+        ..request(arguments.read_only, arguments.hours)
+    };
+    let token = issue(&arguments.coordinators.caller()?, request)?;
     answer(token.ok_or_else(|| {
         let why = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
         Misuse(why.to_owned())
@@ -50,7 +50,7 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
         Some(_) => answering(&caller).with_https(),
         None => answering(&caller),
     };
-    if let Some(token) = issue(&caller, arguments.read_only, DASHBOARD_HOURS)? {
+    if let Some(token) = issue(&caller, request(arguments.read_only, DASHBOARD_HOURS))? {
         // Not opened from here: on a machine of many, everybody can read the command lines of browsers.
         answer(format_args!("{address}/?token={token}"));
         return Ok(ExitCode::SUCCESS);
@@ -63,15 +63,18 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
+fn request(read_only: bool, hours: u32) -> v1::IssueTokenRequest {
+    v1::IssueTokenRequest {
+        lifetime_s: u64::from(hours) * 3_600,
+        read_only,
+        for_nodes: false,
+    }
+}
+
 /// From a coordinator for a user, or else made with the cluster key; none without credentials.
-fn issue(caller: &Caller, read_only: bool, hours: u32) -> anyhow::Result<Option<String>> {
-    let (credentials, lifetime_s) = (caller.endpoints().credentials(), u64::from(hours) * 3_600);
+fn issue(caller: &Caller, request: v1::IssueTokenRequest) -> anyhow::Result<Option<String>> {
+    let credentials = caller.endpoints().credentials();
     if credentials.fingerprint().is_some() {
-        let request = v1::IssueTokenRequest {
-            lifetime_s,
-            read_only,
-            for_nodes: false,
-        };
         let token = block_on(async {
             Ok(AccountsClient::new(caller.clone())
                 .issue_token(request)
@@ -79,10 +82,14 @@ fn issue(caller: &Caller, read_only: bool, hours: u32) -> anyhow::Result<Option<
         })?;
         return Ok(Some(token.expose().to_owned()));
     }
-    let scope = if read_only { Scope::Read } else { Scope::Write };
+    let scope = if request.read_only {
+        Scope::Read
+    } else {
+        Scope::Write
+    };
     Ok(credentials
         .key()
-        .map(|key| Tokens::of(key).issue(scope, unix_seconds() + lifetime_s)))
+        .map(|key| Tokens::of(key).issue(scope, unix_seconds() + request.lifetime_s)))
 }
 
 /// Whether something was there to open the link with.
