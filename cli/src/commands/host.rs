@@ -25,6 +25,7 @@ use crate::arguments::HostOptions;
 
 /// Where the units of the .deb look.
 const SYSTEM_CONFIG: &str = "/etc/convoy";
+const SYSTEM_LOGS: &str = "/var/log/convoy-agent";
 const SYSTEM_KEY: &str = "/etc/convoy/cluster.key";
 
 /// How the program is started.
@@ -77,9 +78,8 @@ impl Host {
                 );
                 let file = Path::new(SYSTEM_CONFIG).join(format!("{service}.toml"));
                 ensure!(
-                    file.exists(),
-                    "there is no {}: install the .deb, or leave --systemd out",
-                    file.display()
+                    Path::new(SYSTEM_CONFIG).is_dir(),
+                    "there is no {SYSTEM_CONFIG}: install the .deb, or leave --systemd out"
                 );
                 (
                     Start::Systemd,
@@ -97,19 +97,16 @@ impl Host {
             }
         };
         let mut config = ConfigFile::open(file)?;
-        let has_key = config.path("cluster_key").is_some()
-            && (start != Start::Systemd || Path::new(SYSTEM_KEY).exists());
+        // The examples that the .deb installs name a key that does not exist.
+        let has_key = (config.path("cluster_key"))
+            .is_some_and(|key| start != Start::Systemd || system_key(&key).exists());
         let found = match (config.path("credentials"), has_key) {
             (Some(_), _) => Found::Credentials,
             (None, true) => Found::Key,
             (None, false) => Found::Nothing,
         };
         if found == Found::Nothing {
-            let why = format!(
-                "{} names no cluster_key, so there is nothing to move: leave --config out",
-                config.file().display()
-            );
-            ensure!(start != Start::ByItsOwner, Misuse(why));
+            check_unused(&config, start)?;
             config.clear();
         }
         Ok(Self {
@@ -178,6 +175,27 @@ impl Host {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Fails for the configuration of a cluster without credentials, which a new one would replace.
+fn check_unused(config: &ConfigFile, start: Start) -> Result<(), Misuse> {
+    let file = config.file().display();
+    match start {
+        Start::ByItsOwner => Err(Misuse(format!(
+            "{file} names no cluster_key, so there is nothing to move: leave --config out"
+        ))),
+        Start::Systemd | Start::Foreground if config.has("insecure") => Err(Misuse(format!(
+            "{file} is that of a cluster with `insecure = true`: give that cluster a cluster_key first, or remove the setting to replace the file"
+        ))),
+        Start::Systemd | Start::Foreground => Ok(()),
+    }
+}
+
+/// The key that a unit uses, whose configuration names this one.
+fn system_key(named: &Path) -> &Path {
+    Some(Path::new(SYSTEM_KEY))
+        .filter(|key| key.exists())
+        .unwrap_or(named)
 }
 
 /// As the XDG base directory specification has it.

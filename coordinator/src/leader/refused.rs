@@ -28,7 +28,7 @@ pub(crate) enum Refused {
     Replaced { peer: String },
     #[error(
         "node {node} has an agent already, which answers at {holder}: the one at {newcomer} is turned away; \
-         give each agent a node_id of its own"
+         give each agent a node_id of its own (--name of `convoy join`)"
     )]
     SameNode {
         node: NodeId,

@@ -14,7 +14,7 @@ use convoy_common::config::CoordinatorConfig;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings};
 use convoy_output::{answer, notice};
 
-use super::{Found, Host, SYSTEM_KEY, Start};
+use super::{Found, Host, Start, system_key};
 use crate::arguments::{InitArguments, JOIN_TOKEN_HOURS};
 use crate::commands::block_on;
 use crate::commands::users::{add_join_token, add_user, join_line, login_line};
@@ -42,7 +42,7 @@ pub(crate) fn init(arguments: &InitArguments) -> anyhow::Result<ExitCode> {
     }
     let config: CoordinatorConfig = host.checked()?;
     let key_file = match host.start {
-        Start::Systemd => config.cluster_key.as_ref().map(|_| Path::new(SYSTEM_KEY)),
+        Start::Systemd => config.cluster_key.as_deref().map(system_key),
         Start::Foreground | Start::ByItsOwner => config.cluster_key.as_deref(),
     };
     let authority = Authority::generate()?;
@@ -164,7 +164,7 @@ fn show(
     answer(format_args!(
         "On each further coordinator (three in all tolerate the loss of one), within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
          On each host that trains, within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
-         To work as {admin} on another machine (this token is shown only once):\n\n    {}\n",
+         To work as {admin} on another machine, and here once further coordinators have joined (shown only once):\n\n    {}\n",
         join_line(&address, &tokens.coordinator),
         join_line(&address, &tokens.node),
         login_line(&address, &tokens.admin),

@@ -18,9 +18,11 @@ use convoy_coordinator::CertificateSettings;
 use convoy_output::notice;
 use convoy_proto::v1;
 use convoy_proto::v1::join_reply::Credentials as Issued;
+use convoy_status::Standing;
+use tokio::time::timeout;
 
 use super::network::own_address;
-use super::{Found, Host, is_empty, text};
+use super::{Found, Host, SYSTEM_LOGS, Start, is_empty, text};
 use crate::arguments::JoinArguments;
 use crate::commands::block_on;
 use crate::commands::login::read_token;
@@ -28,6 +30,9 @@ use crate::commands::login::read_token;
 /// Coordinators are added one at a time, and several hosts may join at once.
 const MAX_ADD_TRIES: u32 = 40;
 const ADD_RETRY_PERIOD: Duration = Duration::from_millis(250);
+
+/// A coordinator that starts again must not wait for a leader that needs its vote.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const OTHER_ROLE: &str = "the coordinator sent the credentials of another role";
 
@@ -126,6 +131,9 @@ fn place_node(
         .set_list("coordinators", coordinators.iter().map(ToString::to_string));
     host.config.set("listen", own.to_string());
     host.config.set("work_dir", text(&host.state)?);
+    if host.start == Start::Systemd {
+        host.config.set("log_dir", SYSTEM_LOGS);
+    }
     let gpus = nvml_wrapper::Nvml::init().and_then(|nvml| nvml.device_count());
     if gpus.is_ok_and(|count| count > 0) {
         host.config.set("gpus", true);
@@ -201,6 +209,9 @@ async fn join_coordinator(
         host.config.save()?;
     }
     let config: CoordinatorConfig = host.checked()?;
+    if host.found == Found::Credentials {
+        check_membership(host, &config, arguments).await?;
+    }
     if config.join && is_empty(&config.data_dir) {
         add(
             &config,
@@ -213,6 +224,33 @@ async fn join_coordinator(
         config.id, config.cluster
     ));
     Ok(())
+}
+
+/// Fails for a coordinator that can't return under its id. Passes while the cluster has no leader.
+async fn check_membership(
+    host: &Host,
+    config: &CoordinatorConfig,
+    arguments: &JoinArguments,
+) -> anyhow::Result<()> {
+    let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
+    let coordinators = CoordinatorsClient::of(caller);
+    let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.status()).await else {
+        return Ok(());
+    };
+    let (id, cluster) = (config.id, convoy_status::Cluster::from(status));
+    let own = cluster.coordinators.iter().find(|one| one.id == id);
+    let what = match (own, is_empty(&config.data_dir)) {
+        (None, false) => "was removed from its cluster:".to_owned(),
+        (Some(own), true) if own.standing != Standing::Learner => {
+            format!("has lost its data: run `convoy cluster remove {id}`,")
+        }
+        (None, true) | (Some(_), _) => return Ok(()),
+    };
+    bail!(
+        "coordinator {id} {what} delete {} and {}, and join with a new token to get a new id",
+        host.config.file().display(),
+        config.data_dir.display()
+    )
 }
 
 fn as_coordinator(arguments: &JoinArguments, authority: Authority) -> anyhow::Result<Caller> {
