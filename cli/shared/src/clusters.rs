@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_access::tls::{Authority, Credentials, Identity};
+use convoy_access::tokens::Tokens;
 use convoy_access::{ClusterKey, TOKEN_VARIABLE};
 use convoy_client::{CoordinatorAddress, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use convoy_common::nearest;
 
 use crate::failure::Misuse;
-use crate::profile::read_token;
+use crate::profile::read_token_file;
 
 /// Names another configuration file.
 const CONFIG: &str = "CONVOY_CONFIG";
@@ -59,17 +60,19 @@ pub(crate) fn endpoints(flags: Choice, authority: Option<&Path>) -> anyhow::Resu
             .or_else(|| token_file_of(&coordinators))
             .filter(|_| !is_key_named)
     };
+    // One made with a cluster key is for the status API, which commands don't use.
+    let is_for_commands = |token: &OsString| !Tokens::is_of_a_key(&token.to_string_lossy());
     let credentials = if let Some(folder) = authority {
         credentials.with_identity(Identity::coordinator(
             Authority::read(folder)?,
             "localhost",
             COMMAND_LIFETIME_S,
         )?)
-    } else if let Some(token) = set(TOKEN_VARIABLE) {
+    } else if let Some(token) = set(TOKEN_VARIABLE).filter(is_for_commands) {
         let token = token.to_string_lossy().parse();
         credentials.with_token(token.map_err(|error| Misuse(format!("{TOKEN_VARIABLE}: {error}")))?)
     } else if let Some(file) = stored() {
-        credentials.with_token(read_token(&file)?)
+        credentials.with_token(read_token_file(&file)?)
     } else {
         credentials
     };
@@ -87,10 +90,10 @@ fn token_file_of(coordinators: &[CoordinatorAddress]) -> Option<PathBuf> {
     let mut clusters = configuration().ok()?.clusters.clusters.into_values();
     clusters
         .find(|cluster| {
-            cluster
-                .coordinators
-                .iter()
-                .any(|one| coordinators.contains(one))
+            cluster.coordinators.iter().any(|one| {
+                (coordinators.iter())
+                    .any(|named| named.clone().with_https() == one.clone().with_https())
+            })
         })?
         .token_file
 }

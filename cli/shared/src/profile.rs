@@ -10,13 +10,13 @@ use anyhow::Context;
 use convoy_access::Token;
 use convoy_client::CoordinatorAddress;
 use convoy_common::config::{ClientConfig, ClusterConfig};
-use toml_edit::{Array, value};
+use toml_edit::{Array, Item, value};
 
 use crate::clusters::config_file;
 use crate::config_file::ConfigFile;
 
 /// Several times the longest token.
-const MAX_TOKEN_FILE_BYTES: u64 = 8 << 10;
+pub const MAX_TOKEN_BYTES: u64 = 8 << 10;
 
 /// What later commands need.
 #[derive(Debug)]
@@ -68,9 +68,8 @@ pub fn save(login: &Login<'_>) -> anyhow::Result<Saved> {
         login.coordinators.iter().map(ToString::to_string),
     ));
     cluster["token_file"] = value(&token_file);
-    if let Some(key) = login.cluster_key.and_then(Path::to_str) {
-        cluster["cluster_key"] = value(key);
-    }
+    // With a key, whoever sits in between could make commands speak plaintext.
+    cluster["cluster_key"] = (login.cluster_key.and_then(Path::to_str)).map_or(Item::None, value);
     config.set_default("default", &name);
     config.checked::<ClientConfig>()?;
     let token_file = config.file().with_file_name(token_file);
@@ -88,7 +87,8 @@ pub fn save(login: &Login<'_>) -> anyhow::Result<Saved> {
 }
 
 fn choose_name(known: &ClientConfig, login: &Login<'_>) -> String {
-    let is_same = |cluster: &ClusterConfig| match cluster.token_file.as_deref().map(read_token) {
+    let is_same = |cluster: &ClusterConfig| match cluster.token_file.as_deref().map(read_token_file)
+    {
         Some(Ok(token)) if token.fingerprint() == login.token.fingerprint() => true,
         // Whatever stood at these addresses was replaced by this cluster.
         Some(_) | None => cluster
@@ -110,10 +110,10 @@ fn choose_name(known: &ClientConfig, login: &Login<'_>) -> String {
     }
 }
 
-pub(crate) fn read_token(path: &Path) -> anyhow::Result<Token> {
+pub(crate) fn read_token_file(path: &Path) -> anyhow::Result<Token> {
     let mut text = String::new();
     let read =
-        File::open(path).and_then(|file| file.take(MAX_TOKEN_FILE_BYTES).read_to_string(&mut text));
+        File::open(path).and_then(|file| file.take(MAX_TOKEN_BYTES).read_to_string(&mut text));
     let token = read
         .map_err(anyhow::Error::new)
         .and_then(|_| Ok(text.parse()?));

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use convoy_access::tls::Credentials;
 use convoy_access::{Token, TokenKind};
 use convoy_cli::failure::Misuse;
-use convoy_cli::profile::{self, Login};
+use convoy_cli::profile::{self, Login, MAX_TOKEN_BYTES};
 use convoy_cli::words::one_line;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::limits::MAX_COORDINATORS;
@@ -15,9 +15,6 @@ use convoy_output::{answer, notice};
 
 use super::block_on;
 use crate::arguments::LoginArguments;
-
-/// Several times the longest token.
-const MAX_LINE_BYTES: u64 = 8 << 10;
 
 /// Logs in.
 pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
@@ -65,8 +62,12 @@ pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
         if stdin().is_terminal() {
             notice("paste the token:");
         }
-        let read = stdin().lock().take(MAX_LINE_BYTES).read_line(&mut line);
-        if read.context("cannot read the token from standard input")? == 0 {
+        let mut lines = stdin().lock().take(MAX_TOKEN_BYTES).lines();
+        let first = lines.find(|line| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));
+        let first = first.transpose();
+        let first = first.context("cannot read the token from standard input as UTF-8")?;
+        line = first.unwrap_or_default();
+        if line.is_empty() {
             bail!(Misuse(
                 "a token is needed: give it with --token, or on standard input".to_owned()
             ));
