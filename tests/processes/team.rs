@@ -75,9 +75,45 @@ fn middle(file: &Path) -> Vec<u8> {
     bytes[bytes.len() / 2..][..32].to_vec()
 }
 
+const LAPTOP: u8 = 7;
+
+/// The laptop reaches one follower and nothing else, as through a forwarded port.
+fn log_in_through_a_follower(team: &Team, login: &str) {
+    let mut route = team.network().host(LAPTOP).command(Path::new("sh"));
+    let routes = "ip route del 10.0.0.0/24 && ip route add 10.0.0.2 dev eth0 && ip address add 10.0.1.1/32 dev lo";
+    assert!(route.args(["-c", routes]).status().unwrap().success());
+    team.run(LAPTOP, &login.replace("10.0.0.1", "10.0.0.2"));
+    edit(
+        &team
+            .network()
+            .host(LAPTOP)
+            .outside()
+            .join("config/convoy/config.toml"),
+        |text| {
+            text.replace("\"http://10.0.0.1:7700\", ", "")
+                .replace(", \"http://10.0.0.3:7700\"", "")
+        },
+    );
+}
+
+/// With the member's `tiny-1` finished. The admin's job of the same spec stays.
+fn remove_as_a_member(team: &Team) {
+    let refusal = |host, line| team.try_run(host, line).unwrap_err();
+    assert!(refusal(LAPTOP, "convoy drain gpu-4").contains("it needs the role admin"));
+    assert!(refusal(1, "convoy user revoke admin").contains("lock yourself out"));
+    assert!(refusal(1, "convoy resubmit tiny-1").contains("--as-admin"));
+    team.run(1, "convoy resubmit tiny-1 --as-admin");
+    team.run(1, "convoy cancel tiny-2");
+    assert!(refusal(LAPTOP, "convoy rm tiny-1 tiny-2").contains("nothing was removed"));
+    let pruned = team.run(LAPTOP, "convoy prune --older-than 0s");
+    assert!(
+        pruned.contains("tiny-1") && !pruned.contains("tiny-2"),
+        "{pruned}"
+    );
+}
+
 #[test]
 fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosses_in_plaintext() {
-    const LAPTOP: u8 = 7;
     let Some(mut team) = Team::new(LAPTOP) else {
         return;
     };
@@ -94,23 +130,8 @@ fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosse
     }
     await_members(&team, 1, 3, 3);
 
-    // The laptop reaches one follower and nothing else, as through a forwarded port.
     let login = team.run(1, "convoy user add member");
-    let mut route = team.network().host(LAPTOP).command(Path::new("sh"));
-    let routes = "ip route del 10.0.0.0/24 && ip route add 10.0.0.2 dev eth0 && ip address add 10.0.1.1/32 dev lo";
-    assert!(route.args(["-c", routes]).status().unwrap().success());
-    team.run(LAPTOP, &login.replace("10.0.0.1", "10.0.0.2"));
-    edit(
-        &team
-            .network()
-            .host(LAPTOP)
-            .outside()
-            .join("config/convoy/config.toml"),
-        |text| {
-            text.replace("\"http://10.0.0.1:7700\", ", "")
-                .replace(", \"http://10.0.0.3:7700\"", "")
-        },
-    );
+    log_in_through_a_follower(&team, &login);
     write_job(&team, LAPTOP, 2);
     team.run(LAPTOP, "convoy submit tiny.toml --workers 2 --wait --plain");
     assert_eq!(
@@ -123,12 +144,7 @@ fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosse
         team.run(LAPTOP, "convoy logs tiny-1")
             .contains("training begins")
     );
-    assert!(
-        team.try_run(LAPTOP, "convoy drain gpu-4")
-            .unwrap_err()
-            .contains("it needs the role admin")
-    );
-    team.run(LAPTOP, "convoy rm tiny-1");
+    remove_as_a_member(&team);
 
     // A call in plaintext is found, and marks the end of the capture.
     let refused = team.try_run(

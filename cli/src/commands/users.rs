@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use anyhow::ensure;
 use comfy_table::Cell;
 use convoy_access::{Fingerprint, Token, TokenKind, unix_seconds};
 use convoy_cli::display::list::{Column, known, list};
@@ -48,10 +49,14 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
                 notice(format_args!(
                     "user {name} was added as {role}; send them this line, which is shown only once:"
                 ));
-                answer(login_line(&answering(&caller), &token));
+                answer(login_line(&for_others(&caller).await, &token));
             }
             UserCommand::Ls { output } => show(accounts.users().await?, *output)?,
             UserCommand::Revoke { name } => {
+                ensure!(
+                    accounts.identify().await?.user != name.as_str(),
+                    "you are {name}, and would lock yourself out: let another admin revoke you; `convoy user add NAME --role admin` makes one"
+                );
                 accounts
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
                     .await?;
@@ -80,7 +85,7 @@ pub(super) async fn print_join_token(
     notice(format_args!(
         "within {hours} h, this makes any host a {role}:"
     ));
-    answer(join_line(&answering(caller), &token));
+    answer(join_line(&for_others(caller).await, &token));
     Ok(())
 }
 
@@ -137,6 +142,17 @@ fn typed(address: &CoordinatorAddress) -> String {
         true => format!("'{text}'"),
         false => text,
     }
+}
+
+/// The address in use, or that of a coordinator if this one means nothing on other machines.
+async fn for_others(caller: &Caller) -> CoordinatorAddress {
+    let used = answering(caller);
+    if !used.is_loopback() {
+        return used;
+    }
+    let me = AccountsClient::new(caller.clone()).identify().await;
+    let advertised = me.ok().and_then(|me| me.coordinators.first()?.parse().ok());
+    advertised.unwrap_or(used)
 }
 
 /// The coordinator that answered last.

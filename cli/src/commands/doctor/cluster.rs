@@ -4,6 +4,7 @@ use convoy_access::tls::Credentials;
 use convoy_cli::moment::now_unix_ms;
 use convoy_cli::words::count;
 use convoy_client::{AccountsClient, Caller, Endpoints, JobsClient, agents};
+use convoy_common::accounts::Role;
 use convoy_proto::v1;
 use futures::future::join_all;
 
@@ -26,10 +27,11 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
         "cluster",
         &format!("has a leader and {}", count(nodes.len() as u64, "node")),
     );
-    let credentials = match AccountsClient::new(Caller::new(endpoints))
-        .node_credentials()
-        .await
-    {
+    let has_users = endpoints.credentials().fingerprint().is_some();
+    let accounts = AccountsClient::new(Caller::new(endpoints));
+    let is_viewer = has_users
+        && (accounts.identify().await).is_ok_and(|me| me.role == Role::Viewer.to_string());
+    let credentials = match accounts.node_credentials().await {
         Ok(credentials) => credentials,
         Err(error) => {
             return report.problem("cluster", &error.to_string(), "run `convoy login` again");
@@ -41,6 +43,9 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
         .zip(clocks)
         .filter_map(|(node, clock)| is_ready(report, node, clock).then_some(node));
     let nodes: Vec<&v1::NodeView> = nodes.collect();
+    if is_viewer {
+        return report.note("link", "not measured", "a member or an admin can do that");
+    }
     // In each round every node sends to one other and receives from one, as in a ring.
     for distance in 1..nodes.len() {
         let pairs = nodes.iter().zip(nodes.iter().cycle().skip(distance));
