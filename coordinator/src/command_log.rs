@@ -17,6 +17,10 @@ pub(crate) use in_memory::InMemoryLog;
 
 /// What happens to the log, in the order in which it has to be taken.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly every event is a committed command"
+)]
 pub(crate) enum LogEvent {
     /// Another state takes the place of what was applied so far.
     Restored(Box<Cluster>),

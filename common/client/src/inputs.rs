@@ -1,5 +1,6 @@
 //! Calls to the input store of a node, by other agents and by `convoy submit`.
 
+mod error;
 mod streams;
 mod tunnel;
 
@@ -10,7 +11,7 @@ use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{Digest, InputKind, Source};
 use convoy_common::relay::Opening;
-use convoy_inputs::{Claim, FileList, InputError, PinnedFiles, Progress, Wanted};
+use convoy_inputs::{Claim, FileList, PinnedFiles, Progress, Wanted};
 use convoy_proto::v1;
 use convoy_proto::v1::inputs_client::InputsClient;
 use convoy_wire::inputs as wire;
@@ -19,13 +20,14 @@ use futures::future::{Either, select};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use crate::caller::Caller;
 use crate::connection::Connection;
 use crate::endpoints::Endpoints;
 use crate::relay;
 
+pub use error::TransferError;
 pub use streams::{WINDOW_BYTES, batches, collect, on_thread, parts, receive, wanted_files};
 
 /// For a connection, and for an answer that needs no work.
@@ -38,57 +40,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node may have to evict a million files first, or wait for another transfer that does.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Why a call to a store failed.
-#[derive(Debug, thiserror::Error)]
-pub enum TransferError {
-    /// Trying again may help.
-    #[error("{0}")]
-    Unreachable(String),
-    /// The node serves too many others.
-    #[error("it serves too many other nodes")]
-    Busy,
-    /// The node's store is too small.
-    #[error("{0}")]
-    NoRoom(String),
-    /// The node would say the same again.
-    #[error("{0}")]
-    Refused(String),
-    /// It failed on this machine.
-    #[error(transparent)]
-    Local(#[from] InputError),
-}
-
-impl TransferError {
-    /// Whether trying again may help.
-    #[must_use]
-    pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Unreachable(_) | Self::Busy)
-    }
-}
-
-impl From<Status> for TransferError {
-    fn from(status: Status) -> Self {
-        let (code, message) = (status.code(), status.message().to_owned());
-        if code == Code::Aborted {
-            Self::Busy
-        } else if code == Code::ResourceExhausted {
-            Self::NoRoom(message)
-        } else if code == Code::Unimplemented {
-            Self::Refused("its agent has no input store: upgrade it".to_owned())
-        } else if [
-            Code::FailedPrecondition,
-            Code::InvalidArgument,
-            Code::NotFound,
-        ]
-        .contains(&code)
-        {
-            Self::Refused(message)
-        } else {
-            Self::Unreachable(format!("the connection broke: {message}"))
-        }
-    }
-}
 
 /// A connection to the store of one node. Clones share it.
 #[derive(Clone, Debug)]

@@ -181,7 +181,7 @@ fn malformed_texts_are_told_with_their_place() {
         "\"b.example:7700\"",
         &[
             "2:41 coordinators[1]: must be an address such as \"http://10.0.0.5:7700\", is \"b.example:7700\": \
-             it does not start with http://",
+             it does not start with http:// or https://",
         ],
     );
     check_agent(
@@ -441,7 +441,7 @@ fn mistakes_about_clusters_are_told_with_their_places() {
         "coordinators = [\"http://127.0.0.1:7700\"]",
         "coordinators = [\"127.0.0.1:7700\"]",
         &[
-            "8:17 clusters.laptop.coordinators[0]: must be an address such as \"http://10.0.0.5:7700\", is \"127.0.0.1:7700\": it does not start with http://",
+            "8:17 clusters.laptop.coordinators[0]: must be an address such as \"http://10.0.0.5:7700\", is \"127.0.0.1:7700\": it does not start with http:// or https://",
         ],
     );
 }

@@ -51,6 +51,7 @@ impl Parts {
             tokio::spawn(settings.certificates.clone().renew(identity.clone()));
         }
         let mut parts = Self::assemble(settings).await?;
+        tracing::info!(address = %parts.address, "coordinator listens");
         parts.traces = collector.and_then(|collector| {
             let source = Source {
                 cluster,
@@ -64,20 +65,17 @@ impl Parts {
     }
 
     async fn assemble(settings: CoordinatorSettings) -> Result<Self, StartError> {
-        let (listener, address) = listen(&settings).await?;
-        let acceptor =
-            Acceptor::new(&settings.access, Protocols::Http1And2).map_err(StartError::Thread)?;
+        let (listener, address, acceptor) = listen(&settings).await?;
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (stopping, stops) = watch::channel(false);
         let (newest_event, events_known) = watch::channel(0);
         let (accounts, accounts_known) = watch::channel(Default::default());
         let failure = Failure::of(settings.failures);
-        let advertised = settings.advertised.unwrap_or_else(|| address.into());
         let networks = settings.replica.data_dir.join("networks");
         let started = StartReplication {
             settings: settings.replica,
             initial: first_state(settings.first_job),
-            advertised,
+            advertised: settings.advertised.unwrap_or_else(|| address.into()),
             credentials: settings.access.credentials(),
             failure: failure.clone(),
             leader_inbox: events.clone(),
@@ -97,6 +95,7 @@ impl Parts {
             accounts,
         });
         let (stop_server, stopped) = oneshot::channel();
+        let replica = replication.handle();
         let serving = api::Serving {
             listener,
             hello: settings.timings.hello,
@@ -106,17 +105,12 @@ impl Parts {
             certificate_lifetime_s: settings.certificates.lifetime_s,
             events: events.clone(),
             directory: directory.clone(),
-            replica: replication.handle(),
+            replica: replica.clone(),
             raft: started.service,
-            chaos: Chaos::of(
-                settings.allow_chaos,
-                directory.own_id(),
-                replication.handle(),
-            ),
+            chaos: Chaos::of(settings.allow_chaos, directory.own_id(), replica),
             newest_event: events_known.clone(),
             networks,
         };
-        tracing::info!(%address, "coordinator listens");
         Ok(Self {
             address,
             events,
@@ -183,7 +177,9 @@ fn first_state(first_job: Option<u64>) -> Cluster {
     first_job.map_or_else(Cluster::default, Cluster::of_one_command)
 }
 
-async fn listen(settings: &CoordinatorSettings) -> Result<(TcpListener, SocketAddr), StartError> {
+async fn listen(
+    settings: &CoordinatorSettings,
+) -> Result<(TcpListener, SocketAddr, Acceptor), StartError> {
     let asked = settings.listen;
     settings.access.check_listen(asked.ip())?;
     let refused = |source: io::Error| match source.kind() == io::ErrorKind::AddrInUse {
@@ -195,5 +191,6 @@ async fn listen(settings: &CoordinatorSettings) -> Result<(TcpListener, SocketAd
     };
     let listener = TcpListener::bind(asked).await.map_err(refused)?;
     let address = listener.local_addr().map_err(refused)?;
-    Ok((listener, address))
+    let acceptor = Acceptor::new(&settings.access, Protocols::Http1And2);
+    Ok((listener, address, acceptor.map_err(StartError::Thread)?))
 }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::jobs::may_move;
 use super::proposals::Waiting;
 use super::sessions::Sessions;
-use super::{ClientRequest, JobOrder, Leader, Note, NumberedView, Refused, Reply, Submission};
+use super::{ClientRequest, JobOrder, Leader, NumberedView, Refused, Reply};
 use crate::command_log::Log;
 use chaos::Disturbances;
 use logs::FileReads;
@@ -69,13 +69,9 @@ impl<L: Log> Leader<L> {
     pub(super) fn client(&mut self, request: ClientRequest) {
         let (command, waiting) = match request {
             ClientRequest::Submit { submission, reply } => {
-                let Submission {
-                    origin,
-                    spec,
-                    workers,
-                } = *submission;
+                let (spec, workers) = (submission.spec, submission.workers);
                 let command = Command::SubmitJob { spec, workers };
-                (command.by(Some(origin)), Waiting::Submit(reply))
+                (command.by(Some(submission.origin)), Waiting::Submit(reply))
             }
             ClientRequest::Order {
                 job,
@@ -84,14 +80,9 @@ impl<L: Log> Leader<L> {
                 reply,
             } => (self.ordered(job, order).by(origin), Waiting::Client(reply)),
             ClientRequest::Annotate { note, reply } => {
-                let Note {
-                    job,
-                    key,
-                    value,
-                    origin,
-                } = *note;
+                let (job, key, value) = (note.job, note.key, note.value);
                 let command = Command::AnnotateJob { job, key, value };
-                (command.by(origin), Waiting::Client(reply))
+                (command.by(note.origin), Waiting::Client(reply))
             }
             ClientRequest::Drain {
                 node,
@@ -114,10 +105,10 @@ impl<L: Log> Leader<L> {
                 change,
                 origin,
                 reply,
-            } => (
-                Command::ChangeAccounts(*change).by(origin),
-                Waiting::Client(reply),
-            ),
+            } => {
+                let command = Command::ChangeAccounts(*change);
+                (command.by(origin), Waiting::Client(reply))
+            }
             read @ (ClientRequest::Describe { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::Spec { .. }

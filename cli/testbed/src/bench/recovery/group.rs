@@ -34,7 +34,7 @@ const HEARTBEAT_MS: u32 = 100;
 
 /// Workers that train together until this is dropped.
 pub(super) enum Group {
-    Convoy(ElasticJob),
+    Convoy(Box<ElasticJob>),
     Torchrun(Torchrun),
     Torchft(Torchft),
 }
@@ -93,7 +93,7 @@ impl Group {
                     workers: MEMBERS as u32,
                 };
                 let job = ElasticJob::start(spawner, hosts, folder, dataset, size).await?;
-                Ok(Self::Convoy(job))
+                Ok(Self::Convoy(Box::new(job)))
             }
             Contender::Torchrun => Ok(Self::Torchrun(Torchrun::start(spawner, &scripts()?)?)),
             Contender::Torchft { .. } => {
