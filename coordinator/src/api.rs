@@ -127,7 +127,7 @@ pub(crate) async fn serve(serving: Serving, stopped: oneshot::Receiver<()>) {
         .into_axum_router()
         .layer(AccessLayer::from(api.gate.clone()))
         .layer(from_fn_with_state(
-            (forwarder.clone(), api.gate.clone()),
+            Arc::new((forwarder.clone(), api.gate.clone())),
             forwarding::calls,
         ));
     let served = Server::builder()

@@ -6,6 +6,7 @@ mod denied;
 mod principal;
 mod rules;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_common::accounts::{Accounts, Actor, Role};
@@ -27,7 +28,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Authenticates the requests of one server.
 #[derive(Clone, Debug)]
 pub struct Gate {
-    access: Access,
+    /// Shared, since each call clones the gate.
+    access: Arc<Access>,
     accounts: watch::Receiver<Accounts>,
 }
 
@@ -35,6 +37,7 @@ impl Gate {
     /// `accounts` are those of a coordinator's state, or the revocations that an agent was sent.
     #[must_use]
     pub fn new(access: Access, accounts: watch::Receiver<Accounts>) -> Self {
+        let access = Arc::new(access);
         Self { access, accounts }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** a request keeps the credentials that it came with and gains none; the leader checks them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -99,10 +100,11 @@ fn may_be_passed_on(request: &Request) -> bool {
 
 /// Passes a gRPC call on if its client asks for that and only the leader can answer it.
 pub(super) async fn calls(
-    State((forwarder, gate)): State<(Forwarder, Gate)>,
+    State(shared): State<Arc<(Forwarder, Gate)>>,
     mut request: Request,
     next: Next,
 ) -> Response {
+    let (forwarder, gate) = &*shared;
     let is_asked = request.headers_mut().remove(FORWARD).is_some();
     let leader = (is_asked && may_be_passed_on(&request)).then(|| forwarder.leader());
     let Some((leader, address)) = leader.flatten() else {

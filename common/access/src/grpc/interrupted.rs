@@ -9,6 +9,10 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
+/// A message and its trailers. Most bodies have no more and never wait, so they skip the cost of
+/// listening for the interruption.
+const UNARY_FRAMES: u8 = 2;
+
 /// How a body ends when it is interrupted.
 #[derive(Clone, Copy, Debug)]
 pub enum Ending {
@@ -22,6 +26,8 @@ struct Interrupted {
     /// Dropped at the interruption, which ends whatever fills it.
     open: Option<(tonic::body::Body, BoxFuture<'static, Status>)>,
     ending: Ending,
+    /// Frames that may still pass unchecked, if they are ready at once.
+    unchecked: u8,
 }
 
 /// `body` until `interruption` ends.
@@ -31,7 +37,11 @@ pub fn interrupted(
     ending: Ending,
 ) -> tonic::body::Body {
     let open = Some((body, Box::pin(interruption) as BoxFuture<'static, Status>));
-    tonic::body::Body::new(Interrupted { open, ending })
+    tonic::body::Body::new(Interrupted {
+        open,
+        ending,
+        unchecked: UNARY_FRAMES,
+    })
 }
 
 impl Body for Interrupted {
@@ -42,9 +52,20 @@ impl Body for Interrupted {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some((body, interruption)) = &mut self.open else {
+        let Self {
+            open, unchecked, ..
+        } = &mut *self;
+        let Some((body, interruption)) = open else {
             return Poll::Ready(None);
         };
+        if *unchecked > 0 {
+            let frame = Pin::new(&mut *body).poll_frame(context);
+            if frame.is_ready() {
+                *unchecked -= 1;
+                return frame;
+            }
+            *unchecked = 0;
+        }
         let Poll::Ready(status) = interruption.as_mut().poll(context) else {
             return Pin::new(body).poll_frame(context);
         };
