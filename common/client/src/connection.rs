@@ -21,6 +21,9 @@ use crate::{own_host, relay};
 /// Opening a connection takes one round trip; a host that doesn't answer within this is tried again from the start.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Thousands of agents that turn to a new leader queue for its handshakes. Giving up early would waste what it has done for them.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A coordinator whose host vanished without a word is noticed after both together. That is less than the time that the next
 /// leader gives agents and workers to come to it, twice its `silence_ms`, which its configuration must see to; with a
 /// coordinator that is merely slow, a session that was given up is opened again.
@@ -37,12 +40,14 @@ pub(crate) async fn dial(
 ) -> Result<Connection, Failure> {
     let endpoint = Endpoint::from_shared(address.socket_url())
         .map_err(|error| failure(address, error.into()))?
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(HANDSHAKE_TIMEOUT)
         .http2_keep_alive_interval(PING_PERIOD)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true);
     let target = Target::Coordinator(address);
-    let connect = |opener| endpoints.credentials().connect(&endpoint, target, opener);
+    let connect = |opener: Opener| {
+        (endpoints.credentials()).connect(&endpoint, target, opener.within(CONNECT_TIMEOUT))
+    };
     let connected = match endpoints.relay() {
         None => match connect(Opener::tcp()).await {
             Ok(connection) => Ok(connection),

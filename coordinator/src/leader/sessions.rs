@@ -26,6 +26,9 @@ pub(crate) use channel::{Next, Outbound, Outgoing, SessionId, channel};
 pub(super) use channel::{QUEUED_DIRECTIVES, Unsent};
 pub(super) use silence::Peer;
 
+/// Several times what the handshakes of their agents take.
+const GRACE_PER_THOUSAND_NODES_MS: u64 = 2_000;
+
 /// Sessions wait so long to be told who leads now.
 const PARTING_MS: u64 = 500;
 
@@ -108,6 +111,9 @@ impl Sessions {
 
     /// This coordinator begins to lead. Whoever was heard by the leader before gets one extra grace period to be heard here.
     pub(super) fn begin_term(&mut self, cluster: &Cluster, grace_ms: u64, now: Moment) {
+        // Their TLS handshakes queue up.
+        let thousands = cluster.nodes().count() as u64 / 1_000;
+        let grace_ms = grace_ms + thousands * GRACE_PER_THOUSAND_NODES_MS;
         self.rivals.begin_term(now);
         self.silence.forget_all();
         for (node, known) in cluster.nodes() {

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use convoy_common::address::CoordinatorAddress;
 use futures::future::BoxFuture;
@@ -11,6 +12,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::{ServiceExt, service_fn};
@@ -239,6 +241,15 @@ impl Opener {
             Box::pin(async move {
                 Ok(Box::new(opening.await.map_err(Into::into)?) as Box<dyn Transport>)
             })
+        }))
+    }
+
+    /// The same with a time limit, which leaves the TLS handshake out.
+    #[must_use]
+    pub fn within(self, limit: Duration) -> Self {
+        Self(Arc::new(move |uri| {
+            let opening = timeout(limit, self.0(uri));
+            Box::pin(async move { opening.await.map_err(io::Error::from)? })
         }))
     }
 

@@ -3,6 +3,7 @@
 use convoy_common::ids::Incarnation;
 use convoy_consensus::{Rejected, ReplicaId, Role};
 use convoy_state_machine::job::JobPhase;
+use convoy_state_machine::node::NodeState;
 use tokio::sync::oneshot;
 
 use super::super::{ClientRequest, Event, Refused, Reply, WorkerDirective};
@@ -94,6 +95,26 @@ fn new_leader_gives_everyone_one_grace_period_more() {
     assert_eq!(members_live(&scene), 0, "given up on");
     let reason = scene.reason();
     assert!(reason.contains("no heartbeat for 6."), "{reason}");
+}
+
+#[test]
+fn new_leader_of_a_thousand_nodes_waits_two_seconds_more() {
+    let mut scene = Scene::training();
+    for number in 0..1_000 {
+        scene.attach_agent(&format!("idle-{number}"), 1);
+    }
+    lose(&mut scene, None);
+    win(&mut scene, 3);
+    let lost = |scene: &Scene<_>| {
+        let nodes = scene.leader.cluster.nodes();
+        nodes
+            .filter(|(_, node)| node.state != NodeState::Alive)
+            .count()
+    };
+    scene.pass_ms(7_800, &[]);
+    assert_eq!(lost(&scene), 0);
+    scene.pass_ms(1_000, &[]);
+    assert!(lost(&scene) >= 1_000);
 }
 
 #[test]
