@@ -11,7 +11,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_stream::Stream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use convoy_access::grpc::is_for_now;
 use convoy_common::address::CoordinatorAddress;
@@ -96,9 +96,11 @@ impl<S: Side> Session<S> {
         let _ = reporter.try_send(S::hello(hello));
         let answer = S::call(connection, outgoing).await;
         check_epoch(endpoints, &answer)?;
+        // Neither wrong clocks nor a hello that a busy host sent late should need a restart.
+        let may_pass =
+            |status: &Status| is_for_now(status) || status.code() == Code::DeadlineExceeded;
         let directives = answer
-            .map_err(|status| match is_for_now(&status) {
-                // Whoever sets the clocks right need not start us again.
+            .map_err(|status| match may_pass(&status) {
                 true => Failure::Lost {
                     message: status.message().to_owned(),
                     sent: false,

@@ -239,6 +239,15 @@ fn worker_that_comes_back_while_training_is_told_to_go_again() {
 }
 
 #[test]
+fn agent_whose_own_attempt_replaces_its_session_may_try_again() {
+    let mut scene = Scene::training();
+    let (_, mut first) = scene.open_agent(scene::agent_hello("n2", 1)).unwrap();
+    let _second = scene.open_agent(scene::agent_hello("n2", 1)).unwrap();
+    let why = scene::closed(&mut first);
+    assert!(matches!(why, Some(Refused::NotNow(_))), "{why:?}");
+}
+
+#[test]
 fn older_session_of_a_worker_is_closed_and_its_words_count_no_more() {
     let mut scene = Scene::training();
     let old = scene.session(1);

@@ -112,6 +112,13 @@ async fn refused_peer_does_not_come_back() {
 }
 
 #[tokio::test]
+async fn peer_whose_hello_was_late_tries_again() {
+    let fake = Fake::leader().await;
+    fake.refuse_next([Status::deadline_exceeded("its hello did not come")]);
+    opened(&mut link(&endpoints([&fake.address]))).await;
+}
+
+#[tokio::test]
 async fn peer_whose_clock_jumped_tries_until_the_clocks_agree() {
     let mut fake = Fake::leader().await;
     let list = endpoints([&fake.address]);

@@ -62,9 +62,14 @@ impl Sessions {
         now: Moment,
     ) {
         self.heard(Peer::Node(node.clone()), now);
+        let incarnation = new.incarnation;
         if let Some(old) = self.agents.insert(node.clone(), new) {
             let peer = agent_name(node);
-            old.outbound.close(Refused::Replaced { peer });
+            old.outbound.close(match old.incarnation == incarnation {
+                // An attempt that it gave up may arrive after the next one; then it must try again.
+                true => Refused::NotNow(format!("{peer} opened two sessions")),
+                false => Refused::Replaced { peer },
+            });
         }
     }
 

@@ -242,7 +242,7 @@ impl<L: Log> Scene<L> {
         Ok(session)
     }
 
-    fn open_agent(
+    pub(super) fn open_agent(
         &mut self,
         hello: AgentHello,
     ) -> Result<(SessionId, Outgoing<AgentDirective>), Refused> {
