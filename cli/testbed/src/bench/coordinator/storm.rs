@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 use convoy_client::{AgentSide, CoordinatorsClient, Link, LinkEvent};
 use convoy_process::Spawner;
 use serde::Serialize;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::ours::Ours;
@@ -45,7 +45,16 @@ enum Seen {
 struct Crowd {
     count: usize,
     seen: mpsc::UnboundedReceiver<Seen>,
-    attending: JoinSet<()>,
+    /// Theirs alone: they can take a whole core, and would hold up the writer that measures the gap.
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Crowd {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 pub(super) async fn measure(
@@ -77,10 +86,15 @@ async fn term(ours: &Ours) -> anyhow::Result<u64> {
 impl Crowd {
     async fn gather(coordinators: &Coordinators, count: usize) -> anyhow::Result<Self> {
         let (tell, seen) = mpsc::unbounded_channel();
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        let handle = runtime.handle().clone();
         let mut crowd = Self {
             count,
             seen,
-            attending: JoinSet::new(),
+            runtime: Some(runtime),
         };
         for number in 0..count {
             let hello = agents::hello(number, "127.0.0.1".to_owned());
@@ -88,8 +102,8 @@ impl Crowd {
             if let Some(signer) = &coordinators.signer {
                 endpoints = endpoints.with_credentials(signer.node(&hello.node_id, None)?);
             }
-            let link = Link::start(endpoints, hello, LIMIT);
-            crowd.attending.spawn(attend(link, tell.clone()));
+            let tell = tell.clone();
+            handle.spawn(async { attend(Link::start(endpoints, hello, LIMIT), tell).await });
             if number >= AT_ONCE {
                 crowd.next_welcome().await?;
             }

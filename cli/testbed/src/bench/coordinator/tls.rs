@@ -56,21 +56,19 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
         plaintext_and_tls_us: gaps,
     });
     answer(ratios(&rows));
-    let mut storms = Vec::new();
-    for (mut ours, security) in clusters
-        .into_iter()
-        .zip(CONTENDERS)
-        .filter(|_| arguments.agents > 0)
-    {
+    // The cluster in plaintext would only take time from the other.
+    let secured = clusters.into_iter().next_back();
+    let mut storm = None;
+    if let Some(mut ours) = secured.filter(|_| arguments.agents > 0) {
         let figures = storm::measure(&mut ours, arguments.agents as usize, spawner).await?;
-        answer(format_args!("\n{security:?}:{}", table::storm(&figures)));
-        storms.push(figures);
+        answer(table::storm(&figures));
+        storm = Some(figures);
     }
     report.write(json!({
         "benchmark": "coordinator with TLS",
         "turn_ms": arguments.turn_ms,
         "rows": rows,
-        "leader_killed_with_agents": storms,
+        "leader_killed_with_agents": storm,
     }))
 }
 

@@ -39,7 +39,7 @@ pub(super) fn disturbed(what: &str, rows: &[Row]) -> String {
             shown(&steps, median),
             shown(&whole, median),
             ratio.map_or_else(String::new, |ratio| {
-                format!("{:.1} [{:.1} - {:.1}]", ratio.median, ratio.low, ratio.high)
+                format!("{:.2} [{:.2} - {:.2}]", ratio.median, ratio.low, ratio.high)
             }),
             unasked.to_string(),
         ]);
@@ -167,7 +167,7 @@ mod tests {
             " 100 ",
             " 200 ",
             " 1000 ",
-            "7.0 [7.0 - 7.0]",
+            "7.00 [7.00 - 7.00]",
             "torchft, 1000 ms",
         ] {
             assert!(text.contains(part), "{part}:\n{text}");
