@@ -13,8 +13,9 @@ use super::{refused, unchanged};
 const ADDRESS: &str = "192.0.2.1";
 
 /// What every program says that was given an address by a flag.
-const OPEN: &str = "192.0.2.1 can be reached from other machines, and whoever reaches it could run jobs here: give every \
-                    process of the cluster the same --cluster-key FILE, or say --insecure to let everyone in, or listen on \
+const OPEN: &str = "192.0.2.1 can be reached from other machines, and whoever reaches it could run jobs here: set the \
+                    cluster up with `convoy cluster init`, or give every \
+                    process of it the same --cluster-key FILE, or say --insecure to let everyone in, or listen on \
                     127.0.0.1 or [::1]";
 
 const SPEC: &str = r#"{
@@ -49,7 +50,8 @@ fn open_at_listen(program: &str, value: &str) -> String {
     let underlined = "^".repeat(value.len() + 2);
     format!(
         "{program}: own.toml:2:10: listen: {ADDRESS} can be reached from other machines without authentication\n\
-         2 | listen = \"{value}\"\n\x20 |          {underlined}\n\x20 = set cluster_key = \"FILE\", the same file on every \
+         2 | listen = \"{value}\"\n\x20 |          {underlined}\n\x20 = set the host up with `convoy cluster init` or \
+         `convoy join`, or set cluster_key = \"FILE\", the same file on every \
          node, or insecure = true to allow access without a key\n"
     )
 }
