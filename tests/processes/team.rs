@@ -112,6 +112,23 @@ fn remove_as_a_member(team: &Team) {
     );
 }
 
+fn forget_a_coordinator(team: &Team, login: &str) {
+    team.run(1, "convoy cluster remove 3");
+    let file = team
+        .network()
+        .host(1)
+        .outside()
+        .join("config/convoy/config.toml");
+    eventually("a login to store the two that are left", || {
+        team.run(1, login);
+        fs::read_to_string(&file)
+            .unwrap()
+            .matches("http://")
+            .count()
+            == 2
+    });
+}
+
 #[test]
 fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosses_in_plaintext() {
     let Some(mut team) = Team::new(LAPTOP) else {
@@ -145,6 +162,7 @@ fn three_coordinators_and_three_nodes_join_with_one_line_each_and_nothing_crosse
             .contains("training begins")
     );
     remove_as_a_member(&team);
+    forget_a_coordinator(&team, &lines[2]);
 
     // A call in plaintext is found, and marks the end of the capture.
     let refused = team.try_run(

@@ -26,6 +26,7 @@ impl Accounts for Api {
         request: Request<v1::IdentifyRequest>,
     ) -> Result<Response<v1::IdentifyReply>, Status> {
         let (caller, _) = self.open(request)?;
+        let members = self.coordinator_addresses().await?;
         Ok(Response::new(v1::IdentifyReply {
             user: caller
                 .actor()
@@ -36,10 +37,7 @@ impl Accounts for Api {
                 .map(|role| role.to_string())
                 .unwrap_or_default(),
             cluster: self.cluster_name.to_string(),
-            coordinators: self
-                .coordinator_addresses()
-                .map(|(_, address)| address)
-                .collect(),
+            coordinators: members.into_iter().map(|(_, address)| address).collect(),
         }))
     }
 
@@ -162,7 +160,7 @@ impl Accounts for Api {
         };
         Ok(Response::new(v1::JoinReply {
             cluster: self.cluster_name.to_string(),
-            coordinators: self.coordinator_addresses().collect(),
+            coordinators: self.coordinator_addresses().await?.into_iter().collect(),
             credentials: Some(credentials),
         }))
     }
@@ -213,11 +211,13 @@ impl Api {
         Ok(v1::NodeCertificate { chain, lifetime_s })
     }
 
-    fn coordinator_addresses(&self) -> impl Iterator<Item = (u64, String)> {
-        self.directory
-            .addresses()
-            .into_iter()
-            .map(|(id, address)| (id.0, address.to_string()))
+    /// The directory also remembers those that were removed, whose address another may have now.
+    async fn coordinator_addresses(&self) -> Result<Vec<(u64, String)>, Status> {
+        let departed = self.replica_status().await?.departed;
+        let addresses = self.directory.addresses().into_iter();
+        let members = addresses.filter(|(id, _)| !departed.contains(id));
+        let members = members.map(|(id, address)| (id.0, address.to_string()));
+        Ok(members.collect())
     }
 
     async fn change_accounts(
