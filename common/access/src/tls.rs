@@ -35,8 +35,19 @@ const RAFT_ALPN: &[u8] = b"convoy-raft";
     deprecated,
     reason = "it lacks post-quantum algorithms; the other provider takes a minute to build"
 )]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    use rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
+    // No key exchange on P-384: a server picks it if it can, and it takes most of a handshake's time.
+    Arc::new(CryptoProvider {
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
+        cipher_suites: vec![
+            cipher_suite::TLS13_AES_128_GCM_SHA256,
+            cipher_suite::TLS13_AES_256_GCM_SHA384,
+            cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+        ],
+        ..default_provider()
+    })
+});
 
 /// A connection of any kind.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
