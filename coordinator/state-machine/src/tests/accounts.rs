@@ -165,14 +165,13 @@ fn name_is_added_again_only_after_a_revocation_and_gets_a_new_epoch() {
 }
 
 #[test]
-fn revoking_a_node_ends_the_join_tokens() {
+fn node_is_revoked_with_all_join_tokens_even_if_it_never_registered() {
     let mut cluster = submitted();
     change(&mut cluster, join_token()).unwrap();
     let revoke = AccountChange::RevokeNode { node: node("a") };
-    assert!(change(&mut cluster, revoke.clone()).is_err());
     assert_eq!(cluster.accounts().join_tokens().len(), 1);
-    register(&mut cluster, "a", true);
     change(&mut cluster, revoke).unwrap();
+    assert_eq!(cluster.accounts().revocations().node_epoch(&node("a")), 1);
     assert_eq!(cluster.accounts().join_tokens(), []);
 }
 
