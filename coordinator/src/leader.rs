@@ -284,6 +284,7 @@ impl<L: Log> Leader<L> {
             return;
         }
         self.proposals.propose_again();
+        self.sessions.adjust_slowdown(&self.cluster);
         self.coordinators
             .tick(&self.cluster, &self.directory, &mut self.proposals);
         self.clients.give_up(&self.cluster, &self.sessions, now);

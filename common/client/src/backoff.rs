@@ -11,6 +11,9 @@ const LONGEST_MS: u64 = 1_000;
 /// An election takes half a second as a rule; what is waited beyond it delays everyone.
 const LONGEST_ELECTING_MS: u64 = 250;
 
+/// For each thousand nodes beyond the first.
+const STAGGER_MS: u64 = 2_000;
+
 /// The wait before try number `failed` + 1: doubles each time, and is cut to between half and all of that by `random`, so
 /// that a thousand workers whose leader died don't all come back in the same millisecond. Shorter while coordinators are
 /// there and elect a leader.
@@ -26,9 +29,23 @@ pub(crate) fn wait_after(failed: u32, electing: bool, random: u64) -> Duration {
     Duration::from_millis(half + random % (half + 1))
 }
 
+/// The extra wait of an agent whose session broke. A thousand TLS handshakes take a coordinator a
+/// fraction of a second; ten thousand at once would all time out and start again.
+pub(crate) fn stagger(slowdown: u32, random: u64) -> Duration {
+    let window_ms = u64::from(slowdown.saturating_sub(1)) * STAGGER_MS;
+    Duration::from_millis(random % (window_ms + 1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_agents_of_large_clusters_stagger_their_reconnection() {
+        let longest = |slowdown| (0..20_000).map(|random| stagger(slowdown, random)).max();
+        assert_eq!(longest(1), Some(Duration::ZERO));
+        assert_eq!(longest(10), Some(Duration::from_secs(18)));
+    }
 
     #[test]
     fn wait_doubles_up_to_a_bound() {

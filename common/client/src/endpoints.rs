@@ -12,6 +12,9 @@ use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::limits::MAX_COORDINATORS;
 
+/// A leader sends at most 20, for its 20,000 nodes.
+const MAX_SLOWDOWN: u32 = 60;
+
 /// The coordinators of one cluster as a client knows them: their addresses, its credentials, and which of
 /// them led last. Clones share what is learnt.
 #[derive(Clone, Debug)]
@@ -39,6 +42,8 @@ struct Learnt {
     members: Vec<CoordinatorAddress>,
     /// The highest that was met.
     epoch: ClusterEpoch,
+    /// As a leader sent it last; 0 before that.
+    slowdown: u32,
 }
 
 /// Why a text or list names no coordinators.
@@ -198,6 +203,15 @@ impl Endpoints {
         );
         current.extend(others);
         current
+    }
+
+    /// Multiplies the period of heartbeats and the timeouts of sessions; 1 but in large clusters.
+    pub(crate) fn slowdown(&self) -> u32 {
+        self.learnt().slowdown.clamp(1, MAX_SLOWDOWN)
+    }
+
+    pub(crate) fn set_slowdown(&self, slowdown: u32) {
+        self.learnt().slowdown = slowdown;
     }
 
     pub(crate) fn forwarding(&self) -> Option<&Arc<AtomicBool>> {

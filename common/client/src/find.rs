@@ -126,6 +126,7 @@ where
     loop {
         match search.next(random_u64()) {
             Step::Ask { address, patience } => {
+                let patience = patience.map(|time| time * endpoints.slowdown());
                 let until = patience.map_or(deadline, |time| deadline.min(Instant::now() + time));
                 let (answer, sent) = match timeout_at(until, attempt(address.clone())).await {
                     Ok(Ok(done)) => {

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::backoff::wait_after;
+use crate::backoff::{stagger, wait_after};
 use crate::endpoints::Endpoints;
 use crate::random::random_u64;
 use crate::session::{Reporter, Session};
@@ -169,10 +169,12 @@ impl<S: Side> Holder<S> {
             }
             drop(session);
             in_vain += 1;
+            let wait = wait_after(in_vain, true, random_u64())
+                + stagger(self.endpoints.slowdown(), random_u64());
             tokio::select! {
                 biased;
                 _ = &mut self.closing => return,
-                () = sleep(wait_after(in_vain, true, random_u64())) => {}
+                () = sleep(wait) => {}
             }
         }
     }
@@ -190,6 +192,7 @@ impl<S: Side> Holder<S> {
                 Ok(Some(directive)) => {
                     heard = true;
                     if let Some(welcome) = S::welcome(&directive) {
+                        self.endpoints.set_slowdown(welcome.slowdown);
                         let members = welcome.coordinators.iter();
                         self.endpoints
                             .set_members(members.filter_map(|text| text.parse().ok()));

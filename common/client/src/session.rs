@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_stream::Stream;
 use tonic::{Code, Response, Status, Streaming};
 
@@ -108,7 +108,10 @@ impl<S: Side> Session<S> {
                 false => Failure::of(&address, S::OPEN, &status),
             })?
             .into_inner();
-        tokio::spawn(send_heartbeats::<S>(reporter.queue.downgrade()));
+        tokio::spawn(send_heartbeats::<S>(
+            reporter.queue.downgrade(),
+            endpoints.clone(),
+        ));
         Ok(Self {
             address,
             reporter,
@@ -293,16 +296,13 @@ fn offer<R>(queue: &mpsc::Sender<R>, report: R) -> Result<bool, SessionClosed> {
 }
 
 /// Holds the queue weakly: heartbeats alone must not keep a session open that nobody uses any more.
-async fn send_heartbeats<S: Side>(queue: mpsc::WeakSender<S::Report>) {
-    let mut ticks = interval(HEARTBEAT_PERIOD);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let Some(queue) = queue.upgrade() else { return };
-        // Where the queue is full, a report that says as much is on its way already.
-        if offer(&queue, S::heartbeat()).is_err() {
-            return;
-        }
+async fn send_heartbeats<S: Side>(queue: mpsc::WeakSender<S::Report>, endpoints: Endpoints) {
+    // Where the queue is full, a report that says as much is on its way already.
+    while queue
+        .upgrade()
+        .is_some_and(|queue| offer(&queue, S::heartbeat()).is_ok())
+    {
+        sleep(HEARTBEAT_PERIOD * endpoints.slowdown()).await;
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use convoy_access::gate::Gate;
 use convoy_access::tls::{Acceptor, Protocols};
 use convoy_state_machine::Cluster;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -189,8 +189,20 @@ async fn listen(
             source,
         },
     };
-    let listener = TcpListener::bind(asked).await.map_err(refused)?;
+    let listener = bind(asked).map_err(refused)?;
     let address = listener.local_addr().map_err(refused)?;
     let acceptor = Acceptor::new(&settings.access, Protocols::Http1And2);
     Ok((listener, address, acceptor.map_err(StartError::Thread)?))
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    /// Linux's default limit. With tokio's 128, a crowd of agents loses packets and waits seconds.
+    const BACKLOG: u32 = 4_096;
+    let socket = match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }

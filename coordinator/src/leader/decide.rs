@@ -1,6 +1,5 @@
 //! What the leader does whenever something may have changed: it decides about jobs, and tells agents and workers what the state owes them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
@@ -63,20 +62,10 @@ impl<L: Log> Leader<L> {
         }
         let now = self.clock.now();
         self.inputs.perform(&self.cluster, &mut self.sessions, now);
-        for node in self.nodes_in_use() {
+        let in_use = self.cluster.slot_holders().map(|(node, _, _)| node);
+        for node in self.sessions.unsettled_agents(in_use) {
             self.tell_desired(&node);
         }
-    }
-
-    /// Nodes whose agents may have to be told something: those that were not told yet, or of workers, and those that have
-    /// workers now. All others know that they should run none.
-    fn nodes_in_use(&self) -> BTreeSet<NodeId> {
-        let told = self.sessions.agents().filter(|(_, agent)| {
-            let runs_none = agent.desired.as_ref().is_some_and(Vec::is_empty);
-            !runs_none || agent.leaves.is_some()
-        });
-        let holders = self.cluster.slot_holders().map(|(node, _, _)| node);
-        told.map(|(node, _)| node).chain(holders).cloned().collect()
     }
 
     fn tell_desired(&mut self, node: &NodeId) {

@@ -196,6 +196,8 @@ pub(crate) enum AgentDirective {
         term: u64,
         /// The addresses of all coordinators.
         members: Arc<[String]>,
+        /// See [`v1::Welcome::slowdown`](convoy_proto::v1::Welcome::slowdown).
+        slowdown: u32,
     },
     FindCheckpoint(CheckpointQuery),
     Desired {

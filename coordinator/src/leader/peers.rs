@@ -71,7 +71,12 @@ impl<L: Log> Leader<L> {
         }
         // The queue is empty, so this can only fail when the agent is gone, which its session will tell.
         let (term, members) = (self.leadership.term(), self.member_addresses());
-        let _ = outbound.send(AgentDirective::Welcome { term, members });
+        let slowdown = self.sessions.slowdown();
+        let _ = outbound.send(AgentDirective::Welcome {
+            term,
+            members,
+            slowdown,
+        });
         reply.give(Ok(()));
         // Builds may differ, as they do while a cluster is upgraded node by node: the protocol is the same.
         tracing::info!(%node, slots = offer.slots, build = %offer.build, own_build = crate::BUILD, "agent attached");
@@ -89,6 +94,7 @@ impl<L: Log> Leader<L> {
             desired: None,
             departing: Vec::new(),
             may_go: false,
+            slowdown,
         };
         self.sessions.attach_agent(&node, new, self.clock.now());
         self.copies.note_left(&node, &self.cluster);
@@ -181,6 +187,7 @@ impl<L: Log> Leader<L> {
         load: Option<WireLoad>,
         withheld: Option<Option<Withheld>>,
     ) {
+        self.update_slowdown(node);
         let (cluster, proposals) = (&self.cluster, &mut self.proposals);
         self.sessions.keep_load(node, load);
         self.sessions

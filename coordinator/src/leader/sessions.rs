@@ -29,6 +29,10 @@ pub(super) use silence::Peer;
 /// Several times what the handshakes of their agents take.
 const GRACE_PER_THOUSAND_NODES_MS: u64 = 2_000;
 
+/// Heartbeats and handshakes of so many nodes take a twentieth of the thread that Raft runs on.
+/// More nodes are slowed down to that load.
+const NODES_AT_FULL_RATE: usize = 1_000;
+
 /// Sessions wait so long to be told who leads now.
 const PARTING_MS: u64 = 500;
 
@@ -36,6 +40,8 @@ const PARTING_MS: u64 = 500;
 #[derive(Debug)]
 pub(super) struct Sessions {
     agents: BTreeMap<NodeId, AgentSession>,
+    /// Agents that were not told yet to run no worker, or that leave. All others need no word.
+    unsettled: BTreeSet<NodeId>,
     workers: BTreeMap<WorkerRef, WorkerSession>,
     silence: SilenceDetector,
     rivals: Rivals,
@@ -68,6 +74,21 @@ pub(super) struct AgentSession {
     pub(super) departing: Vec<WorkerRef>,
     /// Whether it was told that it may leave.
     pub(super) may_go: bool,
+    /// As it was sent last.
+    pub(super) slowdown: u32,
+}
+
+impl AgentSession {
+    /// Fails only when the agent is gone or about to be dropped, which its session reports.
+    pub(super) fn welcome(&mut self, term: u64, members: Arc<[String]>, slowdown: u32) {
+        let _ = self.outbound.send(AgentDirective::Welcome {
+            term,
+            members,
+            slowdown,
+        });
+        // A welcome makes an agent forget that it may leave.
+        (self.may_go, self.slowdown) = (false, slowdown);
+    }
 }
 
 /// A worker that is attached.
@@ -101,6 +122,7 @@ impl Sessions {
     pub(super) fn new(silence_ms: u64, ends_agents: bool) -> Self {
         Self {
             agents: BTreeMap::new(),
+            unsettled: BTreeSet::new(),
             workers: BTreeMap::new(),
             silence: SilenceDetector::new(silence_ms),
             rivals: Rivals::default(),
@@ -112,10 +134,11 @@ impl Sessions {
     /// This coordinator begins to lead. Whoever was heard by the leader before gets one extra grace period to be heard here.
     pub(super) fn begin_term(&mut self, cluster: &Cluster, grace_ms: u64, now: Moment) {
         // Their TLS handshakes queue up.
-        let thousands = cluster.nodes().count() as u64 / 1_000;
+        let thousands = cluster.node_count() as u64 / 1_000;
         let grace_ms = grace_ms + thousands * GRACE_PER_THOUSAND_NODES_MS;
         self.rivals.begin_term(now);
         self.silence.forget_all();
+        self.adjust_slowdown(cluster);
         for (node, known) in cluster.nodes() {
             match known.state {
                 NodeState::Alive => self.silence.expect(Peer::Node(node.clone()), grace_ms, now),
@@ -171,6 +194,25 @@ impl Sessions {
         tracing::info!(agents, workers, "coordinator shuts down");
     }
 
+    /// The agents that may have to be told something, given the nodes that have workers now.
+    pub(super) fn unsettled_agents<'a>(
+        &mut self,
+        in_use: impl Iterator<Item = &'a NodeId>,
+    ) -> Vec<NodeId> {
+        self.unsettled.retain(|node| {
+            self.agents.get(node).is_some_and(|agent| {
+                let runs_none = agent.desired.as_ref().is_some_and(Vec::is_empty);
+                !runs_none || agent.leaves.is_some()
+            })
+        });
+        for node in in_use {
+            if !self.unsettled.contains(node) {
+                self.unsettled.insert(node.clone());
+            }
+        }
+        self.unsettled.iter().cloned().collect()
+    }
+
     pub(super) fn ends_agents(&self) -> bool {
         self.ends_agents
     }
@@ -178,13 +220,9 @@ impl Sessions {
     /// Sends everyone the addresses of the coordinators. Whoever has a full queue is about to be
     /// dropped, and gets them with its next session.
     pub(super) fn welcome_again(&mut self, term: u64, members: &Arc<[String]>) {
+        let slowdown = self.slowdown();
         for agent in self.agents.values_mut() {
-            let members = Arc::clone(members);
-            let _ = agent
-                .outbound
-                .send(AgentDirective::Welcome { term, members });
-            // A welcome makes an agent forget that it may leave.
-            agent.may_go = false;
+            agent.welcome(term, Arc::clone(members), slowdown);
         }
         for worker in self.workers.values() {
             let members = Arc::clone(members);
@@ -192,6 +230,17 @@ impl Sessions {
                 .outbound
                 .send(WorkerDirective::Welcome { term, members });
         }
+    }
+
+    /// The factor by which agents lengthen their heartbeat period, and this leader its timeout.
+    pub(super) fn slowdown(&self) -> u32 {
+        self.silence.node_slowdown
+    }
+
+    /// Fits the slowdown to the number of nodes.
+    pub(super) fn adjust_slowdown(&mut self, cluster: &Cluster) {
+        let wanted = cluster.node_count().div_ceil(NODES_AT_FULL_RATE).max(1);
+        self.silence.node_slowdown = u32::try_from(wanted).unwrap_or(u32::MAX);
     }
 
     /// Tells agents that wait to register that they can't here.

@@ -280,6 +280,12 @@ impl Cluster {
         self.nodes.iter()
     }
 
+    /// How many nodes there are, lost ones too.
+    #[must_use]
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// The nodes by id, from this id on.
     pub fn nodes_from(&self, id: &NodeId) -> impl Iterator<Item = (&NodeId, &Node)> {
         self.nodes.starting_at(id)

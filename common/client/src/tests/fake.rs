@@ -463,6 +463,7 @@ pub(super) fn welcome(term: u64) -> Directive {
     Directive::Welcome(v1::Welcome {
         coordinators: Vec::new(),
         orders_inputs: false,
+        slowdown: 1,
         term,
         lets_go: false,
     })

@@ -64,7 +64,12 @@ pub(in crate::api) fn status(refused: &Refused) -> Status {
 pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDirective {
     let directive = match directive {
         AgentDirective::FindCheckpoint(query) => ToAgent::FindCheckpoint(recovery::query(&query)),
-        AgentDirective::Welcome { term, members } => ToAgent::Welcome(v1::Welcome {
+        AgentDirective::Welcome {
+            term,
+            members,
+            slowdown,
+        } => ToAgent::Welcome(v1::Welcome {
+            slowdown,
             coordinators: members.to_vec(),
             term,
             lets_go: true,
@@ -128,6 +133,7 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
             term,
             lets_go: false,
             orders_inputs: false,
+            slowdown: 1,
         }),
         WorkerDirective::Stop { attempt } => ToWorker::Stop(v1::Stop {
             attempt: Some(words::attempt(attempt)),

@@ -62,6 +62,7 @@ impl Sessions {
         now: Moment,
     ) {
         self.heard(Peer::Node(node.clone()), now);
+        self.unsettled.insert(node.clone());
         let incarnation = new.incarnation;
         if let Some(old) = self.agents.insert(node.clone(), new) {
             let peer = agent_name(node);
@@ -90,6 +91,7 @@ impl Sessions {
         let reason = format!("its agent leaves: {reason}");
         if let Some(session) = self.agents.get_mut(&agent.node) {
             session.leaves = Some(reason.clone());
+            self.unsettled.insert(agent.node.clone());
         }
         let command = if cluster.version() >= ClusterVersion::ELASTIC {
             Command::AgentLeaves { agent, reason }

@@ -17,6 +17,8 @@ pub(in crate::leader) enum Peer {
 #[derive(Debug)]
 pub(super) struct SilenceDetector {
     timeout_ms: u64,
+    /// Multiplies the timeout of nodes.
+    pub(super) node_slowdown: u32,
     heard: BTreeMap<Peer, Heard>,
 }
 
@@ -32,6 +34,7 @@ impl SilenceDetector {
     pub(super) fn new(timeout_ms: u64) -> Self {
         Self {
             timeout_ms,
+            node_slowdown: 1,
             heard: BTreeMap::new(),
         }
     }
@@ -68,8 +71,11 @@ impl SilenceDetector {
 
     /// Who is lost, with the milliseconds of their silence; they are watched no longer.
     pub(super) fn lost(&mut self, now: Moment) -> Vec<(Peer, u64)> {
-        let timeout_ms = self.timeout_ms;
-        let lost = self.heard.extract_if(.., |_, heard| {
+        let lost = self.heard.extract_if(.., |peer, heard| {
+            let timeout_ms = match peer {
+                Peer::Node(_) => self.timeout_ms * u64::from(self.node_slowdown),
+                Peer::Worker(_) => self.timeout_ms,
+            };
             now.ms_since(heard.at) >= timeout_ms + heard.grace_ms
         });
         lost.map(|(peer, heard)| (peer, now.ms_since(heard.at)))

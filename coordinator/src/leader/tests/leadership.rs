@@ -6,8 +6,8 @@ use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::NodeState;
 use tokio::sync::oneshot;
 
-use super::super::{ClientRequest, Event, Refused, Reply, WorkerDirective};
-use super::scene::{Scene, job_id};
+use super::super::{AgentDirective, ClientRequest, Event, Refused, Reply, WorkerDirective};
+use super::scene::{Scene, job_id, node};
 use crate::command_log::{Log, LogEvent};
 
 fn role<L: Log>(scene: &mut Scene<L>, role: Role) {
@@ -100,7 +100,7 @@ fn new_leader_gives_everyone_one_grace_period_more() {
 #[test]
 fn new_leader_of_a_thousand_nodes_waits_two_seconds_more() {
     let mut scene = Scene::training();
-    for number in 0..1_000 {
+    for number in 1..1_000 {
         scene.attach_agent(&format!("idle-{number}"), 1);
     }
     lose(&mut scene, None);
@@ -114,7 +114,30 @@ fn new_leader_of_a_thousand_nodes_waits_two_seconds_more() {
     scene.pass_ms(7_800, &[]);
     assert_eq!(lost(&scene), 0);
     scene.pass_ms(1_000, &[]);
-    assert!(lost(&scene) >= 1_000);
+    assert!(lost(&scene) >= 999);
+}
+
+#[test]
+fn agents_of_a_large_cluster_are_slowed_down_and_may_be_silent_for_longer() {
+    let mut scene = Scene::training();
+    for number in 0..1_000 {
+        scene.attach_agent(&format!("idle-{number}"), 1);
+    }
+    scene.read_agent();
+    scene.pass_ms(5_800, &[0, 1]);
+    let is_slowed = |sent| matches!(sent, AgentDirective::Welcome { slowdown: 2, .. });
+    assert!(scene.read_agent().into_iter().any(is_slowed));
+    let is_alive = |scene: &Scene<_>| {
+        scene
+            .leader
+            .cluster
+            .node(&node("idle-0"))
+            .unwrap()
+            .is_alive()
+    };
+    assert!(is_alive(&scene));
+    scene.pass_ms(400, &[0, 1]);
+    assert!(!is_alive(&scene));
 }
 
 #[test]

@@ -69,6 +69,7 @@ impl Agents for Service {
             .say(Directive::Welcome(v1::Welcome {
                 coordinators: Vec::new(),
                 orders_inputs: false,
+                slowdown: 1,
                 term: 1,
                 lets_go: false,
             }))
