@@ -166,17 +166,11 @@ impl Document for AgentConfig {
     }
 
     fn rules(&self) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        findings.extend(rules::access(
-            "cluster_key",
+        let mut findings = rules::access(
             self.cluster_key.as_deref(),
-            self.insecure,
-        ));
-        findings.extend(rules::access(
-            "credentials",
             self.credentials.as_deref(),
             self.insecure,
-        ));
+        );
         findings.extend(rules::distinct(&self.coordinators));
         findings.extend(rules::interface(self.interface.as_deref(), self.listen));
         findings.extend(rules::listener("listen", self.listen, self.guard()));

@@ -164,17 +164,11 @@ impl Document for CoordinatorConfig {
     }
 
     fn rules(&self) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        findings.extend(rules::access(
-            "cluster_key",
+        let mut findings = rules::access(
             self.cluster_key.as_deref(),
-            self.insecure,
-        ));
-        findings.extend(rules::access(
-            "credentials",
             self.credentials.as_deref(),
             self.insecure,
-        ));
+        );
         let ip = Some(self.listen.ip());
         findings.extend(rules::listener("listen", ip, self.guard()));
         findings.extend(rules::site_certificate(self));

@@ -32,15 +32,23 @@ fn path(text: &str) -> KeyPath {
 }
 
 /// `key` names a cluster key or credentials.
-pub(super) fn access(key: &str, file: Option<&Path>, insecure: bool) -> Option<Finding> {
-    (file.is_some() && insecure).then(|| {
-        Finding::value(
-            path("insecure"),
-            format!("can't be combined with {key}, which requires authentication"),
-        )
-        .or_at(path(key))
-        .note("remove one of the two")
-    })
+pub(super) fn access(
+    cluster_key: Option<&Path>,
+    credentials: Option<&Path>,
+    insecure: bool,
+) -> Vec<Finding> {
+    let conflict = |(key, file): (&str, Option<&Path>)| {
+        (file.is_some() && insecure).then(|| {
+            Finding::value(
+                path("insecure"),
+                format!("can't be combined with {key}, which requires authentication"),
+            )
+            .or_at(path(key))
+            .note("remove one of the two")
+        })
+    };
+    let keys = [("cluster_key", cluster_key), ("credentials", credentials)];
+    keys.into_iter().filter_map(conflict).collect()
 }
 
 pub(super) fn site_certificate(config: &CoordinatorConfig) -> Option<Finding> {
