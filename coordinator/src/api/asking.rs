@@ -24,6 +24,25 @@ impl Api {
             .map_err(|refused| convert::status(&refused))
     }
 
+    /// Drains a node; without a reason, lets it take workers again.
+    pub(super) async fn drain(
+        &self,
+        node: String,
+        reason: Option<String>,
+        origin: Option<Origin>,
+    ) -> Result<(), Status> {
+        let node = convert::node_id(node)?;
+        self.ask(|reply| {
+            Event::Client(ClientRequest::Drain {
+                node,
+                reason,
+                origin,
+                reply,
+            })
+        })
+        .await
+    }
+
     /// Has something become of a job.
     pub(super) async fn order(
         &self,

@@ -102,17 +102,8 @@ impl Jobs for Api {
             client_id,
             sequence,
         } = request;
-        let node = convert::node_id(node_id)?;
         let origin = callers::origin(&caller, client_id, sequence);
-        self.ask(|reply| {
-            Event::Client(ClientRequest::Drain {
-                node,
-                reason,
-                origin,
-                reply,
-            })
-        })
-        .await?;
+        self.drain(node_id, reason, origin).await?;
         Ok(Response::new(v1::DrainNodeReply {}))
     }
 

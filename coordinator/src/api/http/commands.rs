@@ -208,16 +208,7 @@ async fn set_drain(
     reason: Option<String>,
     sender: Sender,
 ) -> Result<StatusCode, Refusal> {
-    let (node, origin) = (convert::node_id(node)?, Some(sender.origin));
-    api.ask(|reply| {
-        Event::Client(ClientRequest::Drain {
-            node,
-            reason,
-            origin,
-            reply,
-        })
-    })
-    .await?;
+    api.drain(node, reason, Some(sender.origin)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
