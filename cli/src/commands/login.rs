@@ -34,7 +34,7 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
             .identify()
             .await?)
     })?;
-    let members = me.coordinators.iter().filter_map(|text| text.parse().ok());
+    let members = me.coordinators.into_iter();
     let members: Vec<CoordinatorAddress> = members.take(MAX_COORDINATORS).collect();
     let saved = profile::save(&Login {
         name: arguments.name.as_deref().unwrap_or(&me.cluster),
@@ -50,7 +50,7 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     answer(format_args!(
         "logged in as {} with the role {}; {saved}",
         one_line(&me.user),
-        one_line(&me.role)
+        me.role.map_or_else(String::new, |role| role.to_string())
     ));
     Ok(ExitCode::SUCCESS)
 }

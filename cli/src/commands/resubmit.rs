@@ -56,7 +56,7 @@ async fn check_rights(jobs: &JobsClient, caller: Caller, old: &JobId) -> anyhow:
         return Ok(());
     };
     let me = AccountsClient::new(caller).identify().await?;
-    if me.role == Role::Admin.to_string() && me.user != owner {
+    if me.role == Some(Role::Admin) && me.user != owner {
         bail!(
             "job {old} belongs to {}, and would run with your rights as an admin: let them resubmit it, or read its spec and add --as-admin",
             printable(&owner)

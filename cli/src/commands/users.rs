@@ -151,7 +151,7 @@ async fn for_others(caller: &Caller) -> CoordinatorAddress {
         return used;
     }
     let me = AccountsClient::new(caller.clone()).identify().await;
-    let advertised = me.ok().and_then(|me| me.coordinators.first()?.parse().ok());
+    let advertised = me.ok().and_then(|me| me.coordinators.into_iter().next());
     advertised.unwrap_or(used)
 }
 

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use convoy_access::tls::Credentials;
 use convoy_access::{Token, TokenKind};
+use convoy_common::accounts::Role;
+use convoy_common::address::CoordinatorAddress;
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 use convoy_proto::v1::accounts_client::AccountsClient as Stub;
@@ -19,6 +21,19 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than any upload. A revocation ends it earlier.
 const NODE_TOKEN_LIFETIME_S: u64 = 86_400;
 
+/// A caller as the cluster knows them.
+#[derive(Clone, Debug)]
+pub struct Whoami {
+    /// Empty for whoever is no user.
+    pub user: String,
+    /// None for hosts and workers.
+    pub role: Option<Role>,
+    /// The name of the cluster.
+    pub cluster: String,
+    /// As they advertise themselves.
+    pub coordinators: Vec<CoordinatorAddress>,
+}
+
 /// Calls the service `Accounts`. Each method fails if the coordinator refuses or can't be found.
 #[derive(Clone, Debug)]
 pub struct AccountsClient {
@@ -33,11 +48,22 @@ impl AccountsClient {
     }
 
     /// Who the caller is, and where the coordinators are.
-    pub async fn identify(&self) -> Result<v1::IdentifyReply, ClientError> {
-        self.ask("check the token", |mut stub| async move {
-            stub.identify(v1::IdentifyRequest {}).await
+    pub async fn identify(&self) -> Result<Whoami, ClientError> {
+        let reply = self
+            .ask("check the token", |mut stub| async move {
+                stub.identify(v1::IdentifyRequest {}).await
+            })
+            .await?;
+        Ok(Whoami {
+            role: reply.role.parse().ok(),
+            coordinators: reply
+                .coordinators
+                .iter()
+                .filter_map(|text| text.parse().ok())
+                .collect(),
+            user: reply.user,
+            cluster: reply.cluster,
         })
-        .await
     }
 
     /// By name, revoked ones too.

@@ -40,7 +40,7 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-pub use accounts::AccountsClient;
+pub use accounts::{AccountsClient, Whoami};
 pub use answers::EndpointAnswers;
 pub use backups::BackupDownload;
 pub use caller::{Caller, Origin};

@@ -29,8 +29,8 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
     );
     let has_users = endpoints.credentials().fingerprint().is_some();
     let accounts = AccountsClient::new(Caller::new(endpoints));
-    let is_viewer = has_users
-        && (accounts.identify().await).is_ok_and(|me| me.role == Role::Viewer.to_string());
+    let is_viewer =
+        has_users && (accounts.identify().await).is_ok_and(|me| me.role == Some(Role::Viewer));
     let credentials = match accounts.node_credentials().await {
         Ok(credentials) => credentials,
         Err(error) => {

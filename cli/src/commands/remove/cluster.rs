@@ -95,7 +95,7 @@ async fn select(
         Some(_) => Some(AccountsClient::new(caller).identify().await?),
         None => None,
     };
-    let member = member.filter(|me| me.role != Role::Admin.to_string());
+    let member = member.filter(|me| me.role != Some(Role::Admin));
     let is_of_another = |id: &String| {
         let both = known.get(id).zip(member.as_ref());
         both.is_some_and(|(job, me)| job.owner != me.user)
