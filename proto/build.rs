@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "inputs.proto",
             "networks.proto",
             "nodes.proto",
+            "queue.proto",
             "removal.proto",
             "chaos.proto",
             "raft.proto",

@@ -8,6 +8,7 @@ mod host;
 mod jobs;
 mod machine;
 mod models;
+mod queue;
 mod removal;
 
 use std::net::SocketAddr;
@@ -40,6 +41,7 @@ pub(crate) use models::{
     EvaluateArguments, ModelArgument, ModelCommand, NetworkArguments, NewArguments,
     PredictArguments, ResultForm,
 };
+pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 
 const AFTER_HELP: &str = "\
@@ -93,9 +95,15 @@ pub(crate) enum Command {
     Top(TopArguments),
     /// Print the address of the dashboard, and open it in your browser if it needs no token.
     Dashboard(DashboardArguments),
-    /// Cancel a job.
+    /// Change the number of workers of a job, without losing a step.
+    Scale(ScaleArguments),
+    /// Change the priority of a job.
+    Priority(PriorityArguments),
+    /// Set quotas, and list what each user holds.
+    Quota(QuotaArguments),
+    /// Cancel jobs.
     Cancel(CancelArguments),
-    /// Pause a job: its state is saved and its slots are freed.
+    /// Pause jobs: their state is saved and their slots are freed.
     Pause(PauseArguments),
     /// Resume a job that was paused or cancelled, failed, or waits for hardware that is gone.
     Resume(ResumeArguments),

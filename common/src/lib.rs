@@ -28,6 +28,7 @@ pub mod redaction;
 pub mod relay;
 pub mod scenario;
 pub mod schedule;
+pub mod scheduling;
 pub mod skipped;
 pub mod spec;
 pub mod summary;

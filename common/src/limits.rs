@@ -90,3 +90,6 @@ pub const MAX_MODEL_BYTES: u64 = 4 << 30;
 
 /// Of tokens and certificates. Ten years: as long as a machine that scrapes metrics is left alone.
 pub const MAX_LIFETIME_S: u64 = 3_650 * 86_400;
+
+/// Labels of one node.
+pub const MAX_LABELS: usize = 32;

@@ -16,6 +16,7 @@ mod http;
 mod jobs;
 mod networks;
 mod nodes;
+mod queue;
 mod removals;
 mod session;
 pub mod simulation;
@@ -43,6 +44,7 @@ use convoy_proto::v1::coordinators_server::CoordinatorsServer;
 use convoy_proto::v1::jobs_server::JobsServer;
 use convoy_proto::v1::networks_server::NetworksServer;
 use convoy_proto::v1::nodes_server::NodesServer;
+use convoy_proto::v1::queue_server::QueueServer;
 use convoy_proto::v1::removals_server::RemovalsServer;
 use convoy_proto::v1::tunnels_server::TunnelsServer;
 use convoy_proto::v1::workers_server::WorkersServer;
@@ -113,6 +115,7 @@ pub(crate) async fn serve(serving: Serving, stopped: oneshot::Receiver<()>) {
     let forwarder = Forwarder::new(api.directory.clone(), api.gate.access().credentials());
     let calls = Routes::from(Router::new())
         .add_service(JobsServer::new(api.clone()).max_decoding_message_size(limit))
+        .add_service(QueueServer::new(api.clone()))
         .add_service(NodesServer::new(api.clone()))
         .add_service(NetworksServer::new(Shelf::new(serving.networks)))
         .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))

@@ -147,6 +147,7 @@ impl CoordinatorSettings {
                 forming: Duration::from_millis(timings.forming_ms),
                 finish: Duration::from_millis(timings.finish_ms),
                 other_hardware: Duration::from_millis(timings.other_hardware_ms),
+                resize: Duration::from_millis(timings.resize_ms),
                 ..Timings::default()
             },
             shutdown_ends_agents: false,
@@ -233,6 +234,8 @@ pub struct Timings {
     pub finish: Duration,
     /// How long a job waits for a node of its kind before it moves to other hardware unasked.
     pub other_hardware: Duration,
+    /// The least time between two changes of a job's size.
+    pub resize: Duration,
     /// Between two progress records in the log.
     pub progress_record: Duration,
 }
@@ -253,6 +256,7 @@ impl Default for Timings {
             last_checkpoint: Duration::from_secs(300),
             finish: Duration::from_secs(10),
             other_hardware: Duration::from_secs(600),
+            resize: Duration::from_secs(30),
             progress_record: Duration::from_secs(5),
         }
     }

@@ -23,6 +23,7 @@ mod log_events;
 mod members;
 mod peers;
 mod proposals;
+mod queue;
 mod refused;
 mod searches;
 mod sessions;
@@ -65,6 +66,7 @@ use jobs::LiveJob;
 pub(crate) use jobs::{Activity, ShardComputed, StateHeld, SwitchReport};
 use leadership::Leadership;
 use proposals::Proposals;
+use queue::Queue;
 pub(crate) use refused::Refused;
 pub(crate) use searches::CheckpointQuery;
 use searches::Searches;
@@ -87,6 +89,8 @@ pub(crate) struct Leader<L> {
     sessions: Sessions,
     /// What is known about jobs beyond the state.
     jobs: BTreeMap<JobId, LiveJob>,
+    /// Which job gets which slots.
+    queue: Queue,
     /// Second copies of checkpoints, which agents make.
     copies: Copies,
     /// Which agents were asked for checkpoints after a recovery.
@@ -177,6 +181,7 @@ impl<L: Log> Leader<L> {
             coordinators: Coordinators::of(introduction),
             sessions: Sessions::new(ms(timings.silence), shutdown_ends_agents),
             jobs: BTreeMap::new(),
+            queue: Queue::default(),
             copies: Copies::default(),
             searches: Searches::default(),
             inputs: Inputs::default(),

@@ -27,6 +27,7 @@ mod removal;
 mod repeated_ids;
 mod replaced_coordinators;
 mod scenarios;
+mod scheduler;
 mod schedules;
 mod secrets;
 mod several_hosts;

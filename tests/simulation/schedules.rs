@@ -16,6 +16,8 @@ const USUAL_OF_KILLS: u64 = 100;
 const USUAL_OF_HARDWARE: u64 = 200;
 /// And of a job whose data are transferred.
 const USUAL_OF_TRANSFERS: u64 = 200;
+/// And of a job that is resized.
+const USUAL_OF_RESIZES: u64 = 300;
 /// In the long run of the tests: a million in all.
 const LONG_OF_THREE: u64 = 600_000;
 /// See [`LONG_OF_THREE`].
@@ -26,6 +28,8 @@ const LONG_OF_JOBS: u64 = 350_000;
 const LONG_OF_HARDWARE: u64 = 20_000;
 /// See [`LONG_OF_HARDWARE`].
 const LONG_OF_TRANSFERS: u64 = 10_000;
+/// See [`LONG_OF_HARDWARE`].
+const LONG_OF_RESIZES: u64 = 30_000;
 
 /// Jobs that the long run found errors with.
 const ONCE_FAILED: [u64; 6] = [
@@ -174,6 +178,16 @@ const HARDWARE: Kind<Plan> = Kind {
     simpler: Plan::simpler,
 };
 
+const RESIZES: Kind<Plan> = Kind {
+    what: "a job that is resized",
+    test: "resized_job",
+    base: 0x0072_6573_697a_6573,
+    has_to_be_seen: &["jobs preempted", "jobs scaled", "jobs shrunk"],
+    draw: Plan::of_resizes,
+    run,
+    simpler: Plan::simpler,
+};
+
 const TRANSFERS: Kind<Plan> = Kind {
     what: "a job whose data are transferred",
     test: "transfers_keep",
@@ -211,6 +225,11 @@ fn job_that_moves_to_other_hardware_keeps_every_promise() {
 }
 
 #[test]
+fn resized_job_keeps_every_promise() {
+    keep_every_promise_and_see_all(&RESIZES, USUAL_OF_RESIZES, USUAL_OF_RESIZES);
+}
+
+#[test]
 fn killed_worker_stops_the_others_for_a_moment_whatever_it_did() {
     keep_every_promise(&KILLS, USUAL_OF_KILLS);
 }
@@ -243,6 +262,7 @@ fn long_training_keeps_every_promise() {
     keep_every_promise(&JOBS, LONG_OF_JOBS);
     keep_every_promise(&HARDWARE, LONG_OF_HARDWARE);
     keep_every_promise(&TRANSFERS, LONG_OF_TRANSFERS);
+    keep_every_promise(&RESIZES, LONG_OF_RESIZES);
 }
 
 #[test]

@@ -13,6 +13,7 @@ pub mod inputs;
 mod interrupt;
 pub mod moment;
 pub mod profile;
+pub mod queue;
 pub mod result_file;
 pub mod spec_file;
 pub mod summary;

@@ -6,7 +6,9 @@ use clap::Args;
 use convoy_cli::arguments::{Coordinators, job_id};
 use convoy_common::ids::{InvalidId, JobId, NodeId};
 use convoy_common::limits::MAX_TAIL_LINES;
+use convoy_common::scheduling::{Priority, WorkerRange};
 
+use super::queue::label;
 use super::{ListForm, OutputForm};
 
 #[derive(Debug, Args)]
@@ -14,9 +16,16 @@ pub(crate) struct SubmitArguments {
     /// The job spec, a TOML file. Its relative paths start from the work folder of each node; data and weights that no node has are
     /// uploaded from beside the spec.
     pub(crate) spec: PathBuf,
-    /// Number of workers.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) workers: u32,
+    /// Number of workers, or a range: the job starts with at least MIN, grows into idle slots and
+    /// shrinks to make room.
+    #[arg(long, value_name = "N|MIN:MAX")]
+    pub(crate) workers: WorkerRange,
+    /// Jobs of a lower priority shrink or pause to make room.
+    #[arg(long, value_name = "high|normal|low", default_value_t)]
+    pub(crate) priority: Priority,
+    /// Use only nodes with this label, such as gpu=h100; may be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
+    pub(crate) require: Vec<(String, String)>,
     /// Upload the data and weights of this machine also if the nodes have files under the same paths.
     #[arg(long)]
     pub(crate) upload: bool,
@@ -92,9 +101,9 @@ pub(crate) struct DescribeArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct CancelArguments {
-    /// Job id, as `convoy ps` prints it.
-    #[arg(value_parser = job_id)]
-    pub(crate) job: JobId,
+    /// Job ids, as `convoy ps` prints them.
+    #[arg(value_name = "JOB", required = true, value_parser = job_id)]
+    pub(crate) jobs: Vec<JobId>,
     /// Reason, shown to everyone who looks at it later.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy cancel` asked")]
     pub(crate) reason: String,
@@ -104,9 +113,9 @@ pub(crate) struct CancelArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct PauseArguments {
-    /// Job id, as `convoy ps` prints it.
-    #[arg(value_parser = job_id)]
-    pub(crate) job: JobId,
+    /// Job ids, as `convoy ps` prints them.
+    #[arg(value_name = "JOB", required = true, value_parser = job_id)]
+    pub(crate) jobs: Vec<JobId>,
     /// Reason, shown to everyone who looks at it later.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy pause` asked")]
     pub(crate) reason: String,
@@ -197,9 +206,12 @@ pub(crate) struct ResubmitArguments {
     /// Job id, as `convoy ps` prints it.
     #[arg(value_parser = job_id)]
     pub(crate) job: JobId,
-    /// Number of workers; the same as before by default.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) workers: Option<u32>,
+    /// Number of workers, or a range; the same as before by default.
+    #[arg(long, value_name = "N|MIN:MAX")]
+    pub(crate) workers: Option<WorkerRange>,
+    /// The same as before by default.
+    #[arg(long, value_name = "high|normal|low")]
+    pub(crate) priority: Option<Priority>,
     /// Run another user's spec with your rights as an admin, without the limits on members' jobs.
     #[arg(long)]
     pub(crate) as_admin: bool,

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use convoy_cli::arguments::Coordinators;
+use convoy_common::limits::MAX_DATA_SHARDS;
+use convoy_common::scheduling::WorkerRange;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
@@ -20,9 +22,10 @@ pub(crate) struct NewArguments {
     /// Leave out the samples whose files are missing or can't be decoded.
     #[arg(long)]
     pub(crate) skip_broken: bool,
-    /// Choose data shards, batch and learning rate for this many workers; the job can't have more.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(convoy_common::limits::MAX_DATA_SHARDS)))]
-    pub(crate) workers: Option<u32>,
+    /// Choose data shards, batch and learning rate for this many workers, or for a range; the job
+    /// can't have more.
+    #[arg(long, value_name = "N|MIN:MAX", value_parser = shardable)]
+    pub(crate) workers: Option<WorkerRange>,
     /// Choose batch and precision for one GPU on each of --workers.
     #[arg(long, requires = "workers")]
     pub(crate) gpus: bool,
@@ -121,4 +124,13 @@ pub(crate) enum ResultForm {
     Json,
     /// For spreadsheets.
     Csv,
+}
+
+fn shardable(text: &str) -> anyhow::Result<WorkerRange> {
+    let workers: WorkerRange = text.parse()?;
+    anyhow::ensure!(
+        workers.max <= MAX_DATA_SHARDS,
+        "a job has at most {MAX_DATA_SHARDS} workers"
+    );
+    Ok(workers)
 }

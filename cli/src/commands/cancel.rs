@@ -5,26 +5,23 @@ use std::process::ExitCode;
 use convoy_cli::words::one_line;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_output::answer;
 use convoy_proto::v1;
 use convoy_status::JobState;
 
 use super::block_on;
+use super::queue::for_each_job;
 use super::unknown::explained;
 use crate::arguments::CancelArguments;
 
-/// Cancels a job; one that is over stays as it is, which is said.
+/// Cancels jobs; one that is over stays as it is, which is said.
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
     block_on(async {
-        let CancelArguments { job, reason, .. } = arguments;
-        match cancelled(&jobs, job, reason).await {
-            Ok(view) => {
-                answer(outcome(&view));
-                Ok(ExitCode::SUCCESS)
-            }
+        let cancel = async |job: &JobId| match cancelled(&jobs, job, &arguments.reason).await {
+            Ok(view) => Ok(outcome(&view)),
             Err(error) => Err(explained(&jobs, job, error).await),
-        }
+        };
+        Ok(for_each_job(&arguments.jobs, cancel).await)
     })
 }
 

@@ -12,6 +12,7 @@ use convoy_cli::words::{duration_ms, grouped, one_line, printable, skipped_sampl
 use convoy_client::JobsClient;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
+use convoy_common::scheduling::WorkerRange;
 use convoy_output::answer;
 use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
 
@@ -84,6 +85,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         ("generation", job.generation.to_string()),
     ];
     rows.extend(job.owner.as_deref().map(|owner| ("owner", one_line(owner))));
+    rows.extend(scheduling(job, now_unix_ms).map(|line| ("scheduling", line)));
     let warnings = job.warnings.iter();
     rows.extend(warnings.map(|warning| ("warning", lines(warning))));
     rows.extend(times(job, now_unix_ms).map(|line| ("submitted", line)));
@@ -119,6 +121,29 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         rows.push(("note", format!("{}: {}", printable(key), lines(value))));
     }
     rows
+}
+
+/// What it asks for, and its place in the queue.
+fn scheduling(job: &Job, now_unix_ms: u64) -> Option<String> {
+    let scheduling = job.scheduling.as_ref()?;
+    let workers = WorkerRange {
+        min: scheduling.min_workers,
+        max: job.workers_wanted,
+    };
+    let mut parts = vec![
+        format!("workers {workers}"),
+        format!("{} priority", scheduling.priority),
+    ];
+    let labels = scheduling.required_labels.iter();
+    parts.extend(labels.map(|(key, value)| format!("requires {key}={value}")));
+    parts.extend(
+        scheduling
+            .position
+            .map(|position| format!("number {position} in the queue")),
+    );
+    let start = convoy_cli::queue::expected_start(scheduling, now_unix_ms);
+    parts.extend(start.map(|start| format!("expected to start {start}")));
+    Some(one_line(&parts.join(", ")))
 }
 
 fn input(convoy_status::Input { kind, id, nodes }: &convoy_status::Input) -> String {

@@ -17,7 +17,7 @@ use convoy_network::{NetworkFile, Preparation, Split};
 use convoy_output::{answer, notice};
 
 use self::data_keys::DataKeys;
-use self::recipe::Recipe;
+use self::recipe::{Recipe, Sizing};
 use super::spec::class_list;
 use crate::arguments::NewArguments;
 use crate::shards::{Workers, min_shard};
@@ -36,13 +36,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         true => folder.clone(),
         false => std::path::absolute(folder)?,
     };
-    // Several specs for one folder are several jobs.
-    let named = arguments.out.as_deref().map(|out| out.with_extension(""));
-    let name = name(named.as_deref().unwrap_or(&absolute));
-    let out = match &arguments.out {
-        Some(out) => out.clone(),
-        None => PathBuf::from(format!("{name}.toml")),
-    };
+    let (name, out) = name_and_file(arguments.out.as_deref(), &absolute);
     // Relative paths of a spec start from its folder.
     let is_beside = out
         .parent()
@@ -73,11 +67,20 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         starting_weights::check(&first, &workload)?;
     }
     let on_gpus = arguments.gpus;
-    let workers = arguments.workers.map(|count| Workers { count, on_gpus });
+    let workers = arguments.workers.map(|range| Workers {
+        count: range.max,
+        on_gpus,
+    });
+    let min = arguments.workers.and_then(|range| range.min);
     if let Some(workers) = workers {
         let samples = workload.plan.samples();
         check_enough_for(workers, samples)?;
-        text = spec(&name, data, network.as_ref(), Some((workers, samples)));
+        let sizing = Sizing {
+            workers,
+            min,
+            samples,
+        };
+        text = spec(&name, data, network.as_ref(), Some(sizing));
         JobSpec::parse(&text, &out.display().to_string())?;
     }
     write_new(&out, &text)?;
@@ -87,8 +90,16 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         workload.splits(),
         class_list(&workload.class_names)
     ));
-    answer(next_steps(&out, &first, workers));
+    answer(next_steps(&out, &first, workers, min));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Of the job and of its spec. Several specs for one folder are several jobs.
+fn name_and_file(out: Option<&Path>, folder: &Path) -> (String, PathBuf) {
+    let named = out.map(|out| out.with_extension(""));
+    let name = name(named.as_deref().unwrap_or(folder));
+    let file = out.map_or_else(|| PathBuf::from(format!("{name}.toml")), Path::to_owned);
+    (name, file)
 }
 
 /// Says how the data were read, and what is in them.
@@ -161,7 +172,7 @@ fn checked(text: &str, out: &Path) -> anyhow::Result<(JobSpec, Workload)> {
     Ok((spec, workload))
 }
 
-fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>) -> String {
+fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>, min: Option<u32>) -> String {
     let out = out.display();
     let Some(workers) = workers else {
         let shards = spec.data_shards();
@@ -171,8 +182,14 @@ fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>) -> String {
              next: convoy run {out} --workers 2"
         );
     };
+    let on_cluster = min.map_or_else(String::new, |min| {
+        format!(
+            "\non a cluster: convoy submit {out} --workers {min}:{}",
+            workers.count
+        )
+    });
     format!(
-        "it has {}, so the job can never have more than {}\nnext: convoy run {out} --workers {}{}",
+        "it has {}, so the job can never have more than {}\nnext: convoy run {out} --workers {}{}{on_cluster}",
         count(workers.count.into(), "data shard"),
         count(workers.count.into(), "worker"),
         workers.count,
@@ -278,12 +295,7 @@ pub(super) fn quoted(path: &Path) -> anyhow::Result<String> {
 const FREEZE: &str = "
 freeze = \"backbone\"                   # trains the last layer only: quick without a GPU";
 
-fn spec(
-    name: &str,
-    keys: &DataKeys,
-    network: Option<&Lines>,
-    sized_for: Option<(Workers, u64)>,
-) -> String {
+fn spec(name: &str, keys: &DataKeys, network: Option<&Lines>, sized_for: Option<Sizing>) -> String {
     let DataKeys { lines, tables } = keys;
     let usual = Lines {
         model: format!(

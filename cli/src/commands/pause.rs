@@ -3,26 +3,24 @@
 use std::process::ExitCode;
 
 use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
 use convoy_output::answer;
 
 use super::block_on;
+use super::queue::for_each_job;
 use super::unknown::explained;
 use crate::arguments::{PauseArguments, ResumeArguments};
 
-/// Pauses a job. Returns at once: `convoy ps` shows when its workers are gone.
+/// Pauses jobs. Returns at once: `convoy ps` shows when their workers are gone.
 pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
-    let PauseArguments { job, reason, .. } = arguments;
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
-    block_on(async {
-        match jobs.pause(job, reason).await {
-            Ok(()) => Ok(()),
-            Err(error) => Err(explained(&jobs, job, error).await),
-        }
-    })?;
-    answer(format!(
-        "job {job} pauses: its workers save its state and leave; `convoy resume {job}` continues it"
-    ));
-    Ok(ExitCode::SUCCESS)
+    let pause = async |job: &JobId| match jobs.pause(job, &arguments.reason).await {
+        Ok(()) => Ok(format!(
+            "job {job} pauses: its workers save its state and leave; `convoy resume {job}` continues it"
+        )),
+        Err(error) => Err(explained(&jobs, job, error).await),
+    };
+    block_on(async { Ok(for_each_job(&arguments.jobs, pause).await) })
 }
 
 /// Continues a job that was paused or cancelled, or failed.

@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, job_state, known, list};
 use convoy_cli::moment::{age, now_unix_ms};
+use convoy_cli::queue;
 use convoy_cli::words::{grouped, one_line, percent, rate};
 use convoy_client::JobsClient;
-use convoy_output::answer;
+use convoy_common::scheduling::Priority;
+use convoy_output::{answer, notice};
 use convoy_status::{JobPage, JobSummary};
 
 use super::block_on;
@@ -22,9 +24,7 @@ struct Line {
 const COLUMNS: [Column<Line>; 12] = [
     Column::always("JOB", |line| Cell::new(&line.job.job)),
     Column::always("STATE", |line| job_state(line.job.state)),
-    Column::always("WORKERS", |Line { job, .. }| {
-        Cell::new(format_args!("{}/{}", job.workers_live, job.workers_wanted))
-    }),
+    Column::always("WORKERS", |line| Cell::new(queue::workers(&line.job))),
     Column::wide("GENERATION", |line| Cell::new(line.job.generation)),
     Column::always("STEP", |line| part(line.job.step, line.job.steps)),
     Column::wide("EPOCH", |Line { job, .. }| {
@@ -64,6 +64,7 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
     let jobs = block_on(async { Ok(jobs.list_jobs(!arguments.all).await?) })?;
     let jobs: Vec<JobSummary> = jobs.into_iter().map(JobSummary::from).collect();
+    let by_user = queue::slots_by_user(&jobs).filter(|_| arguments.output != ListForm::Json);
     match arguments.output {
         ListForm::Table => answer(table(jobs, false)),
         ListForm::Wide => answer(table(jobs, true)),
@@ -72,18 +73,44 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
             answer(serde_json::to_string_pretty(&JobPage { jobs, next })?);
         }
     }
+    if let Some(by_user) = by_user {
+        notice(format_args!("slots by user: {by_user}"));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 fn table(jobs: Vec<JobSummary>, is_wide: bool) -> comfy_table::Table {
     let now_unix_ms = now_unix_ms();
     let mut columns = Vec::from(COLUMNS);
-    // Only where there are users, and before the reason: scripts count columns.
+    // Only where they say something, and before the reason: scripts count columns.
+    let mut add = |column| columns.insert(columns.len() - 1, column);
     if jobs.iter().any(|job| job.owner.is_some()) {
-        let owner = Column::always("OWNER", |line: &Line| {
+        add(Column::always("OWNER", |line: &Line| {
             known(line.job.owner.as_deref().map(one_line))
-        });
-        columns.insert(COLUMNS.len() - 1, owner);
+        }));
+    }
+    let scheduled = || jobs.iter().flat_map(|job| &job.scheduling);
+    if scheduled().any(|job| job.priority != Priority::default().to_string()) {
+        add(Column::always("PRIORITY", |line: &Line| {
+            known(
+                line.job
+                    .scheduling
+                    .as_ref()
+                    .map(|job| one_line(&job.priority)),
+            )
+        }));
+    }
+    if scheduled().any(|job| job.position.is_some()) {
+        add(Column::always("QUEUE", |line: &Line| {
+            known(line.job.scheduling.as_ref().and_then(|job| job.position))
+        }));
+        add(Column::always("START", |Line { job, now_unix_ms }| {
+            known(
+                job.scheduling
+                    .as_ref()
+                    .and_then(|job| queue::expected_start(job, *now_unix_ms)),
+            )
+        }));
     }
     let lines = jobs.into_iter().map(|job| Line { job, now_unix_ms });
     list(&columns, is_wide, &lines.collect::<Vec<_>>())

@@ -9,11 +9,13 @@ use convoy_client::{AccountsClient, Caller, JobsClient};
 use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
+use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::{JobSpec, check_message, is_remote};
 use convoy_output::answer;
 use convoy_proto::v1;
 
 use super::block_on;
+use super::queue::{check_range, warn_if_too_large};
 use super::unknown::explained;
 use crate::arguments::ResubmitArguments;
 
@@ -27,11 +29,19 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
             spec_json,
             workers,
             is_masked,
+            request,
         } = match jobs.spec(old).await {
             Ok(submitted) => submitted,
             Err(error) => return Err(explained(&jobs, old, error).await),
         };
-        let workers = arguments.workers.unwrap_or(workers);
+        let mut request = convoy_client::parse_request(request)?;
+        let before = WorkerRange {
+            min: request.min_workers,
+            max: workers,
+        };
+        let workers = arguments.workers.unwrap_or(before);
+        request.min_workers = workers.min;
+        request.priority = arguments.priority.unwrap_or(request.priority);
         // The same words as `convoy submit` has for too many workers.
         let spec = JobSpec::from_masked_json(&spec_json)?;
         if is_masked {
@@ -40,12 +50,14 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
         if !arguments.as_admin {
             check_rights(&jobs, caller, old).await?;
         }
-        spec.check_workers(workers)?;
-        check_message(&spec_json, workers.min(MAX_SLOTS))?;
+        check_range(&spec, workers)?;
+        check_message(&spec_json, workers.max.min(MAX_SLOTS))?;
         if !spec.inputs.is_empty() {
             check_uploads(&jobs, old, &spec).await?;
         }
-        answer(jobs.submit(spec_json, workers).await?);
+        let job = jobs.submit_with(spec_json, workers.max, &request).await?;
+        answer(&job);
+        warn_if_too_large(&jobs, &job).await;
         Ok(ExitCode::SUCCESS)
     })
 }

@@ -8,17 +8,20 @@ use std::time::Instant;
 use anyhow::Context;
 use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
+use convoy_cli::failure::Misuse;
 use convoy_cli::inputs::Shipping;
 use convoy_cli::spec_file;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
+use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::{DataFiles, JobSpec, check_message};
 use convoy_data::DataSource;
 use convoy_output::{answer, notice};
 
 use super::block_on;
+use super::queue::{check_range, warn_if_too_large};
 use crate::arguments::SubmitArguments;
 use crate::run::{Run, WorkersAt, conclude};
 use crate::shards::{self, Known, Workers};
@@ -27,7 +30,8 @@ use crate::shards::{self, Known, Workers};
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let mut spec: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
-    spec.check_workers(arguments.workers)?;
+    check_range(&spec, arguments.workers)?;
+    let request = request(arguments)?;
     crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = convoy_documents::folder_of(&arguments.spec)?;
     let caller = arguments.coordinators.caller()?;
@@ -48,7 +52,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             spec.inputs.contains_key(&InputKind::Data),
         )?;
         let workers = Workers {
-            count: arguments.workers,
+            count: arguments.workers.max,
             on_gpus: shipped.has_gpus,
         };
         let known = Known {
@@ -59,16 +63,36 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         warning.iter().for_each(notice);
         let spec_json = spec.to_json()?;
         // As many as one agent may be told to run.
-        check_message(&spec_json, arguments.workers.min(MAX_SLOTS))?;
+        check_message(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
         // First, so that Ctrl-C finds a job that can be cancelled.
         let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
-        let job = jobs.submit(spec_json, arguments.workers).await?;
+        let job = jobs
+            .submit_with(spec_json, arguments.workers.max, &request)
+            .await?;
         answer(&job);
+        warn_if_too_large(&jobs, &job).await;
         match interrupts {
             None => Ok(ExitCode::SUCCESS),
             Some(interrupts) => follow(jobs, job, interrupts, arguments.plain, started).await,
         }
     })
+}
+
+fn request(arguments: &SubmitArguments) -> Result<JobRequest, Misuse> {
+    let mut request = JobRequest {
+        min_workers: arguments.workers.min,
+        priority: arguments.priority,
+        ..JobRequest::default()
+    };
+    for (key, value) in &arguments.require {
+        let other = request.required_labels.insert(key.clone(), value.clone());
+        if let Some(other) = other.filter(|other| other != value) {
+            return Err(Misuse(format!(
+                "a node has one value for the label {key}: require either {other} or {value}"
+            )));
+        }
+    }
+    Ok(request)
 }
 
 /// Says what would be misread or left out, if this machine has the data. Unless they were

@@ -81,7 +81,9 @@ fn headline(top: &Top, ink: Ink, width: u16) -> Line<'static> {
     let (held, slots) = nodes.fold((0, 0), |(held, slots), node| {
         (held + node.used.len(), slots + node.slots)
     });
-    let text = format!(" convoy top   {leads}   {held} of {slots} slots held");
+    let by_user = convoy_cli::queue::slots_by_user(top.jobs.all());
+    let by_user = by_user.map_or_else(String::new, |users| format!(": {users}"));
+    let text = format!(" convoy top   {leads}   {held} of {slots} slots held{by_user}");
     let moment = utc(top.now_unix_ms);
     // Of the moment only the time of day.
     let time = moment.get(11..).unwrap_or_default().to_owned();

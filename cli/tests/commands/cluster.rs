@@ -68,8 +68,9 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn submit(&self, workers: &str) -> String {
         let ran = self.convoy(&["submit", "job.toml", "--workers", workers]);
-        // One line says whose data the job uses.
-        assert_eq!((ran.code, ran.err.lines().count()), (Some(0), 1), "{ran:?}");
+        // One line says whose data the job uses; another follows where no node can run it.
+        let lines = ran.err.lines().filter(|line| !line.contains("can't fit"));
+        assert_eq!((ran.code, lines.count()), (Some(0), 1), "{ran:?}");
         assert!(ran.err.contains("the nodes"), "{ran:?}");
         ran.out.strip_suffix('\n').unwrap().to_owned()
     }

@@ -58,10 +58,12 @@ fn list_that_is_longer_than_a_page_is_whole_and_in_order() {
 fn job_that_is_submitted_again_keeps_its_spec_and_gets_a_new_id() {
     let cluster = Cluster::start();
     let job = cluster.submit("1");
-    assert_eq!(cluster.says(&["resubmit", &job]), "shapes-2\n");
+    let again = cluster.convoy(&["resubmit", &job]);
+    assert_eq!((again.code, again.out.as_str()), (Some(0), "shapes-2\n"));
+    assert!(again.err.contains("can't fit"), "{again:?}");
     assert_eq!(cluster.spec("shapes-2"), cluster.spec(&job));
     assert_eq!(
-        cluster.says(&["resubmit", &job, "--workers", "2"]),
+        cluster.convoy(&["resubmit", &job, "--workers", "2"]).out,
         "shapes-3\n"
     );
     assert_eq!(cluster.spec("shapes-3").workers, 2);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::limits::MAX_MESSAGE_BYTES;
+use convoy_common::scheduling::JobRequest;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
 use convoy_wire::parse_job_id;
@@ -45,12 +46,30 @@ impl JobsClient {
     /// # Errors
     /// If the leader refuses the job, with its reason, or can't be found.
     pub async fn submit(&self, spec_json: String, workers: u32) -> Result<JobId, ClientError> {
+        self.submit_with(spec_json, workers, &JobRequest::default())
+            .await
+    }
+
+    /// The same with a range of workers up to `workers`, a priority or required labels.
+    ///
+    /// # Errors
+    /// As [`JobsClient::submit`], and if the leader is of a release that would ignore them.
+    pub async fn submit_with(
+        &self,
+        spec_json: String,
+        workers: u32,
+        request: &JobRequest,
+    ) -> Result<JobId, ClientError> {
+        if !request.is_default() {
+            self.usage().await?;
+        }
         let submit = |connection, origin: Origin| {
             let request = v1::SubmitRequest {
                 client_id: origin.client_id,
                 sequence: origin.sequence,
                 spec_json: spec_json.clone(),
                 workers,
+                request: Some(convoy_wire::scheduling::request(request)),
             };
             async move { stub(connection).submit(request).await }
         };

@@ -125,6 +125,10 @@ pub struct TimingsConfig {
     /// A job that has no node of its kind waits so long for one before it moves to other hardware.
     #[garde(range(min = 1_000, max = 604_800_000))]
     pub other_hardware_ms: u64,
+    /// The least time between two changes of a job's size, unless a more urgent job needs its
+    /// slots.
+    #[garde(range(min = 100, max = 86_400_000))]
+    pub resize_ms: u64,
 }
 
 impl Default for TimingsConfig {
@@ -139,6 +143,7 @@ impl Default for TimingsConfig {
             forming_ms: 120_000,
             finish_ms: 10_000,
             other_hardware_ms: 600_000,
+            resize_ms: 30_000,
         }
     }
 }

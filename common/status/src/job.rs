@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::evaluation::Evaluation;
 use crate::input::{Input, Staging};
+use crate::scheduling::Scheduling;
 use crate::skipped::SkippedSamples;
 use crate::state::JobState;
 use crate::worker::{Straggler, Worker, straggler, workers};
@@ -28,8 +29,11 @@ pub struct Job {
     pub reason: String,
     /// The current generation; 0 before the first.
     pub generation: u64,
-    /// Workers that it wants.
+    /// The most workers that it may have.
     pub workers_wanted: u32,
+    /// Null where a coordinator of an older build leads.
+    #[serde(default)]
+    pub scheduling: Option<Scheduling>,
     /// Workers that train: 0 while it recovers.
     pub workers_training: u32,
     /// Parts of the data of which each contributes a micro-batch to every step; workers own them.
@@ -225,6 +229,7 @@ impl From<v1::JobView> for Job {
             reason: view.reason,
             generation: view.generation,
             workers_wanted: view.workers_wanted,
+            scheduling: view.scheduling.map(Scheduling::from),
             workers_training: u32::try_from(training.count()).unwrap_or(u32::MAX),
             data_shards: view.data_shards,
             straggler: straggler(&workers),

@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use crate::evaluation::Evaluation;
 use crate::input::Staging;
+use crate::scheduling::Scheduling;
 use crate::state::JobState;
 
 /// Some jobs, in the order of their submission.
@@ -34,8 +35,11 @@ pub struct JobSummary {
     /// One sentence with subject and numbers, in every state.
     #[schema(example = "generation 3 trains with 4 workers: step 120 of 5000, epoch 1 of 40")]
     pub reason: String,
-    /// Workers that it wants.
+    /// The most workers that it may have.
     pub workers_wanted: u32,
+    /// Null where a coordinator of an older build leads.
+    #[serde(default)]
+    pub scheduling: Option<Scheduling>,
     /// Workers that hold a slot.
     pub workers_live: u32,
     /// Workers that train: 0 while the job recovers. Null where a coordinator of an older build leads.
@@ -96,6 +100,7 @@ impl From<v1::JobSummary> for JobSummary {
             state,
             reason: job.reason,
             workers_wanted: job.workers_wanted,
+            scheduling: job.scheduling.map(Scheduling::from),
             workers_live: job.workers_live,
             workers_training: job.workers_training,
             generation: job.generation,

@@ -9,6 +9,7 @@ pub mod inputs;
 pub mod metrics;
 pub mod owner;
 pub mod redirect;
+pub mod scheduling;
 pub mod sources;
 
 use std::time::Duration;

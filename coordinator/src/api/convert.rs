@@ -13,6 +13,7 @@ mod logs;
 mod numerics;
 mod outgoing;
 mod recovery;
+mod scheduling;
 mod slices;
 mod switch;
 
@@ -25,4 +26,5 @@ pub(super) use incoming::{
 pub(super) use lists::{jobs, jobs_wanted, ledger, node, nodes, submitted_spec};
 pub(super) use logs::{parse_wanted as log_wanted, part as log_part};
 pub(super) use outgoing::{agent_directive, job_state, job_view, status, worker_directive};
+pub(super) use scheduling::{job_change, usage};
 pub(super) use slices::parse_wanted as slice_wanted;

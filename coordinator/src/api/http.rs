@@ -17,6 +17,7 @@ mod jobs;
 mod metrics;
 mod nodes;
 mod problem;
+mod queue;
 mod rules;
 
 use axum::extract::{DefaultBodyLimit, Request};
@@ -78,6 +79,9 @@ pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
         .routes(routes!(commands::cancel))
         .routes(routes!(commands::pause))
         .routes(routes!(commands::resume))
+        .routes(routes!(queue::change))
+        .routes(routes!(queue::usage))
+        .routes(routes!(queue::set_quota))
         .split_for_parts();
     let document = Json(document);
     let guarded = described

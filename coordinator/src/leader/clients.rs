@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::jobs::may_move;
 use super::proposals::Waiting;
 use super::sessions::Sessions;
-use super::{ClientRequest, JobOrder, Leader, NumberedView, Refused, Reply};
+use super::{ClientRequest, JobOrder, Leader, NumberedView, Refused, Reply, Submission};
 use crate::command_log::Log;
 use chaos::Disturbances;
 use logs::FileReads;
@@ -66,12 +66,22 @@ impl Clients {
 }
 
 impl<L: Log> Leader<L> {
+    #[expect(clippy::too_many_lines, reason = "one arm for each request")]
     pub(super) fn client(&mut self, request: ClientRequest) {
         let (command, waiting) = match request {
             ClientRequest::Submit { submission, reply } => {
-                let (spec, workers) = (submission.spec, submission.workers);
-                let command = Command::SubmitJob { spec, workers };
-                (command.by(Some(submission.origin)), Waiting::Submit(reply))
+                let Submission {
+                    origin,
+                    spec,
+                    workers,
+                    request,
+                } = *submission;
+                let command = Command::SubmitJob {
+                    spec,
+                    workers,
+                    request,
+                };
+                (command.by(Some(origin)), Waiting::Submit(reply))
             }
             ClientRequest::Order {
                 job,
@@ -109,6 +119,15 @@ impl<L: Log> Leader<L> {
                 let command = Command::ChangeAccounts(*change);
                 (command.by(origin), Waiting::Client(reply))
             }
+            ClientRequest::SetQuota {
+                user,
+                slots,
+                origin,
+                reply,
+            } => (
+                Command::SetQuota { user, slots }.by(origin),
+                Waiting::Client(reply),
+            ),
             read @ (ClientRequest::Describe { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::Spec { .. }
@@ -131,6 +150,11 @@ impl<L: Log> Leader<L> {
         match order {
             JobOrder::Cancel { reason } => Command::CancelJob { job, reason },
             JobOrder::Remove { models } => Command::RemoveJob { job, models },
+            JobOrder::Change { workers, priority } => Command::ChangeJob {
+                job,
+                workers,
+                priority,
+            },
             JobOrder::Pause { reason } => Command::PauseJob { job, reason },
             JobOrder::Resume { from_start } => {
                 let anew = from_start.then(|| self.leadership.next_attempt());
@@ -152,6 +176,12 @@ impl<L: Log> Leader<L> {
         if self.leadership.leads() {
             return self.serve(request);
         }
+        if matches!(
+            request,
+            ClientRequest::Describe { .. } | ClientRequest::ListJobs { .. }
+        ) {
+            self.replan();
+        }
         match request {
             ClientRequest::Describe { job, reply } => reply.give(self.view_here(job)),
             read @ (ClientRequest::Spec { .. }
@@ -167,6 +197,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Annotate { .. }
             | ClientRequest::Drain { .. }
             | ClientRequest::ChangeAccounts { .. }
+            | ClientRequest::SetQuota { .. }
             | ClientRequest::RemoveNode { .. }
             | ClientRequest::Watch { .. }
             | ClientRequest::ReadLog { .. }
@@ -217,6 +248,7 @@ impl<L: Log> Leader<L> {
             | ClientRequest::Annotate { .. }
             | ClientRequest::Drain { .. }
             | ClientRequest::ChangeAccounts { .. }
+            | ClientRequest::SetQuota { .. }
             | ClientRequest::RemoveNode { .. }) => self.client(write),
         }
     }

@@ -3,12 +3,8 @@
 use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
-use convoy_state_machine::Command;
 use convoy_state_machine::actions::desired_workers;
-use convoy_state_machine::placement::{Decision, decide, next_waiting};
 
-use super::jobs::LiveJob;
-use super::proposals::Waiting;
 use super::sessions::Unsent;
 use super::{AgentDirective, DesiredWorker, Leader};
 use crate::command_log::Log;
@@ -16,38 +12,19 @@ use crate::config::ms;
 
 impl<L: Log> Leader<L> {
     pub(super) fn decide(&mut self) {
-        self.place();
+        self.replan();
+        if self.queue.is_current {
+            self.enact();
+        }
         self.copies.look_after(&self.cluster, &self.sessions);
-        let open = self.cluster.open_jobs();
-        let open: Vec<JobId> = open.map(|job| job.id.clone()).collect();
-        for id in open {
+        let started = self.cluster.started_jobs();
+        let started: Vec<JobId> = started.map(|job| job.id.clone()).collect();
+        for id in started {
             if !self.proposals.is_deciding(&id)
                 && !self.seeks_checkpoint(&id)
                 && let Some((job, mut cx)) = self.job(&id)
             {
                 job.decide(&mut cx);
-            }
-        }
-    }
-
-    /// Gives slots to the job whose turn it is.
-    fn place(&mut self) {
-        let Some(job) = next_waiting(&self.cluster) else {
-            return;
-        };
-        let live = self.jobs.get(&job.id);
-        if self.proposals.is_deciding(&job.id) || live.is_some_and(LiveJob::is_in_trouble) {
-            return;
-        }
-        let offers = self.sessions.agents();
-        let offers = offers.map(|(node, agent)| (node, &agent.offer));
-        match decide(&self.cluster.as_offered(offers), job) {
-            Decision::Wait(_) => {}
-            Decision::Place(slots) => {
-                let job = job.id.clone();
-                let waiting = Waiting::Decision(job.clone());
-                let command = Command::PlaceWorkers { job, slots };
-                self.proposals.propose(command, waiting);
             }
         }
     }
@@ -61,7 +38,10 @@ impl<L: Log> Leader<L> {
             }
         }
         let now = self.clock.now();
-        self.inputs.perform(&self.cluster, &mut self.sessions, now);
+        // It goes through all open jobs, as the plan does.
+        if self.queue.is_current {
+            self.inputs.perform(&self.cluster, &mut self.sessions, now);
+        }
         let in_use = self.cluster.slot_holders().map(|(node, _, _)| node);
         for node in self.sessions.unsettled_agents(in_use) {
             self.tell_desired(&node);

@@ -191,7 +191,7 @@ impl<L: Log> Leader<L> {
         }
         if before.held != report.held {
             self.cluster
-                .open_jobs()
+                .started_jobs()
                 .for_each(|job| self.views.mark(&job.id));
         }
         let is_same = before.held == report.held && before.staging.keys().eq(report.staging.keys());

@@ -27,6 +27,7 @@ use convoy_state_machine::curve::Curve;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::retention::superfluous;
+use convoy_state_machine::scheduler::Plan;
 use convoy_state_machine::view::{Live, LiveInputs};
 use convoy_state_machine::{Command, Outcome, Refusal};
 
@@ -121,8 +122,8 @@ impl LiveJob {
     }
 
     fn verdict(&mut self, cx: &Context<'_>) -> Option<Command> {
-        // It was paused while it formed: the evidence is about workers that it has given up.
-        if cx.job.phase == JobPhase::Waiting {
+        // Only a current plan shows whether other nodes can be tried.
+        if cx.job.phase == JobPhase::Forming && cx.plan.is_none() {
             return None;
         }
         let patience = Patience {
@@ -156,6 +157,13 @@ impl LiveJob {
 
     pub(super) fn is_in_trouble(&self) -> bool {
         !self.evidence.is_empty()
+    }
+
+    /// Whether more workers would be of use: it is not in trouble, forming or ending.
+    pub(super) fn is_steady(&self) -> bool {
+        !self.is_in_trouble()
+            && self.attempts.current().is_none()
+            && self.ending.trained().is_empty()
     }
 
     /// A decision of this leader is in the state.
@@ -238,6 +246,7 @@ impl LiveJob {
         job: &Job,
         sessions: &Sessions,
         inputs: &Inputs,
+        plan: &Plan,
         look: impl FnOnce(Live<'_>) -> T,
     ) -> T {
         let repeated_breaks = self.breaks.describe(|| self.group_state(job, sessions));
@@ -253,6 +262,7 @@ impl LiveJob {
             unwritten: &self.ending.unwritten(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
+            plan,
             inputs: LiveInputs {
                 holders: Some(inputs.holders()),
                 staging: inputs.status(job).as_ref(),

@@ -2,9 +2,10 @@
 
 use convoy_common::ids::{JobId, NodeId};
 use convoy_consensus::Rejected;
-use convoy_state_machine::command::Reach;
+use convoy_state_machine::command::{Reach, Resize};
 use convoy_state_machine::{Answer, Cluster, Command, Envelope, Outcome};
 
+use super::jobs::LiveJob;
 use super::proposals::{Pending, Waiting};
 use super::{Leader, Refused, clients, coordinators};
 use crate::command_log::{Log, LogEvent, ProposalId};
@@ -52,7 +53,15 @@ impl Aftermath {
             is_upgrade: matches!(command, Command::SetClusterVersion { .. }),
             lost,
             copied,
-            revives_job: matches!(command, Command::ResumeJob { job, .. } if is_resting(job)),
+            revives_job: matches!(command, Command::ResumeJob { job, .. } if is_resting(job))
+                || matches!(
+                    command,
+                    Command::PlaceWorkers { .. }
+                        | Command::ResizeJob {
+                            resize: Resize::Readmit { .. },
+                            ..
+                        }
+                ),
         }
     }
 }
@@ -137,8 +146,10 @@ impl<L: Log> Leader<L> {
                 .offer_again(&self.cluster, &mut self.proposals);
         }
         let job = after.job.as_ref();
-        self.views.mark_reached(job, after.reach, &self.cluster);
-        self.attention |= after.reach >= Reach::Job;
+        if let Some(job) = job {
+            self.views.mark(job);
+        }
+        self.attention |= after.reach == Reach::Decided;
         if let Ok(Outcome::Submitted(job)) = answer {
             self.views.mark(job);
             if self.views.forget_old(&self.cluster) {
@@ -150,9 +161,13 @@ impl<L: Log> Leader<L> {
             .is_ok_and(|done| *done != Outcome::Unchanged)
         {
             // For all jobs or for one.
-            let concerned = self.jobs.iter_mut();
-            for (_, live) in concerned.filter(|(id, _)| job.is_none_or(|job| job == *id)) {
-                live.forget_refusal();
+            match job {
+                Some(job) => self
+                    .jobs
+                    .get_mut(job)
+                    .into_iter()
+                    .for_each(LiveJob::forget_refusal),
+                None => self.jobs.values_mut().for_each(LiveJob::forget_refusal),
             }
             if let Some(job) = job.filter(|_| after.revives_job) {
                 // What was known of its trouble, or of its end, is of the past.

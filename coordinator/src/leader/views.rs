@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use convoy_common::ids::JobId;
-use convoy_state_machine::command::{AgentRef, Reach};
-use convoy_state_machine::job::{Job, JobPhase};
+use convoy_state_machine::command::AgentRef;
+use convoy_state_machine::job::Job;
 use convoy_state_machine::view::{JobView, Live, job_view};
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::watch;
@@ -117,17 +117,14 @@ impl Views {
         }
     }
 
-    /// After a command: its job, and the ones that wait for slots when those were given or taken.
-    pub(super) fn mark_reached(&mut self, job: Option<&JobId>, reach: Reach, cluster: &Cluster) {
-        if let Some(job) = job {
-            self.mark(job);
-        }
-        if reach == Reach::Queue {
-            let open = cluster.open_jobs();
-            for job in open.filter(|job| job.phase == JobPhase::Waiting) {
-                self.mark(&job.id);
-            }
-        }
+    /// After a new plan: the queued jobs that somebody watches.
+    pub(super) fn mark_queued(&mut self, cluster: &Cluster) {
+        let watched = self
+            .newest
+            .iter()
+            .filter(|(_, view)| view.receiver_count() > 0);
+        let queued = watched.filter(|(id, _)| cluster.job(id).is_some_and(Job::is_queued));
+        self.changed.extend(queued.map(|(id, _)| id.clone()));
     }
 
     /// Forgets jobs that the state forgot; says whether there were any.
@@ -169,9 +166,13 @@ impl<L: Log> Leader<L> {
     /// Publishes the view of a job that has none yet, or an old one.
     pub(super) fn publish_now(&mut self, id: &JobId) {
         let is_outdated = self.views.outdated.remove(id) || self.views.changed.contains(id);
-        // Nothing marks a job that is over when its inputs are evicted.
-        let is_over = self.cluster.job(id).is_some_and(|job| job.phase.is_over());
-        if is_outdated || is_over || self.views.newest(id).is_none() {
+        // Nothing marks a job that is over when its inputs are evicted, or one that moves up the
+        // queue.
+        let is_unmarked = self
+            .cluster
+            .job(id)
+            .is_some_and(|job| job.phase.is_over() || job.is_queued());
+        if is_outdated || is_unmarked || self.views.newest(id).is_none() {
             self.publish(id);
         }
     }
@@ -189,9 +190,15 @@ impl<L: Log> Leader<L> {
         let live = self.jobs.get(&job.id).unwrap_or(&nothing);
         // No worker reports to a follower, and whoever asks one accepts an old step.
         let logged = job.progress.as_ref().filter(|_| !self.leadership.leads());
-        live.look_at(job, &self.sessions, &self.inputs, |live| {
-            let progress = live.progress.or(logged);
-            look(Live { progress, ..live })
-        })
+        live.look_at(
+            job,
+            &self.sessions,
+            &self.inputs,
+            &self.queue.plan,
+            |live| {
+                let progress = live.progress.or(logged);
+                look(Live { progress, ..live })
+            },
+        )
     }
 }

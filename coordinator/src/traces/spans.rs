@@ -15,11 +15,11 @@ use convoy_common::ids::{JobId, WorkerId};
 use convoy_state_machine::event::Event;
 use convoy_state_machine::event::EventKind::{
     AttemptFailed, CheckpointSaved, ClusterRecovered, CoordinatorChanged, CoordinatorRemoved,
-    Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobFailed,
-    JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved, JobRestored, JobResumed, JobSubmitted,
-    JoinTokenCreated, JoinTokensRevoked, LeaderElected, NodeBarred, NodeDrains, NodeJoined,
-    NodeLost, NodeRemoved, NodeReturned, NodeRevoked, UserAdded, UserRevoked, VersionChanged,
-    WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
+    Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobChanged,
+    JobFailed, JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved, JobResized, JobRestored,
+    JobResumed, JobSubmitted, JoinTokenCreated, JoinTokensRevoked, LeaderElected, NodeBarred,
+    NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned, NodeRevoked, QuotaSet, UserAdded,
+    UserRevoked, VersionChanged, WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as Mark, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -138,8 +138,9 @@ impl Trace {
             | WorkerEnded | AttemptFailed | GenerationPlanned | Evaluated | CheckpointSaved
             | NodeBarred | NodeJoined | NodeLost | NodeDrains | NodeReturned | NodeRemoved
             | LeaderElected | CoordinatorChanged | CoordinatorRemoved | VersionChanged
-            | JobPaused | JobResumed | JobRemoved | JobMoved | ClusterRecovered | UserAdded
-            | UserRevoked | JoinTokenCreated | JoinTokensRevoked | NodeRevoked => {}
+            | JobChanged | JobResized | QuotaSet | JobPaused | JobResumed | JobRemoved
+            | JobMoved | ClusterRecovered | UserAdded | UserRevoked | JoinTokenCreated
+            | JoinTokensRevoked | NodeRevoked => {}
         }
         None
     }

@@ -8,9 +8,9 @@ use convoy_common::owner::JobOwner;
 
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
-use crate::placement::count;
 use crate::records::{Checkpoint, Member};
 use crate::spec::StoredSpec;
+use crate::text::count;
 
 /// A worker that should run on a node.
 #[derive(Clone, Debug, PartialEq)]

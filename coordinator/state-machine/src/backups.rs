@@ -8,8 +8,8 @@ use convoy_common::ids::{JobId, NodeId};
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::node::Node;
-use crate::placement::{free_slots, missing_homes};
 use crate::records::{Checkpoint, Holder};
+use crate::scheduler::{Fit, free_slots, missing_homes};
 
 /// So many nodes that stay keep the newest checkpoint of a job, where there are so many.
 const COPIES: usize = 2;
@@ -43,7 +43,7 @@ pub fn missing_backup(
         .filter(|holder| node(holder).is_some_and(Node::stays));
     let at_work = job.workers.values().filter(|worker| worker.is_live());
     let at_work: BTreeSet<&NodeId> = at_work.map(|worker| &worker.node).collect();
-    let is_homeless = job.paused.is_none() && !missing_homes(cluster, job).is_empty();
+    let is_homeless = !job.is_resting() && !missing_homes(cluster, job).is_empty();
     let is_safe = stay.count() >= COPIES || at_work.len() >= COPIES;
     if holders.is_empty() || (is_safe && !is_homeless) {
         return None;
@@ -54,8 +54,13 @@ pub fn missing_backup(
             && holders.iter().all(|holder| holder.node != **id)
             && may_ask(id, newest)
     });
-    let room =
-        |(id, node): &(&NodeId, &Node)| (at_work.contains(id), free_slots(cluster, id, node).len());
+    let fit = Fit::new(cluster, job);
+    let room = |(id, node): &(&NodeId, &Node)| {
+        let free = fit
+            .allows(id, node)
+            .then(|| free_slots(cluster, id, node).len());
+        (at_work.contains(id), free.unwrap_or(0))
+    };
     // Where its workers are, or else there is most room, the job goes on soonest.
     let (to, node_to) = others.min_by_key(|other| Reverse(room(other)))?;
     if is_safe && room(&(to, node_to)) == (false, 0) {

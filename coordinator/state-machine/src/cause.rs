@@ -177,7 +177,7 @@ impl Evidence {
     pub fn culprits(&self, job: &Job) -> Vec<WorkerId> {
         match self.best().map(|(_, _, best)| best) {
             Some(Cause::NodeLost { node, .. }) => {
-                let workers = job.workers.iter();
+                let workers = job.current_workers();
                 let on_it = workers.filter(|(_, known)| known.node == *node);
                 on_it.map(|(id, _)| *id).collect()
             }
@@ -293,8 +293,7 @@ impl Cause {
             Self::Ended { worker, obituary } => describe_end(job, *worker, obituary),
             Self::NodeLost { node, reason } => {
                 let on_it = job
-                    .workers
-                    .iter()
+                    .current_workers()
                     .filter(|(_, worker)| worker.node == *node);
                 let ids: Vec<String> = on_it.map(|(id, _)| id.to_string()).collect();
                 format!(

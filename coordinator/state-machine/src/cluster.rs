@@ -3,6 +3,7 @@
 mod accounts;
 mod clients;
 mod copies;
+mod dispatch;
 mod fences;
 mod generations;
 mod hardware;
@@ -18,6 +19,7 @@ mod observed;
 mod owners;
 mod pauses;
 mod planned;
+mod queue;
 mod recovery;
 pub(crate) mod removals;
 mod results;
@@ -25,10 +27,10 @@ mod upgrades;
 mod workers;
 
 use convoy_common::accounts::Accounts;
-use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, WorkerRef};
+use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, UserName, WorkerRef};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Answer, Command, Envelope, Outcome};
+use crate::command::{Answer, Envelope};
 use crate::event::EventLog;
 use crate::job::{AssignedWorker, Endings, Job, PhaseName};
 use crate::node::Node;
@@ -68,6 +70,8 @@ pub struct Cluster {
     recovery: Option<Recovery>,
     #[serde(default, skip_serializing_if = "Accounts::is_untouched")]
     accounts: Accounts,
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    shares: SharedMap<UserName, queue::Share>,
 }
 
 impl Cluster {
@@ -111,120 +115,6 @@ impl Cluster {
         answer
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-    fn run(&mut self, command: Command) -> Answer {
-        self.check_version(&command)?;
-        match command {
-            Command::SubmitJob { spec, workers } => self.submit_job(spec, workers),
-            Command::CancelJob { job, reason } => self.cancel_job(&job, reason),
-            Command::PauseJob { job, reason } => self.pause_job(&job, reason),
-            Command::ResumeJob {
-                job,
-                anew,
-                may_move,
-            } => self.resume_job(&job, anew, may_move),
-            Command::RemoveJob { job, models } => self.remove_job(&job, models),
-            Command::AnnotateJob { job, key, value } => self.annotate_job(&job, key, value),
-            Command::PinInputs { job, pins } => self.pin_inputs(&job, pins),
-            Command::RegisterNode { agent, offer } => self.register_node(agent, offer),
-            Command::NodeLost { agent, reason } => self.node_lost(&agent, reason),
-            Command::AgentLeaves { agent, reason } => self.agent_leaves(&agent, reason),
-            Command::DrainNode { node, reason } => self.drain_node(node, reason),
-            Command::RemoveNode { node } => self.remove_node(node),
-            Command::PlaceWorkers { job, slots } => self.place_workers(&job, &slots),
-            Command::WorkerStarted {
-                agent,
-                worker,
-                pid,
-                log_path,
-            } => self.worker_started(&agent, &worker, pid, log_path),
-            Command::WorkerEnded {
-                agent,
-                worker,
-                obituary,
-            } => self.worker_ended(&agent, &worker, obituary),
-            Command::FormGeneration(formation) => self.form_generation(formation),
-            Command::PlanGeneration(formation) => self.plan_generation(formation),
-            Command::GenerationStarted { by, start } => self.generation_started(&by, start),
-            Command::RecordProgress { by, progress } => self.record_progress(&by, progress),
-            Command::RecordEvaluation { by, evaluation } => self.record_evaluation(&by, evaluation),
-            Command::RecordClasses { by, results } => self.record_classes(&by, results),
-            Command::CommitCheckpoint {
-                worker,
-                key,
-                slices,
-            } => self.commit_checkpoint(worker, key, slices),
-            Command::CommitCopies {
-                worker,
-                key,
-                copies,
-            } => self.commit_copies(worker, key, copies),
-            Command::CopyKept {
-                agent,
-                job,
-                generation,
-                step,
-                folder,
-                is_shared,
-            } => self.copy_kept(agent, &job, (generation, step), folder, is_shared),
-            Command::CopyDeleted {
-                agent,
-                job,
-                generation,
-                step,
-            } => self.copy_deleted(&agent, &job, (generation, step)),
-            Command::ManifestWritten { by, step } => self.manifest_written(&by, step),
-            Command::FinishJob {
-                job,
-                generation,
-                evaluation,
-                checkpoint,
-            } => self.finish_job(&job, generation, evaluation, checkpoint),
-            Command::EvictWorker { worker, reason } => self.evict_worker(&worker, reason),
-            Command::BarNode {
-                worker,
-                reason,
-                numerics,
-            } => self.bar_node(&worker, reason, numerics),
-            Command::MoveJob {
-                job,
-                current,
-                numerics,
-            } => self.move_job(&job, current, numerics),
-            Command::AttemptFailed {
-                job,
-                attempt,
-                accused,
-            } => self.attempt_failed(&job, attempt, &accused),
-            Command::RecordVerified { by, step } => self.record_verified(&by, step),
-            Command::ReplaceWorkers { job, places } => self.replace_workers(&job, &places),
-            Command::RestoreFrom {
-                job,
-                current,
-                attempt,
-                checkpoint,
-                reason,
-            } => self.restore_from(&job, current, attempt, checkpoint, reason),
-            Command::ReleaseCheckpoint { job, step } => self.release_checkpoint(&job, step),
-            Command::CheckpointDeleted {
-                worker,
-                generation,
-                step,
-            } => self.checkpoint_deleted(&worker, generation, step),
-            Command::AdoptCheckpoint(adopted) => self.adopt_checkpoint(*adopted),
-            Command::FailJob { job, reason } => self.fail_job(&job, reason),
-            Command::ChangeAccounts(change) => self.change_accounts(change),
-            Command::SetClusterVersion { version } => self.set_version(version),
-            Command::SetCoordinator {
-                replica,
-                description,
-            } => self.set_coordinator(replica, description),
-            Command::RemoveCoordinator { replica } => Ok(self.remove_coordinator(replica)),
-            // Only to be told: who leads is decided by consensus, not here.
-            Command::LeaderElected { .. } => Ok(Outcome::Done),
-        }
-    }
-
     /// The committed cluster version.
     #[must_use]
     pub fn version(&self) -> ClusterVersion {
@@ -248,6 +138,12 @@ impl Cluster {
         self.jobs.len()
     }
 
+    /// How many of them are not over.
+    #[must_use]
+    pub fn open_job_count(&self) -> usize {
+        self.jobs.open_len()
+    }
+
     /// How jobs ended, those that are forgotten too.
     #[must_use]
     pub fn endings(&self) -> Endings {
@@ -257,6 +153,11 @@ impl Cluster {
     /// The jobs that are not over, in the order of their submission.
     pub fn open_jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.open()
+    }
+
+    /// Those of them that were placed: all but those in [`crate::job::JobPhase::Waiting`].
+    pub fn started_jobs(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.started()
     }
 
     /// The jobs with this number or a larger one, in the order of their submission.
@@ -317,12 +218,21 @@ impl Cluster {
         self.jobs.holders_on(node)
     }
 
-    /// Why this worker is to leave its job in order: that is paused, or the machine drains. None while it stays.
+    /// Why this worker is to leave its job in order: that is paused or shrunk, or the machine
+    /// drains. None while it stays.
     #[must_use]
     pub fn why_leaves(&self, worker: &WorkerRef) -> Option<String> {
         let (job, assigned) = self.current_worker(worker).ok()?;
         if let Some(reason) = &job.paused {
             return Some(format!("the job is paused: {reason}"));
+        }
+        if let Some(reason) = &assigned.released {
+            let what = if job.size() == 0 {
+                "is paused"
+            } else {
+                "shrinks"
+            };
+            return Some(format!("the job {what}: {reason}"));
         }
         let node = &assigned.node;
         let reason = self.nodes.get(node)?.drains()?;

@@ -5,14 +5,17 @@ mod fence;
 mod formation;
 mod found;
 mod reach;
+mod resize;
 mod since;
 mod subject;
 
 use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{
-    Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, WorkerId, WorkerRef,
+    Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, UserName, WorkerId,
+    WorkerRef,
 };
 use convoy_common::inputs::Pins;
+use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
 use crate::job::Obituary;
@@ -23,11 +26,12 @@ use crate::replica::Replica;
 use crate::spec::StoredSpec;
 use crate::version::ClusterVersion;
 
-pub use envelope::{Answer, Envelope, Origin};
+pub use envelope::{Answer, Envelope, Origin, Outcome};
 pub use fence::{AgentRef, Fence};
 pub use formation::{Formation, PlannedFormation};
 pub use found::FoundCheckpoint;
 pub use reach::Reach;
+pub use resize::Resize;
 
 /// A change that is proposed to the replicated state.
 ///
@@ -39,9 +43,25 @@ pub enum Command {
     SubmitJob {
         /// What to train.
         spec: StoredSpec,
-        /// With exactly so many workers.
+        /// With at most so many workers.
         workers: u32,
+        /// Without a minimum in it, with exactly so many.
+        #[serde(default, skip_serializing_if = "JobRequest::is_default")]
+        request: JobRequest,
     },
+    /// Changes what an open job asks of the scheduler; none leaves a value as it is.
+    #[expect(missing_docs, reason = "each field is what its name says")]
+    ChangeJob {
+        job: JobId,
+        workers: Option<WorkerRange>,
+        priority: Option<Priority>,
+    },
+    /// The scheduler changes the size of a job.
+    #[expect(missing_docs, reason = "each field is what its name says")]
+    ResizeJob { job: JobId, resize: Resize },
+    /// Guarantees a user this many slots; 0 removes the quota.
+    #[expect(missing_docs, reason = "each field is what its name says")]
+    SetQuota { user: UserName, slots: u32 },
     /// Ends a job that is not over.
     CancelJob {
         /// Which.
@@ -364,21 +384,4 @@ pub enum Command {
         /// In which term.
         term: u64,
     },
-}
-
-/// What came of an accepted command.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// It changed the state.
-    Done,
-    /// It had been done already.
-    Unchanged,
-    /// The job exists, now or since the first time.
-    Submitted(JobId),
-    /// The workers were given slots and incarnations.
-    Placed(Vec<WorkerRef>),
-    /// The membership is committed.
-    Formed(Generation),
-    /// The next membership is committed beside the running one.
-    Planned(Generation),
 }

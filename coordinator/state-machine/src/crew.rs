@@ -81,13 +81,12 @@ impl Job {
 /// a worker is there.
 #[must_use]
 pub fn hopeless(job: &Job) -> Option<String> {
-    let mut workers = job.workers.iter();
+    let mut workers = job.current_workers();
     if !workers.all(|(_, known)| !known.is_live() && known.failed_starts >= MAX_FAILED_STARTS) {
         return None;
     }
     let (id, last) = job
-        .workers
-        .iter()
+        .current_workers()
         .max_by_key(|(_, known)| known.incarnation)?;
     let how = last.gone().unwrap_or_default();
     let cure = match &last.process {

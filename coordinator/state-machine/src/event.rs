@@ -11,6 +11,7 @@ mod words;
 
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::{Generation, JobId, NodeId, ReplicaId, StepIndex, UserName, WorkerId};
+use convoy_common::scheduling::{Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENTS};
@@ -262,6 +263,19 @@ pub enum Fact {
     },
     JoinTokensRevoked,
     NodeRevoked,
+    JobChanged {
+        workers: WorkerRange,
+        priority: Priority,
+    },
+    /// The scheduler changed its size; 0 if it is queued again.
+    JobResized {
+        workers: u32,
+        reason: Option<String>,
+    },
+    QuotaSet {
+        user: UserName,
+        slots: u32,
+    },
 }
 
 /// The newest events by their numbers, at most [`MAX_EVENTS`].

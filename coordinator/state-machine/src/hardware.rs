@@ -15,7 +15,7 @@ use crate::job::{Job, JobPhase};
 use crate::limits::{MAX_BARRED_NODES, MAX_KNOWN_NODES};
 use crate::node::Node;
 use crate::numerics::NumericsClass;
-use crate::placement::no_room;
+use crate::scheduler::has_room;
 use crate::version::ClusterVersion;
 
 /// What a job remembers about kinds of hardware. It came with cluster version 5.
@@ -106,14 +106,16 @@ impl<'a> Search<'a> {
         let least = job.least_members();
         let members = job.members().filter(|member| job.is_live(&member.worker));
         let is_stopped = job.phase == JobPhase::Training && members.count() < least as usize;
-        if !is_stopped || job.paused.is_some() || cluster.version() < ClusterVersion::PORTABLE {
+        if !is_stopped || job.is_resting() || cluster.version() < ClusterVersion::PORTABLE {
             return None;
         }
         let barred = job.barred.iter();
         let barred = barred.filter_map(|barred| Some((&barred.node, barred.numerics.as_ref()?)));
         let is_usable = |id: &NodeId| job.barred(id).is_none_or(|bar| bar.numerics.is_some());
         let slots = |id: &NodeId| {
-            let node = cluster.node(id).filter(|node| node.takes_workers());
+            let node = cluster
+                .node(id)
+                .filter(|node| node.takes_workers() && job.request.matches(&node.offer.labels));
             node.map_or(0, Node::usable_slots)
         };
         // What is known more recently replaces what was known before.
@@ -131,7 +133,10 @@ impl<'a> Search<'a> {
             return None;
         }
         let untried = cluster.nodes().filter(|(id, node)| {
-            node.stays() && !kinds.contains_key(id) && job.barred(id).is_none()
+            node.stays()
+                && job.request.matches(&node.offer.labels)
+                && !kinds.contains_key(id)
+                && job.barred(id).is_none()
         });
         let untried = untried.map(|(_, node)| node.offer.slots);
         let possible = untried.fold(slots_of(own), u32::saturating_add);
@@ -197,7 +202,7 @@ impl<'a> Search<'a> {
 /// Whether a worker still loads the job, or a lost one has a slot to go to.
 fn is_trying(cluster: &Cluster, job: &Job, reported: usize) -> bool {
     let live = job.live_workers().count();
-    live > reported || (live < job.workers.len() && no_room(cluster, job, 1).is_none())
+    live > reported || (live < job.size() as usize && has_room(cluster, job))
 }
 
 /// The kinds of the nodes that keep the newest checkpoint, if all that are there are of other kinds.

@@ -3,18 +3,18 @@
 mod endings;
 mod obituary;
 mod phase;
+mod standing;
 mod times;
+mod worker;
 
 use std::collections::BTreeMap;
 
 use convoy_common::accounts::Actor;
 use convoy_common::goodput::Account;
-use convoy_common::ids::Incarnation;
-use convoy_common::ids::{
-    Attempt, Generation, JobId, NodeId, ShardIndex, SlotIndex, StepIndex, WorkerId, WorkerRef,
-};
+use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::inputs::Pins;
 use convoy_common::owner::OwnerToken;
+use convoy_common::scheduling::JobRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::curve::Curve;
@@ -32,14 +32,16 @@ pub use crate::cluster::removals::Removed;
 pub use endings::Endings;
 pub use obituary::Obituary;
 pub use phase::{JobPhase, PhaseName};
+pub use standing::Standing;
 pub use times::JobTimes;
+pub use worker::{AssignedWorker, Departing, WorkerProcess};
 
 /// One training run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
     /// Its spec's name and `number`.
     pub id: JobId,
-    /// Counts the jobs of the cluster, from 1: the order in which they are placed.
+    /// Counts the jobs of the cluster, from 1.
     pub number: u64,
     /// Marks its folders; none if it was submitted before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -49,8 +51,14 @@ pub struct Job {
     pub owner: Option<Actor>,
     /// What to train.
     pub spec: StoredSpec,
-    /// Exactly so many workers.
+    /// The most workers that it may have.
     pub wanted: u32,
+    /// What else it asks of the scheduler.
+    #[serde(default, skip_serializing_if = "JobRequest::is_default")]
+    pub request: JobRequest,
+    /// What the scheduler has seen of it.
+    #[serde(default, skip_serializing_if = "Standing::is_untouched")]
+    pub standing: Standing,
     /// Where it stands.
     pub phase: JobPhase,
     /// Why it rests, if someone paused it: its workers save the state and leave.
@@ -134,28 +142,6 @@ pub struct Job {
     pub curve: Curve,
 }
 
-/// A worker that was given a slot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AssignedWorker {
-    /// Which life of it.
-    pub incarnation: Incarnation,
-    /// The machine it runs on.
-    pub node: NodeId,
-    /// The slot it holds until it ended.
-    pub slot: SlotIndex,
-    /// What its agent said about its process.
-    pub process: WorkerProcess,
-    /// How many lives before this one ended one after the other without having been a member of a generation.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub failed_starts: u32,
-    /// Whether it was given up on: no word of it counts any more, also when its process is gone.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_evicted: bool,
-    /// Whether it was ended because it was to leave, its machine being drained or of another kind, or the job paused: no fault of the job.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_drained: bool,
-}
-
 fn is_zero<T: Default + PartialEq>(count: &T) -> bool {
     *count == T::default()
 }
@@ -169,96 +155,6 @@ pub struct Crashes {
     pub workers: Vec<WorkerId>,
     /// The data shards that they owned.
     pub shards: Vec<ShardIndex>,
-}
-
-/// A life that was replaced before its end was reported.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Departing {
-    /// Which.
-    pub worker: WorkerRef,
-    /// The machine it runs on.
-    pub node: NodeId,
-    /// The slot it holds until it ended.
-    pub slot: SlotIndex,
-}
-
-/// What an agent said about a worker's process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WorkerProcess {
-    /// Nothing yet.
-    Assigned,
-    /// It runs.
-    Started {
-        /// Its process id on its node.
-        pid: u32,
-        /// Its log on its node.
-        log_path: String,
-    },
-    /// It was given up on: it is no part of the job any more, and holds its slot until its agent reports its end.
-    Evicted {
-        /// Its process id on its node; 0 if that was not known.
-        pid: u32,
-        /// Its log on its node.
-        log_path: String,
-        /// One sentence.
-        reason: String,
-    },
-    /// It is gone, and its slot is free.
-    Ended(Obituary),
-}
-
-impl AssignedWorker {
-    /// Whether it may work.
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        match self.process {
-            WorkerProcess::Assigned | WorkerProcess::Started { .. } => true,
-            WorkerProcess::Evicted { .. } | WorkerProcess::Ended(_) => false,
-        }
-    }
-
-    /// Whether its process may still be there.
-    #[must_use]
-    pub fn holds_slot(&self) -> bool {
-        match self.process {
-            WorkerProcess::Assigned
-            | WorkerProcess::Started { .. }
-            | WorkerProcess::Evicted { .. } => true,
-            WorkerProcess::Ended(_) => false,
-        }
-    }
-
-    /// Why it works no longer, in words; none while it may.
-    #[must_use]
-    pub fn gone(&self) -> Option<&str> {
-        match &self.process {
-            WorkerProcess::Assigned | WorkerProcess::Started { .. } => None,
-            WorkerProcess::Evicted { reason, .. } => Some(reason),
-            WorkerProcess::Ended(obituary) => Some(&obituary.how),
-        }
-    }
-
-    /// Its log on its node, once known.
-    #[must_use]
-    pub fn log_path(&self) -> &str {
-        match &self.process {
-            WorkerProcess::Assigned => "",
-            WorkerProcess::Started { log_path, .. } | WorkerProcess::Evicted { log_path, .. } => {
-                log_path
-            }
-            WorkerProcess::Ended(obituary) => &obituary.log_path,
-        }
-    }
-
-    /// Its process id on its node, once known, else 0.
-    #[must_use]
-    pub fn pid(&self) -> u32 {
-        match &self.process {
-            WorkerProcess::Assigned => 0,
-            WorkerProcess::Started { pid, .. } | WorkerProcess::Evicted { pid, .. } => *pid,
-            WorkerProcess::Ended(obituary) => obituary.pid,
-        }
-    }
 }
 
 impl Job {

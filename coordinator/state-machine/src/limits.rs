@@ -2,10 +2,13 @@
 //!
 //! Replicas of two builds must decide alike: a limit that is changed takes effect with a new cluster version.
 
+pub use convoy_common::limits::MAX_LABELS;
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 
-/// Jobs that are not over: each is looked at after every event.
-pub const MAX_OPEN_JOBS: usize = 1_000;
+/// Jobs that are not over: each plan of the scheduler looks at all of them.
+pub const MAX_OPEN_JOBS: usize = 20_000;
+/// The same before cluster version 5.
+pub const MAX_OPEN_JOBS_BEFORE_PORTABLE: usize = 1_000;
 
 /// Jobs that are over and still remembered; beyond, the oldest one without a worker's process is forgotten. What matters
 /// of them for longer lies beside their checkpoints.
@@ -20,8 +23,6 @@ pub const MAX_CLIENT_ID_BYTES: usize = 128;
 /// Machines; beyond, a lost one without workers is forgotten for each new one.
 pub const MAX_NODES: usize = 20_000;
 
-/// Labels of one node.
-pub const MAX_LABELS: usize = 32;
 /// See [`MAX_LABELS`].
 pub const MAX_LABEL_KEY_BYTES: usize = 64;
 /// See [`MAX_LABELS`]; 500 nodes with all of their labels fit into one message.

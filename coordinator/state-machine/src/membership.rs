@@ -15,8 +15,8 @@ use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerId, WorkerRef
 
 use crate::command::Formation;
 use crate::crew::names;
-use crate::placement::count;
 use crate::records::{DatasetFingerprint, Digest, Member};
+use crate::text::count;
 use crate::time::Moment;
 
 pub use basis::{Basis, Candidate};

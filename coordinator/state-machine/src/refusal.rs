@@ -1,20 +1,23 @@
 //! Why a command is refused; each refusal carries what was given and what holds.
 
+mod stale;
+
 use convoy_common::accounts::AccountError;
 use convoy_common::ids::{
     Attempt, Generation, Incarnation, JobId, NodeId, Rank, ReplicaId, ShardIndex, SlotIndex,
     StepIndex, UserName, WorkerId, WorkerRef,
 };
 use convoy_common::ledger::EpochSums;
+use convoy_common::scheduling::InvalidRange;
 use convoy_common::spec::WorkersRefused;
 use serde::{Deserialize, Serialize};
 
 use crate::job::PhaseName;
-use crate::limits::{MAX_ANNOTATIONS, MAX_LABELS, MAX_NODES, MAX_OPEN_JOBS, MAX_REPLICAS};
+use crate::limits::{MAX_ANNOTATIONS, MAX_LABELS, MAX_NODES, MAX_REPLICAS};
 use crate::node::AgentIncarnation;
-use crate::placement::count;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::text::Text;
+use crate::text::count;
 use crate::version::ClusterVersion;
 
 /// Why a command changed nothing. Part of the state, as the answer of a client's last command.
@@ -42,15 +45,19 @@ pub enum Refusal {
     InvalidName { name: String },
     #[error("job {name} can't run: {why}")]
     Workers { name: String, why: WorkersRefused },
+    #[error(transparent)]
+    Range(InvalidRange),
+    #[error("the job requires {labels} labels, and a node has at most {MAX_LABELS}")]
+    TooManyRequirements { labels: usize },
+    #[error("job {job} has changed since it was to be resized: its size is {size}")]
+    StaleResize { job: JobId, size: u32 },
     #[error("command {given} of client {client_id} is older than its last one, {newest}")]
     StaleSequence {
         client_id: String,
         given: u64,
         newest: u64,
     },
-    #[error(
-        "{open} jobs are open, the limit is {MAX_OPEN_JOBS}: wait for one to end or cancel one"
-    )]
+    #[error("{open} jobs are open, which is the limit: wait for one to end or cancel one")]
     TooManyOpenJobs { open: usize },
     #[error("job {job} is over: it is {phase}")]
     JobOver { job: JobId, phase: PhaseName },
@@ -353,35 +360,6 @@ pub enum Refusal {
         given: Option<StepIndex>,
         last: Option<StepIndex>,
     },
-}
-
-impl Refusal {
-    /// Whether what was refused comes from the past: nothing is wrong, it is only too late.
-    #[must_use]
-    pub fn is_stale(&self) -> bool {
-        if let Self::WrongAttempt { given, formed, .. } = self {
-            return given < formed;
-        }
-        if let Self::CheckpointOutside { step, end, .. } = self {
-            // The job went on from a step before it.
-            return end.is_some_and(|end| *step > end);
-        }
-        matches!(
-            self,
-            Self::JobOver { .. }
-                | Self::StaleSequence { .. }
-                | Self::StaleIncarnation { .. }
-                | Self::WorkerHasEnded { .. }
-                | Self::StaleGeneration { .. }
-                | Self::StaleAttempt { .. }
-                | Self::EvaluationTooLate { .. }
-                // Of a point that the job went back behind.
-                | Self::CheckpointOutside { .. }
-                // Not kept any longer, or of steps that the job went back behind.
-                | Self::UnknownCheckpoint { .. }
-                | Self::AgentReplaced { .. }
-        )
-    }
 }
 
 fn count_workers(workers: usize) -> String {

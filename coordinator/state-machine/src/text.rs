@@ -13,6 +13,11 @@ use crate::limits::{
 };
 use crate::refusal::Refusal;
 
+/// "1 node", "2 nodes".
+pub(crate) fn count(number: u32, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// A text that is refused when it has the wrong length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Text {

@@ -28,7 +28,7 @@ impl ClusterVersion {
     pub const RESUMABLE: Self = Self(4);
 
     /// Jobs pin their inputs and move to other hardware. Exit causes are typed, jobs can be removed,
-    /// a cluster can be recovered from a backup, and it has users.
+    /// a cluster can be recovered from a backup, and it has users. Jobs are resized and preempted.
     pub const PORTABLE: Self = Self(5);
 
     /// The newest one that this build knows.

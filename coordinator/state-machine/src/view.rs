@@ -3,6 +3,7 @@
 mod inputs;
 mod lists;
 mod reason;
+mod scheduling;
 mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,12 +19,14 @@ use crate::job::{Job, JobTimes, PhaseName};
 use crate::membership::{Forming, Planning};
 use crate::numerics::Barred;
 use crate::records::{Checkpoint, ClassResult, Evaluation, Progress};
+use crate::scheduler::Plan;
 
 use reason::reason;
 use workers::worker_view;
 
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
+pub use scheduling::Scheduling;
 pub use workers::{Pace, StepTimes, WorkerStage, WorkerView};
 
 /// A job as a user sees it.
@@ -41,8 +44,10 @@ pub struct JobView {
     pub reason: String,
     /// Its current generation; 0 before the first.
     pub generation: Generation,
-    /// Exactly so many workers.
+    /// The most workers that it may have.
     pub wanted: u32,
+    /// Its priority and its place in the queue.
+    pub scheduling: Scheduling,
     /// Parts of the data, which workers own.
     pub data_shards: u32,
     /// When what happened to it.
@@ -102,6 +107,8 @@ pub struct Live<'a> {
     pub evidence: &'a Evidence,
     /// Where its inputs are.
     pub inputs: LiveInputs<'a>,
+    /// The scheduler's newest plan, which may be a moment older than the state.
+    pub plan: &'a Plan,
 }
 
 /// What `job` looks like from outside.
@@ -121,6 +128,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
         reason: reason(cluster, job, live),
         generation: job.current_generation(),
         wanted: job.wanted,
+        scheduling: Scheduling::new(cluster, job, live.plan),
         data_shards: job.spec.bounds().data_shards,
         times: job.times,
         workers: job
@@ -174,7 +182,8 @@ fn progress(job: &Job, live: Live<'_>) -> Option<Progress> {
     if live.progress.is_none() && trains && !is_undone {
         return None;
     }
-    if is_undone {
+    // Its workers saved the state some steps after their last recorded report.
+    if is_undone || (job.is_queued() && step < reached) {
         let steps_per_epoch = (progress.steps / u64::from(progress.epochs.max(1))).max(1);
         let epoch = reached.0.saturating_sub(1) / steps_per_epoch;
         progress.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));

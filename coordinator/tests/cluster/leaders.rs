@@ -76,6 +76,7 @@ async fn submission_that_is_sent_again_to_the_next_leader_runs_once() {
 
 fn submission(sequence: u64) -> v1::SubmitRequest {
     v1::SubmitRequest {
+        request: None,
         client_id: "cli".to_owned(),
         sequence,
         spec_json: SPEC.to_owned(),

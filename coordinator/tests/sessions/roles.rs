@@ -29,18 +29,18 @@ const METHODS: [(&str, &str); 10] = [
     (
         VIEWERS,
         "Jobs/Describe Jobs/Watch Jobs/ListJobs Jobs/ListNodes Jobs/JobSpec Jobs/ReadLog Jobs/ReadSlice Jobs/Ledger \
-        Jobs/Events Jobs/Curve Nodes/DescribeNode Coordinators/Status Accounts/Identify Accounts/IssueToken Probes/Clock",
+        Jobs/Events Jobs/Curve Nodes/DescribeNode Coordinators/Status Accounts/Identify Accounts/IssueToken Probes/Clock Queue/Usage",
     ),
     (
         MEMBERS,
         "Jobs/Submit Jobs/Cancel Jobs/Pause Jobs/Resume Jobs/Annotate Removals/RemoveJob Removals/CleanNode \
-        Tunnels/Open Networks/Keep Inputs/Reserve Inputs/Write Inputs/Fetch Probes/Measure",
+        Tunnels/Open Networks/Keep Inputs/Reserve Inputs/Write Inputs/Fetch Probes/Measure Queue/ChangeJob",
     ),
     (
         ADMINS,
         "Jobs/DrainNode Nodes/RemoveNode Coordinators/Add Coordinators/Remove Coordinators/Replace \
         Coordinators/TransferLeader Accounts/ListUsers Accounts/Change Accounts/ReserveCoordinator Backups/Save \
-        Chaos/DisturbNode Chaos/DisturbCoordinator",
+        Chaos/DisturbNode Chaos/DisturbCoordinator Queue/SetQuota",
     ),
     (
         "member admin coordinator key node",
@@ -63,15 +63,15 @@ const ROUTES: [(&str, &str); 3] = [
         "viewer member admin",
         "GET/metrics GET/v1/cluster GET/v1/events GET/v1/nodes GET/v1/nodes/{node} GET/v1/jobs GET/v1/jobs/{job} \
         GET/v1/jobs/{job}/curve GET/v1/jobs/{job}/history GET/v1/jobs/{job}/spec GET/v1/jobs/{job}/checkpoints \
-        GET/v1/jobs/{job}/logs/{worker} GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live",
+        GET/v1/jobs/{job}/logs/{worker} GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live GET/v1/usage",
     ),
     (
         "member admin",
-        "POST/v1/jobs POST/v1/jobs/{job}/cancel POST/v1/jobs/{job}/pause POST/v1/jobs/{job}/resume",
+        "POST/v1/jobs POST/v1/jobs/{job}/cancel POST/v1/jobs/{job}/pause POST/v1/jobs/{job}/resume POST/v1/jobs/{job}/scheduling",
     ),
     (
         "admin",
-        "POST/v1/nodes/{node}/drain DELETE/v1/nodes/{node}/drain DELETE/v1/nodes/{node}",
+        "POST/v1/nodes/{node}/drain DELETE/v1/nodes/{node}/drain DELETE/v1/nodes/{node} POST/v1/quotas/{user}",
     ),
 ];
 

@@ -73,7 +73,11 @@ impl Stage {
         while stage.leader.cluster().version() < ClusterVersion::NEWEST {
             stage.pass_time();
         }
-        stage.leader.propose(Command::SubmitJob { spec, workers });
+        stage.leader.propose(Command::SubmitJob {
+            request: Default::default(),
+            spec,
+            workers,
+        });
         stage.settle();
         stage
     }

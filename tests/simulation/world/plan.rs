@@ -88,6 +88,8 @@ pub(crate) enum Fault {
     EndAgent,
     /// The thread of a worker that is heard gets no further.
     Hang,
+    /// Its owner scales the job, or it shrinks or pauses for another job that then goes away.
+    Resize,
 }
 
 /// A tenth of a second for the loss, and a step.
@@ -291,6 +293,14 @@ impl Plan {
         plan
     }
 
+    /// About a job that shrinks, pauses and grows, beside all other faults.
+    pub(crate) fn of_resizes(seed: u64) -> Self {
+        let mut plan = Self::draw(seed);
+        let as_many = plan.faults.len().max(1);
+        plan.faults.extend(vec![Some(Fault::Resize); as_many]);
+        plan
+    }
+
     /// About a job whose data go from node to node, beside all other faults.
     pub(crate) fn of_transfers(seed: u64) -> Self {
         let mut plan = Self::draw(seed);
@@ -371,6 +381,7 @@ impl Plan {
             forming: Duration::from_secs(15),
             last_checkpoint: Duration::from_secs(60),
             other_hardware: Duration::from_secs(4),
+            resize: Duration::from_millis(500),
             ..usual
         }
     }

@@ -11,6 +11,7 @@ mod hardware;
 mod losses;
 mod mutants;
 mod replicas;
+mod resizes;
 mod rings;
 mod saving;
 mod sessions;

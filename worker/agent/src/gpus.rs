@@ -31,6 +31,8 @@ const NCCL_HOST: &str = "NCCL_HOSTID";
 pub(crate) struct Gpus {
     /// In the order of slots; none where workers compute on processors.
     all: Vec<Gpu>,
+    /// As the driver names the first of them.
+    model: Option<String>,
     state: Arc<Mutex<State>>,
 }
 
@@ -100,12 +102,23 @@ impl Gpus {
             gpus.sort_by_key(|gpu| gpu.uuid.is_err());
             gpus.truncate(slots);
         }
-        Ok(Self::of(gpus))
+        let first = gpus.iter().find_map(|gpu| gpu.index).unwrap_or(0);
+        let model = nvml.device_by_index(first).and_then(|device| device.name());
+        Ok(Self {
+            model: model.ok(),
+            ..Self::of(gpus)
+        })
+    }
+
+    /// Such as `NVIDIA H100 80GB HBM3`; none without GPUs.
+    pub(crate) fn model(&self) -> Option<&str> {
+        self.model.as_deref()
     }
 
     fn of(all: Vec<Gpu>) -> Self {
         Self {
             all,
+            model: None,
             state: Arc::default(),
         }
     }

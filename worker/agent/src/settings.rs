@@ -9,6 +9,8 @@ use convoy_access::Access;
 use convoy_access::tls::Identity;
 use convoy_client::{Endpoints, random_u64};
 use convoy_common::config::AgentConfig;
+use convoy_common::limits::MAX_LABELS;
+use convoy_common::scheduling::GPU_LABEL;
 use convoy_inputs::Store;
 use convoy_process::Spawner;
 use convoy_proto::{PROTOCOL_VERSION, v1};
@@ -66,7 +68,7 @@ impl Settings {
         // One of the two says it, which the configuration's rules have seen to.
         let slots = config.slots.unwrap_or_else(|| gpus.count());
         Ok(Self {
-            hello: hello(&config, slots, advertised),
+            hello: hello(&config, slots, gpus.model(), advertised),
             slots,
             reach_limit: Duration::from_millis(config.coordinator_timeout_ms),
             drain_limit: Duration::from_secs(config.drain_s),
@@ -78,7 +80,18 @@ impl Settings {
     }
 }
 
-fn hello(config: &AgentConfig, slots: u32, advertised: IpAddr) -> v1::AgentHello {
+fn hello(
+    config: &AgentConfig,
+    slots: u32,
+    gpu: Option<&str>,
+    advertised: IpAddr,
+) -> v1::AgentHello {
+    let mut labels = config.labels.clone();
+    if let Some(model) = gpu.filter(|_| labels.len() < MAX_LABELS) {
+        labels
+            .entry(GPU_LABEL.to_owned())
+            .or_insert_with(|| model.to_owned());
+    }
     v1::AgentHello {
         protocol_version: PROTOCOL_VERSION,
         build: env!("CARGO_PKG_VERSION").to_owned(),
@@ -86,7 +99,7 @@ fn hello(config: &AgentConfig, slots: u32, advertised: IpAddr) -> v1::AgentHello
         incarnation: random_u64(),
         slots,
         advertised_host: advertised.to_string(),
-        labels: config.labels.clone(),
+        labels,
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
         allows_chaos: config.allow_chaos,
         cleans: true,

@@ -2,6 +2,16 @@
 
 use crate::shards::{BASE_BATCH, Workers};
 
+/// What a spec is sized for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizing {
+    pub(super) workers: Workers,
+    /// The lower end of a range of workers.
+    pub(super) min: Option<u32>,
+    /// Of the training split.
+    pub(super) samples: u64,
+}
+
 /// What is trained.
 #[derive(Clone, Copy)]
 pub(super) enum Recipe {
@@ -39,9 +49,14 @@ impl Recipe {
     }
 
     /// The tables from `[training]` on, for these workers and so many training samples.
-    pub(super) fn training(self, sized_for: Option<(Workers, u64)>) -> String {
+    pub(super) fn training(self, sized_for: Option<Sizing>) -> String {
         let (mut batch, mut keys, mut tables) = (BASE_BATCH, String::new(), String::new());
-        if let Some((workers, samples)) = sized_for {
+        if let Some(Sizing {
+            workers,
+            min,
+            samples,
+        }) = sized_for
+        {
             let shards = workers.count;
             batch = workers.suitable_batch(samples, matches!(self, Self::Task));
             keys = format!(
@@ -53,7 +68,8 @@ impl Recipe {
             if batch > BASE_BATCH {
                 tables += "\n[schedule]\nwarmup_epochs = 1\n";
             }
-            tables += &format!("\n[elastic]\nmax_workers = {shards}\n");
+            let min = min.map_or_else(String::new, |min| format!("min_workers = {min}\n"));
+            tables += &format!("\n[elastic]\n{min}max_workers = {shards}\n");
         }
         // By the square root: runs are short, and the linear rule needs a long warm-up.
         let thousandths = (50.0 * (f64::from(batch) / f64::from(BASE_BATCH)).sqrt()).round();

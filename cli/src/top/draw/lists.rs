@@ -1,8 +1,9 @@
 //! The four lists.
 
 use convoy_cli::moment::{age, utc};
+use convoy_cli::queue;
 use convoy_cli::words::{grouped, memory, one_line};
-use convoy_status::{JobState, NodeState};
+use convoy_status::{JobState, JobSummary, NodeState};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Rect};
 use ratatui::style::Style;
@@ -72,11 +73,11 @@ pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
         let cells = [
             job.job.clone(),
             job.state.to_string(),
-            format!("{}/{}", job.workers_live, job.workers_wanted),
+            queue::workers(job),
             known(step),
             known(since.map(|since| age(since, top.now_unix_ms))),
             known(job.evaluation.as_ref().map(|one| one.test_text(1))),
-            one_line(&job.reason),
+            details(job, top.now_unix_ms),
         ];
         Row::new(cells).style(match job.state {
             JobState::Waiting | JobState::Forming | JobState::Paused => ink.doubtful(),
@@ -110,6 +111,19 @@ pub(super) fn jobs(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {
         frame,
         area,
     );
+}
+
+/// `ada, #2, in 5 min: REASON`. Columns of their own would leave no room for the reason.
+fn details(job: &JobSummary, now_unix_ms: u64) -> String {
+    let mut parts = Vec::from_iter(job.owner.clone());
+    if let Some(scheduling) = &job.scheduling {
+        parts.extend(scheduling.position.map(|position| format!("#{position}")));
+        parts.extend(queue::expected_start(scheduling, now_unix_ms));
+    }
+    one_line(&match parts.is_empty() {
+        true => job.reason.clone(),
+        false => format!("{}: {}", parts.join(", "), job.reason),
+    })
 }
 
 pub(super) fn workers(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) {

@@ -57,11 +57,14 @@ pub fn method(path: &str) -> Option<Method> {
         ("Jobs", "Describe" | "Watch" | "ListJobs" | "ListNodes" | "JobSpec" | "ReadLog")
         | ("Jobs", "ReadSlice" | "Ledger" | "Events" | "Curve")
         | ("Nodes", "DescribeNode")
+        | ("Queue", "Usage")
         | ("Coordinators", "Status") => (VIEWER, Route::Leader),
         ("Jobs", "Submit" | "Cancel" | "Pause" | "Resume" | "Annotate")
+        | ("Queue", "ChangeJob")
         | ("Removals", "RemoveJob" | "CleanNode") => (MEMBER, Route::Leader),
         ("Jobs", "DrainNode")
         | ("Nodes", "RemoveNode")
+        | ("Queue", "SetQuota")
         | ("Coordinators", "Add" | "Remove" | "Replace" | "TransferLeader")
         | ("Accounts", "ListUsers" | "Change" | "ReserveCoordinator")
         | ("Backups", "Save")

@@ -15,7 +15,7 @@ use convoy_state_machine::records::{
     CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress, Slice,
     SliceReport,
 };
-use convoy_wire::{self as words, MalformedMessage};
+use convoy_wire::{self as words};
 use tonic::Status;
 
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, switch};
@@ -29,7 +29,7 @@ const DIGEST_BYTES: usize = 32;
 /// Bytes of an xxh3-128.
 const STATE_DIGEST_BYTES: usize = 16;
 
-pub(super) fn malformed(error: MalformedMessage) -> Status {
+pub(super) fn malformed(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -50,12 +50,14 @@ pub(in crate::api) fn submission(
         sequence,
         spec_json,
         workers,
+        request,
     } = request;
     let spec = callers::accepted_spec(caller, JobSpec::from_json(&spec_json))?;
     Ok(Submission {
         origin: callers::origin(caller, client_id, sequence).ok_or_else(|| missing("client_id"))?,
         spec,
         workers,
+        request: words::scheduling::parse_request(request).map_err(malformed)?,
     })
 }
 

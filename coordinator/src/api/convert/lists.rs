@@ -44,6 +44,7 @@ pub(in crate::api) fn submitted_spec(caller: &Principal, spec: &SubmittedSpec) -
         is_masked: masked.is_some(),
         spec_json: masked.unwrap_or_else(|| spec.json.to_string()),
         workers: spec.workers,
+        request: Some(words::scheduling::request(&spec.request)),
     }
 }
 
@@ -87,6 +88,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         state: job_state(job.phase).into(),
         reason: job.reason,
         workers_wanted: job.wanted,
+        scheduling: Some(super::scheduling::scheduling(&job.scheduling)),
         workers_live: job.live,
         workers_training: Some(job.training),
         generation: job.generation.0,

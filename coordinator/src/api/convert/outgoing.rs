@@ -284,6 +284,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         comparable_until_step: view.comparable_until.map(|step| step.0),
         times: Some(times(view.times)),
         workers_wanted: view.wanted,
+        scheduling: Some(super::scheduling::scheduling(&view.scheduling)),
         data_shards: view.data_shards,
         warnings: view.warnings.clone(),
         inputs: view.inputs.iter().map(inputs::view).collect(),

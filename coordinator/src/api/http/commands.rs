@@ -1,10 +1,13 @@
 //! Requests that change something.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Query, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use convoy_access::gate::Principal;
+use convoy_common::scheduling::{JobRequest, Priority};
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::command::Origin;
 use serde::{Deserialize, Serialize};
@@ -24,9 +27,19 @@ pub(super) struct NewJob {
     /// The job spec with the keys that `convoy schema` lists. A relative path starts from the work folder of each node that runs the job.
     #[schema(value_type = Object)]
     spec: Box<RawValue>,
-    /// Exactly so many workers.
+    /// The most workers; exactly so many without `min_workers`.
     #[schema(minimum = 1)]
     workers: u32,
+    /// The fewest: the scheduler resizes the job between both.
+    #[schema(minimum = 1)]
+    min_workers: Option<u32>,
+    /// `high`, `normal` (the default) or `low`.
+    #[serde(default)]
+    #[schema(value_type = String, required = false)]
+    priority: Priority,
+    /// Labels that each of its nodes must have.
+    #[serde(default)]
+    required_labels: BTreeMap<String, String>,
 }
 
 /// What goes with a spec in TOML.
@@ -34,9 +47,15 @@ pub(super) struct NewJob {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TomlJob {
-    /// Exactly so many workers; with a spec in TOML, where the body has no place for it.
+    /// The most workers; with a spec in TOML, where the body has no place for it.
     #[param(minimum = 1)]
     workers: Option<u32>,
+    /// As in the body of JSON.
+    #[param(minimum = 1)]
+    min_workers: Option<u32>,
+    /// As in the body of JSON.
+    #[param(value_type = Option<String>)]
+    priority: Option<Priority>,
 }
 
 /// The job that came of it.
@@ -62,8 +81,13 @@ pub(super) async fn submit(
     Checked(Query(toml)): Checked<Query<TomlJob>>,
     content: Content,
 ) -> Result<(StatusCode, Json<NewId>), Refusal> {
-    let (spec, workers) = match (content.kind.as_str(), toml.workers) {
-        ("application/toml", Some(workers)) => (from_toml(&content)?, workers),
+    let in_query = JobRequest {
+        min_workers: toml.min_workers,
+        priority: toml.priority.unwrap_or_default(),
+        ..JobRequest::default()
+    };
+    let (spec, workers, request) = match (content.kind.as_str(), toml.workers) {
+        ("application/toml", Some(workers)) => (from_toml(&content)?, workers, in_query),
         ("application/toml", None) => {
             let detail = "a spec in TOML needs the number of workers: POST /v1/jobs?workers=2";
             return Err(Refusal::invalid(detail));
@@ -72,15 +96,35 @@ pub(super) async fn submit(
             let detail = "`workers` stands in the body, beside `spec`, where that is JSON";
             return Err(Refusal::invalid(detail));
         }
+        (_, None) if !in_query.is_default() => {
+            let detail =
+                "`min_workers` and `priority` stand in the body, beside `spec`, where that is JSON";
+            return Err(Refusal::invalid(detail));
+        }
         (_, None) => {
-            let NewJob { spec, workers } = content.json()?;
-            (JobSpec::from_json(spec.get()), workers)
+            let NewJob {
+                spec,
+                workers,
+                min_workers,
+                priority,
+                required_labels,
+            } = content.json()?;
+            (
+                JobSpec::from_json(spec.get()),
+                workers,
+                JobRequest {
+                    min_workers,
+                    priority,
+                    required_labels,
+                },
+            )
         }
     };
     let submission = Box::new(Submission {
         origin: sender.origin,
         spec: callers::accepted_spec(&sender.caller, spec)?,
         workers,
+        request,
     });
     api.await_first_version().await?;
     let job = api
@@ -215,7 +259,7 @@ async fn set_drain(
 /// Who sent a request that changes something.
 pub(super) struct Sender {
     caller: Principal,
-    origin: Origin,
+    pub(super) origin: Origin,
 }
 
 /// Each request is a client of its own, that wants one thing; [`super::forward`] names it.

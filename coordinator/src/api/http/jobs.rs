@@ -1,10 +1,12 @@
 //! Jobs, and all that belongs to one.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::Extensions;
+use convoy_common::scheduling::Priority;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_server::Jobs;
 use convoy_status::{Checkpoint, Curve, History, Job, JobPage, LogPart};
@@ -179,8 +181,19 @@ pub(super) struct Submitted {
     /// The job spec.
     #[schema(value_type = Object)]
     spec: Box<RawValue>,
-    /// Exactly so many workers.
+    /// The most workers; exactly so many without `min_workers`.
     workers: u32,
+    /// Present if the job may be resized.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    min_workers: Option<u32>,
+    /// Present unless it is `normal`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    priority: Option<Priority>,
+    /// Present if its nodes must have labels.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    required_labels: BTreeMap<String, String>,
     /// Present if the spec lacks secrets that it was submitted with: queries and passwords of
     /// addresses, tokens and keys in `env`, and all values of `env` unless its owner or an admin asks.
     /// Put them back before submitting it again.
@@ -213,6 +226,10 @@ pub(super) async fn spec(
         redacted,
         spec: spec.map_err(|error| Refusal::invalid(error.to_string()))?,
         workers: submitted.workers,
+        min_workers: submitted.request.min_workers,
+        priority: Some(submitted.request.priority)
+            .filter(|priority| *priority != Priority::default()),
+        required_labels: submitted.request.required_labels,
     }))
 }
 

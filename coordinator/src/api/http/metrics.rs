@@ -1,6 +1,8 @@
 //! Figures for Prometheus, as of the moment when they are asked for. Those of jobs and nodes come from the leader alone, so that a sum over
 //! all coordinators counts nothing twice.
 
+mod queue;
+
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::{Duration, SystemTime};
 
@@ -45,6 +47,7 @@ pub(super) async fn metrics(
         // Those of the coordinator are told also where another begins to lead meanwhile.
         let _ = nodes(&mut registry, &api).await;
         let _ = jobs(&mut registry, &api).await;
+        let _ = queue::users(&mut registry, &api).await;
         let _ = endings(&mut registry, &api).await;
     }
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
@@ -136,12 +139,14 @@ async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
 async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
     let by_state = Family::<Labels, Whole>::default();
     let (training, evaluations) = (OfJobs::default(), Evaluations::default());
+    let queued = queue::Queued::default();
     let mut after = None;
     loop {
         let page = page(api, Selection::Open, after).await?;
         after = page.lines.last().map(|last| last.number);
         for line in page.lines {
             evaluations.add(&line);
+            queued.add(&line);
             let state = JobState::from(convert::job_state(line.phase));
             by_state
                 .get_or_create(&vec![("state", state.to_string())])
@@ -166,6 +171,7 @@ async fn jobs(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
     registry.register("jobs", "Jobs that are not over, by state", by_state);
     evaluations.register(registry);
     training.register(registry);
+    queued.register(registry);
     Ok(())
 }
 

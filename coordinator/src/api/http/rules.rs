@@ -9,7 +9,14 @@ pub(super) fn rule(method: &Method, path: &str) -> Rule {
     let segments: Vec<&str> = path.splitn(6, '/').collect();
     Rule::User(match segments[..] {
         _ if method.is_safe() => Role::Viewer,
-        ["", "v1", "jobs"] | ["", "v1", "jobs", _, "cancel" | "pause" | "resume"] => Role::Member,
+        ["", "v1", "jobs"]
+        | [
+            "",
+            "v1",
+            "jobs",
+            _,
+            "cancel" | "pause" | "resume" | "scheduling",
+        ] => Role::Member,
         _ => Role::Admin,
     })
 }

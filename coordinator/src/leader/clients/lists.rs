@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, UserName};
+use convoy_common::scheduling::JobRequest;
 use convoy_state_machine::Refusal;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::job::{Job, PhaseName};
@@ -45,6 +46,7 @@ pub(crate) struct ListedNode {
 pub(crate) struct SubmittedSpec {
     pub(crate) json: Arc<str>,
     pub(crate) workers: u32,
+    pub(crate) request: JobRequest,
     pub(crate) owner: Option<UserName>,
 }
 
@@ -187,6 +189,7 @@ impl<L: Log> Leader<L> {
             Some(job) => Ok(SubmittedSpec {
                 json: Arc::clone(job.spec.json()),
                 workers: job.wanted,
+                request: job.request.clone(),
                 owner: job.owner_name().cloned(),
             }),
         }

@@ -1,7 +1,8 @@
 //! What clients ask.
 
 use convoy_common::accounts::AccountChange;
-use convoy_common::ids::{JobId, NodeId};
+use convoy_common::ids::{JobId, NodeId, UserName};
+use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use convoy_state_machine::Cluster;
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::curve::CurvePoint;
@@ -50,6 +51,12 @@ pub(crate) enum ClientRequest {
         origin: Option<Origin>,
         reply: Reply<()>,
     },
+    SetQuota {
+        user: UserName,
+        slots: u32,
+        origin: Option<Origin>,
+        reply: Reply<()>,
+    },
     Describe {
         job: JobId,
         reply: Reply<NumberedView>,
@@ -92,7 +99,7 @@ pub(crate) enum ClientRequest {
         fault: WireFault,
         reply: Reply<String>,
     },
-    /// All of it, for a backup.
+    /// All of it; a clone is cheap.
     State {
         reply: Reply<Cluster>,
     },
@@ -120,6 +127,7 @@ impl ClientRequest {
             Self::Order { reply, .. }
             | Self::Annotate { reply, .. }
             | Self::Drain { reply, .. }
+            | Self::SetQuota { reply, .. }
             | Self::ChangeAccounts { reply, .. }
             | Self::RemoveNode { reply, .. } => reply.give(Err(why)),
             Self::Describe { reply, .. } => reply.give(Err(why)),
@@ -142,10 +150,22 @@ impl ClientRequest {
 /// What is to become of a job.
 #[derive(Debug)]
 pub(crate) enum JobOrder {
-    Cancel { reason: String },
-    Remove { models: bool },
-    Pause { reason: String },
-    Resume { from_start: bool },
+    Cancel {
+        reason: String,
+    },
+    Remove {
+        models: bool,
+    },
+    Pause {
+        reason: String,
+    },
+    Resume {
+        from_start: bool,
+    },
+    Change {
+        workers: Option<WorkerRange>,
+        priority: Option<Priority>,
+    },
 }
 
 #[derive(Debug)]
@@ -153,6 +173,7 @@ pub(crate) struct Submission {
     pub(crate) origin: Origin,
     pub(crate) spec: StoredSpec,
     pub(crate) workers: u32,
+    pub(crate) request: JobRequest,
 }
 
 #[derive(Debug)]

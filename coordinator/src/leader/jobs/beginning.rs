@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
+use convoy_state_machine::command::Resize;
 use convoy_state_machine::crew::MAX_FAILED_STARTS;
 use convoy_state_machine::job::{AssignedWorker, JobPhase, WorkerProcess};
-use convoy_state_machine::node::NodeState;
-use convoy_state_machine::placement::untried_places;
+use convoy_state_machine::node::{Node, NodeState};
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::version::ClusterVersion;
 
@@ -29,7 +29,7 @@ impl LiveJob {
         let workers = job.live_workers();
         let present = workers.filter(|worker| cx.sessions.is_present(worker));
         let present: Vec<WorkerRef> = present.collect();
-        if present.len() >= job.wanted as usize {
+        if present.len() >= job.size() as usize {
             self.start_attempt(cx, &present);
         }
     }
@@ -37,12 +37,8 @@ impl LiveJob {
     /// Evidence that stands in the state: workers that ended, and those whose node is lost and who are not heard.
     pub(super) fn note_losses(&mut self, cx: &mut Context<'_>) {
         let job = cx.job;
-        // One that waits may have had workers before it was resumed.
-        if job.phase == JobPhase::Waiting {
-            return;
-        }
         let attached = cx.sessions.attached(&job.id);
-        for (worker, assigned) in &job.workers {
+        for (worker, assigned) in job.current_workers() {
             let worker = *worker;
             let cause = match &assigned.process {
                 WorkerProcess::Ended(obituary) => {
@@ -81,7 +77,7 @@ impl LiveJob {
         if culprits.is_empty() {
             return None;
         }
-        let workers = job.workers.iter();
+        let workers = job.current_workers();
         let stuck = workers.filter(|(id, known)| !known.is_live() || culprits.contains(id));
         let stuck: BTreeMap<WorkerId, &AssignedWorker> =
             stuck.map(|(id, known)| (*id, known)).collect();
@@ -95,8 +91,12 @@ impl LiveJob {
         let is_tried = |node: &NodeId| {
             self.recovery.was_tried(node) || stuck.values().any(|known| known.node == *node)
         };
-        let places = untried_places(cx.cluster, job, stuck.keys(), is_tried)?;
+        let is_stuck = |worker| stuck.contains_key(&worker);
+        let places = cx.plan?.replacements(cx.cluster, job, is_stuck, is_tried);
         let reason = reason.lines().next().unwrap_or_default().to_owned();
+        if places.is_empty() {
+            return requeue(cx, &stuck, reason);
+        }
         Some(match stuck.iter().find(|(_, known)| known.is_live()) {
             Some((worker, _)) => Command::EvictWorker {
                 worker: job.worker_ref(*worker)?,
@@ -117,7 +117,7 @@ impl LiveJob {
         let job = cx.job;
         // Those that were attached before are judged by their silence.
         let since = self.attempts.awaits_workers_since()?;
-        let late = job.workers.iter().filter(|(id, assigned)| {
+        let late = job.current_workers().filter(|(id, assigned)| {
             let name = job.worker_ref(**id);
             name.is_none_or(|name| !cx.sessions.is_present(&name))
                 && cx.stalled_ms(&assigned.node, since) >= ms(cx.timings.attach)
@@ -146,4 +146,23 @@ impl LiveJob {
         let worker = *worker;
         Some(Cause::Unfit { worker, reason })
     }
+}
+
+/// A job with a range takes the idle slots, so none is left when it loses a node. It starts again
+/// with fewer workers.
+fn requeue(
+    cx: &Context<'_>,
+    stuck: &BTreeMap<WorkerId, &AssignedWorker>,
+    reason: String,
+) -> Option<Command> {
+    let is_lost =
+        |worker: &&AssignedWorker| !cx.cluster.node(&worker.node).is_some_and(Node::is_alive);
+    let may_shrink = cx.job.request.min_workers.is_some();
+    (may_shrink && stuck.values().all(is_lost)).then(|| Command::ResizeJob {
+        job: cx.job.id.clone(),
+        resize: Resize::Shrink {
+            workers: stuck.keys().copied().collect(),
+            reason,
+        },
+    })
 }

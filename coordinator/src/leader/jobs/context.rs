@@ -5,6 +5,7 @@ use convoy_state_machine::command::Fence;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::Named;
 use convoy_state_machine::records::Member;
+use convoy_state_machine::scheduler::Plan;
 use convoy_state_machine::time::Moment;
 use convoy_state_machine::{Cluster, Command};
 
@@ -24,6 +25,8 @@ pub(in crate::leader) struct Context<'a> {
     pub(super) job: &'a Job,
     pub(super) cluster: &'a Cluster,
     pub(super) timings: &'a Timings,
+    /// None unless it is current.
+    pub(super) plan: Option<&'a Plan>,
     pub(super) now: Moment,
     pub(super) sessions: &'a mut Sessions,
     pub(super) copies: &'a mut Copies,
@@ -42,6 +45,7 @@ impl<L: Log> Leader<L> {
             job: self.cluster.job(id)?,
             cluster: &self.cluster,
             timings: &self.timings,
+            plan: self.queue.is_current.then_some(&self.queue.plan),
             now: self.clock.now(),
             sessions: &mut self.sessions,
             copies: &mut self.copies,

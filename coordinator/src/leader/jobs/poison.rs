@@ -18,7 +18,7 @@ pub(super) fn poisoned(job: &Job) -> Option<String> {
     let times = workers.len();
     workers.sort_unstable();
     workers.dedup();
-    if times < MAX_CRASHES || (workers.len() < 2 && job.wanted > 1) {
+    if times < MAX_CRASHES || (workers.len() < 2 && job.size() > 1) {
         return None;
     }
     let shards: Vec<String> = crashes.shards.iter().map(ToString::to_string).collect();

@@ -17,7 +17,7 @@ use convoy_state_machine::crew::{Crew, hopeless};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::Forming;
 use convoy_state_machine::node::NodeState;
-use convoy_state_machine::placement::{homecomer, is_out_of_reach, replacements};
+use convoy_state_machine::scheduler::{homecomer, is_out_of_reach};
 use convoy_state_machine::time::{Moment, Seconds};
 
 use super::activity::Standstill;
@@ -299,7 +299,7 @@ impl LiveJob {
             life.is_some_and(|life| cx.now.ms_since(life.since) >= restart_pause_ms(job, worker))
         };
         let is_tried = |node: &NodeId| self.recovery.was_tried(node);
-        let places = replacements(cx.cluster, job, may_start, is_tried);
+        let places = cx.plan?.replacements(cx.cluster, job, may_start, is_tried);
         (!places.is_empty()).then(|| Command::ReplaceWorkers {
             job: job.id.clone(),
             places,

@@ -118,7 +118,7 @@ impl Switch {
         let needed = job.needed_workers();
         // A paused job gets nobody to replace those who are lost.
         let is_short =
-            job.paused.is_some() && job.live_workers().count() < job.least_members() as usize;
+            job.is_resting() && job.live_workers().count() < job.least_members() as usize;
         let may_go = |worker: &WorkerRef| {
             is_short
                 || !needed.contains(worker) && (!job.was_member(worker) || self.is_settled(job))

@@ -177,3 +177,31 @@ fn exit_of_a_worker_with_the_same_ids_in_an_earlier_cluster_is_ignored() {
         assert_eq!(current.is_ok_and(|(_, worker)| worker.is_live()), is_live);
     }
 }
+
+#[test]
+fn job_with_a_range_that_loses_a_node_before_it_trains_starts_with_fewer_workers() {
+    let mut scene = Scene::of_new_cluster();
+    let version = ClusterVersion::NEWEST;
+    let upgrade = Command::SetClusterVersion { version };
+    scene.leader.cluster.apply(upgrade).unwrap();
+    scene.attach_agent("n2", 1);
+    scene.attach_agent("n1", 1);
+    let job = scene.submit_range(1, Some(1), 2).unwrap();
+    let size = |scene: &Scene<InMemoryLog>| scene.leader.cluster.job(&job).unwrap().size();
+    assert_eq!(size(&scene), 2);
+    // Only the agent of n1 sends heartbeats.
+    scene.pass_ms(20_000, &[]);
+    assert_eq!(scene.phase(), JobPhase::Waiting);
+    let worker = scene
+        .leader
+        .cluster
+        .job(&job)
+        .unwrap()
+        .worker_ref(WorkerId(0));
+    scene.agent_reports(AgentReport::Exited {
+        worker: worker.unwrap(),
+        token: None,
+        obituary: killed(),
+    });
+    assert_eq!((scene.phase(), size(&scene)), (JobPhase::Forming, 1));
+}

@@ -10,6 +10,7 @@ use convoy_common::ids::{
     Attempt, EpochIndex, Generation, JobId, Phase, Position, Rank, ReplicaId, StepIndex, WorkerId,
     WorkerRef,
 };
+use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::membership::WorkerState;
@@ -184,8 +185,21 @@ impl<L: Log> Scene<L> {
 
     /// The client `cli` submits the job of the scene.
     pub(super) fn submit(&mut self, sequence: u64, workers: u32) -> Result<JobId, Refused> {
+        self.submit_range(sequence, None, workers)
+    }
+
+    pub(super) fn submit_range(
+        &mut self,
+        sequence: u64,
+        min_workers: Option<u32>,
+        workers: u32,
+    ) -> Result<JobId, Refused> {
         let spec: JobSpec = serde_json::from_str(SPEC).unwrap();
         let submission = Box::new(Submission {
+            request: JobRequest {
+                min_workers,
+                ..JobRequest::default()
+            },
             origin: origin(sequence),
             spec: StoredSpec::new(&spec).unwrap(),
             workers,

@@ -114,12 +114,12 @@ impl Cluster {
 
     pub(super) fn check_members(&self, job: &Job, members: &[Member]) -> Result<(), Refusal> {
         let (given, wanted) = (members.len(), job.wanted);
-        let least = if self.is_elastic() {
-            job.least_members()
-        } else {
-            wanted
+        let least = match self.is_elastic() {
+            true => job.least_members(),
+            false => wanted,
         };
-        if given < least as usize || given > wanted as usize {
+        // Those that a scaled-down job is about to lose may be members once more.
+        if given < least as usize || given > job.workers.len().max(wanted as usize) {
             return Err(Refusal::WrongMemberCount {
                 job: job.id.clone(),
                 given,

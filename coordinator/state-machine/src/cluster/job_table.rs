@@ -14,6 +14,8 @@ pub(super) struct JobTable {
     by_id: SharedMap<JobId, Job>,
     by_number: SharedMap<u64, JobId>,
     open: SharedMap<u64, JobId>,
+    /// The open ones that are past [`JobPhase::Waiting`].
+    started: SharedMap<u64, JobId>,
     holders: SharedMap<(NodeId, SlotIndex), WorkerRef>,
 }
 
@@ -52,6 +54,11 @@ impl JobTable {
     /// Those that are not over, in the order of their submission.
     pub(super) fn open(&self) -> impl Iterator<Item = &Job> {
         self.open.values().filter_map(|id| self.by_id.get(id))
+    }
+
+    /// Those that are open and were placed, in the same order.
+    pub(super) fn started(&self) -> impl Iterator<Item = &Job> {
+        self.started.values().filter_map(|id| self.by_id.get(id))
     }
 
     /// Who holds which slot.
@@ -93,6 +100,11 @@ impl JobTable {
             job.planned = None;
         } else if job.phase.is_over() {
             self.open.insert(job.number, id.clone());
+        }
+        if phase.is_over() || phase == JobPhase::Waiting {
+            self.started.remove(&job.number);
+        } else {
+            self.started.insert(job.number, id.clone());
         }
         job.phase = phase;
     }
@@ -165,6 +177,9 @@ impl JobTable {
         self.by_number.insert(job.number, job.id.clone());
         if !job.phase.is_over() {
             self.open.insert(job.number, job.id.clone());
+            if job.phase != JobPhase::Waiting {
+                self.started.insert(job.number, job.id.clone());
+            }
         }
         for (id, assigned) in &job.workers {
             if let Some(worker) = job.worker_ref(*id).filter(|_| assigned.holds_slot()) {
@@ -213,6 +228,7 @@ impl JobTable {
         let afresh = Self::from(self.by_id.clone());
         assert_eq!(self.by_number, afresh.by_number, "jobs by number");
         assert_eq!(self.open, afresh.open, "open jobs");
+        assert_eq!(self.started, afresh.started, "started jobs");
         assert_eq!(self.holders, afresh.holders, "holders of slots");
     }
 

@@ -3,38 +3,55 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{Generation, JobId, StepIndex};
+use convoy_common::scheduling::JobRequest;
 
 use super::Cluster;
+use super::queue::check_request;
 use crate::command::{Answer, Outcome};
 use crate::curve::Curve;
 use crate::hardware::Hardware;
-use crate::job::{Job, JobPhase, JobTimes};
-use crate::limits::{MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS};
+use crate::job::{Job, JobPhase, JobTimes, Standing};
+use crate::limits::{
+    MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS, MAX_OPEN_JOBS_BEFORE_PORTABLE,
+};
 use crate::refusal::Refusal;
 use crate::spec::StoredSpec;
 use crate::text::{Text, cut_reason};
+use crate::version::ClusterVersion;
 
 impl Cluster {
-    pub(super) fn submit_job(&mut self, spec: StoredSpec, workers: u32) -> Answer {
-        if let Err(why) = spec.bounds().check(workers) {
-            let name = spec.name().to_owned();
-            return Err(Refusal::Workers { name, why });
-        }
-        let open = self.jobs.open_len();
-        if open >= MAX_OPEN_JOBS {
-            return Err(Refusal::TooManyOpenJobs { open });
-        }
+    pub(super) fn submit_job(
+        &mut self,
+        spec: StoredSpec,
+        workers: u32,
+        request: JobRequest,
+    ) -> Answer {
+        check_request(&spec, workers, &request)?;
+        self.check_open_jobs()?;
         let number = self.newest_job + 1;
         let Ok(id) = JobId::try_from(format!("{}-{number}", spec.name())) else {
             let name = spec.name().to_owned();
             return Err(Refusal::InvalidName { name });
         };
         self.newest_job = number;
-        self.jobs.insert(new_job(id.clone(), number, spec, workers));
+        self.jobs
+            .insert(new_job(id.clone(), number, spec, workers, request));
         if self.jobs.len() - self.jobs.open_len() > MAX_ENDED_JOBS {
             self.jobs.forget_oldest_ended();
         }
         Ok(Outcome::Submitted(id))
+    }
+
+    /// That there is room for one more.
+    pub(super) fn check_open_jobs(&self) -> Result<(), Refusal> {
+        let limit = match self.version >= ClusterVersion::PORTABLE {
+            true => MAX_OPEN_JOBS,
+            false => MAX_OPEN_JOBS_BEFORE_PORTABLE,
+        };
+        match self.jobs.open_len() {
+            open if open >= limit => Err(Refusal::TooManyOpenJobs { open }),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn annotate_job(
@@ -129,7 +146,7 @@ impl Cluster {
     }
 }
 
-fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
+fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32, request: JobRequest) -> Job {
     Job {
         id,
         number,
@@ -137,6 +154,8 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32) -> Job {
         owner: None,
         spec,
         wanted,
+        request,
+        standing: Standing::default(),
         phase: JobPhase::Waiting,
         paused: None,
         removed: None,

@@ -34,6 +34,7 @@ impl Cluster {
         let known = job.as_ref().and_then(|job| self.jobs.get(job));
         let before = Stage::of(known);
         let idle_since = known.and_then(|job| job.times.paused.or(job.times.ended));
+        let size = job.as_ref().and_then(|job| self.scheduled_size(job));
         let answer = self.run(command);
         let Ok(outcome) = &answer else {
             return answer;
@@ -51,6 +52,7 @@ impl Cluster {
         };
         if let Some(job) = job.or(submitted) {
             self.note_moments(&job, unix_ms, before, is_progress);
+            self.note_size(&job, size, unix_ms);
             self.note_pause(&job, unix_ms, idle_since, is_progress);
         }
         if let Some((fact, about)) =
@@ -98,11 +100,12 @@ impl Cluster {
         let Some(job) = job.filter(|job| Stage::of(Some(job)) == Stage::Started) else {
             return;
         };
-        let (paused, idle_ms) = match (&job.paused, idle_since) {
+        let (paused, idle_ms) = match (job.is_resting(), idle_since) {
             _ if self.version < ClusterVersion::PORTABLE => return,
-            (Some(_), _) if idle_since.is_none() || is_progress => (Some(unix_ms), 0),
-            (None, Some(since)) => (None, unix_ms.saturating_sub(since)),
-            (Some(_), _) | (None, None) => return,
+            (true, _) if job.times.paused.is_none() && idle_since.is_some() => (idle_since, 0),
+            (true, _) if idle_since.is_none() || is_progress => (Some(unix_ms), 0),
+            (false, Some(since)) => (None, unix_ms.saturating_sub(since)),
+            (true, _) | (false, None) => return,
         };
         if let Some(job) = self.jobs.get_mut(id) {
             job.times.paused = paused;

@@ -6,13 +6,15 @@ use super::Cluster;
 use super::generations::{check_attempt, go_back};
 use crate::command::{Answer, Outcome};
 use crate::job::{JobPhase, WorkerProcess};
-use crate::limits::MAX_OPEN_JOBS;
 use crate::refusal::Refusal;
 use crate::text::cut_reason;
 use crate::version::ClusterVersion;
 
 /// Why workers of a job that was over do not go on with it.
 const OF_BEFORE: &str = "its job had ended, and goes on with new processes";
+
+/// Why a job that has trained is queued again: it must not bypass quotas and priorities.
+const RESUMED: &str = "it was resumed";
 
 impl Cluster {
     /// Its workers save the state and leave. A job that has none yet gets none. One that has not
@@ -57,10 +59,10 @@ impl Cluster {
         } else if !is_over && job.paused.is_none() && !may_move {
             return Ok(Outcome::Unchanged);
         }
-        let open = self.jobs.open_len();
-        if is_over && open >= MAX_OPEN_JOBS {
-            return Err(Refusal::TooManyOpenJobs { open });
+        if is_over {
+            self.check_open_jobs()?;
         }
+        let queues = self.version >= ClusterVersion::PORTABLE && (is_over || job.paused.is_some());
         let job = self.changed_job(id)?;
         (job.paused, job.deaths) = (None, None);
         if may_move {
@@ -71,6 +73,9 @@ impl Cluster {
             self.reopen(id)?;
         }
         let job = self.changed_job(id)?;
+        if queues && job.phase == JobPhase::Training && job.live_workers().next().is_none() {
+            job.release(|_| true, RESUMED);
+        }
         if let Some(attempt) = anew.filter(|_| !job.generations.is_empty()) {
             let reason = "it was asked to begin again from its first step".to_owned();
             go_back(job, attempt, (Generation(0), StepIndex(0)), reason);
@@ -99,7 +104,7 @@ impl Cluster {
 
 impl crate::job::Job {
     /// Gives up every worker, through no fault of its own.
-    fn give_up_all(&mut self, reason: &str) {
+    pub(super) fn give_up_all(&mut self, reason: &str) {
         let workers: Vec<WorkerId> = self.workers.keys().copied().collect();
         for worker in workers {
             self.give_up(worker, reason.to_owned());

@@ -21,7 +21,11 @@ impl Cluster {
             // Older builds don't keep it, and replicas must not differ.
             progress.time = None;
         }
+        let keeps_rate = self.version >= ClusterVersion::PORTABLE;
         let job = self.changed_job(&by.worker.job)?;
+        if keeps_rate {
+            job.measure_rate(&progress);
+        }
         job.set_progress(progress);
         job.hardware.is_move_requested = false;
         Ok(Outcome::Done)

@@ -25,6 +25,10 @@ impl Cluster {
 
     pub(super) fn place_workers(&mut self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Answer {
         self.check_placement(id, slots)?;
+        // It may have had more before it was paused.
+        let is_surplus = |worker: WorkerId| worker.0 as usize >= slots.len();
+        self.changed_job(id)?
+            .release(is_surplus, "the job started again with fewer workers");
         let mut placed = Vec::with_capacity(slots.len());
         for (worker, (node, slot)) in (0..).map(WorkerId).zip(slots) {
             let assigned = self.new_life(node, *slot, 0);
@@ -63,7 +67,12 @@ impl Cluster {
         Ok(Outcome::Placed(placed))
     }
 
-    fn new_life(&mut self, node: &NodeId, slot: SlotIndex, failed_starts: u32) -> AssignedWorker {
+    pub(super) fn new_life(
+        &mut self,
+        node: &NodeId,
+        slot: SlotIndex,
+        failed_starts: u32,
+    ) -> AssignedWorker {
         let incarnation = self.newest_incarnation.next();
         self.newest_incarnation = incarnation;
         AssignedWorker {
@@ -74,6 +83,7 @@ impl Cluster {
             failed_starts,
             is_evicted: false,
             is_drained: false,
+            released: None,
         }
     }
 
@@ -100,6 +110,12 @@ impl Cluster {
                     workers: job.workers.len(),
                 });
             };
+            if known.released.is_some() {
+                return Err(Refusal::StaleResize {
+                    job: id.clone(),
+                    size: job.size(),
+                });
+            }
             if known.is_live() || !replaced.insert(worker) {
                 return Err(Refusal::WorkerLives {
                     job: id.clone(),
@@ -113,14 +129,20 @@ impl Cluster {
 
     fn check_placement(&self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Result<(), Refusal> {
         let job = self.known_job(id)?;
-        if job.phase != JobPhase::Waiting {
+        // The pause may have overtaken the plan.
+        let is_paused = job.paused.is_some() && self.version >= ClusterVersion::PORTABLE;
+        if job.phase != JobPhase::Waiting || is_paused {
             return Err(Refusal::WrongPhase {
                 job: id.clone(),
-                phase: job.phase.name(),
+                phase: if is_paused {
+                    PhaseName::Paused
+                } else {
+                    job.phase.name()
+                },
                 wanted: PhaseName::Waiting,
             });
         }
-        if slots.len() != job.wanted as usize {
+        if !(job.worker_range().least() as usize..=job.wanted as usize).contains(&slots.len()) {
             let (given, wanted) = (slots.len(), job.wanted);
             return Err(Refusal::WrongSlotCount {
                 job: id.clone(),
@@ -132,7 +154,7 @@ impl Cluster {
     }
 
     /// These slots are there, free, and each is named once.
-    fn check_slots<'a>(
+    pub(super) fn check_slots<'a>(
         &self,
         slots: impl Iterator<Item = (&'a NodeId, SlotIndex)>,
     ) -> Result<(), Refusal> {

@@ -1,21 +1,39 @@
 //! A command on its way: with who wants it, so that it runs once however often it is sent.
 
 use convoy_common::accounts::Actor;
+use convoy_common::ids::{Generation, JobId, WorkerRef};
 use serde::{Deserialize, Serialize};
 
-use super::{Command, Outcome};
+use super::Command;
 use crate::refusal::Refusal;
 
 /// What comes of a command.
 pub type Answer = Result<Outcome, Refusal>;
+
+/// What came of an accepted command.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// It changed the state.
+    Done,
+    /// It had been done already.
+    Unchanged,
+    /// The job exists, now or since the first time.
+    Submitted(JobId),
+    /// The workers were given slots and incarnations.
+    Placed(Vec<WorkerRef>),
+    /// The membership is committed.
+    Formed(Generation),
+    /// The next membership is committed beside the running one.
+    Planned(Generation),
+}
 
 /// A command and who wants it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
     /// None for what the leader decides or is told by agents and workers: those commands are idempotent by themselves.
     pub origin: Option<Origin>,
-    /// When it was proposed, in milliseconds of Unix time by the clock of who did; none from an older build. For people: nothing is
-    /// decided by it.
+    /// When it was proposed, in milliseconds of Unix time by the clock of who did; none from an
+    /// older build. No command is refused by it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unix_ms: Option<u64>,
     /// What is wanted.

@@ -3,14 +3,12 @@
 use super::Command;
 
 /// What has to be looked at again after a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// What is shown of the job, at most: nothing is decided by it.
     Shown,
-    /// Decisions about the job and what is owed to its workers.
-    Job,
-    /// These, and which waiting job gets which slots.
-    Queue,
+    /// Also the plan, decisions about jobs, and what is owed to their workers.
+    Decided,
 }
 
 impl Command {
@@ -45,9 +43,12 @@ impl Command {
             | Self::RestoreFrom { .. }
             | Self::AdoptCheckpoint(_)
             | Self::ReleaseCheckpoint { .. }
-            | Self::CheckpointDeleted { .. } => Reach::Job,
-            Self::SubmitJob { .. }
+            | Self::CheckpointDeleted { .. }
+            | Self::SubmitJob { .. }
             | Self::CancelJob { .. }
+            | Self::ChangeJob { .. }
+            | Self::ResizeJob { .. }
+            | Self::SetQuota { .. }
             | Self::PauseJob { .. }
             | Self::ResumeJob { .. }
             | Self::MoveJob { .. }
@@ -60,7 +61,7 @@ impl Command {
             | Self::ReplaceWorkers { .. }
             | Self::WorkerEnded { .. }
             | Self::FinishJob { .. }
-            | Self::FailJob { .. } => Reach::Queue,
+            | Self::FailJob { .. } => Reach::Decided,
         }
     }
 }

@@ -14,6 +14,10 @@ impl Command {
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
+            Self::SubmitJob { request, .. } if !request.is_default() => ClusterVersion::PORTABLE,
+            Self::ChangeJob { .. } | Self::ResizeJob { .. } | Self::SetQuota { .. } => {
+                ClusterVersion::PORTABLE
+            }
             Self::ChangeAccounts(_) => ClusterVersion::PORTABLE,
             Self::RegisterNode { offer, .. } if offer.has_certificate => ClusterVersion::PORTABLE,
             Self::RemoveJob { .. } => ClusterVersion::PORTABLE,

@@ -16,11 +16,14 @@ impl Command {
             | Self::DrainNode { .. }
             | Self::RemoveNode { .. }
             | Self::ChangeAccounts(_)
+            | Self::SetQuota { .. }
             | Self::SetClusterVersion { .. }
             | Self::SetCoordinator { .. }
             | Self::RemoveCoordinator { .. }
             | Self::LeaderElected { .. } => None,
             Self::CancelJob { job, .. }
+            | Self::ChangeJob { job, .. }
+            | Self::ResizeJob { job, .. }
             | Self::PauseJob { job, .. }
             | Self::ResumeJob { job, .. }
             | Self::RemoveJob { job, .. }

@@ -6,7 +6,7 @@ use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
 use super::{About, Fact};
 use crate::Cluster;
-use crate::command::{Command, Fence, Outcome};
+use crate::command::{Command, Fence, Outcome, Resize};
 use crate::job::{JobPhase, Obituary};
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENT_METRICS};
 use crate::records::{Checkpoint, Evaluation};
@@ -51,6 +51,30 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
         Command::CancelJob { job, .. }
         | Command::FailJob { job, .. }
         | Command::FinishJob { job, .. } => over(cluster, job)?,
+        Command::ChangeJob { job, .. } => {
+            let known = cluster.job(job)?;
+            let (workers, priority) = (known.worker_range(), known.request.priority);
+            (Fact::JobChanged { workers, priority }, About::job(job))
+        }
+        Command::ResizeJob { job, resize } => {
+            let workers = cluster.job(job)?.size();
+            let fact = match resize {
+                Resize::Shrink { reason, .. } => Fact::JobResized {
+                    workers,
+                    reason: Some(line(reason)),
+                },
+                Resize::Grow { .. } => Fact::JobResized {
+                    workers,
+                    reason: None,
+                },
+                Resize::Readmit { .. } => Fact::JobPlaced { slots: workers },
+            };
+            (fact, About::job(job))
+        }
+        Command::SetQuota { user, slots } => {
+            let (user, slots) = (user.clone(), *slots);
+            (Fact::QuotaSet { user, slots }, About::default())
+        }
         Command::PauseJob { job, reason } => {
             let reason = line(reason);
             (Fact::JobPaused { reason }, About::job(job))
@@ -317,7 +341,7 @@ fn formed(cluster: &Cluster, id: &JobId, outcome: &Outcome) -> Option<Found> {
     let formed = job.generation(*number)?;
     let fact = Fact::GenerationFormed {
         workers: short(formed.members.len()),
-        wanted: job.wanted,
+        wanted: job.size(),
     };
     Some((fact, About::generation(id, *number).at(formed.start)))
 }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{About, Fact};
 use crate::crew::names;
-use crate::placement::count;
+use crate::text::count;
 
 /// What happened, with subject and numbers.
 #[expect(clippy::too_many_lines, reason = "one arm for each fact")]
@@ -38,6 +38,21 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::JobFailed { reason } => format!("job {job} failed: {reason}"),
         Fact::JobCancelled { reason } => format!("job {job} was cancelled: {reason}"),
         Fact::JobPaused { reason } => format!("job {job} was paused: {reason}"),
+        Fact::JobChanged { workers, priority } => {
+            format!("job {job} now has --workers {workers} and {priority} priority")
+        }
+        Fact::JobResized { workers, reason } => match (workers, reason) {
+            (0, Some(reason)) => format!("job {job} is paused and queued again: {reason}"),
+            (_, Some(reason)) => format!(
+                "job {job} shrinks to {}: {reason}",
+                count(*workers, "worker")
+            ),
+            (_, None) => format!("job {job} grows to {}", count(*workers, "worker")),
+        },
+        Fact::QuotaSet { user, slots: 0 } => format!("the quota of user {user} was removed"),
+        Fact::QuotaSet { user, slots } => {
+            format!("user {user} has a quota of {}", count(*slots, "slot"))
+        }
         Fact::JobRemoved { models: false } => format!("job {job} was removed"),
         Fact::JobRemoved { models: true } => format!("job {job} was removed with its models"),
         Fact::JobResumed { from_start: false } => format!("job {job} was resumed"),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Where a job stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobPhase {
-    /// It has no worker slots yet; [`crate::placement`] says why.
+    /// It has no worker slots yet; [`crate::scheduler`] says why.
     Waiting,
     /// Its workers have slots and no generation yet.
     Forming,

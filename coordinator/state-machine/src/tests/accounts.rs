@@ -9,7 +9,6 @@ use convoy_common::inputs::Digest;
 use super::fixtures::*;
 use crate::command::{Command, Envelope, Origin, Outcome};
 use crate::node::NodeOffer;
-use crate::placement::{Decision, decide};
 use crate::version::ClusterVersion;
 use crate::{Cluster, Refusal};
 
@@ -78,6 +77,7 @@ fn submitted() -> Cluster {
         .apply(from("root", Role::Admin, 1, add_user()))
         .unwrap();
     let submit = Command::SubmitJob {
+        request: Default::default(),
         spec: spec(),
         workers: 2,
     };
@@ -131,6 +131,7 @@ fn job_is_changed_only_by_its_owner_or_an_admin_and_the_event_names_them() {
 #[test]
 fn client_id_of_another_user_neither_repeats_nor_hides_a_command() {
     let submit = Command::SubmitJob {
+        request: Default::default(),
         spec: spec(),
         workers: 2,
     };

@@ -5,7 +5,7 @@ use convoy_common::ids::{Generation, NodeId, SlotIndex, StepIndex, WorkerId};
 use super::fixtures::*;
 use crate::backups::missing_backup;
 use crate::command::{Command, Outcome};
-use crate::placement::{homecomer, is_out_of_reach, missing_homes, replacements};
+use crate::scheduler::{homecomer, is_out_of_reach, missing_homes};
 
 /// Who is to copy from whom.
 fn backup(story: &Story) -> Option<(NodeId, Vec<NodeId>)> {
@@ -56,7 +56,7 @@ fn job_goes_on_where_a_copy_lies_and_waits_for_the_lost_node_where_there_is_none
     );
     story.ok(kept(&story, "b", 2));
     let slot = |worker| (WorkerId(worker), node("b"), SlotIndex(worker));
-    let places = replacements(&story.cluster, story.job(), |_| true, |_| false);
+    let places = replacements(&story.cluster, story.job());
     assert_eq!(places, [slot(0), slot(1)]);
 }
 

@@ -7,7 +7,6 @@ use super::fixtures::*;
 use crate::Refusal;
 use crate::command::Command;
 use crate::job::Obituary;
-use crate::placement::replacements;
 use crate::version::ClusterVersion;
 
 const OOM: ExitCause = ExitCause::OutOfMemory(MemoryLimit::Kernel);
@@ -35,7 +34,7 @@ fn lose_and_go_on(story: &mut Story, workers: &[u32], cause: ExitCause, start: u
         story.ok(death(story, *worker, cause));
     }
     let job = story.id.clone();
-    let places = replacements(&story.cluster, story.job(), |_| true, |_| false);
+    let places = replacements(&story.cluster, story.job());
     story.ok(Command::ReplaceWorkers { job, places });
     let next = |story: &Story| story.job().newest_attempt().counter + 1;
     if StepIndex(start) < story.job().newest_generation().unwrap().start {

@@ -11,7 +11,6 @@ use crate::command::{Command, Fence, Formation, Outcome};
 use crate::crew::{Crew, hopeless};
 use crate::job::WorkerProcess;
 use crate::membership::{Back, Past, Start, WorkerState};
-use crate::placement::replacements;
 use crate::records::Evaluation;
 use crate::version::ClusterVersion;
 
@@ -34,7 +33,7 @@ fn evict(story: &Story, worker: u32) -> Command {
 fn replace(story: &Story) -> Command {
     Command::ReplaceWorkers {
         job: story.id.clone(),
-        places: replacements(&story.cluster, story.job(), |_| true, |_| false),
+        places: replacements(&story.cluster, story.job()),
     }
 }
 
@@ -137,7 +136,7 @@ fn evicted_worker_keeps_its_slot_until_its_end_and_counts_for_nothing() {
     assert_eq!(desired.len(), 1, "its agent has to end it");
     says_in_vain(&mut story, &gone, "no heartbeat for 3.0 s");
     assert!(
-        replacements(&story.cluster, story.job(), |_| true, |_| false).is_empty(),
+        replacements(&story.cluster, story.job()).is_empty(),
         "its process may still be there"
     );
     story.ok(ended(gone.clone()));
@@ -165,10 +164,7 @@ fn worker_on_a_lost_node_is_replaced_elsewhere_and_both_lives_hold_their_slots()
     story.ok(lose("b", 2));
     story.ok(evict(&story, 1));
     let expected = vec![(WorkerId(1), node("a"), SlotIndex(1))];
-    assert_eq!(
-        replacements(&story.cluster, story.job(), |_| true, |_| false),
-        expected
-    );
+    assert_eq!(replacements(&story.cluster, story.job()), expected);
     story.ok(replace(&story));
     assert_eq!(story.cluster.slot_holders().count(), 3);
     let taken = |node: &NodeId| story.cluster.holders_on(node).count();

@@ -8,8 +8,8 @@ use crate::actions::{Owed, owed_to};
 use crate::command::{Command, Fence, Outcome};
 use crate::copies::CopyCollector;
 use crate::event::EventKind;
-use crate::placement::{missing_homes, replacements};
 use crate::records::CopyReport;
+use crate::scheduler::missing_homes;
 use crate::version::ClusterVersion;
 
 /// Two workers on two nodes train generation 1.
@@ -273,7 +273,7 @@ fn job_whose_state_only_some_machines_keep_waits_for_a_slot_on_one_of_them() {
         let reason = "its node is lost".to_owned();
         story.ok(Command::EvictWorker { worker, reason });
     }
-    let places = |story: &Story| replacements(&story.cluster, story.job(), |_| true, |_| false);
+    let places = |story: &Story| replacements(&story.cluster, story.job());
     let missing = missing_homes(&story.cluster, story.job());
     assert_eq!(missing, [&node("a"), &node("b")]);
     assert_eq!(places(&story), [], "node c could only begin anew");

@@ -18,6 +18,7 @@ use crate::numerics::NumericsClass;
 use crate::records::{
     CheckpointKey, DatasetFingerprint, Digest, Evaluation, Member, Progress, Slice, SliceReport,
 };
+use crate::scheduler::{Conditions, Plan, WaitReason, schedule};
 use crate::spec::StoredSpec;
 use crate::version::ClusterVersion;
 use crate::view::{Live, job_view};
@@ -60,6 +61,7 @@ pub(super) fn with_nobody<T>(look: impl FnOnce(Live<'_>) -> T) -> T {
         unwritten: &BTreeMap::new(),
         progress: None,
         evidence: &evidence,
+        plan: &Plan::default(),
     })
 }
 
@@ -71,7 +73,42 @@ pub(super) fn with_reports<T>(job: &Job, look: impl FnOnce(Live<'_>) -> T) -> T 
 
 /// What a job that nobody has told anything does, and why.
 pub(super) fn reason(cluster: &Cluster, id: &JobId) -> String {
-    with_nobody(|live| job_view(cluster, cluster.job(id).unwrap(), live).reason)
+    let plan = &plan(cluster);
+    with_nobody(|live| job_view(cluster, cluster.job(id).unwrap(), Live { plan, ..live }).reason)
+}
+
+pub(super) fn plan(cluster: &Cluster) -> Plan {
+    let conditions = Conditions {
+        now_unix_ms: 0,
+        resize_ms: 30_000,
+        holders: &BTreeMap::new(),
+    };
+    schedule(cluster, conditions)
+}
+
+/// What the plan says about a job that has not started.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Place(Vec<(NodeId, SlotIndex)>),
+    Wait(Option<WaitReason>),
+}
+
+pub(super) fn decide(cluster: &Cluster, job: &Job) -> Decision {
+    let plan = plan(cluster);
+    match plan
+        .commands
+        .iter()
+        .find(|command| command.job() == Some(&job.id))
+    {
+        Some(Command::PlaceWorkers { slots, .. }) => Decision::Place(slots.clone()),
+        _ => Decision::Wait(plan.wait_reason(cluster, job)),
+    }
+}
+
+/// Where the job's lost workers go, none of whose nodes was tried.
+pub(super) fn replacements(cluster: &Cluster, job: &Job) -> Vec<(WorkerId, NodeId, SlotIndex)> {
+    let is_lost = |worker| !job.workers[&worker].is_live();
+    plan(cluster).replacements(cluster, job, is_lost, |_| false)
 }
 
 pub(super) fn digest(byte: u8) -> Digest {
@@ -115,6 +152,7 @@ pub(super) fn worker_state(step: u64) -> WorkerState {
 
 pub(super) fn submit(sequence: u64, workers: u32) -> Envelope {
     let command = Command::SubmitJob {
+        request: Default::default(),
         spec: spec(),
         workers,
     };

@@ -2,6 +2,7 @@
 
 mod inputs;
 mod portable;
+mod queue;
 mod refusals;
 mod samples;
 
@@ -200,6 +201,7 @@ fn golden_commands() {
         vec![inputs::pin(), super::accounts::add_user()],
         vec![super::removals::remove(true)],
         vec![portable::skipping_evaluation()],
+        queue::commands(),
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {
@@ -223,9 +225,10 @@ fn golden_answers() {
     let mut goldens = of_each_case(samples::outcomes(), |outcome: Outcome| {
         encode_answer(Ok(outcome))
     });
-    goldens.extend(of_each_case(refusals::all(), |refusal: Refusal| {
-        encode_answer(Err(refusal))
-    }));
+    goldens.extend(of_each_case(
+        [refusals::all(), queue::refusals()].concat(),
+        |refusal: Refusal| encode_answer(Err(refusal)),
+    ));
     check("answers.txt", &goldens, |bytes| {
         codec::decode_answer(bytes).map(json)
     });
@@ -246,6 +249,7 @@ fn golden_snapshots() {
         ("idle", portable::idle_state()),
         ("pinned", inputs::pinned_state()),
         ("with users", super::accounts::state()),
+        ("scheduled", queue::state()),
         ("removed", super::removals::state()),
     ];
     let goldens = states.map(|(name, state)| {

@@ -6,6 +6,7 @@ use convoy_common::goodput::Account;
 use convoy_common::ids::{Generation, StepIndex};
 
 use super::fixtures::*;
+use crate::command::Resize;
 use crate::command::{Command, Envelope, Fence};
 use crate::job::Job;
 use crate::records::Progress;
@@ -129,6 +130,12 @@ fn time_in_which_a_job_is_paused_or_over_is_no_part_of_its_account() {
                 ..command.clone().into()
             });
         }
+        // One that was over is queued again, and gets its slots at once.
+        let resize = Resize::Readmit { workers: 2 };
+        let _ = story.cluster.apply(Command::ResizeJob {
+            job: story.id.clone(),
+            resize,
+        });
         assert_eq!(story.job().times.idle_ms, idle_s * 1_000);
         let waiting_s = |job: &Job, newest| job.time(newest).unwrap().spent.waiting_us / 1_000_000;
         assert_eq!(waiting_s(story.job(), None), 2);

@@ -5,7 +5,6 @@ use convoy_common::ids::{SlotIndex, WorkerId};
 use super::fixtures::*;
 use crate::backups::missing_backup;
 use crate::command::Command;
-use crate::placement::replacements;
 use crate::version::ClusterVersion;
 
 const OLD_WORDS: &str =
@@ -45,10 +44,7 @@ fn checkpoint_is_copied_from_a_node_of_another_kind_before_workers_start_elsewhe
         reason: OLD_WORDS.to_owned(),
         numerics: Some(class(2)),
     });
-    assert_eq!(
-        replacements(&story.cluster, story.job(), |_| true, |_| false),
-        []
-    );
+    assert_eq!(replacements(&story.cluster, story.job()), []);
     let copy = missing_backup(&story.cluster, story.job(), |_, _| true).unwrap();
     assert_eq!((&copy.from[0].node, &copy.to), (&node("a"), &node("b")));
 }

@@ -1,10 +1,12 @@
 //! Slots that are kept for lost workers: no other job gets them, and no two jobs wait for each other's.
 
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId};
+use convoy_common::inputs::{Digest, InputKind};
+use convoy_common::scheduling::{JobRequest, Priority};
 
 use super::fixtures::*;
 use crate::command::Command;
-use crate::placement::{Decision, decide, replacements, untried_places};
+use crate::scheduler::{Conditions, schedule};
 use crate::spec::StoredSpec;
 use crate::version::ClusterVersion;
 
@@ -25,7 +27,11 @@ fn inseparable(workers: u32) -> Command {
     let mut spec = serde_json::to_value(spec()).unwrap();
     spec["bounds"]["min_workers"] = workers.into();
     let spec: StoredSpec = serde_json::from_value(spec).unwrap();
-    Command::SubmitJob { spec, workers }
+    Command::SubmitJob {
+        request: Default::default(),
+        spec,
+        workers,
+    }
 }
 
 /// The newest job trains on these slots.
@@ -68,7 +74,7 @@ fn loses_machine(story: &mut Story, name: &str) {
 
 fn back(story: &Story, id: &JobId) -> Vec<(u32, String, u32)> {
     let job = story.cluster.job(id).unwrap();
-    let places = replacements(&story.cluster, job, |_| true, |_| false);
+    let places = replacements(&story.cluster, job);
     let words =
         |(worker, node, slot): (WorkerId, NodeId, SlotIndex)| (worker.0, node.to_string(), slot.0);
     places.into_iter().map(words).collect()
@@ -155,8 +161,8 @@ fn worker_that_does_not_get_going_is_not_tried_on_a_slot_that_is_kept() {
     dies(&mut story, &first, 1);
     let next = story.cluster.job(&next).unwrap();
     let is_tried = |tried: &NodeId| *tried == node("a");
-    let places = untried_places(&story.cluster, next, [WorkerId(0)].iter(), is_tried);
-    assert_eq!(places, None, "node b has one slot, which is kept");
+    let places = plan(&story.cluster).replacements(&story.cluster, next, |_| true, is_tried);
+    assert_eq!(places, [], "node b has one slot, which is kept");
 }
 
 #[test]
@@ -205,4 +211,100 @@ fn room_is_kept_for_those_who_are_about_to_leave_a_machine_that_drains() {
     });
     story.ok(wants(1));
     assert!(!is_placed(&story, &job("digits-2")));
+}
+
+fn urgent(workers: u32) -> Command {
+    let request = JobRequest {
+        priority: Priority::High,
+        ..JobRequest::default()
+    };
+    Command::SubmitJob {
+        spec: spec(),
+        workers,
+        request,
+    }
+}
+
+fn newest_cluster(nodes: &[(&str, u32)]) -> Story {
+    let mut story = cluster(nodes);
+    story.ok(Command::SetClusterVersion {
+        version: ClusterVersion::NEWEST,
+    });
+    story
+}
+
+#[test]
+fn survivor_that_cannot_save_the_state_is_not_preempted() {
+    let mut story = newest_cluster(&[("a", 1), ("b", 1)]);
+    train(&mut story, inseparable(2), &[("a", 0), ("b", 0)]);
+    loses_machine(&mut story, "b");
+    story.ok(urgent(1));
+    assert_eq!(plan(&story.cluster).commands, []);
+}
+
+#[test]
+fn job_that_is_too_large_for_what_is_left_holds_up_nobody() {
+    let mut story = newest_cluster(&[("a", 2), ("b", 1)]);
+    train(&mut story, inseparable(2), &[("a", 0), ("a", 1)]);
+    loses_machine(&mut story, "a");
+    story.ok(wants(1));
+    assert!(is_placed(&story, &job("digits-2")));
+}
+
+#[test]
+fn others_make_room_when_a_job_does_not_manage_to_leave() {
+    let mut story = newest_cluster(&[("a", 2)]);
+    let first = train(&mut story, wants(1), &[("a", 0)]);
+    let second = train(&mut story, wants(1), &[("a", 1)]);
+    story.ok(Command::PauseJob {
+        job: second,
+        reason: String::new(),
+    });
+    story.ok(urgent(1));
+    let shrunk = |now_unix_ms| {
+        let conditions = Conditions {
+            now_unix_ms,
+            resize_ms: 30_000,
+            holders: &Default::default(),
+        };
+        schedule(&story.cluster, conditions)
+            .commands
+            .first()
+            .and_then(Command::job)
+            .cloned()
+    };
+    assert_eq!([shrunk(299_000), shrunk(300_000)], [None, Some(first)]);
+}
+
+#[test]
+fn job_prefers_the_node_that_has_its_inputs() {
+    let mut story = newest_cluster(&[("a", 2), ("b", 2)]);
+    story.ok(wants(1));
+    let data = Digest([2; 32]);
+    story.ok(Command::PinInputs {
+        job: story.id.clone(),
+        pins: [(InputKind::Data, data)].into(),
+    });
+    let holders = &[(data, [node("b")].into())].into();
+    let plan = schedule(
+        &story.cluster,
+        Conditions {
+            now_unix_ms: 0,
+            resize_ms: 0,
+            holders,
+        },
+    );
+    assert_eq!(plan.commands, [place(&story.id, &[("b", 0)])]);
+}
+
+#[test]
+fn job_that_was_paused_meanwhile_is_not_placed() {
+    let mut story = newest_cluster(&[("a", 1)]);
+    story.ok(wants(1));
+    let placement = plan(&story.cluster).commands.remove(0);
+    story.ok(Command::PauseJob {
+        job: story.id.clone(),
+        reason: String::new(),
+    });
+    assert!(story.cluster.apply(placement).is_err());
 }

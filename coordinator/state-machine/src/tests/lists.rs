@@ -12,7 +12,7 @@ use crate::limits::{
     MAX_ANNOTATION_VALUE_BYTES, MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_LABELS, MAX_REASON_BYTES,
 };
 use crate::node::{NodeOffer, Withheld};
-use crate::placement::{Decision, WaitReason, decide, next_waiting};
+use crate::scheduler::WaitReason;
 use crate::spec::StoredSpec;
 use crate::text::Text;
 use crate::version::ClusterVersion;
@@ -129,21 +129,22 @@ fn slots_that_are_withheld_take_no_workers() {
     // Of four slots two are in use.
     let decision = |story: &mut Story, slots| {
         story.ok(withhold(slots));
-        decide(&story.cluster, next_waiting(&story.cluster).unwrap())
+        decide(&story.cluster, story.cluster.open_jobs().last().unwrap())
     };
     story.ok(Command::SubmitJob {
+        request: Default::default(),
         spec: spec(),
         workers: 1,
     });
     assert!(matches!(decision(&mut story, 1), Decision::Place(_)));
-    let Decision::Wait(full) = decision(&mut story, 2) else {
+    let Decision::Wait(Some(full)) = decision(&mut story, 2) else {
         panic!("there is no room")
     };
     assert_eq!(
         full.to_string(),
         "waits for 1 more worker slot: 1 wanted, 0 free on 1 node with 2 slots"
     );
-    let Decision::Wait(unusable) = decision(&mut story, 4) else {
+    let Decision::Wait(Some(unusable)) = decision(&mut story, 4) else {
         panic!("there is no node")
     };
     assert_eq!(
@@ -255,35 +256,26 @@ fn jobs_that_fit_run_side_by_side_on_slots_of_their_own() {
     story.ok(register("b", 1, 3));
     story.ok(submit(2, 2));
     story.ok(submit(3, 1));
-    while let Some(next) = next_waiting(&story.cluster) {
-        let Decision::Place(slots) = decide(&story.cluster, next) else {
-            panic!("five slots are enough for five workers");
-        };
-        let job = next.id.clone();
-        story.ok(Command::PlaceWorkers { job, slots });
+    for command in plan(&story.cluster).commands {
+        story.ok(command);
     }
     assert_eq!(story.cluster.slot_holders().count(), 5);
 }
 
 #[test]
-fn job_that_would_fit_does_not_overtake_the_one_that_waits_longest() {
+fn job_that_fits_uses_the_slots_that_an_older_one_cannot() {
     let mut story = Story::submitted();
     story.ok(submit(2, 3));
     story.ok(submit(3, 1));
     let (large, small) = (job("digits-2"), job("digits-3"));
     story.ok(place(&story.id.clone(), &[("a", 0), ("a", 1)]));
     story.ok(register("b", 1, 2));
-    let decision = |story: &Story, id| decide(&story.cluster, story.cluster.job(id).unwrap());
-    let behind = WaitReason::Behind {
-        first: large.clone(),
-    };
-    assert_eq!(decision(&story, &small), Decision::Wait(behind));
+    let decision = |id| decide(&story.cluster, story.cluster.job(id).unwrap());
+    assert!(matches!(decision(&small), Decision::Place(_)));
     assert!(matches!(
-        decision(&story, &large),
-        Decision::Wait(WaitReason::TooFewSlots { free: 2, .. })
+        decision(&large),
+        Decision::Wait(Some(WaitReason::TooFewSlots { free: 2, .. }))
     ));
-    story.ok(cancel(&large));
-    assert!(matches!(decision(&story, &small), Decision::Place(_)));
 }
 
 #[test]
@@ -304,7 +296,11 @@ fn spec_comes_out_as_it_went_in() {
     let mut cluster = Cluster::default();
     let (spec, same) = (StoredSpec::new(&given).unwrap(), spec().bounds());
     cluster
-        .apply(Command::SubmitJob { spec, workers: 2 })
+        .apply(Command::SubmitJob {
+            request: Default::default(),
+            spec,
+            workers: 2,
+        })
         .unwrap();
     let kept = &cluster.job(&job("digits-1")).unwrap().spec;
     assert_eq!(JobSpec::from_json(kept.json()).unwrap(), given);

@@ -6,7 +6,6 @@ use super::fixtures::*;
 use crate::Refusal;
 use crate::command::{Command, Formation, Outcome, PlannedFormation};
 use crate::job::Job;
-use crate::placement::replacements;
 use crate::version::ClusterVersion;
 
 /// Two workers of one class train on node `a`; node `b` has a free slot.
@@ -51,7 +50,7 @@ fn worker_of_a_barred_node_is_evicted_and_none_is_placed_there_again() {
         "the others go on"
     );
     story.ok(ended(gone));
-    let places = replacements(&story.cluster, story.job(), |_| true, |_| false);
+    let places = replacements(&story.cluster, story.job());
     assert_eq!(places, [(WorkerId(1), node("b"), SlotIndex(0))]);
     let there = Command::ReplaceWorkers {
         job: story.id.clone(),

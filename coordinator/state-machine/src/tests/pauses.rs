@@ -6,7 +6,6 @@ use super::fixtures::*;
 use crate::Refusal;
 use crate::command::{Command, Outcome};
 use crate::job::{Endings, PhaseName};
-use crate::placement::{Decision, decide, next_waiting, replacements};
 use crate::version::ClusterVersion;
 
 fn pause(story: &Story) -> Command {
@@ -50,8 +49,7 @@ fn paused_job_gets_no_workers_until_it_is_resumed() {
     assert_eq!(why, "the job is paused: the GPUs are needed");
     evict(&mut story);
     assert_eq!(story.job().state(), PhaseName::Paused);
-    let places =
-        |story: &Story| replacements(&story.cluster, story.job(), |_| true, |_| false).len();
+    let places = |story: &Story| replacements(&story.cluster, story.job()).len();
     assert_eq!(places(&story), 0);
     assert_eq!(story.ok(resume(&story)), Outcome::Done);
     assert_eq!(story.ok(resume(&story)), Outcome::Unchanged);
@@ -67,7 +65,10 @@ fn waiting_job_that_is_paused_lets_younger_ones_pass() {
     story.ok(submit(2, 1));
     story.ok(pause(&story));
     assert_eq!(story.job().state(), PhaseName::Paused);
-    assert_eq!(next_waiting(&story.cluster).unwrap().number, 2);
+    assert_eq!(
+        plan(&story.cluster).commands[0].job(),
+        Some(&job("digits-2"))
+    );
     story.ok(resume(&story));
     let decision = decide(&story.cluster, story.job());
     assert!(matches!(decision, Decision::Place(_)), "{decision:?}");

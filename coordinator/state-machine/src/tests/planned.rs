@@ -10,8 +10,8 @@ use crate::actions::{Owed, owed_to};
 use crate::command::{Command, Fence, Formation, Outcome, PlannedFormation};
 use crate::crew::Crew;
 use crate::membership::{Candidate, Past, Planning, successors};
-use crate::placement::{Decision, WaitReason, decide, replacements};
 use crate::records::Member;
+use crate::scheduler::WaitReason;
 use crate::time::Moment;
 use crate::version::ClusterVersion;
 
@@ -344,7 +344,8 @@ fn node_that_drains_takes_no_workers_until_that_is_undone() {
         reason: reason.map(str::to_owned),
     };
     story.ok(drain(Some("new disks")));
-    let Decision::Wait(reason @ WaitReason::Draining { .. }) = decide(&story.cluster, story.job())
+    let Decision::Wait(Some(reason @ WaitReason::Draining { .. })) =
+        decide(&story.cluster, story.job())
     else {
         panic!("nothing takes workers");
     };
@@ -384,7 +385,7 @@ fn node_whose_agent_leaves_takes_workers_again_with_its_next_life() {
         reason: "its node drains".to_owned(),
     });
     story.ok(ended(worker));
-    assert!(replacements(&story.cluster, story.job(), |_| true, |_| false).is_empty());
+    assert!(replacements(&story.cluster, story.job()).is_empty());
     story.ok(register("a", 2, 2));
     assert!(story.cluster.node(&node("a")).unwrap().takes_workers());
 }

@@ -11,7 +11,6 @@ use proptest::test_runner::RngSeed;
 use super::fixtures::*;
 use crate::command::{Answer, Command, Envelope, Fence, Outcome, PlannedFormation};
 use crate::job::Job;
-use crate::placement::{Decision, decide, replacements};
 use crate::records::CheckpointKey;
 use crate::replica::Replica;
 use crate::version::ClusterVersion;
@@ -196,6 +195,7 @@ fn named(number: u8) -> &'static str {
 fn command(cluster: &Cluster, attempt: Try) -> Option<Command> {
     Some(match attempt {
         Try::Submit { workers } => Command::SubmitJob {
+            request: Default::default(),
             spec: spec(),
             workers,
         },
@@ -347,7 +347,7 @@ fn elastic_command(cluster: &Cluster, found: &Job, job: JobId, what: &OnJob) -> 
         }),
         OnJob::Replace => Some(Command::ReplaceWorkers {
             job,
-            places: replacements(cluster, found, |_| true, |_| false),
+            places: replacements(cluster, found),
         }),
         OnJob::Restore { counter, newest } => {
             let newest = found.checkpoints.last().filter(|_| newest);

@@ -9,7 +9,6 @@ use crate::actions::{Owed, desired_workers, outcome, owed_to};
 use crate::command::{Command, Outcome};
 use crate::job::PhaseName;
 use crate::membership::{Basis, Candidate, Disagreement, Forming, Next, Past, WorkerState};
-use crate::placement::{Decision, decide};
 use crate::records::{CheckpointKey, DatasetFingerprint, Progress};
 use crate::slices::SliceCollector;
 use crate::time::Moment;
@@ -212,14 +211,17 @@ fn a_waiting_job_says_how_many_slots_are_missing() {
     let id = job("digits-1");
     assert_eq!(
         reason(&cluster, &id),
-        "waits for 2 worker slots: 2 wanted, no node is connected"
+        "waits for 2 worker slots: 2 wanted, no node is connected; it can't fit on the present nodes, and holds up no other job"
     );
     cluster.apply(register("a", 1, 1)).unwrap();
-    let text = "waits for 1 more worker slot: 2 wanted, 1 free on 1 node with 1 slot";
-    assert_eq!(reason(&cluster, &id), text);
-    cluster.apply(submit(2, 1)).unwrap();
-    let text = "waits behind job digits-1, which was submitted earlier";
-    assert_eq!(reason(&cluster, &job("digits-2")), text);
+    let text = "waits for 1 more worker slot: 2 wanted, 1 free on 1 node with 1 slot; it can't fit";
+    assert!(reason(&cluster, &id).starts_with(text));
+    for sequence in 2..=3 {
+        cluster.apply(submit(sequence, 1)).unwrap();
+    }
+    assert_eq!(reason(&cluster, &job("digits-2")), "is being given slots");
+    let text = "waits behind job digits-2, which was submitted earlier";
+    assert_eq!(reason(&cluster, &job("digits-3")), text);
 }
 
 #[test]
@@ -227,7 +229,9 @@ fn a_job_is_placed_on_as_few_nodes_as_hold_it() {
     let mut story = Story::submitted();
     story.ok(register("b", 2, 1));
     story.ok(register("c", 3, 3));
-    let Decision::Place(slots) = decide(&story.cluster, story.job()) else {
+    story.ok(submit(2, 3));
+    let large = story.cluster.job(&job("digits-2")).unwrap();
+    let Decision::Place(slots) = decide(&story.cluster, large) else {
         panic!("six slots are free");
     };
     assert!(slots.iter().all(|(on, _)| *on == node("c")), "{slots:?}");
@@ -244,7 +248,7 @@ fn a_cancelled_job_keeps_its_slots_until_its_workers_are_gone() {
     assert_eq!(story.ok(cancel), Outcome::Unchanged);
     story.ok(submit(2, 2));
     let next = job("digits-2");
-    let text = "waits for 2 more worker slots: 2 wanted, 0 free on 1 node with 2 slots";
+    let text = "waits for 2 more worker slots: 2 wanted, 0 free on 1 node with 2 slots; other workers are making room for it";
     assert_eq!(reason(&story.cluster, &next), text);
     for (index, incarnation) in [(0, 1), (1, 2)] {
         story.ok(ended(worker(&story.id, index, incarnation)));

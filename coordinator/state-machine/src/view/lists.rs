@@ -7,7 +7,7 @@ use convoy_common::ids::{
 };
 use convoy_common::inputs::StagingView;
 
-use super::{Live, progress, reason};
+use super::{Live, Scheduling, progress, reason};
 use crate::cluster::Cluster;
 use crate::job::{Job, JobTimes, PhaseName};
 use crate::limits::MAX_SUMMARY_REASON_BYTES;
@@ -30,8 +30,10 @@ pub struct JobSummary {
     pub phase: PhaseName,
     /// One sentence with subject and numbers, in every phase; cut to [`MAX_SUMMARY_REASON_BYTES`].
     pub reason: String,
-    /// Exactly so many workers.
+    /// The most workers that it may have.
     pub wanted: u32,
+    /// Its priority and its place in the queue.
+    pub scheduling: Scheduling,
     /// Workers that hold a slot.
     pub live: u32,
     /// Members of its current generation that may work.
@@ -103,6 +105,7 @@ pub struct SlotUse {
 pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
     let progress = progress(job, live);
     let (progress, staging) = (progress.as_ref(), live.inputs.staging_of(job));
+    let scheduling = Scheduling::new(cluster, job, live.plan);
     let reason = reason(cluster, job, live);
     let sentence = reason.lines().next().unwrap_or_default().to_owned();
     let live = u32::try_from(job.live_workers().count()).unwrap_or(u32::MAX);
@@ -115,6 +118,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
         phase: job.state(),
         reason: cut(sentence, MAX_SUMMARY_REASON_BYTES),
         wanted: job.wanted,
+        scheduling,
         live,
         training: u32::try_from(training.count()).unwrap_or(u32::MAX),
         generation: job.current_generation(),

@@ -9,8 +9,9 @@ use crate::crew::{self, Crew};
 use crate::hardware::Search;
 use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
 use crate::membership::next_members;
-use crate::placement::{Decision, count, decide, lost_wait_for, missing_homes, no_room};
 use crate::records::Progress;
+use crate::scheduler::{Plan, missing_homes};
+use crate::text::count;
 
 pub(super) fn reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     let why_paused = job.paused.as_ref().filter(|_| !job.phase.is_over());
@@ -27,10 +28,8 @@ pub(super) fn reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
 fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     let trouble = live.evidence.waits_for(job);
     match &job.phase {
-        JobPhase::Waiting => match decide(cluster, job) {
-            Decision::Wait(reason) => reason.to_string(),
-            Decision::Place(slots) => format!("is being placed on {} slots", slots.len()),
-        },
+        JobPhase::Waiting => queue_reason(cluster, job, live.plan),
+        JobPhase::Training if job.is_queued() => preempted_reason(cluster, job, live),
         JobPhase::Forming => trouble.unwrap_or_else(|| forming_reason(job, live)),
         JobPhase::Training => {
             let reason = trouble
@@ -53,29 +52,71 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     }
 }
 
+fn queue_reason(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
+    let Some(reason) = plan.wait_reason(cluster, job) else {
+        return "is being given slots".to_owned();
+    };
+    match plan.job(job) {
+        Some(planned) if planned.target > 0 => {
+            format!("{reason}; other workers are making room for it")
+        }
+        Some(_) | None if plan.never_fits(cluster, job) => {
+            format!("{reason}; it can't fit on the present nodes, and holds up no other job")
+        }
+        Some(_) | None => reason.to_string(),
+    }
+}
+
+/// Of a job that has trained and is queued again.
+fn preempted_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
+    let newest = job
+        .workers
+        .values()
+        .max_by_key(|worker| (worker.is_live(), worker.incarnation));
+    let why = newest
+        .and_then(|worker| worker.released.as_deref())
+        .unwrap_or_default();
+    match (job.has_leaving_workers(), live.unwritten.is_empty()) {
+        (true, true) => format!("saves its state to make room: {why}"),
+        (true, false) => format!("can't write the checkpoint that it needs to make room: {why}"),
+        (false, _) => format!(
+            "queued {} ({why}); {}",
+            saved_step(job),
+            queue_reason(cluster, job, live.plan)
+        ),
+    }
+}
+
 fn rest_reason(job: &Job, why: &str) -> String {
-    let id = &job.id;
+    format!(
+        "paused {}: {why}; `convoy resume {}` continues it",
+        saved_step(job),
+        job.id
+    )
+}
+
+fn saved_step(job: &Job) -> String {
     let mut newest_first = job.checkpoints.iter().rev();
     let newest = newest_first.find(|known| known.manifest_written);
-    let at = match newest.map(|newest| newest.key.step) {
+    match newest.map(|newest| newest.key.step) {
         None => "before its first checkpoint".to_owned(),
         Some(step) => format!("after step {step}"),
-    };
-    format!("paused {at}: {why}; `convoy resume {id}` continues it")
+    }
 }
 
 fn forming_reason(job: &Job, live: Live<'_>) -> String {
     if let Some(forming) = live.forming {
         return forming.waits_for();
     }
-    if live.attached.len() >= job.workers.len() {
-        let loading = job.workers.keys().filter(|id| !live.loaded.contains(id));
+    let ids = || job.current_workers().map(|(id, _)| id);
+    if live.attached.len() >= job.size() as usize {
+        let loading = ids().filter(|id| !live.loaded.contains(id));
         let loading: Vec<WorkerId> = loading.copied().collect();
         return format!("waits for {} to load data and model", crew::names(&loading));
     }
-    let missing = job.workers.keys().filter(|id| !live.attached.contains(id));
+    let missing = ids().filter(|id| !live.attached.contains(id));
     let missing: Vec<WorkerId> = missing.copied().collect();
-    let (absent, wanted, names) = (missing.len(), job.wanted, crew::names(&missing));
+    let (absent, wanted, names) = (missing.len(), job.size(), crew::names(&missing));
     format!("waits for {absent} of {wanted} workers to start and attach: {names}")
 }
 
@@ -113,7 +154,11 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> Option<Strin
     } else if present < least as usize {
         let loading = crew.loading.len();
         let missing = least.saturating_sub(u32::try_from(present).unwrap_or(u32::MAX));
-        match no_room(cluster, job, missing).filter(|_| loading == 0) {
+        match live
+            .plan
+            .shortage(cluster, job, missing)
+            .filter(|_| loading == 0)
+        {
             Some(no_room) => no_room.to_string(),
             None => format!(
                 "waits for {}: {present} there, {loading} loading data and model",
@@ -160,10 +205,10 @@ fn lost_reason(job: &Job, crew: &Crew) -> String {
 fn training_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     let generation = job.current_generation();
     let members = u32::try_from(job.members().count()).unwrap_or(u32::MAX);
-    let workers = if members == job.wanted {
+    let workers = if members >= job.size() {
         count(members, "worker")
     } else {
-        format!("{members} of {}", count(job.wanted, "worker"))
+        format!("{members} of {}", count(job.size(), "worker"))
     };
     if live.trained.len() >= members as usize {
         return match job.last_checkpoint() {
@@ -208,6 +253,25 @@ fn next_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
             next_members(&planned.members)
         ),
         (None, Some(planning)) => format!("; {}", planning.waits_for()),
-        (None, None) => lost_wait_for(cluster, job),
+        (None, None) => lost_wait_for(cluster, job, live.plan),
+    }
+}
+
+/// What the lost workers of a job that goes on without them wait for, as the end of a sentence;
+/// empty while there is room for one, or nobody is lost.
+fn lost_wait_for(cluster: &Cluster, job: &Job, plan: &Plan) -> String {
+    let lost = job
+        .current_workers()
+        .filter(|(_, worker)| !worker.is_live());
+    let lost: Vec<WorkerId> = lost.map(|(id, _)| *id).collect();
+    if lost.is_empty() {
+        // To look for room goes through all slots of the cluster, and every job that trains is
+        // asked.
+        return String::new();
+    }
+    let wanted = u32::try_from(lost.len()).unwrap_or(u32::MAX);
+    match plan.shortage(cluster, job, wanted) {
+        Some(shortage) => format!("; for {} it {shortage}", crew::names(&lost)),
+        None => String::new(),
     }
 }

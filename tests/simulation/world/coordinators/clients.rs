@@ -267,6 +267,7 @@ impl World {
         let call = match wish {
             Wish::Submit => {
                 let request = v1::SubmitRequest {
+                    request: None,
                     client_id,
                     sequence,
                     spec_json,
@@ -308,6 +309,7 @@ impl World {
             return Ok(());
         };
         let request = v1::SubmitRequest {
+            request: None,
             client_id: "uploader".to_owned(),
             sequence: 1,
             spec_json,

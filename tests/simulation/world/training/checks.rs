@@ -310,6 +310,9 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::CommitCopies { worker, .. }
         | Command::CheckpointDeleted { worker, .. } => Some(worker),
         Command::SubmitJob { .. }
+        | Command::ChangeJob { .. }
+        | Command::ResizeJob { .. }
+        | Command::SetQuota { .. }
         | Command::CancelJob { .. }
         | Command::PauseJob { .. }
         | Command::ResumeJob { .. }

@@ -135,6 +135,7 @@ impl World {
                 }
             }
             Fault::Hang => self.hang(),
+            Fault::Resize => self.resize(),
             Fault::DamageCheckpoint => {
                 let files = self.storage.len() as u64;
                 if files > 0 && self.storage.damage(self.random.below(files) as usize) {

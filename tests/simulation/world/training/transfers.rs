@@ -140,6 +140,7 @@ impl World {
             | Fault::KillNewcomer
             | Fault::Pause
             | Fault::DamageCheckpoint
+            | Fault::Resize
             | Fault::Hang => return self.is_training(),
         };
         if self.stores.agents.values().any(Store::is_busy) {
@@ -242,6 +243,9 @@ impl World {
         if matches!(
             command,
             Command::SubmitJob { .. }
+                | Command::ChangeJob { .. }
+                | Command::ResizeJob { .. }
+                | Command::SetQuota { .. }
                 | Command::PinInputs { .. }
                 | Command::RegisterNode { .. }
                 | Command::NodeLost { .. }

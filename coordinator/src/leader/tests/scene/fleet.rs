@@ -47,6 +47,7 @@ impl Fleet {
 
     fn submit(&mut self, spec: &JobSpec, sequence: u64) {
         let submission = Box::new(Submission {
+            request: Default::default(),
             origin: origin(sequence),
             spec: StoredSpec::new(spec).unwrap(),
             workers: 1,

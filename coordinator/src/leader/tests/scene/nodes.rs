@@ -25,6 +25,7 @@ impl Scene<InMemoryLog> {
         let spec = SPEC.replace(&most(2), &most(workers));
         let spec: JobSpec = serde_json::from_str(&spec).unwrap();
         let submission = Box::new(Submission {
+            request: Default::default(),
             origin: origin(1),
             spec: StoredSpec::new(&spec).unwrap(),
             workers,

@@ -24,6 +24,7 @@ pub(super) fn pinned_state() -> Cluster {
     let mut uploaded = serde_json::to_value(spec()).unwrap();
     uploaded["uploads"] = serde_json::json!({ "network": Digest([3; 32]) });
     let submit = Command::SubmitJob {
+        request: Default::default(),
         spec: serde_json::from_value(uploaded).unwrap(),
         workers: 1,
     };

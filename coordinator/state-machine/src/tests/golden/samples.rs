@@ -24,6 +24,7 @@ fn replica() -> Replica {
 
 fn submission() -> Command {
     Command::SubmitJob {
+        request: Default::default(),
         spec: spec(),
         workers: 2,
     }

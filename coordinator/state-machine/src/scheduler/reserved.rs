@@ -1,88 +1,91 @@
-//! Free slots that are kept for workers that are gone and come back, so that no other job gets them meanwhile.
+//! Free slots that are reserved for workers that are gone and come back, so that no other job gets them meanwhile.
 //!
-//! A worker comes back to the slot that it held last; where that is no use any more, to any other. **Invariant:** what is kept can be used. A
+//! A worker comes back to the slot that it held last; where that is no use any more, to any other. **Invariant:** what is reserved can be used. A
 //! job that can't go on with what is free keeps nothing, and takes nothing until it can, so that no two jobs wait for each other's slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Incarnation, JobId, NodeId, SlotIndex};
 
-use super::{free_slots, homes};
+use super::fit::{Fit, free_slots};
+use super::homes::homes;
 use crate::cluster::Cluster;
 use crate::crew::MAX_FAILED_STARTS;
 use crate::job::Job;
-use crate::node::Node;
 
-type Place<'a> = (&'a NodeId, SlotIndex);
+pub(super) type NodeSlot<'a> = (&'a NodeId, SlotIndex);
 
-/// What is kept for whom.
+/// What is reserved for whom.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Kept<'a> {
-    places: BTreeMap<Place<'a>, Owner<'a>>,
+pub(super) struct Reserved {
+    places: BTreeMap<NodeId, BTreeMap<SlotIndex, Owner>>,
     /// Jobs that lost workers, and can't go on with what is free.
-    short: BTreeSet<&'a JobId>,
+    short: BTreeSet<JobId>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Owner<'a> {
-    job: &'a JobId,
+#[derive(Clone, Debug)]
+struct Owner {
+    job: JobId,
     /// Not for a worker that ended again and again before it was a member: a waiting job may have better use for the slot.
     is_firm: bool,
 }
 
-impl<'a> Kept<'a> {
+impl Reserved {
     /// In this state.
-    pub(super) fn of(cluster: &'a Cluster) -> Self {
-        let jobs = cluster.open_jobs();
-        let mut jobs: Vec<Returning<'a>> =
-            jobs.filter_map(|job| Returning::of(cluster, job)).collect();
-        let mut kept = Self::default();
+    pub(super) fn new<'a>(cluster: &'a Cluster) -> Self {
+        let jobs = cluster.started_jobs();
+        let mut jobs: Vec<Returning<'a>> = jobs
+            .filter_map(|job| Returning::new(cluster, job))
+            .collect();
+        let mut reserved = Self::default();
         if jobs.is_empty() {
-            return kept;
+            return reserved;
         }
         let nodes = cluster.nodes().filter(|(_, node)| node.takes_workers());
         let free = nodes.flat_map(|(id, node)| {
             let slots = free_slots(cluster, id, node).into_iter();
             slots.map(move |slot| (id, slot))
         });
-        let free: BTreeSet<Place<'a>> = free.collect();
+        let free: BTreeSet<NodeSlot<'a>> = free.collect();
         find_own(&mut jobs, &free);
         // First those that go on where they were, which nobody else may prevent; then the others as they were submitted.
         jobs.sort_by_key(|job| !job.goes_on_where_it_was());
-        for job in &jobs {
-            let most = job.needed.max(match job.goes_on_where_it_was() {
+        for job in &mut jobs {
+            let max = job.needed.max(match job.goes_on_where_it_was() {
                 true => job.own.len(),
                 false => 0,
             });
-            if !kept.keep(job, most, &free) {
-                kept.short.insert(&job.job.id);
+            if !reserved.keep(job, max, &free) {
+                reserved.short.insert(job.job.id.clone());
             }
         }
-        for job in &jobs {
-            if !kept.is_short(job.job) {
-                kept.keep(job, job.missing, &free);
+        for job in &mut jobs {
+            if !reserved.is_short(job.job) {
+                reserved.keep(job, job.missing, &free);
             }
         }
-        kept
+        reserved
     }
 
     /// Keeps up to so many places for a job, its own first. Whether it can go on with them; if not, it gets none.
-    fn keep(&mut self, job: &Returning<'a>, most: usize, free: &BTreeSet<Place<'a>>) -> bool {
-        let id = &job.job.id;
-        let has = |kept: &Self| kept.places.values().filter(|owner| owner.job == id).count();
-        let already = has(self);
+    fn keep<'a>(
+        &mut self,
+        job: &mut Returning<'a>,
+        max: usize,
+        free: &BTreeSet<NodeSlot<'a>>,
+    ) -> bool {
+        let already = job.reserved;
         let is_home =
-            |place: &Place<'a>| job.homes.contains(&place.0) && job.job.barred(place.0).is_none();
+            |place: &NodeSlot<'a>| job.homes.contains(&place.0) && job.fit.accepts(place.0);
         let all = || job.own.iter().chain(free);
-        let at_home = all().find(|place| is_home(place) && !self.places.contains_key(place));
+        let at_home = all().find(|place| is_home(place) && self.owner(**place).is_none());
         let places = at_home.into_iter().chain(all());
-        let mut chosen: Vec<Place<'a>> = Vec::new();
+        let mut chosen: Vec<NodeSlot<'a>> = Vec::new();
         for place in places {
-            if already + chosen.len() >= most {
+            if already + chosen.len() >= max {
                 break;
             }
-            let is_barred = job.job.barred(place.0).is_some();
-            if !is_barred && !self.places.contains_key(place) && !chosen.contains(place) {
+            if self.owner(*place).is_none() && job.fit.accepts(place.0) && !chosen.contains(place) {
                 chosen.push(*place);
             }
         }
@@ -90,22 +93,32 @@ impl<'a> Kept<'a> {
         if already + chosen.len() < job.needed || !is_at_home {
             return false;
         }
-        for (number, place) in (already..).zip(chosen) {
-            let is_firm = number < job.likely;
-            self.places.insert(place, Owner { job: id, is_firm });
+        job.reserved += chosen.len();
+        for (number, (node, slot)) in (already..).zip(chosen) {
+            let owner = Owner {
+                job: job.job.id.clone(),
+                is_firm: number < job.likely,
+            };
+            self.places
+                .entry(node.clone())
+                .or_default()
+                .insert(slot, owner);
         }
         true
     }
 
+    fn owner(&self, (node, slot): NodeSlot<'_>) -> Option<&Owner> {
+        self.places.get(node)?.get(&slot)
+    }
+
     /// Whether no waiting job gets this slot.
-    pub(super) fn is_firm(&self, place: Place<'_>) -> bool {
-        self.places.get(&place).is_some_and(|owner| owner.is_firm)
+    pub(super) fn is_firm(&self, place: NodeSlot<'_>) -> bool {
+        self.owner(place).is_some_and(|owner| owner.is_firm)
     }
 
     /// Whether no worker of this running job may come back to this slot.
-    pub(super) fn is_for_another(&self, place: Place<'_>, job: &Job) -> bool {
-        let owner = self.places.get(&place);
-        owner.is_some_and(|owner| *owner.job != job.id)
+    pub(super) fn is_for_another(&self, place: NodeSlot<'_>, job: &Job) -> bool {
+        self.owner(place).is_some_and(|owner| owner.job != job.id)
     }
 
     /// Whether this job lost workers, and can't go on with what is free.
@@ -113,26 +126,28 @@ impl<'a> Kept<'a> {
         self.short.contains(&job.id)
     }
 
-    /// For whom slots of a node are kept from waiting jobs.
-    pub(super) fn on(&self, node: &'a NodeId) -> impl Iterator<Item = &'a JobId> {
-        let places = self.places.range((node, SlotIndex(0))..);
-        let own = places.take_while(move |((on, _), _)| *on == node);
-        own.filter(|(_, owner)| owner.is_firm)
-            .map(|(_, owner)| owner.job)
+    /// For whom slots of a node are reserved from waiting jobs.
+    pub(super) fn on(&self, node: &NodeId) -> impl Iterator<Item = &JobId> {
+        let owners = self.places.get(node).into_iter().flat_map(BTreeMap::values);
+        owners.filter(|owner| owner.is_firm).map(|owner| &owner.job)
     }
 
-    /// Without what is kept for this job.
-    pub(super) fn of_others(mut self, job: &Job) -> Self {
-        self.places.retain(|_, owner| *owner.job != job.id);
-        self
+    /// The same of all nodes.
+    pub(super) fn firm(&self) -> impl Iterator<Item = (&NodeId, &JobId)> {
+        self.places
+            .keys()
+            .flat_map(|node| self.on(node).map(move |job| (node, job)))
     }
 }
 
 /// A job some of whose workers need another slot than they have, or one again.
 struct Returning<'a> {
     job: &'a Job,
-    /// So many.
+    fit: Fit<'a>,
+    /// Workers that need a slot.
     missing: usize,
+    /// Slots that are reserved for it so far.
+    reserved: usize,
     /// Of these, those that may well get as far as to be members.
     likely: usize,
     /// So many of them have to be there before the job can go on.
@@ -140,23 +155,28 @@ struct Returning<'a> {
     /// One of them has to be on one of these machines; empty if it does not matter.
     homes: Vec<&'a NodeId>,
     /// What they held last and may have again, with the life that did.
-    held: Vec<(Place<'a>, Incarnation)>,
+    held: Vec<(NodeSlot<'a>, Incarnation)>,
     /// The same as far as it is free, and nobody held it later.
-    own: Vec<Place<'a>>,
+    own: Vec<NodeSlot<'a>>,
 }
 
 impl<'a> Returning<'a> {
-    fn of(cluster: &'a Cluster, job: &'a Job) -> Option<Self> {
+    fn new(cluster: &'a Cluster, job: &'a Job) -> Option<Self> {
         if !cluster.outlives_workers(job) || job.paused.is_some() {
             return None;
         }
-        let mut homes = homes(job);
+        let drains = |id| cluster.node(id).is_some_and(|node| node.drains().is_some());
+        if job
+            .current_workers()
+            .all(|(_, worker)| worker.is_live() && !drains(&worker.node))
+        {
+            return None;
+        }
+        let (mut homes, fit) = (homes(job), Fit::new(cluster, job));
         let (mut missing, mut likely, mut there) = (0, 0, 0);
         let mut held = Vec::new();
-        for (id, worker) in &job.workers {
-            let node = cluster.node(&worker.node);
-            let is_usable =
-                node.is_some_and(Node::takes_workers) && job.barred(&worker.node).is_none();
+        for (id, worker) in job.current_workers() {
+            let is_usable = fit.accepts(&worker.node);
             if worker.is_live() || (worker.holds_slot() && is_usable) {
                 there += 1;
                 if homes.contains(&&worker.node) {
@@ -164,7 +184,7 @@ impl<'a> Returning<'a> {
                     homes.clear();
                 }
                 // Who works on a machine that drains is about to need another.
-                if !worker.is_live() || node.is_none_or(|node| node.drains().is_none()) {
+                if !worker.is_live() || !drains(&worker.node) {
                     continue;
                 }
             }
@@ -177,7 +197,9 @@ impl<'a> Returning<'a> {
         let needed = (job.least_members() as usize).saturating_sub(there);
         (missing > 0).then(|| Self {
             job,
+            fit,
             missing,
+            reserved: 0,
             likely,
             needed: needed.max(usize::from(!homes.is_empty())),
             homes,
@@ -187,14 +209,14 @@ impl<'a> Returning<'a> {
     }
 
     fn goes_on_where_it_was(&self) -> bool {
-        let is_home = |place: &Place<'a>| self.homes.contains(&place.0);
+        let is_home = |place: &NodeSlot<'a>| self.homes.contains(&place.0);
         self.own.len() >= self.needed && (self.homes.is_empty() || self.own.iter().any(is_home))
     }
 }
 
 /// A free slot belongs to whoever held it last.
-fn find_own<'a>(jobs: &mut [Returning<'a>], free: &BTreeSet<Place<'a>>) {
-    let mut last: BTreeMap<Place<'a>, Incarnation> = BTreeMap::new();
+fn find_own<'a>(jobs: &mut [Returning<'a>], free: &BTreeSet<NodeSlot<'a>>) {
+    let mut last: BTreeMap<NodeSlot<'a>, Incarnation> = BTreeMap::new();
     for (place, incarnation) in jobs.iter().flat_map(|job| &job.held) {
         let newest = last.entry(*place).or_default();
         *newest = (*newest).max(*incarnation);

@@ -2,10 +2,11 @@
 
 use convoy_common::ids::{NodeId, WorkerRef};
 
-use super::free_for;
-use super::kept::Kept;
+use super::replacements::free_for;
+use super::reserved::Reserved;
 use crate::cluster::Cluster;
-use crate::job::{AssignedWorker, Job};
+use crate::job::Job;
+use crate::node::Node;
 
 /// The machines of which one has to take a worker before any other does, as the state lies there alone that the job goes on from; empty
 /// where it lies everywhere, or a worker is there already.
@@ -28,6 +29,15 @@ pub fn is_out_of_reach(job: &Job) -> bool {
     !homes(job).is_empty()
 }
 
+/// Whether all those machines are lost, so that slots elsewhere would be of no use.
+pub(super) fn is_stranded(cluster: &Cluster, job: &Job) -> bool {
+    let homes = homes(job);
+    !homes.is_empty()
+        && !homes
+            .iter()
+            .any(|id| cluster.node(id).is_some_and(Node::is_alive))
+}
+
 /// The machines of which one has to take a worker, since only they keep the state that the job goes on from, and none can, or nobody is left to
 /// be started there; empty where nothing is in the way. Without them the job would go back to an older state.
 #[must_use]
@@ -36,8 +46,8 @@ pub fn missing_homes<'j>(cluster: &Cluster, job: &'j Job) -> Vec<&'j NodeId> {
     if homes.is_empty() {
         return homes;
     }
-    let free = free_for(cluster, job, &Kept::of(cluster));
-    let is_complete = job.workers.values().all(AssignedWorker::is_live);
+    let free = free_for(cluster, job, &Reserved::new(cluster));
+    let is_complete = job.current_workers().all(|(_, worker)| worker.is_live());
     match !is_complete && free.iter().any(|(node, _)| homes.contains(node)) {
         true => Vec::new(),
         false => homes,
@@ -49,8 +59,8 @@ pub fn missing_homes<'j>(cluster: &Cluster, job: &'j Job) -> Vec<&'j NodeId> {
 #[must_use]
 pub fn homecomer(cluster: &Cluster, job: &Job) -> Option<WorkerRef> {
     let homes = homes(job);
-    let is_complete = job.workers.values().all(AssignedWorker::is_live);
-    let free = free_for(cluster, job, &Kept::of(cluster));
+    let is_complete = job.current_workers().all(|(_, worker)| worker.is_live());
+    let free = free_for(cluster, job, &Reserved::new(cluster));
     let has_room = free.iter().any(|(node, _)| homes.contains(node));
     job.live_workers()
         .next()

@@ -1,0 +1,74 @@
+//! What can be typed about sizes, priorities and quotas.
+
+use clap::{Args, Subcommand};
+use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_common::ids::{InvalidId, JobId, UserName};
+use convoy_common::scheduling::{Priority, WorkerRange};
+
+use super::OutputForm;
+
+#[derive(Debug, Args)]
+pub(crate) struct ScaleArguments {
+    /// Job id, as `convoy ps` prints it.
+    #[arg(value_parser = job_id)]
+    pub(crate) job: JobId,
+    /// Number of workers, or a range within which the scheduler resizes the job.
+    #[arg(value_name = "N|MIN:MAX")]
+    pub(crate) workers: WorkerRange,
+    #[command(flatten)]
+    pub(crate) coordinators: Coordinators,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PriorityArguments {
+    /// Job id, as `convoy ps` prints it.
+    #[arg(value_parser = job_id)]
+    pub(crate) job: JobId,
+    /// Jobs of a lower priority shrink or pause to make room.
+    #[arg(value_name = "high|normal|low")]
+    pub(crate) priority: Priority,
+    #[command(flatten)]
+    pub(crate) coordinators: Coordinators,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QuotaArguments {
+    #[command(flatten)]
+    pub(crate) coordinators: Coordinators,
+    #[command(subcommand)]
+    pub(crate) command: QuotaCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QuotaCommand {
+    /// Guarantee a user slots. They are lent to others while unused, and the user may borrow more.
+    Set {
+        /// The user, as `convoy user ls` prints them.
+        #[arg(value_parser = user_name)]
+        user: UserName,
+        /// Number of slots, each for one worker; 0 removes the quota.
+        #[arg(long, visible_alias = "gpus")]
+        slots: u32,
+    },
+    /// List quotas, and what each user holds and waits for.
+    Ls {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
+        output: OutputForm,
+    },
+}
+
+fn user_name(text: &str) -> Result<UserName, InvalidId> {
+    UserName::try_from(text.to_owned())
+}
+
+/// `KEY=VALUE`.
+pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text
+        .split_once('=')
+        .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
+    pair.filter(|(key, value)| !key.is_empty() && !value.is_empty())
+        .ok_or(
+            "write a label as KEY=VALUE, such as gpu=h100; `convoy nodes` lists those of the nodes",
+        )
+}

@@ -1,0 +1,166 @@
+//! `convoy scale`, `convoy priority` and `convoy quota`.
+
+use std::process::ExitCode;
+
+use comfy_table::Cell;
+use convoy_cli::display::list::{Column, known, list};
+use convoy_cli::words::{count, one_line};
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_common::scheduling::WorkerRange;
+use convoy_common::spec::JobSpec;
+use convoy_output::{answer, notice};
+use convoy_status::{Usage, UserUsage};
+
+use super::block_on;
+use super::unknown::explained;
+use crate::arguments::{
+    OutputForm, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
+};
+
+const COLUMNS: [Column<UserUsage>; 6] = [
+    Column::always("USER", |user| known(user.user.as_deref().map(one_line))),
+    Column::always("SLOTS", |user| Cell::new(user.slots)),
+    Column::always("QUOTA", |user| known(user.quota)),
+    Column::always("RUNNING JOBS", |user| Cell::new(user.running_jobs)),
+    Column::always("QUEUED JOBS", |user| Cell::new(user.queued_jobs)),
+    Column::always("QUEUED SLOTS", |user| Cell::new(user.queued_slots)),
+];
+
+/// Changes the size of a job. Returns at once: `convoy ps` shows when it has that size.
+pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
+    let ScaleArguments { job, workers, .. } = arguments;
+    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    block_on(async {
+        let submitted = match jobs.spec(job).await {
+            Ok(submitted) => submitted,
+            Err(error) => return Err(explained(&jobs, job, error).await),
+        };
+        check_range(&JobSpec::from_masked_json(&submitted.spec_json)?, *workers).map_err(
+            |error| {
+                error.context(format!(
+                    "job {job} keeps the limits of its spec, so other limits need a new job"
+                ))
+            },
+        )?;
+        jobs.change(job, Some(*workers), None).await?;
+        answer(match workers.min {
+            Some(min) => format!("job {job} now asks for {min} to {} workers", workers.max),
+            None => format!(
+                "job {job} now asks for {}",
+                count(workers.max.into(), "worker")
+            ),
+        });
+        warn_if_too_large(&jobs, job).await;
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+/// Changes the priority of a job.
+pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode> {
+    let PriorityArguments { job, priority, .. } = arguments;
+    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    block_on(async {
+        match jobs.change(job, None, Some(*priority)).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(explained(&jobs, job, error).await),
+        }
+    })?;
+    answer(format_args!("job {job} now has {priority} priority"));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs one of the commands.
+pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
+    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    block_on(async {
+        match &arguments.command {
+            QuotaCommand::Set { user, slots } => {
+                jobs.set_quota(user, *slots).await?;
+                answer(match slots {
+                    0 => format!("user {user} has no quota any more"),
+                    _ => format!(
+                        "user {user} is guaranteed {}",
+                        count((*slots).into(), "slot")
+                    ),
+                });
+                warn_if_oversubscribed(&jobs).await?;
+            }
+            QuotaCommand::Ls { output } => {
+                let usage = Usage::from(jobs.usage().await?);
+                match output {
+                    OutputForm::Table => answer(list(&COLUMNS, false, &usage.users)),
+                    OutputForm::Json => answer(serde_json::to_string_pretty(&usage)?),
+                }
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
+    let quotas: u64 = jobs
+        .usage()
+        .await?
+        .users
+        .iter()
+        .map(|user| u64::from(user.quota))
+        .sum();
+    let nodes = jobs
+        .list_nodes()
+        .await?
+        .into_iter()
+        .filter(|node| node.lost.is_none());
+    let slots: u64 = nodes.map(|node| u64::from(node.slots)).sum();
+    if quotas > slots {
+        notice(format_args!(
+            "warning: the quotas add up to {}, and the nodes have {slots}: they can't all be kept at once",
+            count(quotas, "slot")
+        ));
+    }
+    Ok(())
+}
+
+/// That the spec allows both ends of the range.
+pub(super) fn check_range(spec: &JobSpec, workers: WorkerRange) -> anyhow::Result<()> {
+    spec.check_workers(workers.max)?;
+    Ok(spec.check_workers(workers.least())?)
+}
+
+/// Nodes may still join, so such a job is accepted. An error here must not hide that it was.
+pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
+    if let Ok(view) = jobs.describe(job).await
+        && view
+            .scheduling
+            .is_some_and(|scheduling| scheduling.never_fits)
+    {
+        notice(format_args!(
+            "warning: job {job} {}",
+            one_line(&view.reason)
+        ));
+    }
+}
+
+/// Runs `action` for each job, and goes on after one that fails.
+pub(super) async fn for_each_job(
+    ids: &[JobId],
+    action: impl AsyncFn(&JobId) -> anyhow::Result<String>,
+) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    for id in ids {
+        match action(id).await {
+            Ok(line) => answer(line),
+            Err(error) => {
+                code = convoy_cli::failure::report(&error);
+                // The others would each wait for the same timeout.
+                if error
+                    .downcast_ref()
+                    .is_some_and(convoy_client::ClientError::is_connection_loss)
+                {
+                    break;
+                }
+            }
+        }
+    }
+    code
+}

@@ -1,0 +1,51 @@
+//! The queue and what steers it.
+
+use convoy_common::scheduling::WorkerRange;
+use convoy_proto::v1;
+use convoy_state_machine::Cluster;
+use convoy_state_machine::view::Scheduling;
+use tonic::Status;
+
+use crate::leader::JobOrder;
+
+pub(super) fn scheduling(scheduling: &Scheduling) -> v1::Scheduling {
+    v1::Scheduling {
+        request: Some(convoy_wire::scheduling::request(&scheduling.request)),
+        size: scheduling.size,
+        position: scheduling.position,
+        expected_start_unix_ms: scheduling.expected_start_unix_ms,
+        never_fits: scheduling.never_fits,
+    }
+}
+
+pub(in crate::api) fn job_change(
+    max: Option<u32>,
+    min: Option<u32>,
+    priority: Option<&str>,
+) -> Result<JobOrder, Status> {
+    if min.is_some() && max.is_none() {
+        return Err(Status::invalid_argument(
+            "`min_workers` needs `workers`, the most that the job may have",
+        ));
+    }
+    let priority = priority.map(str::parse).transpose();
+    Ok(JobOrder::Change {
+        workers: max.map(|max| WorkerRange { min, max }),
+        priority: priority.map_err(super::incoming::malformed)?,
+    })
+}
+
+pub(in crate::api) fn usage(cluster: &Cluster) -> v1::UsageReply {
+    let users = convoy_state_machine::scheduler::usage(cluster).into_iter();
+    let users = users.map(|(user, usage)| v1::UserUsage {
+        user: super::accounts::user(user),
+        quota: usage.quota,
+        slots: usage.slots,
+        running_jobs: usage.running_jobs,
+        queued_jobs: usage.queued_jobs,
+        queued_slots: usage.queued_slots,
+    });
+    v1::UsageReply {
+        users: users.collect(),
+    }
+}

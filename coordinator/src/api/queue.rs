@@ -1,0 +1,71 @@
+//! The service `Queue`: sizes and priorities of jobs, and quotas of users.
+
+use convoy_common::ids::UserName;
+use convoy_proto::v1;
+use convoy_proto::v1::queue_server::Queue;
+use convoy_state_machine::command::Origin;
+use tonic::{Request, Response, Status};
+
+use super::{Api, callers, convert};
+use crate::leader::{ClientRequest, Event};
+
+impl Api {
+    /// 0 slots remove the quota.
+    pub(super) async fn change_quota(
+        &self,
+        user: String,
+        slots: u32,
+        origin: Option<Origin>,
+    ) -> Result<(), Status> {
+        let user = UserName::try_from(user)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.ask(|reply| {
+            Event::Client(ClientRequest::SetQuota {
+                user,
+                slots,
+                origin,
+                reply,
+            })
+        })
+        .await
+    }
+}
+
+#[tonic::async_trait]
+impl Queue for Api {
+    async fn change_job(
+        &self,
+        request: Request<v1::ChangeJobRequest>,
+    ) -> Result<Response<v1::ChangeJobReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let change = convert::job_change(
+            request.workers,
+            request.min_workers,
+            request.priority.as_deref(),
+        )?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        self.order(&request.job_id, change, origin).await?;
+        Ok(Response::new(v1::ChangeJobReply {}))
+    }
+
+    async fn set_quota(
+        &self,
+        request: Request<v1::SetQuotaRequest>,
+    ) -> Result<Response<v1::SetQuotaReply>, Status> {
+        let (caller, request) = self.open(request)?;
+        let origin = callers::origin(&caller, request.client_id, request.sequence);
+        self.change_quota(request.user, request.slots, origin)
+            .await?;
+        Ok(Response::new(v1::SetQuotaReply {}))
+    }
+
+    async fn usage(
+        &self,
+        _: Request<v1::UsageRequest>,
+    ) -> Result<Response<v1::UsageReply>, Status> {
+        let cluster = self
+            .ask(|reply| Event::Client(ClientRequest::State { reply }))
+            .await?;
+        Ok(Response::new(convert::usage(&cluster)))
+    }
+}

@@ -1,0 +1,79 @@
+//! When queued jobs will start, if each takes the slots that become free first. A job that has not
+//! run yet has no rate, and its slots are not counted on.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::claims::Claim;
+use super::pools::Pools;
+
+/// Times are rounded up to this, so that views don't change with each plan.
+const PRECISION_MS: u64 = 10_000;
+
+/// For each pool, when its slots become free.
+#[derive(Debug)]
+pub(super) struct Forecast {
+    free_unix_ms: Vec<BinaryHeap<Reverse<u64>>>,
+    now_unix_ms: u64,
+}
+
+impl Forecast {
+    pub(super) fn new(claims: &[Claim<'_>], unused: &[u32], now_unix_ms: u64) -> Self {
+        let idle = unused
+            .iter()
+            .map(|count| BinaryHeap::from(vec![Reverse(now_unix_ms); *count as usize]));
+        let mut forecast = Self {
+            free_unix_ms: idle.collect(),
+            now_unix_ms,
+        };
+        for claim in claims {
+            let pools = claim
+                .granted
+                .iter()
+                .flat_map(|(pool, count)| (0..*count).map(|_| *pool));
+            forecast.occupy(claim, pools, claim.target(), now_unix_ms);
+        }
+        forecast
+    }
+
+    /// Call it for queued claims in their order.
+    pub(super) fn start(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
+        let start = match claim.target() {
+            0 => self.wait(claim, pools)?,
+            _ => self.now_unix_ms,
+        };
+        start.checked_next_multiple_of(PRECISION_MS)
+    }
+
+    fn wait(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
+        let heaps = &mut self.free_unix_ms;
+        let known =
+            |group: &&Vec<usize>| group.iter().map(|pool| heaps[*pool].len()).sum::<usize>();
+        let groups = pools.allowed(claim.constraint).iter();
+        let group = groups
+            .filter(|group| known(group) >= claim.needed as usize)
+            .max_by_key(known)?;
+        let (mut start, mut taken) = (self.now_unix_ms, Vec::new());
+        for _ in 0..claim.needed {
+            let pool = *group.iter().max_by_key(|pool| heaps[**pool].peek())?;
+            start = start.max(heaps[pool].pop()?.0);
+            taken.push(pool);
+        }
+        self.occupy(claim, taken.into_iter(), claim.needed, start);
+        Some(start)
+    }
+
+    fn occupy(
+        &mut self,
+        claim: &Claim<'_>,
+        pools: impl Iterator<Item = usize>,
+        size: u32,
+        start: u64,
+    ) {
+        if let Some(left_ms) = claim.job.remaining_ms(size) {
+            for pool in pools {
+                self.free_unix_ms[pool].push(Reverse(start.saturating_add(left_ms)));
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Nodes in pools: within one, all are of one kind, and every job may use all or none. Slots are
+//! shared out by pool, so a plan costs little more for a thousand nodes than for one.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use convoy_common::ids::{NodeId, SlotIndex};
+
+use super::fit::{Fit, Kind, free_slots, kind};
+use super::reserved::Reserved;
+use crate::cluster::Cluster;
+use crate::job::Job;
+
+/// Numbers of slots by pool.
+pub(super) type Counts = BTreeMap<usize, u32>;
+
+/// The nodes that take workers.
+#[derive(Debug)]
+pub(super) struct Pools<'a> {
+    /// Slots of each pool, free or not.
+    pub(super) slots: Vec<u32>,
+    /// By node id.
+    nodes: Vec<PoolNode<'a>>,
+    /// For each constraint, the pools that it allows, grouped by kind.
+    allowed: Vec<Vec<Vec<usize>>>,
+}
+
+#[derive(Debug)]
+struct PoolNode<'a> {
+    id: &'a NodeId,
+    pool: usize,
+    /// Without those that are reserved for lost workers; the lowest last.
+    free: Vec<SlotIndex>,
+}
+
+/// Nodes that a job would rather use than others.
+pub(super) struct Preference<'a> {
+    pub(super) with_workers: BTreeSet<&'a NodeId>,
+    /// The holders of each of its inputs.
+    pub(super) with_inputs: Vec<&'a BTreeSet<NodeId>>,
+}
+
+impl<'a> Pools<'a> {
+    /// Also returns each job's constraint: jobs with the same one may use the same nodes.
+    pub(super) fn new(
+        cluster: &'a Cluster,
+        jobs: &[&'a Job],
+        reserved: &Reserved,
+    ) -> (Self, Vec<usize>) {
+        let (fits, constraints) = distinct_fits(cluster, jobs);
+        let mut pools: BTreeMap<(Kind<'a>, Vec<bool>), usize> = BTreeMap::new();
+        let (mut slots, mut nodes) = (Vec::new(), Vec::new());
+        for (id, node) in cluster.nodes().filter(|(_, node)| node.takes_workers()) {
+            let allowed = fits.iter().map(|fit| fit.allows(id, node)).collect();
+            let pool = *pools.entry((kind(node), allowed)).or_insert(slots.len());
+            slots.resize(pools.len(), 0);
+            slots[pool] += node.usable_slots();
+            let mut free = free_slots(cluster, id, node);
+            free.retain(|slot| !reserved.is_firm((id, *slot)));
+            free.reverse();
+            nodes.push(PoolNode { id, pool, free });
+        }
+        let allowed = (0..fits.len()).map(|constraint| {
+            let mut kinds: BTreeMap<Kind<'a>, Vec<usize>> = BTreeMap::new();
+            for ((kind, _), pool) in pools.iter().filter(|((_, allowed), _)| allowed[constraint]) {
+                kinds.entry(*kind).or_default().push(*pool);
+            }
+            kinds.into_values().collect()
+        });
+        let allowed = allowed.collect();
+        (
+            Self {
+                slots,
+                nodes,
+                allowed,
+            },
+            constraints,
+        )
+    }
+
+    pub(super) fn constraints(&self) -> usize {
+        self.allowed.len()
+    }
+
+    /// The pools that a constraint allows, grouped by kind. A job uses one of the groups.
+    pub(super) fn allowed(&self, constraint: usize) -> &[Vec<usize>] {
+        &self.allowed[constraint]
+    }
+
+    /// The most workers that a job with this constraint could have in an empty cluster.
+    pub(super) fn capacity(&self, constraint: usize) -> u32 {
+        let slots = |pools: &Vec<usize>| pools.iter().map(|pool| self.slots[*pool]).sum();
+        self.allowed(constraint)
+            .iter()
+            .map(slots)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// None for a node that takes no workers.
+    pub(super) fn pool(&self, node: &NodeId) -> Option<usize> {
+        let index = self.nodes.binary_search_by(|known| known.id.cmp(node));
+        Some(self.nodes[index.ok()?].pool)
+    }
+
+    /// Slots of each pool that are free now.
+    pub(super) fn free(&self) -> Vec<u32> {
+        let mut free = vec![0; self.slots.len()];
+        for node in &self.nodes {
+            free[node.pool] += length(node.free.len());
+        }
+        free
+    }
+
+    /// Takes up to `wanted` free slots, of each pool at most its limit, on few nodes. Of those that
+    /// have room for all it takes the fullest, which keeps whole nodes for large jobs.
+    pub(super) fn take(
+        &mut self,
+        wanted: u32,
+        mut limits: Counts,
+        preference: &Preference<'_>,
+    ) -> Vec<(NodeId, SlotIndex)> {
+        let mut taken = Vec::new();
+        while length(taken.len()) < wanted {
+            let missing = wanted - length(taken.len());
+            let room = |node: &PoolNode<'_>| {
+                length(node.free.len()).min(limits.get(&node.pool).copied().unwrap_or(0))
+            };
+            let candidates = self
+                .nodes
+                .iter_mut()
+                .filter(|node| !node.free.is_empty() && room(node) > 0);
+            let best = candidates.min_by_key(|node| {
+                let inputs = preference.with_inputs.iter();
+                let inputs = inputs.filter(|holders| holders.contains(node.id)).count();
+                let has_workers = preference.with_workers.contains(node.id);
+                (
+                    Reverse((has_workers, room(node).min(missing), inputs)),
+                    node.free.len(),
+                )
+            });
+            let Some(node) = best else { break };
+            let count = room(node).min(missing);
+            limits.entry(node.pool).and_modify(|limit| *limit -= count);
+            let slots = (0..count).filter_map(|_| node.free.pop());
+            taken.extend(slots.map(|slot| (node.id.clone(), slot)));
+        }
+        taken
+    }
+}
+
+fn distinct_fits<'a>(cluster: &'a Cluster, jobs: &[&'a Job]) -> (Vec<Fit<'a>>, Vec<usize>) {
+    let (mut fits, mut known) = (Vec::new(), BTreeMap::new());
+    let constraints = jobs.iter().map(|job| {
+        let fit = Fit::new(cluster, job);
+        let barred = Vec::from_iter(job.barred.iter().map(|barred| &barred.node));
+        let key = (
+            fit.kind,
+            job.is_confined(),
+            barred,
+            &job.request.required_labels,
+        );
+        *known.entry(key).or_insert_with(|| {
+            fits.push(fit);
+            fits.len() - 1
+        })
+    });
+    let constraints = constraints.collect();
+    (fits, constraints)
+}
+
+/// A number of slots or workers.
+pub(super) fn length(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}

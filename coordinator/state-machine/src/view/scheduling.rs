@@ -1,0 +1,35 @@
+//! What a job asks of the scheduler, and where it stands in the queue.
+
+use convoy_common::scheduling::JobRequest;
+
+use crate::cluster::Cluster;
+use crate::job::Job;
+use crate::scheduler::Plan;
+
+/// In the view of a job, and in its line of a list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Scheduling {
+    /// As it was submitted or changed.
+    pub request: JobRequest,
+    /// See [`Job::size`].
+    pub size: u32,
+    /// See [`crate::scheduler::JobPlan::position`].
+    pub position: Option<u32>,
+    /// See [`crate::scheduler::JobPlan::expected_start_unix_ms`].
+    pub expected_start_unix_ms: Option<u64>,
+    /// See [`crate::scheduler::JobPlan::never_fits`].
+    pub never_fits: bool,
+}
+
+impl Scheduling {
+    pub(super) fn new(cluster: &Cluster, job: &Job, plan: &Plan) -> Self {
+        let queued = plan.job(job).filter(|_| job.is_queued());
+        Self {
+            request: job.request.clone(),
+            size: job.size(),
+            position: queued.and_then(|plan| plan.position),
+            expected_start_unix_ms: queued.and_then(|plan| plan.expected_start_unix_ms),
+            never_fits: plan.never_fits(cluster, job),
+        }
+    }
+}
