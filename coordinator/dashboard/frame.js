@@ -12,6 +12,7 @@ const QUIET_MS = 1_200;
 const PLACES = [
   ['/', 'Overview'],
   ['/jobs', 'Jobs'],
+  ['/queue', 'Queue'],
   ['/nodes', 'Nodes'],
   ['/cluster', 'Coordinators'],
   ['/events', 'Events'],

@@ -9,10 +9,12 @@ import { missingPage } from './pages/missing.js';
 import { nodePage } from './pages/node.js';
 import { nodesPage } from './pages/nodes.js';
 import { overviewPage } from './pages/overview.js';
+import { queuePage } from './pages/queue.js';
 
 const PAGES = {
   '': overviewPage,
   jobs: jobsPage,
+  queue: queuePage,
   nodes: nodesPage,
   cluster: coordinatorsPage,
   events: eventsPage,

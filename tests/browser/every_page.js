@@ -15,6 +15,7 @@ export const PAGES = {
   [`/jobs/${JOB}`]: 'proves that each counted exactly once',
   '/jobs/fashion-mnist-119': '<b>no such file</b>',
   '/jobs/imagenet-resnet50-123': 'waits for 12 slots',
+  '/queue': 'Use by user',
   '/nodes': 'gpu-05',
   '/nodes/gpu-03': 'fell off the bus',
   '/cluster': 'leader elected',

@@ -41,6 +41,7 @@ pub(super) fn files(door: Door) -> Router<Api> {
         "/",
         "/jobs",
         "/jobs/{*rest}",
+        "/queue",
         "/nodes",
         "/nodes/{*rest}",
         "/cluster",
