@@ -99,6 +99,10 @@ pub struct ScenarioJob {
     /// Workers to train with.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub workers: u32,
+    /// Lets the scheduler shrink the job to so many workers. Default: it is paused instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
+    pub min_workers: Option<u32>,
     /// Epochs, instead of those of the spec: the job should outlast the faults.
     #[garde(range(min = 1, max = 1_000_000))]
     pub epochs: Option<u32>,
@@ -113,6 +117,7 @@ impl Default for ScenarioJob {
         Self {
             spec: None,
             workers: 3,
+            min_workers: None,
             epochs: None,
             upload: false,
         }

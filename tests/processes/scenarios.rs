@@ -114,6 +114,12 @@ fn long_scenario_of_slow_links_and_stragglers_loses_nothing() {
     play_short("slow-link", &["slow", "pause"]);
 }
 
+#[test]
+#[ignore = "half a minute"]
+fn long_scenario_of_urgent_jobs_loses_nothing() {
+    assert_formed_anew(&play_short("urgent-job", &["urgent_job", "urgent_job"]));
+}
+
 /// Whether this user may mount a disk of its own without becoming another.
 fn has_disks() -> bool {
     let mount = ["-m", "sh", "-c", "mount -t tmpfs none /mnt"];

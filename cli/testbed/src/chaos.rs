@@ -25,6 +25,7 @@ mod spans;
 mod standstill;
 mod step_times;
 mod submission;
+mod urgent;
 mod watcher;
 
 use std::env::current_dir;
@@ -39,6 +40,7 @@ use convoy_cli::result_file;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_common::ids::JobId;
 use convoy_common::scenario::{Scenario, ScenarioChecks};
+use convoy_common::scheduling::JobRequest;
 use convoy_output::{answer, notice};
 use convoy_proto::v1;
 
@@ -124,7 +126,11 @@ impl Stage {
                 let spec = job::ship(scenario, conductor, arguments.plain, &screen).await?;
                 conductor.before_job(&mut course, &screen).await?;
                 let (jobs, workers) = (&conductor.jobs, scenario.job.workers);
-                self.submission.submit(jobs, spec, workers).await?
+                let request = JobRequest {
+                    min_workers: scenario.job.min_workers,
+                    ..JobRequest::default()
+                };
+                self.submission.submit(jobs, spec, workers, request).await?
             }
         };
         let (view, mut record) = conductor.follow(&job, course, &mut screen).await?;
@@ -177,7 +183,10 @@ impl Stage {
         }
         screen.say("the same once more without faults, to compare the weights");
         let (jobs, spec) = (&conductor.jobs, submitted.spec_json);
-        let again = self.submission.submit(jobs, spec, submitted.workers);
+        let request = convoy_client::parse_request(submitted.request)?;
+        let again = self
+            .submission
+            .submit(jobs, spec, submitted.workers, request);
         let again = again.await?;
         let (view, _) = conductor
             .follow(&again, Course::new(Vec::new(), false), screen)

@@ -66,6 +66,10 @@ pub struct FaultSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(max = 1 << 30))]
     pub leave_mib: Option<u64>,
+    /// Workers of an urgent job. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = crate::limits::MAX_DATA_SHARDS))]
+    pub workers: Option<u32>,
 }
 
 /// What happens.
@@ -90,6 +94,9 @@ pub enum Action {
     Drain,
     /// Brings another node into a cluster that was started for the scenario; elsewhere it ends a drain of the scenario's own.
     Add,
+    /// Submits the same spec with high priority once all workers train, and cancels that job when
+    /// it has trained for `for_s`.
+    UrgentJob,
 }
 
 /// Whom it happens to.
@@ -140,6 +147,7 @@ impl fmt::Display for Action {
             Self::FillDisk => "fill_disk",
             Self::Drain => "drain",
             Self::Add => "add",
+            Self::UrgentJob => "urgent_job",
         })
     }
 }

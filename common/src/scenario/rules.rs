@@ -2,12 +2,14 @@
 
 use super::{Action, FaultSpec, Links, Scenario, Target};
 use crate::document::{Finding, KeyPath};
+use crate::scheduling::WorkerRange;
 
 /// Every rule that the scenario breaks. Values may be out of range: each check bears that.
 pub(super) fn check(scenario: &Scenario) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(cluster(scenario));
     findings.extend(something_happens(scenario));
+    findings.extend(range(scenario));
     for (index, fault) in scenario.fault.iter().enumerate() {
         let at = path("fault").index(index);
         findings.extend(moment(fault, &at));
@@ -51,6 +53,15 @@ fn cluster(scenario: &Scenario) -> Vec<Finding> {
         );
     }
     findings
+}
+
+fn range(scenario: &Scenario) -> Option<Finding> {
+    let workers = WorkerRange {
+        min: scenario.job.min_workers,
+        max: scenario.job.workers,
+    };
+    let error = workers.ordered().err()?;
+    Some(Finding::value(path("job.min_workers"), error.to_string()))
 }
 
 fn something_happens(scenario: &Scenario) -> Option<Finding> {
@@ -124,6 +135,7 @@ fn lasts(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
         | Action::Partition
         | Action::Slow
         | Action::FillDisk
+        | Action::UrgentJob
         | Action::Drain => {
             fault.for_s.is_none().then(|| {
                 Finding::value(at.clone(), format!("{action} needs an end"))
@@ -162,6 +174,12 @@ fn misplaced(fault: &FaultSpec, at: &KeyPath) -> Vec<Finding> {
             "action = \"fill_disk\"",
         ),
         (
+            "workers",
+            fault.workers.is_some(),
+            is(Action::UrgentJob),
+            "action = \"urgent_job\"",
+        ),
+        (
             "rank",
             fault.rank.is_some(),
             fault.target == Target::Worker,
@@ -188,6 +206,7 @@ fn fits_coordinator(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Opt
         | Action::DamageCheckpoint
         | Action::FillDisk
         | Action::Drain
+        | Action::UrgentJob
         | Action::Add => {
             let reason = format!("{} happens to nodes, not to coordinators", fault.action);
             return Some(Finding::value(at.key("target"), reason));

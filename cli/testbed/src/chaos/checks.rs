@@ -66,7 +66,23 @@ pub(super) fn check(outcome: &Outcome<'_>, wanted: &ScenarioChecks) -> Vec<Check
             .least_input_copies
             .map(|least| inputs(outcome.view, least)),
     );
+    let starts_s = &outcome.record.urgent_starts_s;
+    checks.extend((!starts_s.is_empty()).then(|| urgent_jobs(starts_s)));
     checks
+}
+
+fn urgent_jobs(starts_s: &[Option<f64>]) -> Check {
+    let starts = starts_s
+        .iter()
+        .map(|start| start.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.2} s")));
+    Check {
+        name: "urgent jobs",
+        passed: Some(starts_s.iter().all(Option::is_some)),
+        found: format!(
+            "from submission to a reported step: {}",
+            Vec::from_iter(starts).join(", ")
+        ),
+    }
 }
 
 fn inputs(view: &v1::JobView, least: usize) -> Check {

@@ -1,12 +1,14 @@
 //! Follows a job, causes faults when they are due, and looks after what was killed.
 
+mod causing;
+
 use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::display::Screen;
 use convoy_cli::failure;
 use convoy_cli::summary::completed_epochs;
-use convoy_client::{Caller, ChaosClient, ClientError, CoordinatorsClient, JobsClient};
+use convoy_client::{Caller, ChaosClient, CoordinatorsClient, JobsClient};
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scenario::{Action, Scenario};
 use convoy_output::notice;
@@ -15,17 +17,16 @@ use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use convoy_status::JobState;
 use futures::future::{join, join_all};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::answers::{Answer, ask};
 use super::course::{Course, Waiting};
 use super::drains::Drains;
 use super::job::check_reachable;
-use super::orders::{Hit, Known, Order, Subject, orders};
 use super::own_cluster::{OwnCluster, tending};
-use super::record::{BEGINS_WITHIN_S, Caused, Record};
-use super::schedule::{Planned, Progress};
+use super::record::{BEGINS_WITHIN_S, Record};
+use super::schedule::Progress;
 use super::step_times::StepTimes;
+use super::urgent::UrgentJobs;
 use super::watcher::Watcher;
 use crate::timeline::Completion;
 use crate::workplace::{eventually, now};
@@ -36,8 +37,6 @@ const LOOK: Duration = Duration::from_millis(50);
 const TRY_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// For an agent to start and to be known.
 const NODES_LIMIT: Duration = Duration::from_secs(30);
-/// For the coordinators to tell how the cluster is. Without a leader the fault waits, and the job is followed meanwhile.
-const KNOWN_LIMIT: Duration = Duration::from_secs(2);
 
 /// A cluster, and what is to be undone in it.
 pub(super) struct Conductor {
@@ -47,13 +46,7 @@ pub(super) struct Conductor {
     pub(super) caller: Caller,
     pub(super) own: Option<OwnCluster>,
     drains: Drains,
-}
-
-/// What came of a fault that does not wait any more.
-struct Tried {
-    caused: Option<Caused>,
-    /// Why it did not happen to everyone who was meant, as far as is known.
-    failed: Option<String>,
+    urgent: UrgentJobs,
 }
 
 impl Conductor {
@@ -65,6 +58,7 @@ impl Conductor {
             caller,
             own,
             drains: Drains::default(),
+            urgent: UrgentJobs::default(),
         }
     }
 
@@ -115,6 +109,7 @@ impl Conductor {
     /// As after a scenario: who can't be reached any more is left to the ends that its faults have.
     pub(super) async fn calm(&mut self) {
         self.drains.end_all(&self.jobs).await;
+        self.urgent.end(&self.jobs).await;
         let healed = self.own.as_mut().map_or(Ok(()), |own| own.heal(None));
         if let Err(error) = healed.and(self.mend().await) {
             let reason = failure::sentence(&error);
@@ -179,6 +174,7 @@ impl Conductor {
                         steps.cover(own, job);
                     }
                     tending(&mut self.own, self.drains.end_due(&self.jobs)).await?;
+                    tending(&mut self.own, self.urgent.tend(&self.jobs)).await?;
                     let completions = steps.look()?;
                     standstill.check(completions.len(), Instant::now(), &view)?;
                     let progress = progress(completions, &view);
@@ -187,6 +183,7 @@ impl Conductor {
             }
         }
         record.completions = steps.look()?.to_vec();
+        record.urgent_starts_s = std::mem::take(&mut self.urgent.starts_s);
         record.spans.end(now());
         record
             .missed
@@ -242,135 +239,6 @@ impl Conductor {
             }
         }
         Ok(())
-    }
-
-    /// Causes a fault now, or says what it has to wait for.
-    async fn cause(
-        &mut self,
-        planned: &Planned,
-        job: Option<&JobId>,
-    ) -> anyhow::Result<Result<Tried, String>> {
-        let known = self.known(job).await?;
-        let hits = known.and_then(|known| orders(&planned.fault, planned.draw, &known));
-        let hits = match hits {
-            Ok(hits) => hits,
-            Err(reason) => return Ok(Err(reason)),
-        };
-        let at = now();
-        let (mut subjects, mut done) = (Vec::new(), Vec::new());
-        for hit in &hits {
-            if let Some((subject, what)) = self.prepare(hit, planned.fault.lasts_ms())? {
-                subjects.push(subject);
-                done.push(what);
-            }
-        }
-        let asked = hits
-            .iter()
-            .map(|hit| ask(&self.jobs, &self.chaos, &hit.order));
-        let answers = tending(&mut self.own, join_all(asked)).await?;
-        let (mut refused, mut lost) = (Vec::new(), Vec::new());
-        for (hit, answer) in hits.into_iter().zip(answers) {
-            match answer {
-                Some(Answer::Done(what)) => {
-                    if let Order::EndDrain(node) = &hit.order {
-                        self.drains.forget(node);
-                    }
-                    subjects.extend(hit.subject);
-                    done.push(what);
-                }
-                Some(Answer::Refused(reason)) => {
-                    self.take_back(&hit);
-                    refused.push(reason);
-                }
-                Some(Answer::Lost(reason)) => lost.push(reason),
-                None => {}
-            }
-        }
-        if done.is_empty() && lost.is_empty() {
-            return Ok(Err(refused.join("; ")));
-        }
-        let failed = [refused, lost].concat();
-        Ok(Ok(Tried {
-            caused: (!done.is_empty()).then(|| Caused {
-                at,
-                there: now(),
-                action: planned.fault.action,
-                subjects,
-                done,
-            }),
-            failed: (!failed.is_empty()).then(|| failed.join("; ")),
-        }))
-    }
-
-    /// The cluster as it is now, or why nobody tells.
-    async fn known(&mut self, job: Option<&JobId>) -> anyhow::Result<Result<Known, String>> {
-        let is_own = self.own.is_some();
-        let linked = self
-            .own
-            .as_ref()
-            .map(OwnCluster::linked)
-            .unwrap_or_default();
-        let asked = async {
-            Ok::<_, ClientError>(Known {
-                job: match job {
-                    Some(job) => self.jobs.describe(job).await?,
-                    None => v1::JobView::default(),
-                },
-                nodes: self.jobs.list_nodes().await?,
-                coordinators: self.coordinators.status().await?,
-                drained: self.drains.nodes(),
-                is_own,
-                linked,
-            })
-        };
-        let known = tending(&mut self.own, timeout(KNOWN_LIMIT, asked)).await?;
-        Ok(match known {
-            Ok(known) => known.map_err(|error| error.to_string()),
-            Err(_) => Err(format!(
-                "no coordinator described the cluster within {KNOWN_LIMIT:?}"
-            )),
-        })
-    }
-
-    /// Notes what is to be undone later and whose end is no crash, before anybody is asked; starts what only this process can start.
-    fn prepare(&mut self, hit: &Hit, lasts_ms: u64) -> anyhow::Result<Option<(Subject, String)>> {
-        match &hit.order {
-            Order::StartNode => {
-                let own = self.own.as_mut();
-                let own = own.context("there is no cluster to add a node to")?;
-                let name = own.add_node()?;
-                let what = format!("{name} was started");
-                return Ok(Some((Subject::Node(name), what)));
-            }
-            Order::CutLink(node) => {
-                let time = Duration::from_millis(lasts_ms);
-                let own = self.own.as_mut();
-                own.context("there is no link to cut")?.cut(node, time)?;
-                let what = format!("cut {node} off from everyone for {time:?}");
-                return Ok(Some((Subject::Node(node.to_string()), what)));
-            }
-            Order::Node(node, NodeFault::Mend(_)) => {
-                if let Some(own) = &mut self.own {
-                    own.heal(Some(node))?;
-                }
-            }
-            Order::Drain(node) => self.drains.begin(node, lasts_ms),
-            Order::Node(..) | Order::Coordinator(..) | Order::EndDrain(_) => {}
-        }
-        if let (Some(own), Some(subject)) = (&mut self.own, hit.killed()) {
-            own.expect_end(subject);
-        }
-        Ok(None)
-    }
-
-    /// What was prepared will not happen.
-    fn take_back(&mut self, hit: &Hit) {
-        if let Order::Drain(node) = &hit.order {
-            self.drains.forget(node);
-        }
-        if let (Some(own), Some(subject)) = (&mut self.own, hit.killed()) {
-            own.expect_no_end(subject);
-        }
     }
 }
 

@@ -41,6 +41,7 @@ const BUILT_IN: &[(&str, &str)] = &built_in!(
     "nodes-replaced",
     "slow-link",
     "transfer-broken",
+    "urgent-job",
     "workers-killed"
 );
 

@@ -24,6 +24,8 @@ pub(super) struct Known {
     pub(super) is_own: bool,
     /// Nodes whose links this process can cut.
     pub(super) linked: Vec<NodeId>,
+    /// Whether an urgent job of this scenario is still open.
+    pub(super) has_urgent_job: bool,
 }
 
 /// Who was hit.
@@ -44,6 +46,7 @@ pub(super) enum Order {
     EndDrain(NodeId),
     StartNode,
     CutLink(NodeId),
+    UrgentJob { workers: u32 },
 }
 
 /// An order with whom it hits.
@@ -59,7 +62,11 @@ impl Hit {
         let is_kill = match &self.order {
             Order::Node(_, fault) => matches!(fault, NodeFault::KillAgent(_)),
             Order::Coordinator(_, fault) => matches!(fault, CoordinatorFault::Kill(_)),
-            Order::Drain(_) | Order::EndDrain(_) | Order::StartNode | Order::CutLink(_) => false,
+            Order::Drain(_)
+            | Order::EndDrain(_)
+            | Order::StartNode
+            | Order::CutLink(_)
+            | Order::UrgentJob { .. } => false,
         };
         self.subject.as_ref().filter(|_| is_kill)
     }
@@ -75,6 +82,7 @@ pub(super) fn orders(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<
     }
     match fault.action {
         Action::Add => add(known).map(|hit| vec![hit]),
+        Action::UrgentJob => urgent_job(fault, known).map(|hit| vec![hit]),
         Action::Resume => Ok(mended(fault, known)),
         Action::Kill | Action::Pause if !fault.target.is_node() => {
             let workers = workers(fault, draw, known)?;
@@ -133,6 +141,7 @@ fn coordinator(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Hit, Strin
         | Action::DamageCheckpoint
         | Action::FillDisk
         | Action::Drain
+        | Action::UrgentJob
         | Action::Add => return Err("this does not happen to coordinators".to_owned()),
     };
     Ok(Hit {
@@ -290,7 +299,7 @@ fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String
                 order: Order::Drain(node),
             });
         }
-        Action::Pause | Action::Resume | Action::Add => {
+        Action::Pause | Action::Resume | Action::Add | Action::UrgentJob => {
             return Err("this does not happen to nodes".to_owned());
         }
     };
@@ -330,6 +339,20 @@ fn add(known: &Known) -> Result<Hit, String> {
     Ok(Hit {
         subject: Some(Subject::Node(drained.to_string())),
         order: Order::EndDrain(drained.clone()),
+    })
+}
+
+fn urgent_job(fault: &FaultSpec, known: &Known) -> Result<Hit, String> {
+    let workers = known.job.workers.iter();
+    let training = workers.filter(|worker| worker.state == "training").count();
+    if known.has_urgent_job || training < known.job.workers_wanted.max(1) as usize {
+        return Err("the job did not train with all its workers again".to_owned());
+    }
+    Ok(Hit {
+        subject: None,
+        order: Order::UrgentJob {
+            workers: fault.workers.unwrap_or(1),
+        },
     })
 }
 

@@ -84,7 +84,8 @@ impl OwnCluster {
             folder.path(),
             size.coordinators as usize,
             Security::Plaintext,
-            "allow_chaos = true\n",
+            // Scenarios last seconds.
+            "allow_chaos = true\ntimings.resize_ms = 1000\n",
         );
         let mut cluster = Self {
             agents: BTreeMap::new(),

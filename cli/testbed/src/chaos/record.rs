@@ -46,6 +46,8 @@ pub(super) struct Record {
     pub(super) completions: Vec<Completion>,
     /// Seconds by which the times of steps may be late.
     pub(super) late_s: f64,
+    /// See [`super::urgent::UrgentJobs::starts_s`].
+    pub(super) urgent_starts_s: Vec<Option<f64>>,
 }
 
 /// What a fault cost.

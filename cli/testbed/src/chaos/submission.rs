@@ -2,6 +2,7 @@
 
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
+use convoy_common::scheduling::JobRequest;
 use futures::future::LocalBoxFuture;
 
 type Submitted = Result<JobId, ClientError>;
@@ -20,9 +21,10 @@ impl Submission {
         jobs: &JobsClient,
         spec_json: String,
         workers: u32,
+        request: JobRequest,
     ) -> Submitted {
         let jobs = jobs.clone();
-        self.wait_for(async move { jobs.submit(spec_json, workers).await })
+        self.wait_for(async move { jobs.submit_with(spec_json, workers, &request).await })
             .await
     }
 

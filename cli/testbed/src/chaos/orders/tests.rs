@@ -44,6 +44,7 @@ fn known() -> Known {
             ..Default::default()
         },
         drained: Vec::new(),
+        has_urgent_job: false,
         is_own: true,
         linked: Vec::new(),
     }
