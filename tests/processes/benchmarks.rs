@@ -372,3 +372,26 @@ fn a_python_that_is_none_is_told_before_anything_is_measured() {
         "{words}"
     );
 }
+
+#[test]
+fn queue_benchmark_replays_a_trace() {
+    let folder = tempfile::tempdir().unwrap();
+    let (trace, file) = (
+        folder.path().join("trace.csv"),
+        folder.path().join("figures.json"),
+    );
+    fs::write(&trace, "submit_minute,gpus,minutes\n0,2,60\n5,1,10\n").unwrap();
+    let mut command = convoy();
+    command
+        .args(["bench", "queue", "--slots", "2", "--json"])
+        .arg(&file)
+        .arg(trace);
+    assert!(command.output().unwrap().status.success());
+    let written: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    let figures = &written["figures"];
+    assert_eq!(
+        [&figures["shrinks"], &figures["pauses"], &figures["growths"]],
+        [1, 0, 1]
+    );
+    assert_eq!(figures["minutes"][0].as_f64().unwrap().floor(), 10.0);
+}

@@ -13,6 +13,7 @@ mod goodput;
 mod group;
 mod machine;
 mod python;
+mod queue;
 mod recovery;
 mod report;
 mod train;
@@ -45,6 +46,7 @@ pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
                 BenchCommand::Data(arguments) => data::run(arguments, &spawner).await,
                 BenchCommand::Goodput(arguments) => goodput::run(arguments, &spawner).await,
                 BenchCommand::Member(arguments) => Err(member::become_member(&arguments.command)),
+                BenchCommand::Queue(arguments) => queue::run(arguments).await,
                 BenchCommand::Recovery(arguments) => recovery::run(arguments, &spawner).await,
                 BenchCommand::Train(arguments) => train::run(arguments, &spawner).await,
                 BenchCommand::Watchers(arguments) => watchers::run(arguments, &spawner).await,

@@ -10,6 +10,7 @@ mod coordinators;
 mod disk;
 mod hosts;
 mod member;
+mod model_cluster;
 mod processes;
 mod small_job;
 mod statistics;
@@ -19,3 +20,4 @@ mod workplace;
 
 pub use bench::{BenchCommand, bench};
 pub use chaos::{ChaosArguments, chaos};
+pub use model_cluster::{ModelCluster, ModelJob};

@@ -41,6 +41,8 @@ pub enum BenchCommand {
     Data(DataArguments),
     /// Goodput of four workers while one after another is killed.
     Goodput(GoodputArguments),
+    /// The scheduler on a trace of jobs, in simulated time.
+    Queue(super::queue::QueueArguments),
     /// Recovery from lost workers, beside torchrun and torchft.
     Recovery(RecoveryArguments),
     /// Training steps beside PyTorch, one thread per worker.

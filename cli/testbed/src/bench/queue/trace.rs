@@ -1,0 +1,154 @@
+//! Traces of jobs: CSV files with the columns `submit_minute`, `gpus` and `minutes`.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use convoy_cli::failure::Misuse;
+use csv::{Position, StringRecord};
+
+const COLUMNS: [&str; 3] = ["submit_minute", "gpus", "minutes"];
+
+/// How spreadsheets label a row of sums.
+const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
+
+/// Some years of a large cluster.
+const MAX_BYTES: u64 = 64 << 20;
+
+/// Ten years, for each of which a replay may take minutes.
+const MAX_MINUTES: f64 = 5_256_000.0;
+
+/// One job.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Entry {
+    pub(super) submit_minute: f64,
+    pub(super) gpus: u32,
+    /// With all its GPUs.
+    pub(super) minutes: f64,
+}
+
+/// In the order of submission, from minute 0.
+pub(super) fn read(path: &Path) -> anyhow::Result<Vec<Entry>> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    read.with_context(|| format!("cannot read the trace {}", path.display()))?;
+    parse(&bytes).map_err(|error| Misuse(format!("{}: {error:#}", path.display())).into())
+}
+
+fn parse(bytes: &[u8]) -> anyhow::Result<Vec<Entry>> {
+    ensure!(
+        bytes.len() as u64 <= MAX_BYTES,
+        "a trace has at most {} MiB",
+        MAX_BYTES >> 20
+    );
+    let text = str::from_utf8(bytes).context("it is not UTF-8: save it as \"CSV UTF-8\"")?;
+    let is_header = |line: &&str| line.to_lowercase().contains(COLUMNS[0]);
+    let header = text.lines().find(is_header).unwrap_or_default();
+    let delimiter = b";\t".iter().find(|byte| header.as_bytes().contains(byte));
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(*delimiter.unwrap_or(&b','))
+        .trim(csv::Trim::All)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(bytes);
+    let mut rows = reader.records();
+    let (places, width) = rows
+        .find_map(|row| places_in(&row.ok()?))
+        .with_context(|| format!("no header names the columns {}", COLUMNS.join(", ")))?;
+    let mut entries = Vec::new();
+    for row in rows {
+        let row = row?;
+        if row.iter().any(|cell| !cell.is_empty()) {
+            let line = row.position().map_or(0, Position::line);
+            entries.push(entry(&row, places, width).with_context(|| format!("line {line}"))?);
+        }
+    }
+    entries.sort_by(|a, b| a.submit_minute.total_cmp(&b.submit_minute));
+    let first = entries.first().context("it has no job")?.submit_minute;
+    for entry in &mut entries {
+        entry.submit_minute -= first;
+        ensure!(
+            entry.submit_minute <= MAX_MINUTES,
+            "its submissions span more than {MAX_MINUTES} minutes: are they seconds?"
+        );
+    }
+    Ok(entries)
+}
+
+/// Where a header has the [`COLUMNS`], and how many it has in all.
+fn places_in(row: &StringRecord) -> Option<([usize; 3], usize)> {
+    let [submit_minute, gpus, minutes] =
+        COLUMNS.map(|name| row.iter().position(|cell| cell.eq_ignore_ascii_case(name)));
+    Some(([submit_minute?, gpus?, minutes?], row.len()))
+}
+
+fn entry(row: &StringRecord, places: [usize; 3], width: usize) -> anyhow::Result<Entry> {
+    let is_total =
+        |cell: &str| TOTALS.contains(&cell.trim_end_matches(':').to_lowercase().as_str());
+    ensure!(
+        !row.iter().any(is_total),
+        "this is a total, and no job: remove the line"
+    );
+    ensure!(
+        row.iter().skip(width).all(str::is_empty),
+        "it has {} cells, and the header {width}: write numbers without commas",
+        row.len()
+    );
+    let [submit_minute, gpus, minutes] = [0, 1, 2].map(|column| {
+        let cell = row.get(places[column]).unwrap_or_default();
+        let number = cell.parse::<f64>().ok().filter(|value| value.is_finite());
+        number.with_context(|| {
+            let (name, cell) = (COLUMNS[column], String::from_iter(cell.chars().take(40)));
+            format!("{name} is {cell:?}: write a number such as 1234.5, without commas or a unit")
+        })
+    });
+    let (submit_minute, gpus, minutes) = (submit_minute?, gpus?, minutes?);
+    ensure!(
+        gpus >= 1.0 && gpus.fract() == 0.0,
+        "gpus is {gpus}, and must be a whole number from 1"
+    );
+    ensure!(
+        minutes > 0.0 && minutes <= MAX_MINUTES,
+        "minutes is {minutes}, and must be above 0 and at most {MAX_MINUTES}"
+    );
+    Ok(Entry {
+        submit_minute,
+        gpus: gpus as u32,
+        minutes,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trace_from_a_spreadsheet_is_read_like_a_clean_one() {
+        let clean = parse(b"submit_minute,gpus,minutes\n5,1,10\n7,8,2.5\n").unwrap();
+        assert_eq!(clean[1].submit_minute, 2.0);
+        let saved = "\u{feff}sep=;\r\nGPUs;submit_minute;minutes;user\r\n8.0; 7;2.5;a\r\n1;5;10;b\r\n;;;\r\n";
+        assert_eq!(parse(saved.as_bytes()).unwrap(), clean);
+    }
+
+    #[test]
+    fn row_that_is_no_job_is_refused_with_its_line_and_the_cause() {
+        for (row, cause) in [
+            ("Total,1,2,3", "line 3: this is a total"),
+            ("b,1,2,1,500", "line 3: it has 5 cells"),
+            ("b,1,2,\"1,5\"", "line 3: minutes is \"1,5\""),
+        ] {
+            let text = format!("job,submit_minute,gpus,minutes\na,0,1,1\n{row}");
+            let error = format!("{:#}", parse(text.as_bytes()).unwrap_err());
+            assert!(error.starts_with(cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn trace_that_cannot_be_replayed_is_refused() {
+        for rows in ["", "1,0,5", "1,1,NaN", "inf,1,5", "1,1", "0,1,5\n1e12,1,5"] {
+            let text = format!("submit_minute,gpus,minutes\n{rows}");
+            assert!(parse(text.as_bytes()).is_err(), "{rows}");
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! The real state machine and scheduler, with workers that only take time: for `convoy bench
+//! queue` and the simulation of the scheduler.
+//!
+//! A worker joins its job a fixed time after it was placed. A step takes as long as the worker with
+//! the most data shards needs. Workers leave at once, and no step is lost.
+
+mod workers;
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use anyhow::bail;
+use convoy_common::accounts::{AccountChange, Actor, Role, User};
+use convoy_common::ids::{Incarnation, JobId, NodeId, UserName};
+use convoy_common::inputs::Digest;
+use convoy_common::scheduling::JobRequest;
+use convoy_common::spec::JobSpec;
+use convoy_state_machine::command::{AgentRef, Origin};
+use convoy_state_machine::job::JobPhase;
+use convoy_state_machine::node::NodeOffer;
+use convoy_state_machine::scheduler::{Conditions, Plan, schedule};
+use convoy_state_machine::spec::StoredSpec;
+use convoy_state_machine::{Answer, Cluster, Command, Envelope, Outcome};
+
+/// Any time will do; this one is in 2001.
+const EPOCH_UNIX_MS: u64 = 1_000_000_000_000;
+
+/// A job to submit.
+#[derive(Clone, Debug)]
+pub struct ModelJob {
+    /// Added as an admin at their first job.
+    pub owner: Option<UserName>,
+    /// The most that it may have, and the number of its data shards.
+    pub workers: u32,
+    /// What else it asks for.
+    pub request: JobRequest,
+    /// Of the whole job.
+    pub steps: u64,
+    /// A worker's time for one data shard.
+    pub shard_ms: f64,
+}
+
+/// How far a job is. The scheduler learns of it only through recorded progress.
+#[derive(Debug)]
+struct Run {
+    steps: u64,
+    shard_ms: f64,
+    done: f64,
+    step_seconds: f64,
+    /// Progress records since its generation was formed, and the time of the last.
+    records: (u32, u64),
+}
+
+/// A cluster in simulated time.
+#[derive(Debug)]
+pub struct ModelCluster {
+    /// As the leader has it.
+    pub state: Cluster,
+    /// Since the start.
+    pub now_ms: u64,
+    start_ms: u64,
+    resize_ms: u64,
+    specs: BTreeMap<u32, StoredSpec>,
+    runs: BTreeMap<JobId, Run>,
+    /// When each worker that still loads will be ready.
+    loading: BTreeMap<Incarnation, u64>,
+    sequence: u64,
+}
+
+impl ModelCluster {
+    /// Without nodes. Workers take `start_ms` to start; `resize_ms` is the coordinators' setting.
+    #[must_use]
+    pub fn new(start_ms: u64, resize_ms: u64) -> Self {
+        Self {
+            state: Cluster::of_one_command(1),
+            now_ms: 0,
+            start_ms,
+            resize_ms,
+            specs: BTreeMap::new(),
+            runs: BTreeMap::new(),
+            loading: BTreeMap::new(),
+            sequence: 0,
+        }
+    }
+
+    /// Commits a command now.
+    pub fn apply(&mut self, command: impl Into<Envelope>) -> Answer {
+        let unix_ms = Some(EPOCH_UNIX_MS + self.now_ms);
+        let answer = self.state.apply(Envelope {
+            unix_ms,
+            ..command.into()
+        });
+        if let Ok(Outcome::Placed(workers)) = &answer {
+            let ready_ms = self.now_ms + self.start_ms;
+            self.loading
+                .extend(workers.iter().map(|worker| (worker.incarnation, ready_ms)));
+        }
+        answer
+    }
+
+    /// Registers a node, or brings a lost one back.
+    pub fn add_node(
+        &mut self,
+        node: NodeId,
+        slots: u32,
+        labels: BTreeMap<String, String>,
+    ) -> Answer {
+        let offer = NodeOffer {
+            slots,
+            advertised_host: "127.0.0.1".to_owned(),
+            labels,
+            build: String::new(),
+            protocol_version: 0,
+            worker_memory_bytes: None,
+            copies_address: String::new(),
+            withheld: None,
+            has_certificate: true,
+        };
+        self.apply(Command::RegisterNode {
+            agent: Self::agent(node),
+            offer,
+        })
+    }
+
+    /// The one life of a node's agent.
+    #[must_use]
+    pub fn agent(node: NodeId) -> AgentRef {
+        AgentRef {
+            node,
+            incarnation: 1,
+        }
+    }
+
+    /// Adds a user, unless there is one of that name.
+    pub fn add_user(&mut self, name: &UserName) {
+        let user = User {
+            role: Role::Admin,
+            token_hash: Digest([0; 32]),
+            expires_unix_s: None,
+            is_revoked: false,
+        };
+        let _ = self.apply(Command::ChangeAccounts(AccountChange::AddUser {
+            name: name.clone(),
+            user,
+        }));
+    }
+
+    /// Fails if the cluster refuses the job.
+    pub fn submit(&mut self, job: ModelJob) -> anyhow::Result<JobId> {
+        let ModelJob {
+            owner,
+            workers,
+            request,
+            steps,
+            shard_ms,
+        } = job;
+        let spec = match self.specs.entry(workers) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(new) => new.insert(spec(workers)?).clone(),
+        };
+        self.sequence += 1;
+        let origin = Origin {
+            client_id: "model".to_owned(),
+            sequence: self.sequence,
+            actor: owner.map(|name| Actor {
+                name,
+                role: Role::Admin,
+            }),
+        };
+        let Outcome::Submitted(id) = self.apply(
+            Command::SubmitJob {
+                spec,
+                workers,
+                request,
+            }
+            .by(Some(origin)),
+        )?
+        else {
+            bail!("a submission gave no job");
+        };
+        let run = Run {
+            steps,
+            shard_ms,
+            done: 0.0,
+            step_seconds: 0.0,
+            records: (0, 0),
+        };
+        self.runs.insert(id.clone(), run);
+        Ok(id)
+    }
+
+    /// The plan of a leader whose clock is ahead by so much.
+    #[must_use]
+    pub fn plan(&self, skew_ms: u64) -> Plan {
+        let conditions = Conditions {
+            now_unix_ms: EPOCH_UNIX_MS + self.now_ms + skew_ms,
+            resize_ms: self.resize_ms,
+            holders: &BTreeMap::new(),
+        };
+        schedule(&self.state, conditions)
+    }
+
+    /// What a leader proposes by a current plan: its commands, and new lives for lost workers.
+    #[must_use]
+    pub fn commands(&self, plan: &Plan) -> Vec<Command> {
+        let jobs = self
+            .state
+            .started_jobs()
+            .filter(|job| job.phase == JobPhase::Training);
+        let replacements = jobs.filter_map(|job| {
+            let places = plan.replacements(&self.state, job, |_| true, |_| false);
+            (!places.is_empty()).then(|| Command::ReplaceWorkers {
+                job: job.id.clone(),
+                places,
+            })
+        });
+        plan.commands.iter().cloned().chain(replacements).collect()
+    }
+}
+
+fn spec(workers: u32) -> anyhow::Result<StoredSpec> {
+    let spec = serde_json::json!({
+        "name": "job",
+        "model": {"name": "small_cnn", "classes": 2},
+        "data": {
+            "format": "idx", "mean": [0.5], "std": [0.5],
+            "train_images": "a", "train_labels": "b", "test_images": "c", "test_labels": "d",
+        },
+        "training": {"epochs": 1, "global_batch": 16 * u64::from(workers), "data_shards": workers},
+        "optimizer": {"name": "sgd", "learning_rate": 0.1},
+        "elastic": {"min_workers": 1, "max_workers": workers},
+        "checkpoints": {"folder": "checkpoints"},
+    });
+    Ok(StoredSpec::new(&JobSpec::from_json(&spec.to_string())?)?)
+}

@@ -1,0 +1,211 @@
+//! What the workers of a model cluster do as time passes, and report.
+
+use anyhow::Context;
+use convoy_common::ids::{Attempt, EpochIndex, JobId, Phase, Position, Rank, StepIndex, WorkerRef};
+use convoy_common::partition::owned_shards;
+use convoy_state_machine::Command;
+use convoy_state_machine::command::{Fence, Formation};
+use convoy_state_machine::job::{Job, Obituary};
+use convoy_state_machine::node::Node;
+use convoy_state_machine::records::{DatasetFingerprint, Digest, Member, Progress};
+
+use super::{ModelCluster, Run};
+
+/// Between progress records, once a generation's rate is measured. Real ones come every 5 s.
+const RECORD_MS: u64 = 300_000;
+
+impl ModelCluster {
+    /// Lets jobs train for so long. Returns those that ended, each with the time of its last step;
+    /// their slots are free only now.
+    pub fn advance(&mut self, elapsed_ms: u64) -> anyhow::Result<Vec<(JobId, u64)>> {
+        let (mut ended, mut commands) = (Vec::new(), Vec::new());
+        let (from_ms, now_ms) = (self.now_ms, self.now_ms + elapsed_ms);
+        for job in self.state.started_jobs() {
+            let run = self.runs.get_mut(&job.id).context("a job has no run")?;
+            if job.members().next().is_none()
+                || !job.members().all(|member| job.is_live(&member.worker))
+            {
+                continue;
+            }
+            let shards = job.members().map(|member| member.shards.len()).max();
+            let step_ms = run.shard_ms * shards.unwrap_or(1) as f64;
+            let left_ms = (run.steps as f64 - run.done) * step_ms;
+            if left_ms <= elapsed_ms as f64 {
+                ended.push((job.id.clone(), from_ms + left_ms as u64));
+                let (job, reason) = (job.id.clone(), "it is done".to_owned());
+                commands.push(Command::CancelJob { job, reason });
+                continue;
+            }
+            run.done += elapsed_ms as f64 / step_ms;
+            run.step_seconds += elapsed_ms as f64 / 1e3;
+            if run.records.0 < 2 || now_ms - run.records.1 >= RECORD_MS {
+                run.records = (run.records.0 + 1, now_ms);
+                commands.extend(progress(job, run));
+            }
+        }
+        self.now_ms = now_ms;
+        self.loading.retain(|_, ready_ms| *ready_ms > now_ms);
+        for command in commands {
+            self.apply(command)?;
+        }
+        for (id, _) in &ended {
+            self.runs.remove(id);
+            let workers = self
+                .state
+                .job(id)
+                .map(|job| Vec::from_iter(job.live_workers()));
+            workers
+                .into_iter()
+                .flatten()
+                .try_for_each(|worker| self.end_worker(worker))?;
+        }
+        self.regroup()?;
+        Ok(ended)
+    }
+
+    /// Workers that are to leave do so, and the others that are ready train together.
+    pub fn regroup(&mut self) -> anyhow::Result<()> {
+        // On a lost node nobody reports an end.
+        let is_alive = |node| self.state.node(node).is_some_and(Node::is_alive);
+        let gone = self
+            .state
+            .slot_holders()
+            .filter(|(node, _, worker)| self.must_end(worker) && is_alive(node));
+        let gone = Vec::from_iter(gone.map(|(_, _, worker)| worker.clone()));
+        gone.into_iter()
+            .try_for_each(|worker| self.end_worker(worker))?;
+        let formations = self
+            .state
+            .started_jobs()
+            .filter_map(|job| self.formation(job));
+        for formation in Vec::from_iter(formations) {
+            if let Some(run) = self.runs.get_mut(&formation.job) {
+                run.records.0 = 0;
+            }
+            let id = formation.job.clone();
+            self.apply(Command::FormGeneration(formation))?;
+            let by = self
+                .state
+                .job(&id)
+                .and_then(fence)
+                .context("a generation has no member")?;
+            self.apply(Command::GenerationStarted { by, start: None })?;
+        }
+        Ok(())
+    }
+
+    /// Its agent reports the end of its process.
+    pub fn end_worker(&mut self, worker: WorkerRef) -> anyhow::Result<()> {
+        let job = self.state.job(&worker.job).context("a worker has no job")?;
+        let departing = job.departing.iter().find(|life| life.worker == worker);
+        let current = || job.workers.get(&worker.worker).map(|known| &known.node);
+        let node = departing
+            .map(|life| &life.node)
+            .or_else(current)
+            .context("a worker has no node")?;
+        let obituary = Obituary {
+            pid: 0,
+            how: "exit code 0".to_owned(),
+            clean: true,
+            last_lines: Vec::new(),
+            log_path: String::new(),
+            cause: None,
+        };
+        self.apply(Command::WorkerEnded {
+            agent: Self::agent(node.clone()),
+            worker,
+            obituary,
+        })?;
+        Ok(())
+    }
+
+    fn must_end(&self, worker: &WorkerRef) -> bool {
+        let current = self.state.current_worker(worker).ok();
+        current.is_none_or(|(job, assigned)| {
+            !assigned.is_live()
+                || job.phase.is_over()
+                || job.paused.is_some()
+                || assigned.is_leaving()
+        })
+    }
+
+    fn formation(&self, job: &Job) -> Option<Formation> {
+        let is_ready = |worker: &WorkerRef| !self.loading.contains_key(&worker.incarnation);
+        let ready = job
+            .workers
+            .values()
+            .filter(|worker| worker.is_live() && !self.loading.contains_key(&worker.incarnation));
+        let world = u32::try_from(ready.count()).ok()?;
+        let is_same = job.members().count() == world as usize
+            && job.members().all(|member| job.is_live(&member.worker));
+        let least = if job.generations.is_empty() {
+            job.size()
+        } else {
+            1
+        };
+        if is_same || world < least.max(1) {
+            return None;
+        }
+        let shards = job.spec.bounds().data_shards;
+        let members = (0..).map(Rank).zip(job.live_workers().filter(is_ready));
+        let members = members.map(|(rank, worker)| Member {
+            worker,
+            rank,
+            data_address: String::new(),
+            shards: owned_shards(shards, world, rank),
+        });
+        Some(Formation {
+            job: job.id.clone(),
+            parent: job.current_generation(),
+            parent_start: None,
+            current: None,
+            attempt: Attempt {
+                term: 1,
+                counter: job.newest_attempt().counter + 1,
+            },
+            members: members.collect(),
+            start: StepIndex(self.runs.get(&job.id)?.done as u64),
+            dataset: DatasetFingerprint {
+                train_samples: 1,
+                test_samples: 1,
+                index_hash: Digest(vec![0; 32]),
+            },
+            build: None,
+            numerics: None,
+        })
+    }
+}
+
+fn fence(job: &Job) -> Option<Fence> {
+    let newest = job.newest_generation()?;
+    Some(Fence {
+        worker: newest.members.first()?.worker.clone(),
+        generation: newest.number,
+        attempt: newest.attempt,
+    })
+}
+
+fn progress(job: &Job, run: &Run) -> Option<Command> {
+    let by = fence(job)?;
+    let progress = Progress {
+        position: Position {
+            generation: by.generation,
+            step: StepIndex(run.done as u64),
+            phase: Phase::Train,
+        },
+        epoch: EpochIndex(0),
+        epochs: 1,
+        steps: run.steps,
+        loss: 0.0,
+        accuracy: 0.0,
+        images_per_second: 0.0,
+        samples: 0,
+        step_seconds: run.step_seconds,
+        other_seconds: 0.0,
+        skipped_steps: Vec::new(),
+        skipped: 0,
+        coordinator_waits: 0,
+        time: None,
+    };
+    Some(Command::RecordProgress { by, progress })
+}
