@@ -8,6 +8,7 @@ mod many;
 mod mutations;
 mod queue;
 mod record;
+mod scheduler;
 mod schedules;
 mod world;
 
