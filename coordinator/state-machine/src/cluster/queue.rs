@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use convoy_common::accounts::AccountError;
-use convoy_common::ids::{JobId, NodeId, SlotIndex, UserName, WorkerId, WorkerRef};
+use convoy_common::ids::{JobId, NodeId, SlotIndex, UserName, WorkerId};
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
@@ -136,13 +136,7 @@ impl Cluster {
         self.changed_job(id)?.remember_nodes();
         let mut placed = Vec::new();
         for (worker, node, slot) in places {
-            let assigned = self.new_life(node, *slot, 0);
-            placed.push(WorkerRef {
-                job: id.clone(),
-                worker: *worker,
-                incarnation: assigned.incarnation,
-            });
-            self.jobs.replace(id, *worker, assigned);
+            placed.push(self.assign(id, *worker, node, *slot, 0));
         }
         Ok(Outcome::Placed(placed))
     }

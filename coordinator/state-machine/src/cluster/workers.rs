@@ -31,13 +31,7 @@ impl Cluster {
             .release(is_surplus, "the job started again with fewer workers");
         let mut placed = Vec::with_capacity(slots.len());
         for (worker, (node, slot)) in (0..).map(WorkerId).zip(slots) {
-            let assigned = self.new_life(node, *slot, 0);
-            placed.push(WorkerRef {
-                job: id.clone(),
-                worker,
-                incarnation: assigned.incarnation,
-            });
-            self.jobs.replace(id, worker, assigned);
+            placed.push(self.assign(id, worker, node, *slot, 0));
         }
         self.jobs.set_phase(id, JobPhase::Forming);
         Ok(Outcome::Placed(placed))
@@ -56,23 +50,31 @@ impl Cluster {
         for (worker, node, slot) in places {
             let job = self.jobs.get(id);
             let failed_starts = job.map_or(0, |job| job.failed_starts_after(*worker));
-            let assigned = self.new_life(node, *slot, failed_starts);
-            placed.push(WorkerRef {
-                job: id.clone(),
-                worker: *worker,
-                incarnation: assigned.incarnation,
-            });
-            self.jobs.replace(id, *worker, assigned);
+            placed.push(self.assign(id, *worker, node, *slot, failed_starts));
         }
         Ok(Outcome::Placed(placed))
     }
 
-    pub(super) fn new_life(
+    /// Gives a worker of the job this slot, in a new incarnation.
+    pub(super) fn assign(
         &mut self,
+        id: &JobId,
+        worker: WorkerId,
         node: &NodeId,
         slot: SlotIndex,
         failed_starts: u32,
-    ) -> AssignedWorker {
+    ) -> WorkerRef {
+        let assigned = self.new_life(node, slot, failed_starts);
+        let incarnation = assigned.incarnation;
+        self.jobs.replace(id, worker, assigned);
+        WorkerRef {
+            job: id.clone(),
+            worker,
+            incarnation,
+        }
+    }
+
+    fn new_life(&mut self, node: &NodeId, slot: SlotIndex, failed_starts: u32) -> AssignedWorker {
         let incarnation = self.newest_incarnation.next();
         self.newest_incarnation = incarnation;
         AssignedWorker {
