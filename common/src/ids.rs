@@ -86,7 +86,8 @@ macro_rules! text_id {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $name(String);
+        // Inline up to 24 bytes: the leader compares and clones ids by the thousand.
+        pub struct $name(compact_str::CompactString);
 
         impl $name {
             /// The text of the id; safe as the name of a file or folder.
@@ -100,13 +101,13 @@ macro_rules! text_id {
             type Error = InvalidId;
 
             fn try_from(text: String) -> Result<Self, InvalidId> {
-                if is_id(&text) { Ok(Self(text)) } else { Err(InvalidId { kind: $kind, text }) }
+                if is_id(&text) { Ok(Self(text.as_str().into())) } else { Err(InvalidId { kind: $kind, text }) }
             }
         }
 
         impl From<$name> for String {
             fn from(id: $name) -> Self {
-                id.0
+                id.0.into()
             }
         }
 

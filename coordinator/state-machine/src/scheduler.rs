@@ -28,7 +28,6 @@ use convoy_common::inputs::Digest;
 use crate::cluster::Cluster;
 use crate::command::Command;
 use crate::job::Job;
-use pools::Pools;
 use reserved::Reserved;
 
 pub(crate) use fit::{Fit, free_slots};
@@ -83,13 +82,10 @@ pub fn schedule(cluster: &Cluster, conditions: Conditions<'_>) -> Plan {
         return Plan::default();
     }
     let reserved = Reserved::new(cluster);
-    let jobs = cluster.open_jobs().filter(|job| job.paused.is_none());
-    let jobs: Vec<&Job> = jobs.collect();
-    let (pools, constraints) = Pools::new(cluster, &jobs, &reserved);
-    let mut claims = claims::collect(cluster, &jobs, &constraints, &pools, &reserved, conditions);
+    let (mut claims, pools) = claims::collect(cluster, &reserved, conditions);
     let shares = shares::share_out(cluster, &mut claims, &pools, conditions);
     let mut plans = Vec::from_iter(claims.iter().map(|claim| JobPlan {
-        number: claim.job.number,
+        number: claim.number,
         constraint: claim.constraint,
         target: claim.target(),
         position: None,

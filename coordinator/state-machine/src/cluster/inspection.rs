@@ -23,11 +23,11 @@ impl Cluster {
     pub(crate) fn is_same_memory(&self, other: &Self) -> bool {
         self.clients.is_same_memory(&other.clients)
             && self.nodes.is_same_memory(&other.nodes)
-            && self.jobs.by_id().is_same_memory(other.jobs.by_id())
+            && self.jobs.by_number().is_same_memory(other.jobs.by_number())
     }
 
     pub(crate) fn shared_jobs(&self, other: &Self) -> usize {
-        self.jobs.by_id().shared_values(other.jobs.by_id())
+        self.jobs.by_number().shared_values(other.jobs.by_number())
     }
 
     pub(crate) fn shared_nodes(&self, other: &Self) -> usize {

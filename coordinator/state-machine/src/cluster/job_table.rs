@@ -3,7 +3,10 @@
 //! **Invariant:** the other orders follow from the jobs. Only the jobs are kept in snapshots; whatever changes a job's
 //! phase, or a worker's slot, goes through a method of this table.
 
+use std::collections::BTreeMap;
+
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::job::{AssignedWorker, Departing, Job, JobPhase, Obituary, WorkerProcess};
@@ -11,17 +14,18 @@ use crate::shared_map::SharedMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct JobTable {
-    by_id: SharedMap<JobId, Job>,
-    by_number: SharedMap<u64, JobId>,
-    open: SharedMap<u64, JobId>,
+    /// By number, so that a walk through the queue compares no names.
+    jobs: SharedMap<u64, Job>,
+    numbers: SharedMap<JobId, u64>,
+    open: SharedMap<u64, ()>,
     /// The open ones that are past [`JobPhase::Waiting`].
-    started: SharedMap<u64, JobId>,
+    started: SharedMap<u64, ()>,
     holders: SharedMap<(NodeId, SlotIndex), WorkerRef>,
 }
 
 impl JobTable {
     pub(super) fn len(&self) -> usize {
-        self.by_id.len()
+        self.jobs.len()
     }
 
     /// How many are not over.
@@ -30,35 +34,38 @@ impl JobTable {
     }
 
     pub(super) fn get(&self, id: &JobId) -> Option<&Job> {
-        self.by_id.get(id)
+        self.jobs.get(self.numbers.get(id)?)
     }
 
     /// All by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Job> {
-        self.by_id.values()
+        let numbers = self.numbers.values();
+        numbers.filter_map(|number| self.jobs.get(number))
     }
 
     /// Those with this number or a larger one, in the order of their submission.
     pub(super) fn starting_at(&self, number: u64) -> impl Iterator<Item = &Job> {
-        let ids = self.by_number.starting_at(&number);
-        ids.filter_map(|(_, id)| self.by_id.get(id))
+        self.jobs.starting_at(&number).map(|(_, job)| job)
     }
 
     /// Those with a smaller number, newest first.
     pub(super) fn before(&self, number: u64) -> impl Iterator<Item = &Job> {
-        let newest_first = self.by_number.iter().rev();
-        let older = newest_first.skip_while(move |(known, _)| **known >= number);
-        older.filter_map(|(_, id)| self.by_id.get(id))
+        let newest_first = self.jobs.values().rev();
+        newest_first.skip_while(move |job| job.number >= number)
     }
 
     /// Those that are not over, in the order of their submission.
     pub(super) fn open(&self) -> impl Iterator<Item = &Job> {
-        self.open.values().filter_map(|id| self.by_id.get(id))
+        self.open
+            .iter()
+            .filter_map(|(number, ())| self.jobs.get(number))
     }
 
     /// Those that are open and were placed, in the same order.
     pub(super) fn started(&self) -> impl Iterator<Item = &Job> {
-        self.started.values().filter_map(|id| self.by_id.get(id))
+        self.started
+            .iter()
+            .filter_map(|(number, ())| self.jobs.get(number))
     }
 
     /// Who holds which slot.
@@ -83,35 +90,35 @@ impl JobTable {
 
     /// A job to change, but for its phase and its workers.
     pub(super) fn get_mut(&mut self, id: &JobId) -> Option<&mut Job> {
-        self.by_id.get_mut(id)
+        self.jobs.get_mut(self.numbers.get(id)?)
     }
 
     pub(super) fn insert(&mut self, job: Job) {
         self.index(&job);
-        self.by_id.insert(job.id.clone(), job);
+        self.jobs.insert(job.number, job);
     }
 
     pub(super) fn set_phase(&mut self, id: &JobId, phase: JobPhase) {
-        let Some(job) = self.by_id.get_mut(id) else {
+        let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) else {
             return;
         };
         if phase.is_over() {
             self.open.remove(&job.number);
             job.planned = None;
         } else if job.phase.is_over() {
-            self.open.insert(job.number, id.clone());
+            self.open.insert(job.number, ());
         }
         if phase.is_over() || phase == JobPhase::Waiting {
             self.started.remove(&job.number);
         } else {
-            self.started.insert(job.number, id.clone());
+            self.started.insert(job.number, ());
         }
         job.phase = phase;
     }
 
     /// Gives a worker its slot.
     pub(super) fn assign(&mut self, id: &JobId, worker: WorkerId, assigned: AssignedWorker) {
-        let Some(job) = self.by_id.get_mut(id) else {
+        let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) else {
             return;
         };
         let place = (assigned.node.clone(), assigned.slot);
@@ -123,7 +130,7 @@ impl JobTable {
 
     /// Gives a worker another life. The one before it holds its slot until its end is reported.
     pub(super) fn replace(&mut self, id: &JobId, worker: WorkerId, next: AssignedWorker) {
-        let Some(job) = self.by_id.get_mut(id) else {
+        let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) else {
             return;
         };
         if let (Some(name), Some(old)) = (job.worker_ref(worker), job.workers.get(&worker))
@@ -145,7 +152,8 @@ impl JobTable {
 
     /// Ends a worker's process, whose slot becomes free.
     pub(super) fn end_worker(&mut self, worker: &WorkerRef, obituary: Obituary) {
-        let Some(job) = self.by_id.get_mut(&worker.job) else {
+        let number = self.numbers.get(&worker.job);
+        let Some(job) = number.and_then(|number| self.jobs.get_mut(number)) else {
             return;
         };
         let is_departing = |life: &Departing| life.worker == *worker;
@@ -168,17 +176,17 @@ impl JobTable {
             .find(|job| job.phase.is_over() && !job.has_processes())
             .map(|job| (job.number, job.id.clone()));
         if let Some((number, id)) = forgotten {
-            self.by_number.remove(&number);
-            self.by_id.remove(&id);
+            self.jobs.remove(&number);
+            self.numbers.remove(&id);
         }
     }
 
     fn index(&mut self, job: &Job) {
-        self.by_number.insert(job.number, job.id.clone());
+        self.numbers.insert(job.id.clone(), job.number);
         if !job.phase.is_over() {
-            self.open.insert(job.number, job.id.clone());
+            self.open.insert(job.number, ());
             if job.phase != JobPhase::Waiting {
-                self.started.insert(job.number, job.id.clone());
+                self.started.insert(job.number, ());
             }
         }
         for (id, assigned) in &job.workers {
@@ -193,31 +201,36 @@ impl JobTable {
     }
 }
 
-impl From<SharedMap<JobId, Job>> for JobTable {
-    fn from(by_id: SharedMap<JobId, Job>) -> Self {
+impl FromIterator<Job> for JobTable {
+    fn from_iter<I: IntoIterator<Item = Job>>(jobs: I) -> Self {
         let mut table = Self::default();
-        for job in by_id.values() {
-            table.index(job);
+        for job in jobs {
+            table.insert(job);
         }
-        Self { by_id, ..table }
+        table
     }
 }
 
 impl PartialEq for JobTable {
     fn eq(&self, other: &Self) -> bool {
-        self.by_id == other.by_id
+        self.jobs == other.jobs
     }
 }
 
 impl Serialize for JobTable {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.by_id.serialize(serializer)
+        let mut by_id = serializer.serialize_map(Some(self.len()))?;
+        for job in self.iter() {
+            by_id.serialize_entry(&job.id, job)?;
+        }
+        by_id.end()
     }
 }
 
 impl<'de> Deserialize<'de> for JobTable {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        SharedMap::deserialize(deserializer).map(Self::from)
+        let by_id = BTreeMap::<JobId, Job>::deserialize(deserializer)?;
+        Ok(by_id.into_values().collect())
     }
 }
 
@@ -225,14 +238,14 @@ impl<'de> Deserialize<'de> for JobTable {
 impl JobTable {
     /// That every order is what follows from the jobs.
     pub(super) fn check(&self) {
-        let afresh = Self::from(self.by_id.clone());
-        assert_eq!(self.by_number, afresh.by_number, "jobs by number");
+        let afresh = Self::from_iter(self.jobs.values().cloned());
+        assert_eq!(self.numbers, afresh.numbers, "numbers of jobs");
         assert_eq!(self.open, afresh.open, "open jobs");
         assert_eq!(self.started, afresh.started, "started jobs");
         assert_eq!(self.holders, afresh.holders, "holders of slots");
     }
 
-    pub(super) fn by_id(&self) -> &SharedMap<JobId, Job> {
-        &self.by_id
+    pub(super) fn by_number(&self) -> &SharedMap<u64, Job> {
+        &self.jobs
     }
 }

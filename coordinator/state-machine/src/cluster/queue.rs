@@ -38,15 +38,10 @@ impl Cluster {
         quotas.filter(|(_, quota)| *quota > 0)
     }
 
-    /// Orders jobs of users that hold equally many slots: they take turns. Preemption changes no
-    /// job's turn, so it can't lead to further preemption.
-    #[must_use]
-    pub fn turn_unix_ms(&self, job: &Job) -> u64 {
-        job.standing.turn_unix_ms.unwrap_or_else(|| {
-            let share = job.owner_name().and_then(|name| self.shares.get(name));
-            let served = share.map_or(0, |share| share.served_unix_ms);
-            served.max(job.standing.queued_unix_ms)
-        })
+    /// When the user last had a turn; 0 for jobs without an owner.
+    pub(crate) fn served_unix_ms(&self, user: Option<&UserName>) -> u64 {
+        let share = user.and_then(|name| self.shares.get(name));
+        share.map_or(0, |share| share.served_unix_ms)
     }
 
     pub(super) fn set_quota(&mut self, user: UserName, quota: u32) -> Answer {
@@ -183,8 +178,10 @@ impl Cluster {
             (Some(0), _) => {
                 let since = standing.since_unix_ms.replace(unix_ms);
                 standing.waited_ms = since.map_or(0, |since| unix_ms.saturating_sub(since));
-                (standing.turn_unix_ms, standing.resized_unix_ms) =
-                    (Some(self.turn_unix_ms(job)), None);
+                (standing.turn_unix_ms, standing.resized_unix_ms) = (
+                    Some(job.turn_unix_ms(self.served_unix_ms(job.owner_name()))),
+                    None,
+                );
             }
             (Some(_), Some(0)) => {
                 (standing.since_unix_ms, standing.resized_unix_ms) = (Some(unix_ms), Some(unix_ms))

@@ -18,7 +18,7 @@ pub struct Standing {
     pub resized_unix_ms: Option<u64>,
     /// How long it waited before its last start.
     pub waited_ms: u64,
-    /// [`crate::Cluster::turn_unix_ms`] at its first start.
+    /// Its turn among the jobs of other users, fixed at its first start.
     pub turn_unix_ms: Option<u64>,
     /// A worker's time for one data shard, evaluations included, as measured last.
     pub shard_us: Option<u64>,
@@ -69,7 +69,9 @@ impl Job {
     /// Whether it waits for the scheduler: to start, or to continue after it made room.
     #[must_use]
     pub fn is_queued(&self) -> bool {
-        self.paused.is_none() && !self.phase.is_over() && self.size() == 0
+        let has_none =
+            || self.phase == JobPhase::Waiting || self.current_workers().next().is_none();
+        self.paused.is_none() && !self.phase.is_over() && has_none()
     }
 
     /// Whether a user or the scheduler paused it, so that lost workers are not replaced.
@@ -82,6 +84,13 @@ impl Job {
     #[must_use]
     pub fn has_leaving_workers(&self) -> bool {
         self.workers.values().any(AssignedWorker::is_leaving)
+    }
+
+    /// Orders jobs of users that hold equally many slots: they take turns. Preemption changes no
+    /// job's turn, so it can't lead to further preemption.
+    pub(crate) fn turn_unix_ms(&self, owner_served_unix_ms: u64) -> u64 {
+        let next = owner_served_unix_ms.max(self.standing.queued_unix_ms);
+        self.standing.turn_unix_ms.unwrap_or(next)
     }
 
     /// The time that it would still take with this many workers, once its rate is known.

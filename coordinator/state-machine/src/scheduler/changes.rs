@@ -39,6 +39,7 @@ pub(super) fn commands<'a>(
     if cluster.version() >= ClusterVersion::PORTABLE {
         let shrunk = claims
             .iter()
+            .filter(|claim| !claim.is_queued)
             .filter_map(|claim| changes.shrink(claim, &gaining));
         let stranded = claims
             .iter()

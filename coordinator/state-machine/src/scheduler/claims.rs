@@ -7,7 +7,7 @@ use convoy_common::scheduling::Priority;
 
 use super::Conditions;
 use super::homes::is_stranded;
-use super::pools::{Counts, Pools};
+use super::pools::{Constraints, Counts, Pools};
 use super::reserved::Reserved;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
@@ -24,6 +24,8 @@ const AGED_TURN_MS: u64 = 6 * 3_600_000;
 pub(super) struct Claim<'a> {
     pub(super) job: &'a Job,
     pub(super) constraint: usize,
+    /// The same for all jobs of one user, and for all without an owner; counted from 0.
+    pub(super) owner: usize,
     /// With ageing.
     pub(super) priority: Priority,
     /// Orders the jobs of one user: when it was queued, plus its remaining work. So short jobs come
@@ -32,6 +34,12 @@ pub(super) struct Claim<'a> {
     pub(super) due_unix_ms: u64,
     /// Orders users that hold equally many slots.
     pub(super) turn_unix_ms: u64,
+    /// Copies from the job, which keep the loops over all claims within the cache.
+    pub(super) number: u64,
+    pub(super) queued_unix_ms: u64,
+    is_plain: bool,
+    /// It was never placed, so it has neither a checkpoint nor a rate.
+    pub(super) is_new: bool,
     pub(super) is_queued: bool,
     /// Its workers' slots, and those reserved for its lost ones.
     pub(super) held: Counts,
@@ -86,40 +94,61 @@ pub(super) fn excess<'a>(
     })
 }
 
-/// One for each job, in the same order.
+/// What is looked up once for each user.
+#[derive(Clone, Copy)]
+struct Owner {
+    index: usize,
+    served_unix_ms: u64,
+}
+
+/// One for each open job that no user has paused, in the order of submission, and the pools that
+/// their needs divide the nodes into.
+///
+/// A long queue does not fit into a CPU's cache, so a job that never started is read only once.
 pub(super) fn collect<'a>(
-    cluster: &Cluster,
-    jobs: &[&'a Job],
-    constraints: &[usize],
-    pools: &Pools<'_>,
+    cluster: &'a Cluster,
     slots: &Reserved,
     conditions: Conditions<'_>,
-) -> Vec<Claim<'a>> {
+) -> (Vec<Claim<'a>>, Pools<'a>) {
+    let mut owners: BTreeMap<Option<&UserName>, Owner> = BTreeMap::new();
+    let mut constraints = Constraints::default();
+    let mut claims = Vec::with_capacity(cluster.open_job_count());
+    for job in cluster.open_jobs().filter(|job| job.paused.is_none()) {
+        let index = owners.len();
+        let owner = *owners.entry(job.owner_name()).or_insert_with(|| Owner {
+            index,
+            served_unix_ms: cluster.served_unix_ms(job.owner_name()),
+        });
+        let constraint = constraints.number(cluster, job);
+        claims.push(ranked(job, owner, constraint, conditions.now_unix_ms));
+    }
+    let pools = Pools::new(cluster, &constraints, slots);
     let mut reserved: BTreeMap<&JobId, Vec<usize>> = BTreeMap::new();
     for (node, job) in slots.firm() {
         reserved.entry(job).or_default().extend(pools.pool(node));
     }
     let capacities = Vec::from_iter((0..pools.constraints()).map(|index| pools.capacity(index)));
-    let claims = jobs.iter().zip(constraints).map(|(job, &constraint)| {
-        let mut claim = ranked(cluster, job, constraint, conditions.now_unix_ms);
+    for claim in &mut claims {
+        let (job, capacity) = (claim.job, capacities[claim.constraint]);
+        if claim.is_new && claim.needed <= capacity {
+            continue;
+        }
         if claim.is_queued {
-            claim.needed = needed_to_start(job, capacities[constraint]);
+            claim.needed = needed_to_start(job, capacity);
         } else {
             let reserved = reserved.get(&job.id).map_or(&[][..], Vec::as_slice);
-            count_held(&mut claim, cluster, pools, reserved);
-            size_running(&mut claim, capacities[constraint], conditions);
+            count_held(claim, cluster, &pools, reserved);
+            size_running(claim, capacity, conditions);
         }
         if claim.held.is_empty() && (is_stranded(cluster, job) || is_stuck(job, conditions)) {
             (claim.needed, claim.lacking) = (0, 0);
         }
-        claim
-    });
-    let mut claims: Vec<Claim<'a>> = claims.collect();
-    keep_plain_jobs_in_order(&mut claims);
-    claims
+    }
+    keep_plain_jobs_in_order(&mut claims, owners.len());
+    (claims, pools)
 }
 
-fn ranked<'a>(cluster: &Cluster, job: &'a Job, constraint: usize, now_unix_ms: u64) -> Claim<'a> {
+fn ranked(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Claim<'_> {
     let (standing, is_queued) = (&job.standing, job.is_queued());
     let since_ms = job
         .standing
@@ -138,15 +167,20 @@ fn ranked<'a>(cluster: &Cluster, job: &'a Job, constraint: usize, now_unix_ms: u
     Claim {
         job,
         constraint,
+        owner: owner.index,
         priority: higher.nth(levels).unwrap_or(Priority::High),
         due_unix_ms: standing
             .queued_unix_ms
             .saturating_add(job.remaining_work_ms().unwrap_or(0)),
-        turn_unix_ms: cluster.turn_unix_ms(job),
+        turn_unix_ms: job.turn_unix_ms(owner.served_unix_ms),
+        number: job.number,
+        queued_unix_ms: standing.queued_unix_ms,
+        is_plain: job.request.min_workers.is_none(),
+        is_new: job.workers.is_empty() && job.generations.is_empty(),
         is_queued,
         held: Counts::new(),
         outside: 0,
-        needed: 0,
+        needed: job.worker_range().least(),
         lacking: 0,
         max: job.wanted,
         granted: Counts::new(),
@@ -167,12 +201,17 @@ fn needed_to_start(job: &Job, capacity: u32) -> u32 {
 fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reserved: &[usize]) {
     let job = claim.job;
     let (mut live, mut ending) = (Vec::new(), Vec::new());
+    let (mut node, mut pool) = (None, None);
     for (_, worker) in job
         .current_workers()
         .filter(|(_, worker)| worker.holds_slot())
     {
         let drains = || cluster.node(&worker.node).and_then(Node::drains).is_some();
-        match (pools.pool(&worker.node), worker.is_live()) {
+        // Workers that follow each other mostly share a node.
+        if node.replace(&worker.node) != Some(&worker.node) {
+            pool = pools.pool(&worker.node);
+        }
+        match (pool, worker.is_live()) {
             (Some(pool), true) => live.push(pool),
             (Some(pool), false) => ending.push(pool),
             (None, is_live) => claim.outside += u32::from(is_live && !drains()),
@@ -230,15 +269,13 @@ pub(super) fn cannot_save(job: &Job) -> bool {
 }
 
 /// A job with a plain number of workers is never due before an earlier one of the same user.
-fn keep_plain_jobs_in_order(claims: &mut [Claim<'_>]) {
-    let plain = claims
-        .iter_mut()
-        .filter(|claim| claim.job.request.min_workers.is_none());
+fn keep_plain_jobs_in_order(claims: &mut [Claim<'_>], owners: usize) {
+    let plain = claims.iter_mut().filter(|claim| claim.is_plain);
     let mut plain: Vec<&mut Claim<'_>> = plain.collect();
-    plain.sort_by_key(|claim| claim.job.standing.queued_unix_ms);
-    let mut latest: BTreeMap<Option<&UserName>, u64> = BTreeMap::new();
+    plain.sort_by_key(|claim| claim.queued_unix_ms);
+    let mut latest = vec![0; owners];
     for claim in plain {
-        let latest = latest.entry(claim.job.owner_name()).or_default();
+        let latest = &mut latest[claim.owner];
         *latest = claim.due_unix_ms.max(*latest);
         claim.due_unix_ms = *latest;
     }

@@ -70,7 +70,9 @@ impl Forecast {
         size: u32,
         start: u64,
     ) {
-        if let Some(left_ms) = claim.job.remaining_ms(size) {
+        if !claim.is_new
+            && let Some(left_ms) = claim.job.remaining_ms(size)
+        {
             for pool in pools {
                 self.free_unix_ms[pool].push(Reverse(start.saturating_add(left_ms)));
             }

@@ -41,13 +41,12 @@ pub(super) struct Preference<'a> {
 }
 
 impl<'a> Pools<'a> {
-    /// Also returns each job's constraint: jobs with the same one may use the same nodes.
     pub(super) fn new(
         cluster: &'a Cluster,
-        jobs: &[&'a Job],
+        constraints: &Constraints<'a>,
         reserved: &Reserved,
-    ) -> (Self, Vec<usize>) {
-        let (fits, constraints) = distinct_fits(cluster, jobs);
+    ) -> Self {
+        let fits = &constraints.fits;
         let mut pools: BTreeMap<(Kind<'a>, Vec<bool>), usize> = BTreeMap::new();
         let (mut slots, mut nodes) = (Vec::new(), Vec::new());
         for (id, node) in cluster.nodes().filter(|(_, node)| node.takes_workers()) {
@@ -68,14 +67,11 @@ impl<'a> Pools<'a> {
             kinds.into_values().collect()
         });
         let allowed = allowed.collect();
-        (
-            Self {
-                slots,
-                nodes,
-                allowed,
-            },
-            constraints,
-        )
+        Self {
+            slots,
+            nodes,
+            allowed,
+        }
     }
 
     pub(super) fn constraints(&self) -> usize {
@@ -149,24 +145,43 @@ impl<'a> Pools<'a> {
     }
 }
 
-fn distinct_fits<'a>(cluster: &'a Cluster, jobs: &[&'a Job]) -> (Vec<Fit<'a>>, Vec<usize>) {
-    let (mut fits, mut known) = (Vec::new(), BTreeMap::new());
-    let constraints = jobs.iter().map(|job| {
+/// Numbers the needs of jobs: those with the same constraint may use the same nodes.
+#[derive(Debug, Default)]
+pub(super) struct Constraints<'a> {
+    fits: Vec<Fit<'a>>,
+    known: BTreeMap<Needs<'a>, usize>,
+    last: Option<(Needs<'a>, usize)>,
+}
+
+/// Kind, whether it is confined, excluded nodes, required labels.
+type Needs<'a> = (
+    Option<Kind<'a>>,
+    bool,
+    Vec<&'a NodeId>,
+    &'a BTreeMap<String, String>,
+);
+
+impl<'a> Constraints<'a> {
+    pub(super) fn number(&mut self, cluster: &'a Cluster, job: &'a Job) -> usize {
         let fit = Fit::new(cluster, job);
         let barred = Vec::from_iter(job.barred.iter().map(|barred| &barred.node));
-        let key = (
+        let needs = (
             fit.kind,
             job.is_confined(),
             barred,
             &job.request.required_labels,
         );
-        *known.entry(key).or_insert_with(|| {
-            fits.push(fit);
-            fits.len() - 1
-        })
-    });
-    let constraints = constraints.collect();
-    (fits, constraints)
+        // Most jobs have no special needs, and those of one sweep have the same.
+        if let Some((_, number)) = self.last.as_ref().filter(|(last, _)| *last == needs) {
+            return *number;
+        }
+        let number = *self.known.entry(needs.clone()).or_insert_with(|| {
+            self.fits.push(fit);
+            self.fits.len() - 1
+        });
+        self.last = Some((needs, number));
+        number
+    }
 }
 
 /// A number of slots or workers.

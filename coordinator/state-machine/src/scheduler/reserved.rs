@@ -33,9 +33,11 @@ struct Owner {
 impl Reserved {
     /// In this state.
     pub(super) fn new<'a>(cluster: &'a Cluster) -> Self {
+        let draining = cluster.nodes().filter(|(_, node)| node.drains().is_some());
+        let draining = BTreeSet::from_iter(draining.map(|(id, _)| id));
         let jobs = cluster.started_jobs();
         let mut jobs: Vec<Returning<'a>> = jobs
-            .filter_map(|job| Returning::new(cluster, job))
+            .filter_map(|job| Returning::new(cluster, job, &draining))
             .collect();
         let mut reserved = Self::default();
         if jobs.is_empty() {
@@ -161,11 +163,11 @@ struct Returning<'a> {
 }
 
 impl<'a> Returning<'a> {
-    fn new(cluster: &'a Cluster, job: &'a Job) -> Option<Self> {
+    fn new(cluster: &'a Cluster, job: &'a Job, draining: &BTreeSet<&NodeId>) -> Option<Self> {
         if !cluster.outlives_workers(job) || job.paused.is_some() {
             return None;
         }
-        let drains = |id| cluster.node(id).is_some_and(|node| node.drains().is_some());
+        let drains = |id| draining.contains(id);
         if job
             .current_workers()
             .all(|(_, worker)| worker.is_live() && !drains(&worker.node))

@@ -3,9 +3,8 @@
 //! need, and then grow.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BinaryHeap, VecDeque};
 
-use convoy_common::ids::UserName;
 use convoy_common::scheduling::Priority;
 
 use super::Conditions;
@@ -95,26 +94,32 @@ pub(super) fn share_out<'a>(
 }
 
 fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
-    let mut users: BTreeMap<Option<&UserName>, User> = BTreeMap::new();
+    let mut users: Vec<User> = Vec::new();
     for (index, claim) in claims.iter().enumerate() {
-        let user = users.entry(claim.job.owner_name()).or_default();
+        if claim.owner == users.len() {
+            let quota = claim.job.owner_name().map_or(0, |name| cluster.quota(name));
+            users.push(User {
+                quota,
+                ..User::default()
+            });
+        }
+        let user = &mut users[claim.owner];
         user.used += claim.outside;
         if claim.needed + claim.lacking + claim.outside > 0 {
             user.claims.push(index);
         }
     }
-    for (name, user) in &mut users {
-        user.quota = name.map_or(0, |name| cluster.quota(name));
+    for user in &mut users {
         user.claims.sort_by_cached_key(|index| {
             let claim = &claims[*index];
             (
                 Reverse(claim.priority),
                 claim.due_unix_ms,
-                claim.job.standing.queued_unix_ms,
+                claim.queued_unix_ms,
             )
         });
     }
-    users.into_values().collect()
+    users
 }
 
 impl Sharing<'_, '_> {
@@ -169,7 +174,7 @@ impl Sharing<'_, '_> {
                 false,
                 false,
                 claim.turn_unix_ms,
-                claim.job.number,
+                claim.number,
             ));
         }
         loop {
@@ -181,7 +186,7 @@ impl Sharing<'_, '_> {
                     true,
                     is_new,
                     claim.turn_unix_ms,
-                    claim.job.number,
+                    claim.number,
                 ));
             }
             user.to_grow.pop_front();
