@@ -32,7 +32,7 @@ mod views;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use convoy_common::accounts::Accounts;
@@ -40,6 +40,7 @@ use convoy_common::ids::{JobId, ReplicaId};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::MissedTickBehavior;
 
 use crate::command_log::{Log, LogEvent};
@@ -56,6 +57,7 @@ use clock::{PatientClock, Reading};
 use coordinators::Coordinators;
 use copies::Copies;
 pub(crate) use copies::{Copied, CopyOutcome, CopySource, KeptCheckpoint};
+use decide::Duty;
 pub(crate) use event::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, CoordinatorRequest,
     DesiredWorker, Detached, Event, JobOrder, KnownCoordinators, Note, ReplaceProgress, Reply,
@@ -112,6 +114,8 @@ pub(crate) struct Leader<L> {
     clock: PatientClock,
     /// Whether decisions and what is owed must be looked at again: not after every heartbeat.
     attention: bool,
+    /// What is left of the present look. In a large cluster, events are handled in between.
+    round: VecDeque<Duty>,
 }
 
 /// What a leader loop begins with.
@@ -139,7 +143,11 @@ pub(crate) async fn run<L: Log>(
     let began = Instant::now();
     let mut ticks = tokio::time::interval(leader.timings.tick);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut planner = JoinSet::new();
     loop {
+        if let Some(task) = leader.queue.task.take() {
+            planner.spawn_blocking(|| Box::new(task.run()));
+        }
         let event = tokio::select! {
             biased;
             // What is committed comes first: answers wait for it.
@@ -148,10 +156,17 @@ pub(crate) async fn run<L: Log>(
                 Some(events) => Event::Log(events),
             },
             _ = ticks.tick() => Event::Tick,
+            Some(planned) = planner.join_next() => match planned.map_err(JoinError::try_into_panic) {
+                Ok(planned) => Event::Planned(planned),
+                Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                // The runtime shuts down.
+                Err(Err(_)) => return leader.sessions.shutdown(),
+            },
             event = inbox.recv() => match event {
                 None | Some(Event::Shutdown) => return leader.sessions.shutdown(),
                 Some(event) => event,
             },
+            () = yield_now(), if !leader.round.is_empty() => Event::Idle,
         };
         leader.handle(event, Reading::since(began));
     }
@@ -194,6 +209,7 @@ impl<L: Log> Leader<L> {
             clock: PatientClock::new(ms(timings.tick)),
             timings,
             attention: false,
+            round: VecDeque::new(),
         }
     }
 
@@ -255,7 +271,8 @@ impl<L: Log> Leader<L> {
                 why,
             } => self.worker_detached(&worker, session, &why),
             Event::Tick => self.tick(),
-            Event::Shutdown => {}
+            Event::Planned(planned) => self.plan_arrived(*planned),
+            Event::Idle | Event::Shutdown => {}
         }
     }
 
@@ -269,12 +286,19 @@ impl<L: Log> Leader<L> {
     fn settle(&mut self) {
         loop {
             self.hear_log();
-            if !self.attention || !self.leadership.leads() {
+            if !self.leadership.leads() {
                 break;
             }
-            self.attention = false;
-            self.decide();
-            self.perform();
+            if self.round.is_empty() {
+                if !std::mem::take(&mut self.attention) {
+                    break;
+                }
+                self.begin_round();
+            }
+            self.continue_round();
+            if !self.round.is_empty() {
+                break;
+            }
         }
         self.publish_changed();
         self.announce_events();

@@ -4,47 +4,75 @@ use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
 use convoy_state_machine::actions::desired_workers;
+use convoy_state_machine::job::{Job, JobPhase};
 
 use super::sessions::Unsent;
 use super::{AgentDirective, DesiredWorker, Leader};
 use crate::command_log::Log;
 use crate::config::ms;
 
+/// Duties between two events. Each takes about ten microseconds, on the thread that Raft needs too.
+const MAX_DUTIES_AT_ONCE: usize = 64;
+
+/// One part of a round, in which the leader looks at everything once.
+#[derive(Debug)]
+pub(super) enum Duty {
+    Decide(JobId),
+    /// What the state owes it, once per session.
+    SendToWorker(WorkerRef),
+    OrderInputs,
+    SendToAgent(NodeId),
+}
+
 impl<L: Log> Leader<L> {
-    pub(super) fn decide(&mut self) {
+    pub(super) fn begin_round(&mut self) {
         self.replan();
         if self.queue.is_current {
             self.enact();
         }
         self.copies.look_after(&self.cluster, &self.sessions);
-        let started = self.cluster.started_jobs();
-        let started: Vec<JobId> = started.map(|job| job.id.clone()).collect();
-        for id in started {
-            if !self.proposals.is_deciding(&id)
-                && !self.seeks_checkpoint(&id)
-                && let Some((job, mut cx)) = self.job(&id)
-            {
-                job.decide(&mut cx);
+        let jobs = self.cluster.started_jobs().map(|job| job.id.clone());
+        self.round.extend(jobs.map(Duty::Decide));
+        let workers = self.sessions.workers().cloned();
+        self.round.extend(workers.map(Duty::SendToWorker));
+        // It goes through all open jobs, as the plan does.
+        self.round
+            .extend(self.queue.is_current.then_some(Duty::OrderInputs));
+        let mut in_use = Vec::from_iter(self.cluster.slot_holders().map(|(node, _, _)| node));
+        in_use.dedup();
+        let agents = self.sessions.unsettled_agents(in_use.into_iter());
+        self.round.extend(agents.into_iter().map(Duty::SendToAgent));
+    }
+
+    /// That of a small cluster ends in one call.
+    pub(super) fn continue_round(&mut self) {
+        for _ in 0..MAX_DUTIES_AT_ONCE {
+            match self.round.pop_front() {
+                None => return,
+                Some(Duty::Decide(id)) => self.decide(&id),
+                Some(Duty::SendToWorker(worker)) => {
+                    if let Some((job, mut cx)) = self.job(&worker.job) {
+                        job.tell_owed(&mut cx, &worker);
+                    }
+                }
+                Some(Duty::OrderInputs) => {
+                    let now = self.clock.now();
+                    self.inputs.perform(&self.cluster, &mut self.sessions, now);
+                }
+                Some(Duty::SendToAgent(node)) => self.tell_desired(&node),
             }
         }
     }
 
-    /// Tells agents and workers what the state owes them, once per session.
-    pub(super) fn perform(&mut self) {
-        let workers: Vec<WorkerRef> = self.sessions.workers().cloned().collect();
-        for worker in workers {
-            if let Some((job, mut cx)) = self.job(&worker.job) {
-                job.tell_owed(&mut cx, &worker);
-            }
-        }
-        let now = self.clock.now();
-        // It goes through all open jobs, as the plan does.
-        if self.queue.is_current {
-            self.inputs.perform(&self.cluster, &mut self.sessions, now);
-        }
-        let in_use = self.cluster.slot_holders().map(|(node, _, _)| node);
-        for node in self.sessions.unsettled_agents(in_use) {
-            self.tell_desired(&node);
+    fn decide(&mut self, id: &JobId) {
+        // It may have ended since the round began.
+        let is_started = |job: &Job| !job.phase.is_over() && job.phase != JobPhase::Waiting;
+        if self.cluster.job(id).is_some_and(is_started)
+            && !self.proposals.is_deciding(id)
+            && !self.seeks_checkpoint(id)
+            && let Some((job, mut cx)) = self.job(id)
+        {
+            job.decide(&mut cx);
         }
     }
 

@@ -71,6 +71,10 @@ pub(crate) enum Event {
         why: Detached,
     },
     Tick,
+    /// A plan that was made on another thread.
+    Planned(Box<super::queue::Planned>),
+    /// Nothing else has happened, and a round is unfinished.
+    Idle,
     Shutdown,
 }
 
@@ -93,6 +97,8 @@ impl Event {
             | Self::WorkerReport { .. }
             | Self::WorkerDetached { .. }
             | Self::Tick
+            | Self::Planned(_)
+            | Self::Idle
             | Self::Shutdown => {}
         }
     }

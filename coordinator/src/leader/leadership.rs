@@ -71,6 +71,8 @@ impl Leadership {
                 | Event::StaleRead(_)
                 | Event::Introduced { .. }
                 | Event::Tick
+                | Event::Planned(_)
+                | Event::Idle
                 | Event::Shutdown
                 | Event::AgentReport { .. }
                 | Event::AgentDetached { .. }
@@ -177,6 +179,8 @@ impl<L: Log> Leader<L> {
         self.proposals.end_term();
         self.coordinators.end_term();
         self.attention = false;
+        self.round.clear();
+        self.queue.end_term();
         let leader = self.directory.other_leader();
         let refused = Refused::not_leader(&self.directory);
         for event in std::mem::take(&mut self.leadership.early) {
