@@ -159,6 +159,15 @@ fn long_coordinator_benchmark_writes_reads_kills_leaders_and_reaches_every_agent
     }
 }
 
+/// Large enough for plans on another thread, and for rounds in several parts.
+#[test]
+fn cluster_with_a_long_queue_gives_out_all_slots_and_answers_writes() {
+    let (figures, text) = bench_alone(&[&TINY_COORDINATOR[..], &["--queue", "400"]].concat());
+    assert_eq!(figures["nodes"], 40);
+    assert!(figures["idle_and_full_us"][1][0].as_f64().unwrap() > 0.0);
+    assert!(text.contains("full, 400 jobs waiting"), "{text}");
+}
+
 const RECOVERY: [&str; 4] = ["recovery", "--without-python", "--silences", "0"];
 
 /// Nothing but links that are cut.

@@ -184,6 +184,10 @@ pub struct CoordinatorArguments {
     /// Compare coordinators with TLS and in plaintext, instead of Convoy and etcd.
     #[arg(long)]
     pub(super) tls: bool,
+    /// Compare coordinators that have this many waiting jobs with idle ones, instead of Convoy and
+    /// etcd. Both have a node of 8 slots for every ten of these jobs.
+    #[arg(long, value_name = "JOBS", conflicts_with = "tls", value_parser = clap::value_parser!(u32).range(10..=15_000))]
+    pub(super) queue: Option<u32>,
     /// Folder for the data of all members; on a disk, or its fsync means nothing. What is written there is removed again.
     #[arg(long, value_name = "DIR", default_value = ".convoy")]
     pub(super) data_dir: PathBuf,

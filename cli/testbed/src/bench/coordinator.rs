@@ -7,6 +7,7 @@ mod etcd;
 mod gap;
 mod load;
 mod ours;
+mod queue;
 mod storm;
 mod table;
 mod tls;
@@ -90,6 +91,9 @@ struct Contenders {
 pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> anyhow::Result<()> {
     if arguments.tls {
         return tls::run(arguments, spawner).await;
+    }
+    if let Some(jobs) = arguments.queue {
+        return queue::run(jobs as usize, arguments, spawner).await;
     }
     let report = Report::without_python(arguments.rounds.get(), &arguments.file)?;
     let program = match arguments.etcd.without_etcd {

@@ -64,23 +64,8 @@ pub(super) async fn measure(
 ) -> anyhow::Result<Figures> {
     let (address, leader) = ours.coordinators.leading_member().await?;
     let (told, mut directives) = mpsc::unbounded_channel();
-    // Everything that is spawned ends with this.
-    let mut tasks = JoinSet::new();
-    let reports = Arc::new(Mutex::new(Vec::with_capacity(agents)));
-    tasks.spawn(send_heartbeats(Arc::clone(&reports), agents));
     let begin = Instant::now();
-    let mut attached = stream::iter(0..agents)
-        .map(|number| attach(address, number))
-        .buffer_unordered(AT_ONCE);
-    while let Some(agent) = attached.next().await {
-        let (sender, stream) = agent?;
-        reports
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(sender);
-        tasks.spawn(listen(stream, told.clone()));
-    }
-    drop(attached);
+    let _sessions = attach_all(address, agents, 1, |stream| listen(stream, told.clone())).await?;
     let attach_seconds = begin.elapsed().as_secs_f64();
     notice(format_args!("{agents} agents are attached"));
     // What their arrival left to do is done by then.
@@ -110,14 +95,42 @@ pub(super) async fn measure(
     })
 }
 
-/// One agent with one slot, welcomed.
+/// Agents that send heartbeats until the returned tasks are dropped.
+pub(super) async fn attach_all<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
+    address: SocketAddr,
+    agents: usize,
+    slots: u32,
+    listen: impl Fn(Streaming<v1::AgentDirective>) -> F,
+) -> anyhow::Result<JoinSet<anyhow::Result<()>>> {
+    let mut tasks = JoinSet::new();
+    let reports = Arc::new(Mutex::new(Vec::with_capacity(agents)));
+    tasks.spawn(send_heartbeats(Arc::clone(&reports), agents));
+    let mut attached = stream::iter(0..agents)
+        .map(|number| attach(address, number, slots))
+        .buffer_unordered(AT_ONCE);
+    while let Some(agent) = attached.next().await {
+        let (sender, stream) = agent?;
+        reports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(sender);
+        tasks.spawn(listen(stream));
+    }
+    Ok(tasks)
+}
+
+/// One agent, welcomed.
 async fn attach(
     address: SocketAddr,
     number: usize,
+    slots: u32,
 ) -> anyhow::Result<(Reports, Streaming<v1::AgentDirective>)> {
     let channel = super::endpoint(address)?.connect().await?;
     let (reports, outgoing) = mpsc::channel(WAITING_REPORTS);
-    let hello = hello(number, address.ip().to_string());
+    let hello = v1::AgentHello {
+        slots,
+        ..hello(number, address.ip().to_string())
+    };
     reports.send(report(Report::Hello(hello))).await?;
     let outgoing = stream::unfold(outgoing, |mut outgoing| async {
         Some((outgoing.recv().await?, outgoing))
