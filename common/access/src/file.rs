@@ -16,6 +16,9 @@ const MAX_FILE_BYTES: u64 = 4_096;
 /// Permissions that the file may have: its owner may read and write it.
 const OWNER_ONLY: u32 = 0o600;
 
+/// What Kubernetes makes of a Secret's mode 0400 in a pod with `fsGroup`; root owns the file.
+const MOUNTED_SECRET: u32 = 0o440;
+
 /// A file is no good as a cluster key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
@@ -35,7 +38,7 @@ pub enum KeyFileError {
     },
     /// Others may read it.
     #[error(
-        "the cluster key {} has permissions {mode:04o}, wider than 0600, so that others may use it: run chmod 600 {0}",
+        "the cluster key {} has permissions {mode:04o}, wider than 0600, so that others may use it: run chmod 600 {0}, or mount its Secret with defaultMode: 0400",
         .path.display()
     )]
     Exposed {
@@ -90,7 +93,7 @@ impl ClusterKey {
             return Err(KeyFileError::NoFile { path });
         }
         let mode = metadata.mode() & 0o7777;
-        if mode & !OWNER_ONLY != 0 {
+        if mode & !OWNER_ONLY != 0 && (mode, metadata.uid()) != (MOUNTED_SECRET, 0) {
             return Err(KeyFileError::Exposed { path, mode });
         }
         let bytes = metadata.len();
@@ -179,6 +182,19 @@ mod tests {
     }
 
     #[test]
+    fn key_that_its_group_may_read_is_accepted_only_as_a_secret_that_root_has_mounted() {
+        let (_folder, path) = written(&random(), 0o440);
+        if fs::metadata(&path).unwrap().uid() == 0 {
+            ClusterKey::read(&path).unwrap();
+            std::os::unix::fs::chown(&path, Some(1_000), None).unwrap();
+        }
+        assert!(matches!(
+            ClusterKey::read(&path),
+            Err(KeyFileError::Exposed { .. })
+        ));
+    }
+
+    #[test]
     fn raw_and_hexadecimal_files_hold_the_same_key() {
         let secret = random();
         let contents = [
@@ -219,7 +235,7 @@ mod tests {
 
     #[test]
     fn file_that_others_may_use_is_refused_with_the_remedy() {
-        for mode in [0o640, 0o604, 0o620, 0o644, 0o700, 0o666] {
+        for mode in [0o640, 0o444, 0o604, 0o620, 0o644, 0o700, 0o666] {
             let error = refused(&random(), mode);
             assert!(
                 error.contains(&format!("has permissions {mode:04o}")),
