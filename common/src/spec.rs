@@ -4,6 +4,7 @@
 //! single field can say is in `spec/rules.rs`.
 
 mod augment;
+mod benchmark;
 mod checks;
 mod data;
 mod images;
@@ -36,6 +37,7 @@ use crate::limits::{MAX_DATA_SHARDS, MAX_KEPT_CHECKPOINTS};
 
 pub use crate::document::{DocumentErrors as SpecErrors, Place, Problem};
 pub use augment::{AugmentPreset, AugmentSpec};
+pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checks::ChecksSpec;
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
 pub use images::{
@@ -108,6 +110,11 @@ pub struct JobSpec {
     #[schemars(skip)]
     #[garde(skip)]
     pub inputs: Pins,
+    /// Set by `convoy bench allreduce --nodes`, whose job has no TOML file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    #[garde(dive)]
+    pub benchmark: Option<AllreduceBenchmark>,
 }
 
 /// There is no weight for each class.

@@ -7,9 +7,11 @@
 mod allreduce;
 mod arguments;
 mod ring;
+mod sums;
 mod train;
 
 pub(crate) use arguments::BenchCommand;
+pub(crate) use sums::Sums;
 
 /// Serves turns until the input ends.
 ///

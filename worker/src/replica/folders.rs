@@ -220,6 +220,7 @@ pub(super) enum Topic {
     Folders,
     Clocks,
     Checkpoint,
+    Benchmark,
 }
 
 /// Members that tell each other numbers, in rounds.

@@ -13,6 +13,7 @@ use convoy_membership::Input;
 use convoy_training::TrainingError;
 
 use super::batches::batches;
+use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::greeting::GroupVersion;
 use super::group::{JoinError, Joined};
@@ -95,6 +96,7 @@ impl Training {
                 start: self.agenda.place().generation_start,
             }));
             self.tell_end_before(teller);
+            self.benchmark(joined, position.generation)?;
             let next = self.train_generation(joined, &mut batches, teller)?;
             let Some(Prepared {
                 attempt,
@@ -126,6 +128,20 @@ impl Training {
                 }
             }
         }
+    }
+
+    /// In the first generation only, where all members are at the same point.
+    fn benchmark(&self, joined: &Joined, generation: Generation) -> Result<(), JoinError> {
+        let wanted = self.loaded.spec.benchmark.as_ref();
+        let Some(wanted) = wanted.filter(|_| generation == Generation(1)) else {
+            return Ok(());
+        };
+        let benchmark = Benchmark {
+            joined,
+            next: &self.next,
+            processor: self.loaded.trainer.processor(),
+        };
+        Ok(benchmark.run(wanted)?)
     }
 
     /// Each generation tells of the newest evaluation before it too.

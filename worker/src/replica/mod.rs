@@ -6,6 +6,7 @@
 mod announcement;
 mod background;
 mod batches;
+mod benchmark;
 mod canary;
 mod classes;
 mod comparisons;
@@ -58,7 +59,7 @@ pub(crate) use liveness::{Liveness, LivenessSample};
 use next::Next;
 pub(crate) use next::Plan;
 pub(crate) use progress::Progress;
-pub(crate) use reducer::GroupReducer;
+pub(crate) use reducer::{GroupReducer, Lent};
 pub(crate) use restore::Checkpoint;
 use teller::{Events, Teller, WeakEvents};
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_collective::{
-    AbortHandle, Collective, CollectiveError, DeviceGroup, Limits, RingListener,
+    AbortHandle, Collective, CollectiveError, DeviceGroup, Limits, RingListener, TcpRing,
 };
 use convoy_common::ids::{Attempt, Generation, Rank};
 use convoy_membership::{Input, Member, NextGroup, Successor};
@@ -132,10 +132,7 @@ impl Next {
         let found = folders.find_out(&ring, attempt)?;
         drop(folders);
         let (met_unix_ms, version) = greet(&ring, unix_ms())?;
-        let ring: Arc<dyn Collective> = match &self.gpus {
-            Some(limits) => Arc::new(DeviceGroup::new(ring, limits.clone())),
-            None => Arc::new(ring),
-        };
+        let ring = self.with_devices(ring);
         Ok(Joined {
             attempt,
             own: members[own].clone(),
@@ -146,6 +143,24 @@ impl Next {
             met_unix_ms,
             version,
         })
+    }
+
+    /// A group that only adds up, and holds no state.
+    pub(super) fn collective(
+        &self,
+        attempt: Attempt,
+        members: &[Member],
+        own: usize,
+        abort: &AbortHandle,
+    ) -> Result<Arc<dyn Collective>, CollectiveError> {
+        Ok(self.with_devices(ring(&self.door, attempt, members, own, abort)?))
+    }
+
+    fn with_devices(&self, ring: TcpRing) -> Arc<dyn Collective> {
+        match &self.gpus {
+            Some(limits) => Arc::new(DeviceGroup::new(ring, limits.clone())),
+            None => Arc::new(ring),
+        }
     }
 
     /// Whoever does not want it any more has aborted it first, and clears this place then: so nothing is left here for good.
