@@ -166,12 +166,12 @@ impl<L: Log> Leader<L> {
     /// Publishes the view of a job that has none yet, or an old one.
     pub(super) fn publish_now(&mut self, id: &JobId) {
         let is_outdated = self.views.outdated.remove(id) || self.views.changed.contains(id);
-        // Nothing marks a job that is over when its inputs are evicted, or one that moves up the
-        // queue.
+        // Nothing marks a job that is over when its inputs are evicted, one that moves up the
+        // queue, or one that was paused before its start when its inputs are copied.
         let is_unmarked = self
             .cluster
             .job(id)
-            .is_some_and(|job| job.phase.is_over() || job.is_queued());
+            .is_some_and(|job| job.phase.is_over() || job.is_queued() || job.paused.is_some());
         if is_outdated || is_unmarked || self.views.newest(id).is_none() {
             self.publish(id);
         }
