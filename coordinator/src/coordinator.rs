@@ -29,8 +29,15 @@ const LEFT_OVERS: Duration = Duration::from_millis(500);
 pub struct Coordinator {
     address: SocketAddr,
     /// Dropped, it asks for an end without any order.
-    shutdown: oneshot::Sender<()>,
+    shutdown: oneshot::Sender<Successor>,
     thread: JoinHandle<()>,
+}
+
+/// Who is to lead after a coordinator that shuts down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Successor {
+    Another,
+    Nobody,
 }
 
 /// Why a coordinator did not start.
@@ -98,8 +105,17 @@ impl Coordinator {
     /// Hands leadership over if it leads others, ends all sessions, and frees port and data folder. Takes a few seconds at
     /// most: connections that don't end by themselves are cut.
     pub async fn shutdown(self) {
+        self.end(Successor::Another).await;
+    }
+
+    /// The same when all coordinators end together, so that none would take over.
+    pub async fn shutdown_with_cluster(self) {
+        self.end(Successor::Nobody).await;
+    }
+
+    async fn end(self, successor: Successor) {
         // It may have ended already, because its replica could not go on.
-        let _ = self.shutdown.send(());
+        let _ = self.shutdown.send(successor);
         let joined = tokio::task::spawn_blocking(move || self.thread.join()).await;
         if !matches!(joined, Ok(Ok(()))) {
             tracing::error!("the thread of the coordinator panicked");
@@ -111,7 +127,7 @@ impl Coordinator {
 fn run(
     settings: CoordinatorSettings,
     started: oneshot::Sender<Result<SocketAddr, StartError>>,
-    asked: oneshot::Receiver<()>,
+    asked: oneshot::Receiver<Successor>,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -132,7 +148,7 @@ fn run(
 async fn serve(
     settings: CoordinatorSettings,
     started: oneshot::Sender<Result<SocketAddr, StartError>>,
-    asked: oneshot::Receiver<()>,
+    asked: oneshot::Receiver<Successor>,
 ) {
     let parts = match Parts::start(settings).await {
         Ok(parts) => parts,
@@ -142,7 +158,7 @@ async fn serve(
         }
     };
     let _ = started.send(Ok(parts.address()));
-    if asked.await.is_ok() {
-        parts.shutdown().await;
+    if let Ok(successor) = asked.await {
+        parts.shutdown(successor).await;
     }
 }

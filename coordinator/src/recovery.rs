@@ -5,6 +5,8 @@
 //!
 //! **Invariant:** the source stays usable, and no folder that holds a log is written to.
 
+mod run;
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
@@ -20,6 +22,8 @@ use convoy_state_machine::{Cluster, codec};
 use crate::backup::{Backup, MAX_BACKUP_BYTES};
 use crate::config::{EMBEDDED_CLUSTER, replica_limits};
 use crate::random::random_u64;
+
+pub use run::continue_run;
 
 /// In a recovered data folder: the name of its cluster, for whoever starts it under the old one.
 const NAME_FILE: &str = "cluster-name";
@@ -178,9 +182,14 @@ fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster
         survivor.identity.cluster != EMBEDDED_CLUSTER,
         "it belongs to `convoy run`: continue that with `convoy run --resume`"
     );
+    replay(&survivor, disk, Cluster::default())
+}
+
+/// The state at the end of a log that began with `initial`.
+fn replay(survivor: &Survivor, disk: Arc<RealDisk>, initial: Cluster) -> anyhow::Result<Cluster> {
     let mut cluster = match &survivor.snapshot {
         Some(meta) => codec::read_snapshot(Snapshots::open(disk)?.reader(meta)?)?,
-        None => Cluster::default(),
+        None => initial,
     };
     for bytes in &survivor.commands {
         let envelope = codec::decode_command(bytes)?;

@@ -42,6 +42,9 @@ pub struct Survivor {
     /// In order, to the end of the log. A replica learns late what is committed, so that entries
     /// past its commit index may have been acknowledged to clients.
     pub commands: Vec<Bytes>,
+    /// Term and index of the last entry. Of a majority's logs, the greatest has all that was
+    /// committed.
+    pub end: (u64, u64),
 }
 
 impl Survivor {
@@ -51,7 +54,8 @@ impl Survivor {
     /// If it holds no log, or anything that was durable is damaged.
     pub fn read<D: Disk>(disk: Arc<D>, limits: JournalLimits) -> Result<Self, SurvivorError> {
         let (_, recovered) = Journal::open(disk, limits)?;
-        let is_empty = recovered.last().index == 0;
+        let end = (recovered.last().term, recovered.last().index);
+        let is_empty = end.1 == 0;
         let identity = recovered.identity.filter(|_| !is_empty);
         let identity = identity.ok_or(SurvivorError::Empty)?;
         let applied = recovered.snapshot.as_ref().map_or(0, |meta| meta.index);
@@ -68,6 +72,7 @@ impl Survivor {
             identity,
             snapshot: recovered.snapshot,
             commands,
+            end,
         })
     }
 }

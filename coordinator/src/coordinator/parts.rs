@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::StartError;
+use super::{StartError, Successor};
 use crate::api;
 use crate::chaos::Chaos;
 use crate::config::CoordinatorSettings;
@@ -129,12 +129,14 @@ impl Parts {
         self.address
     }
 
-    pub(super) async fn shutdown(mut self) {
+    pub(super) async fn shutdown(mut self, successor: Successor) {
         // While this one leads: the next sends what was left.
         if let Some(traces) = self.traces.take() {
             traces.finish().await;
         }
-        self.hand_over().await;
+        if successor == Successor::Another {
+            self.hand_over().await;
+        }
         let Self {
             events,
             stopping,

@@ -126,13 +126,17 @@ impl Coordinators {
     pub(super) fn changed(&mut self, step: CoordinatorStep, proposals: &mut Proposals) {
         match step {
             CoordinatorStep::Known { .. } => {}
-            CoordinatorStep::Added { reply } => tell(reply, Ok(())),
+            CoordinatorStep::Added { reply } => {
+                // A short log is copied by the next tick.
+                self.ticks = PROMOTION_TICKS;
+                tell(reply, Ok(()));
+            }
             CoordinatorStep::Removed { replica, reply } => {
                 let waiting = reply.map_or(Waiting::Nobody, Waiting::Client);
                 proposals.propose(Command::RemoveCoordinator { replica }, waiting);
             }
             CoordinatorStep::Promoted { replaced } => {
-                self.is_promoting = false;
+                (self.is_promoting, self.ticks) = (false, PROMOTION_TICKS);
                 if let Some(replica) = replaced {
                     proposals.propose(Command::RemoveCoordinator { replica }, Waiting::Nobody);
                 }

@@ -1,0 +1,90 @@
+//! Continues the cluster of a `convoy run` on other hosts, from the logs that its coordinators left.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use convoy_consensus::{Founder, Survivor, SurvivorError};
+use convoy_journal::{Identity, JournalError, RealDisk};
+use convoy_state_machine::{Cluster, codec};
+
+use super::{data_files, replay, unix_ms};
+use crate::config::{ReplicaSettings, replica_limits};
+use crate::random::random_u64;
+
+/// Makes `replica` the only coordinator of a cluster that continues the one with the job of this
+/// number. `earlier` has the data folders of each earlier cluster, the newest first.
+///
+/// Returns false, and writes nothing, if the job never began to train.
+///
+/// # Errors
+/// If a cluster still uses its folders, all logs of a cluster are damaged, or the disk refuses.
+pub fn continue_run(
+    earlier: &[Vec<PathBuf>],
+    job_number: u64,
+    replica: &ReplicaSettings,
+) -> anyhow::Result<bool> {
+    let mut states = earlier
+        .iter()
+        .map(|folders| newest_state(folders, job_number));
+    let found = states.find_map(Result::transpose).transpose()?;
+    let has_trained = |cluster: &Cluster| cluster.jobs().any(|job| !job.generations.is_empty());
+    let Some(mut cluster) = found.filter(has_trained) else {
+        return Ok(false);
+    };
+    let founder = Founder {
+        identity: Identity {
+            cluster: replica.cluster,
+            replica: replica.id.0,
+        },
+        term: cluster.recover(unix_ms()).first_term,
+        birth: random_u64(),
+    };
+    let disk = Arc::new(RealDisk::open(&replica.data_dir)?);
+    let written = founder.create(disk, replica.limits.journal, |writer| {
+        anyhow::Ok(codec::write_snapshot(&cluster, writer)?)
+    });
+    written.with_context(|| format!("cannot write to {}", replica.data_dir.display()))?;
+    Ok(true)
+}
+
+/// None if no folder has a log, as when that cluster ended while it started.
+fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<Cluster>> {
+    let (mut logs, mut damage) = (Vec::new(), None);
+    let mut locked = Vec::new();
+    for folder in folders {
+        if data_files(folder)?.is_empty() {
+            continue;
+        }
+        let disk = match RealDisk::open(folder) {
+            Err(JournalError::Locked { .. }) => {
+                locked.push(folder);
+                continue;
+            }
+            opened => Arc::new(opened?),
+        };
+        match Survivor::read(Arc::clone(&disk), replica_limits().journal) {
+            Ok(survivor) => logs.push((survivor, disk, folder)),
+            Err(SurvivorError::Empty) => {}
+            Err(error) => damage = Some((anyhow::Error::from(error), folder)),
+        }
+    }
+    // A file server keeps the lock of a dead host for a while. One coordinator of three is no cluster.
+    if let Some(folder) = locked.first().filter(|_| logs.len() <= locked.len()) {
+        bail!(
+            "{} is locked, so another run trains this job: wait for its end, or stop it. After a crash, a file server may keep the lock for some minutes",
+            folder.display()
+        );
+    }
+    logs.sort_by_key(|(survivor, ..)| survivor.end);
+    while let Some((survivor, disk, folder)) = logs.pop() {
+        match replay(&survivor, disk, Cluster::of_one_command(job_number)) {
+            Ok(cluster) => return Ok(Some(cluster)),
+            Err(error) => damage = Some((error, folder)),
+        }
+    }
+    match damage {
+        Some((error, folder)) => Err(error.context(format!("cannot read {}", folder.display()))),
+        None => Ok(None),
+    }
+}
