@@ -6,6 +6,7 @@ mod cluster;
 mod data;
 mod host;
 mod jobs;
+mod kubernetes;
 mod machine;
 mod models;
 mod queue;
@@ -36,6 +37,7 @@ pub(crate) use jobs::{
     ForgetArguments, LogsArguments, NodesArguments, PauseArguments, PsArguments, ResubmitArguments,
     ResumeArguments, SubmitArguments, TopArguments,
 };
+pub(crate) use kubernetes::{AgentPod, CoordinatorPod, KubernetesCommand};
 pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
 pub(crate) use models::{
     EvaluateArguments, ModelArgument, ModelCommand, NetworkArguments, NewArguments,
@@ -44,11 +46,15 @@ pub(crate) use models::{
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 
+/// Of runs, unless they are told another.
+pub(crate) const WORK_DIR: &str = ".convoy";
+
 const AFTER_HELP: &str = "\
 First steps:
   convoy demo                          train a first network on this machine
   convoy new photos --workers 2        write photos.toml for a folder of images
   convoy run job.toml --workers 2      train on this machine
+  srun -N3 convoy run job.toml         train on a Slurm allocation
   convoy cluster init                  start a cluster on this host
   convoy submit job.toml --workers 2   hand a job to a cluster
   convoy top                           watch the cluster
@@ -77,7 +83,7 @@ pub(crate) enum Command {
     Doctor(DoctorArguments),
     /// Write a job spec for a folder of images.
     New(NewArguments),
-    /// Train a job on this machine.
+    /// Train a job on this machine, or on all nodes that run this command.
     Run(RunArguments),
     /// Submit a job to a cluster, and print its id.
     Submit(SubmitArguments),
@@ -138,6 +144,9 @@ pub(crate) enum Command {
     Cluster(ClusterArguments),
     /// Make this host a node or a coordinator of a cluster.
     Join(JoinArguments),
+    /// What the pods of the Helm chart run.
+    #[command(subcommand)]
+    Kubernetes(KubernetesCommand),
     /// Store your token for a cluster.
     Login(LoginArguments),
     /// Add, list and revoke users.
@@ -157,7 +166,7 @@ pub(crate) enum Command {
     Completions(CompletionsArguments),
     /// Inject faults while a job trains, and check that nothing was lost.
     Chaos(ChaosArguments),
-    /// Run benchmarks on this machine.
+    /// Run benchmarks on this machine or across nodes.
     #[command(subcommand)]
     Bench(BenchCommand),
 }
@@ -166,9 +175,9 @@ pub(crate) enum Command {
 pub(crate) struct RunArguments {
     /// The job spec, a TOML file; its relative paths start from its folder.
     pub(crate) spec: PathBuf,
-    /// Number of workers.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
-    pub(crate) workers: u32,
+    /// Number of workers on this machine; required, unless the job runs under srun or with --nnodes.
+    #[arg(long, conflicts_with = "RendezvousFlags", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    pub(crate) workers: Option<u32>,
     /// Use one GPU for each worker, of those in CUDA_VISIBLE_DEVICES.
     #[arg(long)]
     pub(crate) gpus: bool,
@@ -188,7 +197,7 @@ pub(crate) struct RunArguments {
     #[arg(long)]
     pub(crate) insecure: bool,
     /// Folder for logs and for what --resume needs.
-    #[arg(long, default_value = ".convoy")]
+    #[arg(long, default_value = WORK_DIR)]
     pub(crate) work_dir: PathBuf,
     /// Write the result as JSON to this file.
     #[arg(long, value_name = "FILE")]
@@ -199,6 +208,14 @@ pub(crate) struct RunArguments {
     /// Print plain lines instead of a live display.
     #[arg(long)]
     pub(crate) plain: bool,
+    #[command(flatten)]
+    pub(crate) rendezvous: convoy_cli::arguments::RendezvousFlags,
+}
+
+impl RunArguments {
+    pub(crate) fn may_resume(&self) -> bool {
+        self.resume.is_some() || self.resume_or_start
+    }
 }
 
 #[derive(Debug, Args)]

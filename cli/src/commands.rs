@@ -1,8 +1,9 @@
-//! The commands besides `run` and `bench`.
+//! The commands besides `run`.
 
 mod access;
 mod audit;
 mod backup;
+mod bench;
 mod broken_images;
 mod cancel;
 mod checkpoint;
@@ -19,6 +20,7 @@ mod events;
 mod fetch;
 mod forget;
 mod host;
+mod kubernetes;
 mod login;
 mod logs;
 mod model;
@@ -43,6 +45,7 @@ use anyhow::Context;
 
 pub(crate) use access::{dashboard, open_in_browser, token};
 pub(crate) use audit::{audit, closing_verdict};
+pub(crate) use bench::bench;
 pub(crate) use cancel::cancel;
 pub(crate) use checkpoint::{export, ls, show};
 pub(crate) use cluster::cluster;
@@ -56,7 +59,8 @@ pub(crate) use evaluate::evaluate;
 pub(crate) use events::events;
 pub(crate) use fetch::fetch;
 pub(crate) use forget::forget;
-pub(crate) use host::join;
+pub(crate) use host::{add_coordinator, default_address, host_name, join};
+pub(crate) use kubernetes::kubernetes;
 pub(crate) use login::login;
 pub(crate) use logs::logs;
 pub(crate) use model::export_network;

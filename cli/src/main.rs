@@ -3,6 +3,7 @@
 //! **Boundary:** what a person types and sees. `convoy run` brings up a coordinator and an agent of its own and is from
 //! then on a client like any other: nothing here trains, places or decides.
 
+mod allocation;
 mod arguments;
 mod commands;
 mod run;
@@ -71,7 +72,8 @@ fn main() -> ExitCode {
         Command::Join(arguments) => commands::join(arguments),
         Command::Login(arguments) => commands::login(arguments),
         Command::User(arguments) => commands::user(arguments),
-        Command::Bench(command) => convoy_testbed::bench(command),
+        Command::Bench(command) => commands::bench(command),
+        Command::Kubernetes(command) => commands::kubernetes(command),
         Command::Completions(arguments) => commands::completions(arguments),
     };
     outcome.unwrap_or_else(|error| failure::report(&error))

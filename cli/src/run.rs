@@ -3,54 +3,80 @@
 //! The coordinator keeps its log below the job's folder until the job is finished or cancelled. If the process ends before that, or the job failed after it began to
 //! train, the log stays, and `--resume` opens it again, with the same version of Convoy. A finished run leaves a summary in its place ([`finished`]). An interrupted run drains its
 //! only node first, so that all workers save the state and leave.
+//!
+//! Under `srun` or with `--nnodes`, this machine is one node of several ([`spread`]).
 
 mod agent;
 mod closing;
 mod conduct;
+mod ending;
 mod finished;
 mod follow;
 mod job_number;
 mod leftover;
 mod log_tail;
+mod origin;
 mod preflight;
+mod same_data;
+mod spread;
+mod workers_at;
 
+pub(crate) use agent::{AgentCommand, AgentPeers, LocalAgent, VISIBLE_GPUS};
 pub(crate) use closing::conclude;
 pub(crate) use finished::best_step;
-pub(crate) use follow::{Run, WorkersAt};
+pub(crate) use follow::Run;
+pub(crate) use workers_at::WorkersAt;
 
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context;
 use convoy_cli::display::Screen;
+use convoy_cli::failure::Misuse;
 use convoy_cli::{result_file, summary};
+use convoy_output::notice;
 use convoy_telemetry::LogTarget;
 use tokio::runtime::Runtime;
 
 use self::conduct::NeverBegan;
 use self::preflight::Checked;
+use crate::allocation::{Launch, LaunchFlags, Step};
 use crate::arguments::RunArguments;
 
 /// Where the coordinator of a run logs to; its agent and workers log beside their job.
 const COORDINATOR_LOG: &str = "coordinator.log";
 
+enum Mode {
+    Machine { workers: u32 },
+    Allocation(Box<Launch>),
+}
+
 /// Runs the job to its end, whatever that is.
 pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
     let summary = arguments.summary.as_deref();
-    if let Some(file) = summary {
+    let mode = mode(arguments)?;
+    let is_secondary = matches!(&mode, Mode::Allocation(launch) if launch.is_secondary_task());
+    if let Some(file) = summary.filter(|_| !is_secondary) {
         result_file::check("--summary", file)?;
         summary::forget(file)?;
     }
     let finished = if arguments.resume_or_start {
         finished::newest(arguments)
+    } else if matches!(mode, Mode::Allocation(_)) {
+        Ok(finished::before_requeue(arguments))
     } else {
         Ok(None)
     };
-    let prepared = match finished {
-        Ok(Some(finished)) => return closing::repeat(&finished, summary),
-        Ok(None) => prepare(arguments),
-        Err(error) => Err(error),
+    let prepared = match (finished, mode) {
+        (Ok(Some(_)), _) if is_secondary => return Ok(ExitCode::SUCCESS),
+        (Ok(Some(finished)), _) => return closing::repeat(&finished, summary),
+        (Ok(None), Mode::Machine { workers }) => prepare(arguments, workers),
+        (Err(error), Mode::Machine { .. }) => Err(error),
+        (checked, Mode::Allocation(launch)) => {
+            let node = spread::run(arguments, *launch, checked.map(drop), started);
+            return runtime()?.block_on(node);
+        }
     };
     let (mut checked, runtime) = match prepared {
         Ok(prepared) => prepared,
@@ -59,7 +85,7 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
             return Err(error);
         }
     };
-    let mut screen = Screen::new(arguments.plain, checked.folder.clone(), started);
+    let mut screen = Screen::new(arguments.plain, checked.setup.folder.clone(), started);
     for line in preflight::summary(&checked) {
         screen.say(&line);
     }
@@ -81,16 +107,47 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// All that can be wrong before there is a coordinator.
-fn prepare(arguments: &RunArguments) -> anyhow::Result<(Checked, Runtime)> {
-    let checked = preflight::check(arguments)?;
+fn prepare(arguments: &RunArguments, workers: u32) -> anyhow::Result<(Checked, Runtime)> {
+    let checked = preflight::check(arguments, workers)?;
     convoy_telemetry::init(
-        &LogTarget::File(checked.work_dir.join(COORDINATOR_LOG)),
+        &LogTarget::File(checked.setup.work_dir.join(COORDINATOR_LOG)),
         convoy_coordinator::LOG_FILTER,
     )?;
-    // The coordinator has a thread of its own.
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    Ok((checked, runtime()?))
+}
+
+/// The coordinator has a thread of its own.
+fn runtime() -> anyhow::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder
         .enable_all()
         .build()
-        .context("cannot start the runtime")?;
-    Ok((checked, runtime))
+        .context("cannot start the runtime")
+}
+
+fn mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
+    let flags = LaunchFlags {
+        rendezvous: &arguments.rendezvous,
+        gpus: arguments.gpus,
+        cluster_key: arguments.cluster_key.as_deref(),
+        insecure: arguments.insecure,
+        port: arguments.listen.port(),
+        work_dir: &arguments.work_dir,
+    };
+    let Some(workers) = arguments.workers else {
+        let launch = Launch::detect(&flags)?.ok_or_else(|| {
+            Misuse("add --workers N to train on this machine; on several, start this command with srun, or add --nnodes".to_owned())
+        })?;
+        return Ok(Mode::Allocation(Box::new(launch)));
+    };
+    if let Some(step) = Step::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
+        notice(format_args!(
+            "warning: with --workers, each of the {} tasks trains a job of its own; leave it out for one job on all",
+            step.tasks
+        ));
+    }
+    Ok(match origin::resumes_allocation(arguments) {
+        true => Mode::Allocation(Box::new(Launch::alone(&flags, workers)?)),
+        false => Mode::Machine { workers },
+    })
 }

@@ -2,6 +2,7 @@
 //! That has no source tree, so whatever a test needs of it is compiled in.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
+mod allocation;
 mod checks;
 mod counts;
 mod faults;

@@ -226,15 +226,22 @@ impl Run {
 
     /// Waits for a line that begins like this.
     pub fn wait_for_line(&mut self, beginning: &str) {
+        self.wait_for(beginning, |line| line.starts_with(beginning));
+    }
+
+    /// Waits for a line that has these words.
+    pub fn wait_for_line_with(&mut self, words: &str) {
+        self.wait_for(words, |line| line.contains(words));
+    }
+
+    fn wait_for(&mut self, words: &str, is_meant: impl Fn(&str) -> bool) {
         let began = Instant::now();
         loop {
             let left = PATIENCE.saturating_sub(began.elapsed());
             let line = self.lines.recv_timeout(left);
-            let line = line.unwrap_or_else(|_| {
-                panic!("no line begins with {beginning:?} in {:#?}", self.seen)
-            });
+            let line = line.unwrap_or_else(|_| panic!("no line has {words:?} in {:#?}", self.seen));
             self.seen.push(line);
-            if self.seen[self.seen.len() - 1].starts_with(beginning) {
+            if is_meant(&self.seen[self.seen.len() - 1]) {
                 return;
             }
         }

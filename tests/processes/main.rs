@@ -24,6 +24,7 @@ mod memory;
 mod numerics;
 mod recovery;
 mod removal;
+mod rendezvous;
 mod repeated_ids;
 mod replaced_coordinators;
 mod scenarios;

@@ -237,6 +237,7 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-proto",
             "convoy-setup",
             "convoy-status",
+            "convoy-stores",
             "convoy-telemetry",
             "convoy-testbed",
         ],

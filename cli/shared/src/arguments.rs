@@ -1,10 +1,13 @@
 //! Flags and values that several commands take.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::net::Ipv6Addr;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints};
 use convoy_common::ids::{InvalidId, JobId};
+use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
 
 use crate::clusters::{self, Choice};
 
@@ -56,6 +59,18 @@ impl Coordinators {
         Ok(Caller::new(self.endpoints()?.that_should_run()))
     }
 
+    /// The file of `--cluster-key`.
+    #[must_use]
+    pub fn key_file(&self) -> Option<&Path> {
+        self.cluster_key.as_deref()
+    }
+
+    /// Whether a flag names the cluster.
+    #[must_use]
+    pub fn is_named(&self) -> bool {
+        !self.lists.is_empty() || self.cluster.is_some()
+    }
+
     /// Where they are, with our credentials.
     ///
     /// # Errors
@@ -72,10 +87,110 @@ impl Coordinators {
     }
 }
 
+/// How nodes that run the same command find each other; the names are torchrun's.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "On several nodes (under srun, none of these is needed)")]
+pub struct RendezvousFlags {
+    /// Number of nodes that run this command, N or MIN:MAX.
+    #[arg(long, value_name = "MIN:MAX", value_parser = node_range)]
+    pub nnodes: Option<NodeRange>,
+    /// Where they meet: one of them, the same on all. The default port is 29400. Give all the same
+    /// --cluster-key too.
+    #[arg(long, alias = "rdzv_endpoint", value_name = "HOST:PORT", value_parser = rendezvous_endpoint)]
+    pub rdzv_endpoint: Option<String>,
+    /// Workers on this node; by default one for each GPU with --gpus, or else one.
+    #[arg(long, alias = "nproc_per_node", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    pub nproc_per_node: Option<u32>,
+    /// Address or interface at which the others reach this node; by default that of its route to the rendezvous.
+    #[arg(long, alias = "local_addr", value_name = "IP|INTERFACE")]
+    pub local_addr: Option<String>,
+}
+
+impl RendezvousFlags {
+    /// Whether any of them is.
+    #[must_use]
+    pub fn is_given(&self) -> bool {
+        self.nnodes.is_some()
+            || self.rdzv_endpoint.is_some()
+            || self.nproc_per_node.is_some()
+            || self.local_addr.is_some()
+    }
+}
+
+/// The nodes that a run starts with at least, and has at most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is what its name says")]
+pub struct NodeRange {
+    pub min: u32,
+    pub max: u32,
+}
+
+impl NodeRange {
+    /// Neither fewer nor more.
+    #[must_use]
+    pub fn exactly(nodes: u32) -> Self {
+        Self {
+            min: nodes,
+            max: nodes,
+        }
+    }
+}
+
+impl fmt::Display for NodeRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.min == self.max {
+            true => write!(f, "{}", self.min),
+            false => write!(f, "{} to {}", self.min, self.max),
+        }
+    }
+}
+
+fn node_range(text: &str) -> Result<NodeRange, String> {
+    let (min, max) = text.split_once(':').unwrap_or((text, text));
+    match (min.parse(), max.parse()) {
+        (Ok(min @ 1..), Ok(max @ ..=MAX_DATA_SHARDS)) if min <= max => Ok(NodeRange { min, max }),
+        (_, _) => Err(format!(
+            "write N or MIN:MAX, with 1 <= MIN <= MAX <= {MAX_DATA_SHARDS}"
+        )),
+    }
+}
+
+fn rendezvous_endpoint(text: &str) -> Result<String, String> {
+    const DEFAULT_PORT: u16 = 29_400;
+    if let Ok(ip) = text.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        return Ok(format!("[{ip}]:{DEFAULT_PORT}"));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) => (host, port.parse().ok()),
+        None => (text, Some(DEFAULT_PORT)),
+    };
+    let is_valid = |symbol: char| symbol.is_ascii_alphanumeric() || "-_.:[]".contains(symbol);
+    match port {
+        Some(port @ 1..) if !host.is_empty() && host.chars().all(is_valid) => {
+            Ok(format!("{host}:{port}"))
+        }
+        Some(_) | None => Err("write HOST or HOST:PORT, with a port from 1 to 65535".to_owned()),
+    }
+}
+
 /// Parses the id of a job.
 ///
 /// # Errors
 /// If no job can have it.
 pub fn job_id(text: &str) -> Result<JobId, InvalidId> {
     JobId::try_from(text.to_owned())
+}
+
+/// Parses a required label.
+///
+/// # Errors
+/// If key or value is missing.
+pub fn label(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text
+        .split_once('=')
+        .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
+    pair.filter(|(key, value)| !key.is_empty() && !value.is_empty())
+        .ok_or(
+            "write a label as KEY=VALUE, such as gpu=h100; `convoy nodes` lists those of the nodes",
+        )
 }

@@ -43,6 +43,12 @@ impl ConfigFile {
         })
     }
 
+    /// The same content, to be saved as `file`; relative paths then start from its folder.
+    #[must_use]
+    pub fn moved_to(self, file: PathBuf) -> Self {
+        Self { file, ..self }
+    }
+
     /// Where it is saved.
     #[must_use]
     pub fn file(&self) -> &Path {

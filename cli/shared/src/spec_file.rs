@@ -32,6 +32,10 @@ pub struct Workload {
     pub has_batch_norm: bool,
     /// Names of the classes, if the data name any.
     pub class_names: Vec<String>,
+    /// The same wherever the same samples have the same labels.
+    pub fingerprint: convoy_data::Fingerprint,
+    /// What the network declares.
+    pub task: Option<Task>,
     /// What may be a mistake in the data, a line each.
     pub notes: Vec<String>,
 }
@@ -174,6 +178,8 @@ pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
             .chain(unused)
             .collect(),
         plan,
+        fingerprint: splits.fingerprint(),
+        task: task.cloned(),
         test_samples: splits.test.len() as u64,
         validation_samples: splits.validation.map_or(0, |split| split.len() as u64),
         images: shape,

@@ -3,12 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_cli::arguments::{Coordinators, job_id, label};
 use convoy_common::ids::{InvalidId, JobId, NodeId};
 use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
-use super::queue::label;
 use super::{ListForm, OutputForm};
 
 #[derive(Debug, Args)]

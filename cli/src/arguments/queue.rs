@@ -61,14 +61,3 @@ pub(crate) enum QuotaCommand {
 fn user_name(text: &str) -> Result<UserName, InvalidId> {
     UserName::try_from(text.to_owned())
 }
-
-/// `KEY=VALUE`.
-pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
-    let pair = text
-        .split_once('=')
-        .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()));
-    pair.filter(|(key, value)| !key.is_empty() && !value.is_empty())
-        .ok_or(
-            "write a label as KEY=VALUE, such as gpu=h100; `convoy nodes` lists those of the nodes",
-        )
-}

@@ -18,8 +18,9 @@ use convoy_common::accounts::HostRole;
 use convoy_common::document::Document;
 use convoy_output::notice;
 
-pub(crate) use init::init;
-pub(crate) use join::join;
+pub(crate) use init::{create_cluster, init};
+pub(crate) use join::{add_coordinator, host_name, join};
+pub(crate) use network::default_address;
 
 use crate::arguments::HostOptions;
 
@@ -221,7 +222,7 @@ fn text(path: &Path) -> anyhow::Result<&str> {
     })
 }
 
-fn is_empty(folder: &Path) -> bool {
+pub(super) fn is_empty(folder: &Path) -> bool {
     fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
 }
 

@@ -1,6 +1,7 @@
 //! The agent of a local run: a child process whose workers are its own children.
 
 use std::fs::{File, OpenOptions};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -11,11 +12,19 @@ use convoy_process::{Child, ExitDescription, Signal, SignalError, Spawner};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::log_tail::last_lines;
+
 /// Name of this machine in a cluster that has no other.
 const NODE: &str = "local";
 
 /// The agent gives its workers a few seconds to end; this is longer, and still within a person's patience.
 const GRACE: Duration = Duration::from_secs(10);
+
+/// For which coordinators on other hosts may be out of reach, as while a shared disk stalls.
+const PEERS_TIMEOUT_MS: &str = "60000";
+
+/// The variable that says which GPUs an agent may use.
+pub(crate) const VISIBLE_GPUS: &str = "CUDA_VISIBLE_DEVICES";
 
 /// How to start it.
 pub(crate) struct AgentCommand<'a> {
@@ -37,6 +46,17 @@ pub(crate) struct AgentCommand<'a> {
     pub(crate) input_dir: Option<PathBuf>,
     /// Its own log; its folder exists.
     pub(crate) log: PathBuf,
+    /// None if it is the only node.
+    pub(crate) peers: Option<AgentPeers<'a>>,
+}
+
+/// What an agent needs among others.
+pub(crate) struct AgentPeers<'a> {
+    pub(crate) node: &'a NodeId,
+    pub(crate) address: IpAddr,
+    pub(crate) is_insecure: bool,
+    /// Its share of the GPUs, for `CUDA_VISIBLE_DEVICES`.
+    pub(crate) gpus: Option<&'a str>,
 }
 
 /// A running agent. The kernel ends it when this process ends, however that happens.
@@ -53,14 +73,18 @@ impl LocalAgent {
         let errors = output
             .try_clone()
             .map_err(|source| FileError::new("open", &command.log, source))?;
+        let node = command
+            .peers
+            .as_ref()
+            .map_or(NODE, |peers| peers.node.as_str());
         let mut process = Command::new(command.binary);
         process
-            .args(["--coordinator", &command.coordinator, "--node-id", NODE])
+            .args(["--coordinator", &command.coordinator, "--node-id", node])
             .args(["--slots", &command.slots.to_string(), "--work-dir"])
             .arg(command.work_dir)
             .arg("--specs-from")
             .arg(command.specs_from)
-            // There is no other node on which the job could go on.
+            // The run drains the node before it stops the agent.
             .args(["--drain-s", "0"])
             .arg("--untried")
             .stdout(output)
@@ -73,6 +97,13 @@ impl LocalAgent {
         }
         if let Some(key) = command.cluster_key {
             process.arg("--cluster-key").arg(key);
+        }
+        if let Some(peers) = &command.peers {
+            process
+                .args(["--advertised-host", &peers.address.to_string()])
+                .args(["--coordinator-timeout-ms", PEERS_TIMEOUT_MS])
+                .args(peers.is_insecure.then_some("--insecure"))
+                .envs(peers.gpus.map(|gpus| (VISIBLE_GPUS, gpus)));
         }
         let (told, exit) = watch::channel(None);
         let child = Spawner::start()?.spawn(process, move |how| {
@@ -108,6 +139,11 @@ impl LocalAgent {
         }
     }
 
+    /// Why a run fails whose agent has ended.
+    pub(crate) fn exit_reason(&self, how: &ExitDescription) -> String {
+        agent_reason(self.pid(), how, &self.log, &last_lines(&self.log))
+    }
+
     /// Ends it in order: it ends its workers first. Kills it when that takes too long.
     pub(crate) async fn stop(&mut self) -> ExitDescription {
         self.child.begin_stop(GRACE);
@@ -138,4 +174,40 @@ fn open_log(log: &Path) -> Result<File, FileError> {
         .append(true)
         .open(log)
         .map_err(|source| FileError::new("open", log, source))
+}
+
+fn agent_reason(pid: u32, how: &ExitDescription, log: &Path, last_lines: &[String]) -> String {
+    let mut reason = format!(
+        "the agent (pid {pid}) ended before the job: {how}; its log is {}",
+        log.display()
+    );
+    for line in last_lines {
+        reason.push_str("\n  ");
+        reason.push_str(line);
+    }
+    reason
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_agent_is_told_with_log_and_last_lines() {
+        let how = ExitDescription {
+            clean: false,
+            how: "killed by signal 9 (SIGKILL)".to_owned(),
+            status: None,
+        };
+        let reason = agent_reason(
+            42,
+            &how,
+            Path::new("/logs/agent.log"),
+            &["line 1".to_owned()],
+        );
+        assert_eq!(
+            reason,
+            "the agent (pid 42) ended before the job: killed by signal 9 (SIGKILL); its log is /logs/agent.log\n  line 1"
+        );
+    }
 }

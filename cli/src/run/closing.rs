@@ -15,7 +15,7 @@ use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 use convoy_output::{answer, notice};
 use convoy_proto::v1;
 
-use super::follow::Ending;
+use super::ending::Ending;
 use super::preflight::Checked;
 
 /// Writes and prints the outcome; an error that came before the job could start is passed on after that.
@@ -27,12 +27,24 @@ pub(crate) fn close(
 ) -> anyhow::Result<ExitCode> {
     let job = checked.job().clone();
     match ending {
-        Ok(ending) => conclude(job, ending, &checked.folder, summary_file, wall),
+        Ok(ending) => conclude(job, ending, &checked.setup.folder, summary_file, wall),
         Err(error) => {
             write_failure(Some(job), &error, summary_file, wall);
             Err(error)
         }
     }
+}
+
+/// The same for a task whose output is mixed with that of the one that prints.
+pub(super) fn close_silently(
+    checked: &Checked,
+    ending: &Ending,
+    summary_file: Option<&Path>,
+    wall: Duration,
+) -> anyhow::Result<ExitCode> {
+    let summary = summary_of(checked.job().clone(), ending, wall);
+    summary_file.map_or(Ok(()), |file| result_file::write(file, &summary))?;
+    Ok(ExitCode::from(exit_code(ending)))
 }
 
 /// Writes and prints how a job ended, to a reader who is in `folder`.
@@ -136,6 +148,7 @@ mod tests {
             reason: String::new(),
             audit: None,
             interrupt,
+            is_local: false,
         }
     }
 

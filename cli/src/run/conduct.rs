@@ -21,17 +21,19 @@ use convoy_proto::v1;
 
 use super::agent::{AgentCommand, LocalAgent};
 use super::closing::summary_of;
+use super::ending::Ending;
 use super::finished;
-use super::follow::{Ending, Run, WorkersAt};
+use super::follow::Run;
 use super::job_number::coordinator_data;
 use super::leftover::wait_until_gone;
-use super::preflight::Checked;
+use super::preflight::{Checked, other_spec};
+use super::workers_at::WorkersAt;
 
 /// The coordinator is in this process; only a machine that is out of everything needs longer.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 /// Longer than all limits of an orderly end together: whatever hangs, the command ends.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(40);
+pub(super) const SHUTDOWN_LIMIT: Duration = Duration::from_secs(40);
 
 /// A run has nothing that another one could go on with.
 #[derive(Debug)]
@@ -64,8 +66,8 @@ pub(crate) async fn conduct(
     } else {
         CoordinatorSettings::embedded(folder)
     };
-    settings.listen = checked.listen;
-    settings.access = checked.access.clone();
+    settings.listen = checked.setup.listen;
+    settings.access = checked.setup.access.clone();
     settings.first_job = Some(checked.claim.number());
     let coordinator = Coordinator::start(settings).await?;
     let ending = with_coordinator(checked, screen, interrupts, coordinator.address()).await;
@@ -80,7 +82,7 @@ pub(crate) async fn conduct(
 }
 
 /// Whether a later run can know that this one finished, without the coordinator's log.
-fn leaves_word(checked: &Checked, ending: &Ending, started: Instant) -> bool {
+pub(super) fn leaves_word(checked: &Checked, ending: &Ending, started: Instant) -> bool {
     let summary = summary_of(checked.job().clone(), ending, started.elapsed());
     let left = finished::leave(checked, summary);
     if let Err(error) = &left {
@@ -99,7 +101,7 @@ struct CoordinatorData {
 impl CoordinatorData {
     fn of(checked: &Checked) -> Self {
         Self {
-            folder: coordinator_data(&checked.work_dir, checked.job()),
+            folder: coordinator_data(&checked.setup.work_dir, checked.job()),
             is_needed: checked.resumes,
         }
     }
@@ -123,7 +125,7 @@ async fn with_coordinator(
 ) -> anyhow::Result<Ending> {
     let address = CoordinatorAddress::from(from_here(address));
     let coordinator = address.to_string();
-    let endpoints = Endpoints::from(address).with_key(checked.access.key().cloned());
+    let endpoints = Endpoints::from(address).with_key(checked.setup.access.key().cloned());
     let jobs = JobsClient::connect(&endpoints, CONNECT_LIMIT).await?;
     let (job, view) = if checked.resumes {
         let view = known_job(&jobs, checked).await?;
@@ -133,33 +135,34 @@ async fn with_coordinator(
         screen.say("resumed from its newest checkpoint, or from the start if there is none");
         (checked.job().clone(), view)
     } else {
-        if let Some(NetworkToSend { path, sha256 }) = &checked.network {
+        if let Some(NetworkToSend { path, sha256 }) = &checked.setup.network {
             keep_network(&Caller::new(endpoints.clone()), path, sha256).await?;
         }
-        let spec_json = checked.spec_json.clone();
+        let spec_json = checked.setup.spec_json.clone();
         let job = jobs.submit(spec_json, checked.workers).await?;
         (job, v1::JobView::default())
     };
     let watch = jobs.watch(&job).await?;
-    let logs = checked.work_dir.join(job.as_str()).join(LOGS_FOLDER);
+    let logs = checked.setup.work_dir.join(job.as_str()).join(LOGS_FOLDER);
     convoy_files::ensure_folder(&logs)?;
     show_dashboard(&coordinator.to_string(), checked, screen);
     let mut agent = LocalAgent::start(AgentCommand {
-        binary: &checked.agent_binary,
+        binary: &checked.setup.agent_binary,
         coordinator,
-        cluster_key: checked.cluster_key.as_deref(),
+        cluster_key: checked.setup.cluster_key.as_deref(),
         slots: checked.workers,
         gpus: checked.gpus,
-        work_dir: &checked.work_dir,
-        specs_from: &checked.specs_from,
-        input_dir: spec_file::download_store(&checked.spec),
+        work_dir: &checked.setup.work_dir,
+        specs_from: &checked.setup.specs_from,
+        input_dir: spec_file::download_store(&checked.setup.spec),
         log: logs.join(AGENT_LOG),
+        peers: None,
     })
     .context("cannot start the agent")?;
     screen.say(&format!(
         "agent started: pid {}, log {}",
         agent.pid(),
-        path_from(&checked.folder, agent.log())
+        path_from(&checked.setup.folder, agent.log())
     ));
     let run = Run::new(
         jobs,
@@ -180,21 +183,31 @@ async fn with_coordinator(
 /// The job of the run that was interrupted or killed, or failed; it goes on with the spec that it began with.
 async fn known_job(jobs: &JobsClient, checked: &Checked) -> anyhow::Result<v1::JobView> {
     let job = checked.job();
-    let (known, view) = (jobs.spec(job).await, jobs.describe(job).await);
-    let known = known.with_context(|| format!("job {job} can't be resumed"))?;
-    ensure!(
-        spec_file::is_same(&known.spec_json, &checked.spec, &checked.specs_from),
-        "job {job} can't be resumed: it began with another spec than this one; undo the changes, or say which run of it goes on by --resume=JOB"
+    let (workers, view) = (
+        check_same_spec(jobs, checked).await?,
+        jobs.describe(job).await,
     );
     ensure!(
-        checked.workers <= known.workers,
+        checked.workers <= workers,
         "job {job} can't be resumed with {} workers: it began with {}, and can go on with fewer, not with more",
         checked.workers,
-        known.workers
+        workers
     );
     let view = view?;
     ensure!(view.generation > 0, NeverBegan(job.clone()));
     Ok(view)
+}
+
+/// Returns the workers that the job began with.
+pub(super) async fn check_same_spec(jobs: &JobsClient, checked: &Checked) -> anyhow::Result<u32> {
+    let (job, setup) = (checked.job(), &checked.setup);
+    let known = jobs.spec(job).await;
+    let known = known.with_context(|| format!("job {job} can't be resumed"))?;
+    ensure!(
+        spec_file::is_same(&known.spec_json, &setup.spec, &setup.specs_from),
+        other_spec(job)
+    );
+    Ok(known.workers)
 }
 
 /// Where this machine reaches what listens on `address`.
@@ -209,7 +222,7 @@ fn from_here(mut address: SocketAddr) -> SocketAddr {
 }
 
 /// In order, unless someone becomes impatient.
-async fn stop(agent: &mut LocalAgent, interrupts: &mut Interrupts) {
+pub(super) async fn stop(agent: &mut LocalAgent, interrupts: &mut Interrupts) {
     tokio::select! {
         _ = agent.stop() => return,
         _ = interrupts.next() => {}
@@ -223,7 +236,7 @@ fn show_dashboard(coordinator: &str, checked: &Checked, screen: &mut Screen) {
     screen.say(&format!(
         "dashboard: {coordinator}/; `convoy top --coordinator {coordinator}` shows the same here"
     ));
-    if checked.opens_dashboard {
+    if checked.setup.opens_dashboard {
         crate::commands::open_in_browser(&format!("{coordinator}/"));
     }
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::job_number::{coordinator_data, newest_first};
 use super::preflight::Checked;
+use crate::allocation::Step;
 use crate::arguments::RunArguments;
 
 /// A run that finished.
@@ -23,17 +24,21 @@ struct Finished {
     /// As it travels.
     spec_json: String,
     summary: RunSummary,
+    /// The Slurm job that ran it, and how often that had been requeued.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slurm: Option<(u64, u64)>,
 }
 
 /// Leaves word of a run that finished.
 pub(crate) fn leave(checked: &Checked, summary: RunSummary) -> anyhow::Result<()> {
     let finished = Finished {
-        spec_json: checked.spec_json.clone(),
+        spec_json: checked.setup.spec_json.clone(),
         summary,
+        slurm: Step::from_env().map(|step| (step.job, step.restarts)),
     };
     let json = serde_json::to_string_pretty(&finished)?;
     // The spec may have secrets in `[env]`.
-    let file = file(&checked.work_dir, checked.job());
+    let file = file(&checked.setup.work_dir, checked.job());
     Ok(convoy_files::replace_private(&file, |file| {
         writeln!(file, "{json}")
     })?)
@@ -49,7 +54,10 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
         return Ok(None);
     }
     for job in newest_first(&spec.name, &work_dir)? {
-        if let Some(Finished { spec_json, summary }) = read(&file(&work_dir, &job))? {
+        if let Some(Finished {
+            spec_json, summary, ..
+        }) = read(&file(&work_dir, &job))?
+        {
             ensure!(
                 spec_file::is_same(&spec_json, &spec, &folder),
                 "job {job} finished, and began with another spec than this one: undo the changes, or leave out --resume-or-start to \
@@ -62,6 +70,22 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
         }
     }
     Ok(None)
+}
+
+/// How a run of this spec ended that this Slurm job finished before it was requeued. What is wrong
+/// with the spec is reported later.
+pub(crate) fn before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
+    let step = Step::from_env().filter(|step| step.restarts > 0)?;
+    let mut spec: JobSpec = convoy_documents::read(&arguments.spec).ok()?;
+    let folder = convoy_documents::folder_of(&arguments.spec).ok()?;
+    spec_file::pin_network(&mut spec, &folder).ok()?;
+    let jobs = newest_first(&spec.name, &arguments.work_dir).ok()?;
+    let mut runs = jobs.filter_map(|job| read(&file(&arguments.work_dir, &job)).ok()?);
+    let is_earlier = |(job, restarts)| job == step.job && restarts < step.restarts;
+    let run = runs.find(|run| {
+        run.slurm.is_some_and(is_earlier) && spec_file::is_same(&run.spec_json, &spec, &folder)
+    });
+    Some(run?.summary)
 }
 
 /// The step of the best checkpoint of the run with this work folder, if it finished and has one.

@@ -1,6 +1,5 @@
 //! A running job, followed to its end: its views, signals, and the life of the agent if it is ours.
 
-use std::path::Path;
 use std::time::Duration;
 
 use convoy_cli::display::Screen;
@@ -10,10 +9,10 @@ use convoy_common::ids::JobId;
 use convoy_common::summary::Outcome;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
-use super::agent::LocalAgent;
-use super::log_tail::last_lines;
+use super::ending::{Ending, how_it_goes_on, outcome};
+use super::workers_at::{Scope, WorkersAt};
 use crate::commands::closing_verdict;
 
 /// After this the job is killed as if Ctrl-C had been pressed again. Slurm and Kubernetes kill after 30 s.
@@ -22,30 +21,8 @@ const END_LIMIT: Duration = Duration::from_secs(25);
 /// Asked only to explain why an agent ended.
 const LAST_WORDS_LIMIT: Duration = Duration::from_millis(500);
 
-/// How a run ended.
-pub(crate) struct Ending {
-    /// The job as it was seen last.
-    pub(crate) view: v1::JobView,
-    /// How.
-    pub(crate) outcome: Outcome,
-    /// The first line is a sentence, the others are the last lines of a log.
-    pub(crate) reason: String,
-    /// What the audit of a finished job came to, in one sentence.
-    pub(crate) audit: Option<String>,
-    /// Who asked for it, if someone did.
-    pub(crate) interrupt: Option<Interrupt>,
-}
-
-impl Ending {
-    /// Whether nothing more can come of the job. One that failed after it began to train has a state to go on from.
-    pub(crate) fn is_final(&self) -> bool {
-        match self.outcome {
-            Outcome::Finished | Outcome::Cancelled => true,
-            Outcome::Failed => outcome(&self.view).is_some() && self.view.generation == 0,
-            Outcome::Interrupted => false,
-        }
-    }
-}
+/// Between two looks of an allocation's member at the other nodes.
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 
 /// Everything that can happen while a job runs.
 enum Event {
@@ -53,6 +30,7 @@ enum Event {
     WatchEnded(String),
     Interrupted(Interrupt),
     EndOverdue,
+    Poll,
     AgentExited(ExitDescription),
 }
 
@@ -64,6 +42,7 @@ struct Stop {
     overdue: Instant,
     /// What that makes of the job: cancelled, or interrupted.
     outcome: Outcome,
+    scope: Scope,
 }
 
 impl Stop {
@@ -72,14 +51,6 @@ impl Stop {
         let mut workers = view.workers.iter();
         self.outcome == Outcome::Interrupted && workers.all(|worker| worker.state == "exited")
     }
-}
-
-/// Who runs the workers.
-pub(crate) enum WorkersAt<'a> {
-    /// An agent of our own, which ends with the run.
-    Agent(&'a mut LocalAgent),
-    /// Nodes of a cluster, which go on without us.
-    Nodes,
 }
 
 /// A submitted job and those who matter to it.
@@ -93,6 +64,8 @@ pub(crate) struct Run<'a> {
     /// Since the first interrupt.
     stop: Option<Stop>,
     view: v1::JobView,
+    waiting_since: Option<Instant>,
+    polls: Interval,
 }
 
 impl<'a> Run<'a> {
@@ -105,7 +78,11 @@ impl<'a> Run<'a> {
         interrupts: &'a mut Interrupts,
         screen: &'a mut Screen,
     ) -> Self {
+        let mut polls = interval(POLL_PERIOD);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
+            waiting_since: None,
+            polls,
             jobs,
             job,
             watch,
@@ -125,7 +102,11 @@ impl<'a> Run<'a> {
     /// Shows what happens until the job is over, or until nothing more can come of it.
     pub(crate) async fn follow(mut self) -> Ending {
         loop {
-            if let Some(stop) = self.stop.filter(|stop| stop.is_done(&self.view)) {
+            let is_alone = self.workers.member().is_none();
+            if let Some(stop) = self
+                .stop
+                .filter(|stop| is_alone && stop.is_done(&self.view))
+            {
                 return self.stopped(stop);
             }
             match self.next_event().await {
@@ -141,8 +122,16 @@ impl<'a> Run<'a> {
                         let ending = self.end(outcome, reason);
                         return Ending { audit, ..ending };
                     }
-                    if let Some(reason) = self.dead_end() {
-                        return self.give_up(reason);
+                    if let Some((outcome, reason)) = self.settled() {
+                        return self.end(outcome, reason);
+                    }
+                }
+                Event::Poll => {
+                    if let (true, Some(stop)) = (self.poll().await, self.stop) {
+                        return self.stopped(stop);
+                    }
+                    if let Some((outcome, reason)) = self.settled() {
+                        return self.end(outcome, reason);
                     }
                 }
                 Event::WatchEnded(reason) => return self.unwatched(reason),
@@ -162,20 +151,71 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Why a job can't go on that waits for another node than this machine: none will come.
-    fn dead_end(&self) -> Option<String> {
-        let is_ours = matches!(self.workers, WorkersAt::Agent(_));
-        let is_stuck = is_ours && self.view.state() == v1::JobState::Waiting;
-        (is_stuck && !self.view.barred_nodes.is_empty()).then(|| {
-            format!(
-                "job {} can't continue on this machine: {}; --resume continues it on a machine like the one that it ran on",
-                self.job, self.view.reason
-            )
-        })
+    /// How it ends without a further event, if it does.
+    fn settled(&mut self) -> Option<(Outcome, String)> {
+        let state = self.view.state();
+        let all_left = self
+            .view
+            .workers
+            .iter()
+            .all(|worker| worker.state == "exited");
+        // Another member of the allocation has stopped it.
+        if self.workers.member().is_some() && state == v1::JobState::Paused && all_left {
+            let reason = self
+                .stop
+                .map_or("stopped by another node, or by `convoy pause`", |stop| {
+                    stop.interrupt.reason()
+                });
+            return Some((
+                Outcome::Interrupted,
+                format!("{reason}; {}", how_it_goes_on(&self.view)),
+            ));
+        }
+        if !self.workers.waits_for_nodes(&self.view) {
+            self.waiting_since = None;
+            return None;
+        }
+        let waited = self
+            .waiting_since
+            .get_or_insert_with(Instant::now)
+            .elapsed();
+        let reason = self
+            .workers
+            .dead_end(&self.view, waited)
+            .filter(|_| self.stop.is_none());
+        reason.map(|reason| (Outcome::Failed, reason))
+    }
+
+    /// What only the list of nodes shows. Returns whether this node has left the job.
+    async fn poll(&mut self) -> bool {
+        let Some(member) = self.workers.member() else {
+            return false;
+        };
+        let position = self
+            .view
+            .progress
+            .as_ref()
+            .and_then(|progress| progress.position);
+        member.note_step(position.map_or(0, |position| position.step));
+        if self.stop.is_some_and(|stop| stop.scope == Scope::Node) {
+            return member.is_drained().await;
+        }
+        if self.stop.is_none() && self.screen.is_silent() && member.is_first_left().await {
+            // A member that has only seen the end sooner has printed it.
+            let view = self.jobs.describe(&self.job).await;
+            let goes_on = |view| outcome(&view).is_none() && view.state() != v1::JobState::Paused;
+            self.screen.set_silent(!view.is_ok_and(goes_on));
+            self.screen.say(&format!(
+                "node {} shows the progress from here on",
+                member.node()
+            ));
+        }
+        false
     }
 
     async fn next_event(&mut self) -> Event {
         let overdue = self.stop.map(|stop| stop.overdue);
+        let polls = self.workers.member().is_some();
         tokio::select! {
             // A job that is over explains why its agent ended, so that views come first.
             biased;
@@ -187,6 +227,7 @@ impl<'a> Run<'a> {
             interrupt = self.interrupts.next() => Event::Interrupted(interrupt),
             how = self.workers.exited() => Event::AgentExited(how),
             () = wait_for(overdue) => Event::EndOverdue,
+            _ = self.polls.tick(), if polls => Event::Poll,
         }
     }
 
@@ -194,8 +235,8 @@ impl<'a> Run<'a> {
     /// would go on without us.
     async fn begin_stop(&mut self, interrupt: Interrupt) {
         let reason = interrupt.reason();
-        let is_ours = matches!(self.workers, WorkersAt::Agent(_));
-        let (outcome, what) = if is_ours && self.view.generation > 0 {
+        let is_ours = self.workers.agent().is_some();
+        let (outcome, what) = if self.workers.saves(&self.view) {
             (Outcome::Interrupted, "saving the job's state")
         } else {
             (Outcome::Cancelled, "cancelling the job")
@@ -208,13 +249,13 @@ impl<'a> Run<'a> {
         self.screen
             .say(&format!("{reason}: {what}; press Ctrl-C again {again}"));
         let begun = if outcome == Outcome::Interrupted {
-            self.drain(reason).await
+            self.workers.save(&self.jobs, &self.job, reason).await
         } else {
             let cancelled = self.jobs.cancel(&self.job, reason).await;
-            cancelled.map_err(anyhow::Error::from)
+            cancelled.map(|()| Scope::Job).map_err(anyhow::Error::from)
         };
         let mut overdue = Instant::now() + END_LIMIT;
-        if let Err(error) = begun {
+        if let Err(error) = &begun {
             self.screen.say(&format!("{error}"));
             if is_ours {
                 // They would train on, and nothing of that would be saved.
@@ -225,19 +266,14 @@ impl<'a> Run<'a> {
             interrupt,
             overdue,
             outcome,
+            scope: begun.unwrap_or(Scope::Job),
         });
-    }
-
-    /// Has all workers save their state and leave.
-    async fn drain(&self, reason: &str) -> anyhow::Result<()> {
-        let node = LocalAgent::node()?;
-        Ok(self.jobs.drain_node(&node, Some(reason)).await?)
     }
 
     async fn kill(mut self, stop: Stop) -> Ending {
         let reason = stop.interrupt.reason();
-        let reason = match &mut self.workers {
-            WorkersAt::Agent(agent) => {
+        let reason = match self.workers.agent() {
+            Some(agent) => {
                 self.screen.say("killing the agent and its workers");
                 if let Err(error) = agent.kill().await {
                     self.screen.say(&format!("{error}"));
@@ -247,7 +283,7 @@ impl<'a> Run<'a> {
                 }
                 format!("{reason}, and killed before it had ended in order")
             }
-            WorkersAt::Nodes => format!(
+            None => format!(
                 "{reason}, and not waited for until it ended: `convoy describe {}` tells whether it did",
                 self.job
             ),
@@ -258,10 +294,15 @@ impl<'a> Run<'a> {
     /// Nobody trains any more.
     fn stopped(self, stop: Stop) -> Ending {
         let mut reason = stop.interrupt.reason().to_owned();
-        if stop.outcome == Outcome::Interrupted {
+        if stop.scope == Scope::Node {
+            reason += "; this node has left, and the others continue";
+        } else if stop.outcome == Outcome::Interrupted {
             reason += &format!("; {}", how_it_goes_on(&self.view));
         }
-        self.end(stop.outcome, reason)
+        Ending {
+            is_local: stop.scope == Scope::Node,
+            ..self.end(stop.outcome, reason)
+        }
     }
 
     async fn agent_exited(mut self, how: &ExitDescription) -> Ending {
@@ -274,19 +315,17 @@ impl<'a> Run<'a> {
             let reason = self.view.reason.clone();
             return self.end(outcome, reason);
         }
-        let reason = match &self.workers {
-            WorkersAt::Agent(agent) => {
-                let (pid, log) = (agent.pid(), agent.log());
-                agent_reason(pid, how, log, &last_lines(log))
-            }
-            WorkersAt::Nodes => how.to_string(),
-        };
+        let agent = self.workers.agent();
+        let reason = agent.map_or_else(|| how.to_string(), |agent| agent.exit_reason(how));
         self.give_up(reason)
     }
 
     fn unwatched(self, mut reason: String) -> Ending {
         match self.workers {
             WorkersAt::Agent(_) => {}
+            WorkersAt::Allocation(_) => {
+                reason += "; if a majority of the coordinators is lost, --resume continues the job"
+            }
             WorkersAt::Nodes => reason += "; the job may continue all the same",
         }
         self.give_up(reason)
@@ -296,7 +335,10 @@ impl<'a> Run<'a> {
     fn give_up(self, reason: String) -> Ending {
         match self.stop {
             Some(stop) => self.stopped(stop),
-            None => self.end(Outcome::Failed, reason),
+            None => Ending {
+                is_local: true,
+                ..self.end(Outcome::Failed, reason)
+            },
         }
     }
 
@@ -308,16 +350,7 @@ impl<'a> Run<'a> {
             reason,
             audit: None,
             interrupt,
-        }
-    }
-}
-
-impl WorkersAt<'_> {
-    /// How our agent ended, once it has.
-    async fn exited(&mut self) -> ExitDescription {
-        match self {
-            Self::Agent(agent) => agent.exited().await,
-            Self::Nodes => std::future::pending().await,
+            is_local: false,
         }
     }
 }
@@ -326,66 +359,5 @@ async fn wait_for(moment: Option<Instant>) {
     match moment {
         Some(moment) => sleep_until(moment).await,
         None => std::future::pending().await,
-    }
-}
-
-/// What `--resume` does for a job that its run left.
-fn how_it_goes_on(view: &v1::JobView) -> String {
-    match view.checkpoints.last() {
-        Some(newest) => format!(
-            "the same command with --resume continues after step {}",
-            newest.step
-        ),
-        None => "the same command with --resume begins again, as there is no checkpoint".to_owned(),
-    }
-}
-
-/// How the job ended, if it has.
-fn outcome(view: &v1::JobView) -> Option<Outcome> {
-    match view.state() {
-        v1::JobState::Finished => Some(Outcome::Finished),
-        v1::JobState::Failed => Some(Outcome::Failed),
-        v1::JobState::Cancelled => Some(Outcome::Cancelled),
-        v1::JobState::Unspecified
-        | v1::JobState::Waiting
-        | v1::JobState::Forming
-        | v1::JobState::Training
-        | v1::JobState::Paused => None,
-    }
-}
-
-fn agent_reason(pid: u32, how: &ExitDescription, log: &Path, last_lines: &[String]) -> String {
-    let mut reason = format!(
-        "the agent (pid {pid}) ended before the job: {how}; its log is {}",
-        log.display()
-    );
-    for line in last_lines {
-        reason.push_str("\n  ");
-        reason.push_str(line);
-    }
-    reason
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dead_agent_is_told_with_log_and_last_lines() {
-        let how = ExitDescription {
-            clean: false,
-            how: "killed by signal 9 (SIGKILL)".to_owned(),
-            status: None,
-        };
-        let reason = agent_reason(
-            42,
-            &how,
-            Path::new("/logs/agent.log"),
-            &["line 1".to_owned()],
-        );
-        assert_eq!(
-            reason,
-            "the agent (pid 42) ended before the job: killed by signal 9 (SIGKILL); its log is /logs/agent.log\n  line 1"
-        );
     }
 }

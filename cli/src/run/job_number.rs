@@ -21,6 +21,20 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
+    /// That of a run which holds it already.
+    pub(crate) fn existing(name: &str, number: u64) -> anyhow::Result<Self> {
+        Ok(Self {
+            job: JobId::try_from(format!("{name}-{number}"))?,
+            number,
+            folders: Vec::new(),
+        })
+    }
+
+    /// Leaves its folders as they are, also empty ones: the job goes on without this process.
+    pub(crate) fn keep(&mut self) {
+        self.folders.clear();
+    }
+
     /// The id.
     pub(crate) fn job(&self) -> &JobId {
         &self.job
@@ -36,21 +50,37 @@ impl Drop for Claim {
     fn drop(&mut self) {
         // Refused where there are checkpoints or logs in it, and that is right.
         for folder in &self.folders {
-            if std::fs::read_dir(folder).is_ok_and(|entries| entries.count() == 1) {
-                let _ = std::fs::remove_file(folder.join(convoy_checkpoint::OWNER_FILE));
-            }
+            disown(folder);
             let _ = remove_dir(folder);
         }
     }
 }
 
-/// Takes the number after all that have a folder in one of the roots, which exist, by creating its folders.
-pub(crate) fn claim(name: &str, checkpoint_root: &Path, work_dir: &Path) -> anyhow::Result<Claim> {
-    let roots = distinct([checkpoint_root, work_dir])?;
-    let mut newest = 0;
-    for root in &roots {
-        newest = newest.max(newest_in(name, root)?);
+/// Frees a folder that holds nothing but the mark of its job.
+pub(crate) fn disown(folder: &Path) {
+    if std::fs::read_dir(folder).is_ok_and(|entries| entries.count() == 1) {
+        let _ = std::fs::remove_file(folder.join(convoy_checkpoint::OWNER_FILE));
     }
+}
+
+/// The largest number that has a folder in one of the roots, which exist; 0 if there is none.
+pub(crate) fn newest(
+    name: &str,
+    checkpoint_root: &Path,
+    work_dir: &Path,
+) -> Result<u64, FileError> {
+    Ok(newest_in(name, checkpoint_root)?.max(newest_in(name, work_dir)?))
+}
+
+/// Takes the number after that one and after `floor`, by creating its folders.
+pub(crate) fn claim(
+    name: &str,
+    checkpoint_root: &Path,
+    work_dir: &Path,
+    floor: u64,
+) -> anyhow::Result<Claim> {
+    let roots = distinct([checkpoint_root, work_dir])?;
+    let mut newest = newest(name, checkpoint_root, work_dir)?.max(floor);
     loop {
         let number = newest.checked_add(1).with_context(|| {
             format!(
@@ -79,10 +109,19 @@ pub(crate) fn unfinished(
     work_dir: &Path,
     named: Option<&JobId>,
 ) -> anyhow::Result<Option<Claim>> {
+    Ok(all_unfinished(name, work_dir, named)?.next())
+}
+
+/// All of them, the newest first.
+pub(crate) fn all_unfinished(
+    name: &str,
+    work_dir: &Path,
+    named: Option<&JobId>,
+) -> anyhow::Result<impl Iterator<Item = Claim>> {
     let runs = runs(name, work_dir)?.into_iter();
-    let wanted = runs.filter(|(_, job)| named.is_none_or(|named| named == job));
-    let mut left = wanted.filter(|(_, job)| coordinator_data(work_dir, job).is_dir());
-    Ok(left.next().map(|(number, job)| Claim {
+    let wanted = runs.filter(move |(_, job)| named.is_none_or(|named| named == job));
+    let left = wanted.filter(move |(_, job)| coordinator_data(work_dir, job).is_dir());
+    Ok(left.map(|(number, job)| Claim {
         job,
         number,
         folders: Vec::new(),
@@ -180,9 +219,9 @@ mod tests {
         create_dir(checkpoints.path().join("fashion-2")).unwrap();
         create_dir(checkpoints.path().join("fashion-full-9")).unwrap();
         create_dir(work.path().join("fashion-4")).unwrap();
-        let claimed = claim("fashion", checkpoints.path(), work.path()).unwrap();
+        let claimed = claim("fashion", checkpoints.path(), work.path(), 0).unwrap();
         assert_eq!((claimed.job().as_str(), claimed.number()), ("fashion-5", 5));
-        let next = claim("fashion", checkpoints.path(), work.path()).unwrap();
+        let next = claim("fashion", checkpoints.path(), work.path(), 0).unwrap();
         assert_eq!(next.number(), 6, "two runs at the same time differ");
     }
 
@@ -213,10 +252,10 @@ mod tests {
     #[test]
     fn run_that_wrote_nothing_leaves_no_folder() {
         let (checkpoints, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        drop(claim("fashion", checkpoints.path(), work.path()).unwrap());
+        drop(claim("fashion", checkpoints.path(), work.path(), 0).unwrap());
         assert!(!checkpoints.path().join("fashion-1").exists());
         assert!(!work.path().join("fashion-1").exists());
-        let second = claim("fashion", checkpoints.path(), work.path()).unwrap();
+        let second = claim("fashion", checkpoints.path(), work.path(), 0).unwrap();
         assert_eq!(second.number(), 1);
         write(checkpoints.path().join("fashion-1/slice"), "x").unwrap();
         drop(second);
@@ -232,7 +271,7 @@ mod tests {
             let run = || {
                 let checkpoints = tempfile::tempdir().unwrap();
                 start.wait();
-                claim("fashion", checkpoints.path(), work.path()).unwrap()
+                claim("fashion", checkpoints.path(), work.path(), 0).unwrap()
             };
             let claims: Vec<_> = thread::scope(|scope| {
                 let runs: Vec<_> = (0..RUNS).map(|_| scope.spawn(run)).collect();
@@ -258,7 +297,7 @@ mod tests {
     fn logs_and_checkpoints_may_have_the_same_root() {
         let root = tempfile::tempdir().unwrap();
         let other_name = root.path().join(".");
-        let claimed = claim("fashion", root.path(), &other_name).unwrap();
+        let claimed = claim("fashion", root.path(), &other_name, 0).unwrap();
         assert_eq!(claimed.number(), 1);
     }
 
@@ -266,7 +305,7 @@ mod tests {
     fn number_that_none_can_follow_is_told_with_what_to_do() {
         let (checkpoints, work) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create_dir(work.path().join(format!("fashion-{}", u64::MAX))).unwrap();
-        let error = claim("fashion", checkpoints.path(), work.path()).unwrap_err();
+        let error = claim("fashion", checkpoints.path(), work.path(), 0).unwrap_err();
         assert_eq!(
             error.to_string(),
             format!(

@@ -2,9 +2,9 @@
 
 use std::env::current_dir;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{PathBuf, absolute};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use convoy_access::Access;
 use convoy_cli::spec_file::{self, NetworkToSend, Workload};
 use convoy_cli::words::count;
@@ -16,8 +16,8 @@ use crate::arguments::RunArguments;
 use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
-/// A run that can start as far as that can be told.
-pub(crate) struct Checked {
+/// What a run has, however many workers and whichever number it gets.
+pub(crate) struct Setup {
     /// With absolute paths.
     pub(crate) spec: JobSpec,
     /// The same as it travels, with relative paths as they are written: then its folder may be moved, and the run still goes on.
@@ -28,13 +28,8 @@ pub(crate) struct Checked {
     pub(crate) workload: Workload,
     /// What the weights start from, if that is a file.
     pub(crate) weights: Option<String>,
-    /// A warning, if its data shards are too small.
-    small_shards: Option<String>,
     /// Set if the job has a network of the user's own.
     pub(crate) network: Option<NetworkToSend>,
-    pub(crate) workers: u32,
-    /// Whether each has a GPU.
-    pub(crate) gpus: bool,
     pub(crate) opens_dashboard: bool,
     pub(crate) listen: SocketAddr,
     /// Whom the coordinator lets in.
@@ -46,6 +41,22 @@ pub(crate) struct Checked {
     /// Absolute; writable.
     pub(crate) work_dir: PathBuf,
     pub(crate) agent_binary: PathBuf,
+}
+
+impl Setup {
+    /// Takes a number that no run has here, above `floor`.
+    pub(super) fn claim_after(&self, floor: u64) -> anyhow::Result<Claim> {
+        let checkpoints = &self.spec.checkpoints.folder;
+        job_number::claim(&self.spec.name, checkpoints, &self.work_dir, floor)
+    }
+}
+
+/// A run that can start as far as that can be told.
+pub(crate) struct Checked {
+    pub(crate) setup: Setup,
+    pub(crate) workers: u32,
+    /// Whether each has a GPU.
+    pub(crate) gpus: bool,
     /// The number that makes the job's id one that no earlier run has, or that of the run that is resumed.
     pub(crate) claim: Claim,
     /// Whether a run that was interrupted or killed goes on.
@@ -57,6 +68,18 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
+    pub(super) fn new(setup: Setup, claim: Claim, workers: Workers, resumes: bool) -> Self {
+        Self {
+            setup,
+            workers: workers.count,
+            gpus: workers.on_gpus,
+            claim,
+            resumes,
+            may_start: false,
+            unfinished: None,
+        }
+    }
+
     /// The id that the job will have.
     pub(crate) fn job(&self) -> &JobId {
         self.claim.job()
@@ -64,59 +87,69 @@ impl Checked {
 
     /// Takes a new number, so that it is a new run.
     pub(crate) fn begin_anew(&mut self) -> anyhow::Result<()> {
-        let checkpoints = &self.spec.checkpoints.folder;
-        self.claim = job_number::claim(&self.spec.name, checkpoints, &self.work_dir)?;
+        self.claim = self.setup.claim_after(0)?;
         self.resumes = false;
         Ok(())
     }
 }
 
-/// Checks spec, data, folders and binaries.
-pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
+/// A run on this machine alone.
+pub(crate) fn check(arguments: &RunArguments, workers: u32) -> anyhow::Result<Checked> {
+    let setup = inspect(arguments, Some(workers))?;
+    let named = arguments.resume.as_ref().and_then(Option::as_ref);
+    let unfinished = job_number::unfinished(&setup.spec.name, &setup.work_dir, named)?;
+    let resumes = arguments.resume.is_some() || (arguments.resume_or_start && unfinished.is_some());
+    let (claim, unfinished) = if resumes {
+        (
+            unfinished.ok_or_else(|| nothing_to_resume(named, &setup))?,
+            None,
+        )
+    } else {
+        (
+            setup.claim_after(0)?,
+            unfinished.map(|unfinished| unfinished.job().clone()),
+        )
+    };
+    let workers = Workers {
+        count: workers,
+        on_gpus: arguments.gpus,
+    };
+    Ok(Checked {
+        may_start: arguments.resume_or_start,
+        unfinished,
+        ..Checked::new(setup, claim, workers, resumes)
+    })
+}
+
+/// Checks spec, data, folders and binaries, and the number of workers if that is known.
+pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow::Result<Setup> {
     let cluster_key = arguments.cluster_key.as_deref();
     let access = Access::open(cluster_key, arguments.insecure)?;
     access.check_listen(arguments.listen.ip())?;
     let mut as_written: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
-    as_written.check_workers(arguments.workers)?;
+    workers.map_or(Ok(()), |workers| as_written.check_workers(workers))?;
     let specs_from = convoy_documents::folder_of(&arguments.spec)?;
     let mut spec = as_written.clone();
     spec.resolve_paths(&specs_from);
-    let is_new = arguments.resume.is_none() && !arguments.resume_or_start;
-    let workload = spec_file::check_data(&spec, is_new)?;
+    let workload = spec_file::check_data(&spec, !arguments.may_resume())?;
     let weights = starting_weights::check(&spec, &workload)?;
-    let workers = Workers {
-        count: arguments.workers,
-        on_gpus: arguments.gpus,
-    };
-    let small_shards = shards::warning(&spec, Known::from_workload(&workload), workers);
     let network = spec_file::pin_network(&mut as_written, &specs_from)?;
     spec.model.file.clone_from(&as_written.model.file);
     let spec_json = as_written.to_json()?;
-    check_message(&spec_json, arguments.workers)?;
+    check_message(&spec_json, workers.unwrap_or(1))?;
     let checkpoints = &spec.checkpoints.folder;
     convoy_files::probe_writable(checkpoints).context("checkpoints.folder can't be written to")?;
     let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     let agent_binary = convoy_process::sibling_binary("convoy-agent")?;
     convoy_cli::worker_program::WorkerProgram::ready()?;
-    let named = arguments.resume.as_ref().and_then(Option::as_ref);
-    let unfinished = job_number::unfinished(&spec.name, &work_dir, named)?;
-    let resumes = arguments.resume.is_some() || (arguments.resume_or_start && unfinished.is_some());
-    let (claim, unfinished) = if resumes {
-        (resumable(unfinished, named, &spec, &work_dir)?, None)
-    } else {
-        let claim = job_number::claim(&spec.name, checkpoints, &work_dir)?;
-        (claim, unfinished.map(|unfinished| unfinished.job().clone()))
-    };
-    Ok(Checked {
+    Ok(Setup {
         spec,
         spec_json,
         specs_from,
         workload,
         weights,
-        small_shards,
         network,
-        workers: arguments.workers,
         listen: arguments.listen,
         access,
         cluster_key: cluster_key
@@ -126,52 +159,43 @@ pub(crate) fn check(arguments: &RunArguments) -> anyhow::Result<Checked> {
         folder: current_dir().context("the working directory is gone")?,
         work_dir,
         agent_binary,
-        claim,
-        resumes,
-        may_start: arguments.resume_or_start,
-        gpus: arguments.gpus,
         opens_dashboard: arguments.open,
-        unfinished,
     })
 }
 
-fn resumable(
-    unfinished: Option<Claim>,
-    named: Option<&JobId>,
-    spec: &JobSpec,
-    work_dir: &Path,
-) -> anyhow::Result<Claim> {
-    unfinished.with_context(|| {
-        let folder = work_dir.display();
-        let why = match named {
-            Some(job) => format!(
-                "job {job} in {folder} came to its end, or is none of {:?}",
-                spec.name
-            ),
-            None => format!(
-                "all runs of {:?} in {folder} came to their ends, or there is none",
-                spec.name
-            ),
-        };
-        format!("there is nothing to resume: {why}; leave out --resume to start over")
-    })
+pub(super) fn nothing_to_resume(named: Option<&JobId>, setup: &Setup) -> anyhow::Error {
+    let (name, folder) = (&setup.spec.name, setup.work_dir.display());
+    let why = match named {
+        Some(job) => format!("job {job} in {folder} came to its end, or is none of {name:?}"),
+        None => format!("all runs of {name:?} in {folder} came to their ends, or there is none"),
+    };
+    anyhow!("there is nothing to resume: {why}; leave out --resume to start over")
+}
+
+pub(super) fn other_spec(job: &JobId) -> String {
+    format!(
+        "job {job} can't be resumed: it began with another spec than this one; undo the changes, or say which run of it goes on by --resume=JOB"
+    )
 }
 
 /// What is going to happen, in two or three lines.
 pub(crate) fn summary(checked: &Checked) -> Vec<String> {
-    let Checked {
+    let Setup {
         spec,
         workload,
         weights,
-        workers,
         ..
-    } = checked;
+    } = &checked.setup;
+    let workers = Workers {
+        count: checked.workers,
+        on_gpus: checked.gpus,
+    };
     let steps = workload.plan.steps() * u64::from(spec.training.epochs);
     let mut lines = vec![
         format!(
             "job {}: {} for {} ({} of {} images)",
             checked.job(),
-            count(u64::from(*workers), "worker"),
+            count(u64::from(workers.count), "worker"),
             count(u64::from(spec.training.epochs), "epoch"),
             count(steps, "step"),
             spec.training.global_batch
@@ -181,7 +205,8 @@ pub(crate) fn summary(checked: &Checked) -> Vec<String> {
     lines.extend(workload.notes.clone());
     lines.extend(weights.clone());
     // The spec of a run that goes on can't be changed.
-    lines.extend(checked.small_shards.clone().filter(|_| !checked.resumes));
+    let small_shards = shards::warning(spec, Known::from_workload(workload), workers);
+    lines.extend(small_shards.filter(|_| !checked.resumes));
     if let Some(job) = &checked.unfinished {
         lines.push(format!(
             "job {job} did not finish: unless its run still goes on, --resume={job} continues it"

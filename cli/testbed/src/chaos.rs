@@ -24,7 +24,6 @@ mod schedule;
 mod spans;
 mod standstill;
 mod step_times;
-mod submission;
 mod urgent;
 mod watcher;
 
@@ -51,7 +50,7 @@ use self::course::Course;
 use self::own_cluster::OwnCluster;
 use self::record::Record;
 use self::report::Report;
-use self::submission::Submission;
+use crate::submission::Submission;
 
 /// Runs a scenario; 0 only if all its checks hold.
 pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {

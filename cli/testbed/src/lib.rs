@@ -15,9 +15,11 @@ mod processes;
 mod small_job;
 mod statistics;
 mod steps;
+mod submission;
+mod svg;
 mod timeline;
 mod workplace;
 
-pub use bench::{BenchCommand, bench};
+pub use bench::{BenchCommand, ClusterArguments, bench, bench_on_cluster};
 pub use chaos::{ChaosArguments, chaos};
 pub use model_cluster::{ModelCluster, ModelJob};

@@ -83,7 +83,9 @@ impl Client {
     }
 }
 
-pub(crate) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+/// The cryptography of our HTTPS clients.
+#[must_use]
+pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     #[expect(
         deprecated,
         reason = "it lacks post-quantum algorithms; the other provider takes a minute to build"

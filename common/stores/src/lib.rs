@@ -27,6 +27,7 @@ pub mod parsers {
 }
 
 pub use address::{file_name, relative_name};
+pub use client::crypto_provider;
 pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;

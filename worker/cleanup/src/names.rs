@@ -14,7 +14,10 @@ pub const INPUTS_FOLDER: &str = ".inputs";
 pub const AGENT_LOG: &str = "agent.log";
 
 pub(crate) fn is_log(name: &str) -> bool {
-    name == AGENT_LOG || (name.starts_with("worker-") && name.ends_with(".log"))
+    // A `convoy run` on several nodes has the node's name in those of agents and coordinators.
+    let starts = ["worker-", "agent-", "coordinator-"];
+    let is_named = starts.iter().any(|start| name.starts_with(start));
+    name == AGENT_LOG || (is_named && name.ends_with(".log"))
 }
 
 pub(crate) fn is_curve(name: &str) -> bool {

@@ -21,6 +21,7 @@ pub struct Screen {
     started: Instant,
     narrator: Narrator,
     progress: ProgressView,
+    is_silent: bool,
 }
 
 enum ProgressView {
@@ -42,11 +43,25 @@ impl Screen {
             started,
             narrator: Narrator::new(folder),
             progress,
+            is_silent: false,
         }
+    }
+
+    /// A plain screen that is silent prints nothing, but keeps up with the job.
+    pub fn set_silent(&mut self, is_silent: bool) {
+        self.is_silent = is_silent;
+    }
+
+    /// See [`Screen::set_silent`].
+    pub fn is_silent(&self) -> bool {
+        self.is_silent
     }
 
     /// A line that stays.
     pub fn say(&self, line: &str) {
+        if self.is_silent {
+            return;
+        }
         match &self.progress {
             ProgressView::Live(bar) => bar.suspend(|| notice(line)),
             ProgressView::Plain(_) => notice(line),

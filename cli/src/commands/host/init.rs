@@ -50,7 +50,13 @@ pub(crate) fn init(arguments: &InitArguments) -> anyhow::Result<ExitCode> {
     let tokens = block_on(async {
         match key_file {
             Some(key) => extend_cluster(&config, key, authority.fingerprint(), arguments).await,
-            None => create_cluster(&config, authority, arguments).await,
+            None => {
+                let fingerprint = authority.fingerprint();
+                let add = async |accounts: &AccountsClient| {
+                    first_tokens(accounts, fingerprint, arguments).await
+                };
+                create_cluster(&config, authority, add).await
+            }
         }
     });
     let tokens = tokens
@@ -67,12 +73,11 @@ pub(crate) fn init(arguments: &InitArguments) -> anyhow::Result<ExitCode> {
 }
 
 /// The coordinator runs inside this process until the accounts are committed.
-async fn create_cluster(
+pub(crate) async fn create_cluster<T>(
     config: &CoordinatorConfig,
     authority: Authority,
-    arguments: &InitArguments,
-) -> anyhow::Result<FirstTokens> {
-    let fingerprint = authority.fingerprint();
+    add_accounts: impl AsyncFnOnce(&AccountsClient) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let identity = CertificateSettings::from_file(config).identity(authority)?;
     let access = Access::Certified(identity, None);
     let mut settings = CoordinatorSettings::from_file(config, access.clone(), true);
@@ -84,7 +89,7 @@ async fn create_cluster(
     let accounts = AccountsClient::new(Caller::new(
         endpoints.with_credentials(access.credentials()),
     ));
-    let tokens = first_tokens(&accounts, fingerprint, arguments).await;
+    let tokens = add_accounts(&accounts).await;
     coordinator.shutdown().await;
     tokens
 }

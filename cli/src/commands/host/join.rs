@@ -170,7 +170,7 @@ fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()>
 }
 
 /// Without its domain.
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     let system = rustix::system::uname();
     let name = system.nodename().to_string_lossy();
     name.split('.').next().unwrap_or_default().to_owned()
@@ -261,20 +261,23 @@ fn as_coordinator(arguments: &JoinArguments, authority: Authority) -> anyhow::Re
     ))
 }
 
-/// It votes once it has started and caught up.
 async fn add(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<()> {
-    let (coordinators, address) = (
-        CoordinatorsClient::of(caller),
-        config.advertised(config.listen),
-    );
+    let address = config.advertised(config.listen);
+    let added = add_coordinator(&CoordinatorsClient::of(caller), config.id, &address).await;
+    added.context("this coordinator was not added; the same command tries again")
+}
+
+/// It votes once it has started and caught up.
+pub(crate) async fn add_coordinator(
+    coordinators: &CoordinatorsClient,
+    id: u64,
+    address: &CoordinatorAddress,
+) -> Result<(), ClientError> {
     let mut tries = 1;
     loop {
-        match coordinators.add(config.id, &address).await {
+        match coordinators.add(id, address).await {
             Err(ClientError::Refused { .. }) if tries < MAX_ADD_TRIES => tries += 1,
-            added => {
-                return added
-                    .context("this coordinator was not added; the same command tries again");
-            }
+            added => return added,
         }
         tokio::time::sleep(ADD_RETRY_PERIOD).await;
     }

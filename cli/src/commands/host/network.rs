@@ -21,10 +21,17 @@ pub(super) fn own_address(
         .listen
         .map(|listen| listen.ip())
         .filter(|ip| !ip.is_unspecified());
-    let target = coordinator.map_or(NOWHERE, |address| {
-        (address.host().trim_matches(['[', ']']), address.port())
-    });
-    if let Some(address) = options.advertise.or(listening).or_else(|| route_to(target)) {
+    let routed = || {
+        let address = coordinator?;
+        route_to((address.host().trim_matches(['[', ']']), address.port()))
+    };
+    let known = options.advertise.or(listening).or_else(routed);
+    known.map_or_else(default_address, Ok)
+}
+
+/// That of the default route, or else the only one.
+pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
+    if let Some(address) = route_to(NOWHERE) {
         return Ok(address);
     }
     let interfaces = if_addrs::get_if_addrs().context("cannot list the network interfaces")?;

@@ -15,6 +15,8 @@ use super::python::Python;
 use super::report;
 use crate::statistics::{Spread, rotation, slowest};
 
+mod links;
+pub(super) mod nodes;
 mod table;
 
 const SCRIPT: &str = include_str!("allreduce.py");
@@ -80,12 +82,16 @@ pub(super) async fn run(arguments: &AllreduceArguments, spawner: &Spawner) -> an
             table::table(&rows[from..])
         ));
     }
+    report.write(json!({ "benchmark": "allreduce", "contenders": facts, "rows": rows }))?;
+    check_sums(&rows)
+}
+
+fn check_sums(rows: &[Row]) -> anyhow::Result<()> {
     let wrong: u64 = rows
         .iter()
         .flat_map(|row| &row.contenders)
         .map(|measured| measured.wrong)
         .sum();
-    report.write(json!({ "benchmark": "allreduce", "contenders": facts, "rows": rows }))?;
     ensure!(wrong == 0, "{wrong} numbers differ from the reference sum");
     Ok(())
 }
@@ -147,15 +153,24 @@ async fn measure(
         .zip(wrong)
         .map(|((name, seconds), wrong)| Measured::new(name, seconds, wrong, processes, bytes));
     Ok(Row {
-        processes,
-        bytes,
-        count,
-        dtype: "float",
-        redop: "sum",
-        iterations,
-        contenders: measured.collect(),
         ratio,
+        ..Row::new(processes, bytes, iterations, measured.collect())
     })
+}
+
+impl Row {
+    fn new(processes: u32, bytes: u64, iterations: u64, contenders: Vec<Measured>) -> Self {
+        Self {
+            processes,
+            bytes,
+            count: bytes / size_of::<f32>() as u64,
+            dtype: "float",
+            redop: "sum",
+            iterations,
+            contenders,
+            ratio: None,
+        }
+    }
 }
 
 impl Measured {

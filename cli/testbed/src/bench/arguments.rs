@@ -7,10 +7,8 @@ use std::str::FromStr;
 
 use clap::{Args, Subcommand, ValueEnum};
 use convoy_common::limits::MAX_DATA_SHARDS;
-use convoy_common::spec::Reproducibility;
+use convoy_common::spec::{MAX_ALLREDUCE_BYTES, Reproducibility};
 
-/// A message larger than the memory of most machines' caches and models of a hundred million parameters together.
-const MAX_MESSAGE_BYTES: u64 = 1 << 30;
 /// Processes of one contender; more than cores says nothing.
 pub(super) const MAX_PROCESSES: u32 = 64;
 /// As job specs have it.
@@ -33,7 +31,7 @@ const RANGE_FACTOR: u64 = 4;
 /// A benchmark.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// All-reduce beside PyTorch's Gloo.
+    /// All-reduce beside PyTorch's Gloo, or across nodes.
     Allreduce(AllreduceArguments),
     /// Writes, reads, elections and sessions of three coordinators beside etcd.
     Coordinator(CoordinatorArguments),
@@ -45,6 +43,8 @@ pub enum BenchCommand {
     Queue(super::queue::QueueArguments),
     /// Recovery from lost workers, beside torchrun and torchft.
     Recovery(RecoveryArguments),
+    /// Images a second of a job spec for several numbers of workers, on a cluster or an allocation.
+    Scaling(super::scaling::ScalingArguments),
     /// Training steps beside PyTorch, one thread per worker.
     Train(TrainArguments),
     /// Cost of many status requests and streams for a job.
@@ -91,8 +91,13 @@ pub struct AllreduceArguments {
     /// Numbers of processes.
     #[arg(long, default_value = "2,3,4", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_PROCESSES)))]
     pub(super) processes: Vec<u32>,
+    /// Measure between all slots of this many nodes of a cluster or an allocation, and name a slow one.
+    #[arg(long, conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(2..=i64::from(MAX_DATA_SHARDS)))]
+    pub(super) nodes: Option<u32>,
     #[command(flatten)]
     pub(super) common: CommonArguments,
+    #[command(flatten)]
+    pub(super) cluster: super::ClusterArguments,
 }
 
 #[derive(Debug, Args)]
@@ -364,7 +369,7 @@ fn size(text: &str) -> Result<u64, String> {
     let (number, unit) = found.ok_or_else(|| format!("{text} needs a unit: B, KiB, MiB or GiB"))?;
     let number = u64::from_str(number.trim()).map_err(|_| format!("{text} is no size"))?;
     let bytes = number.saturating_mul(unit);
-    if bytes == 0 || bytes > MAX_MESSAGE_BYTES || !bytes.is_multiple_of(4) {
+    if bytes == 0 || bytes > MAX_ALLREDUCE_BYTES || !bytes.is_multiple_of(4) {
         return Err(format!(
             "{text} is not a whole number of f32 (4 bytes) up to 1 GiB"
         ));

@@ -16,7 +16,8 @@ use crate::statistics::Spread;
 
 /// A benchmark in progress.
 pub(super) struct Report {
-    machine: Machine,
+    /// None for a benchmark on other machines.
+    machine: Option<Machine>,
     python: Option<Python>,
     rounds: u32,
     file: Option<PathBuf>,
@@ -35,14 +36,19 @@ impl Report {
 
     /// The same for contenders that are no scripts.
     pub(super) fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
+        let mut report = Self::of_cluster(rounds, file)?;
+        notice(report.machine.insert(Machine::look()).summary());
+        Ok(report)
+    }
+
+    /// Looks only at whether the file can be written.
+    pub(super) fn of_cluster(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let file = file.json.clone();
         if let Some(file) = &file {
             result_file::check("--json", file)?;
         }
-        let machine = Machine::look();
-        notice(machine.summary());
         Ok(Self {
-            machine,
+            machine: None,
             python: None,
             rounds,
             file,

@@ -1,15 +1,13 @@
 //! The scenario as a picture: progress, who did what when, and the faults. Plain SVG without scripts, for light and dark. Pure.
 
-mod svg;
-
 use std::fmt::Write;
 
 use convoy_cli::words::{count, grouped, one_line};
 
-use self::svg::Svg;
 use super::orders::Subject;
 use super::report::Report;
 use super::spans::{Doing, Span};
+use crate::svg::Svg;
 use crate::timeline::{Timeline, UnixMicros};
 
 const WIDTH: f64 = 1_000.0;

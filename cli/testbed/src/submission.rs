@@ -1,4 +1,4 @@
-//! The job that a scenario submits. Who is interrupted before the answer came must still learn its name: it may run already.
+//! The job that a scenario or a benchmark submits. Who is interrupted before the answer came must still learn its name: it may run already.
 
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
@@ -9,14 +9,14 @@ type Submitted = Result<JobId, ClientError>;
 
 /// A job that was submitted here, and is not over as far as is known.
 #[derive(Default)]
-pub(super) struct Submission {
+pub(crate) struct Submission {
     /// Stays when nobody waits for it any more.
     answer: Option<LocalBoxFuture<'static, Submitted>>,
     job: Option<JobId>,
 }
 
 impl Submission {
-    pub(super) async fn submit(
+    pub(crate) async fn submit(
         &mut self,
         jobs: &JobsClient,
         spec_json: String,
@@ -37,7 +37,7 @@ impl Submission {
     }
 
     /// The job; waits for the answer where nobody did.
-    pub(super) async fn job(&mut self) -> Result<Option<JobId>, ClientError> {
+    pub(crate) async fn job(&mut self) -> Result<Option<JobId>, ClientError> {
         match self.answer.take() {
             Some(answer) => answer.await.map(Some),
             None => Ok(self.job.clone()),
@@ -45,7 +45,7 @@ impl Submission {
     }
 
     /// It is over.
-    pub(super) fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.job = None;
     }
 }

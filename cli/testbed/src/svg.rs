@@ -1,4 +1,4 @@
-//! The few shapes that the picture is made of.
+//! The few shapes that pictures are made of.
 
 use std::fmt::Write;
 
@@ -14,25 +14,25 @@ text{font:12px system-ui,sans-serif;fill:#1f2328}.title{font-size:18px;font-weig
 
 /// Shapes in the order in which they cover each other.
 #[derive(Default)]
-pub(super) struct Svg(String);
+pub(crate) struct Svg(String);
 
 impl Svg {
     /// Text that begins here, unless its class says otherwise.
-    pub(super) fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
+    pub(crate) fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
         let text = escaped(text);
         self.add(&format!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{text}</text>"
         ));
     }
 
-    pub(super) fn line(&mut self, (x1, y1): (f64, f64), (x2, y2): (f64, f64), class: &str) {
+    pub(crate) fn line(&mut self, (x1, y1): (f64, f64), (x2, y2): (f64, f64), class: &str) {
         self.add(&format!(
             "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\" class=\"{class}\"/>"
         ));
     }
 
     /// A box that says `hint` when it is pointed at.
-    pub(super) fn bar(
+    pub(crate) fn bar(
         &mut self,
         (x, y): (f64, f64),
         (width, height): (f64, f64),
@@ -46,11 +46,11 @@ impl Svg {
     }
 
     /// `x,y x,y ...`
-    pub(super) fn curve(&mut self, points: &str) {
+    pub(crate) fn curve(&mut self, points: &str) {
         self.add(&format!("<polyline points=\"{points}\" class=\"curve\"/>"));
     }
 
-    pub(super) fn diamond(&mut self, (x, y): (f64, f64)) {
+    pub(crate) fn diamond(&mut self, (x, y): (f64, f64)) {
         let (top, bottom, left, right) = (y - 6.0, y + 6.0, x - 6.0, x + 6.0);
         self.add(&format!(
             "<path d=\"M{x:.1} {top:.1}L{right:.1} {y:.1}L{x:.1} {bottom:.1}L{left:.1} {y:.1}Z\" class=\"mark\"/>"
@@ -58,7 +58,7 @@ impl Svg {
     }
 
     /// A number in a circle.
-    pub(super) fn badge(&mut self, (x, y): (f64, f64), text: &str) {
+    pub(crate) fn badge(&mut self, (x, y): (f64, f64), text: &str) {
         self.add(&format!(
             "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"8\" class=\"mark\"/>"
         ));
@@ -66,7 +66,7 @@ impl Svg {
     }
 
     /// The whole file.
-    pub(super) fn finish(self, width: f64, height: f64) -> String {
+    pub(crate) fn finish(self, width: f64, height: f64) -> String {
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" height=\"{height:.0}\">\n\
              <style>{STYLE}</style>\n<rect width=\"100%\" height=\"100%\" class=\"ground\"/>\n{}</svg>\n",
@@ -81,7 +81,7 @@ impl Svg {
 }
 
 /// Text that can't be taken for markup; characters that XML forbids are replaced.
-pub(super) fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for symbol in text.chars() {
         match symbol {

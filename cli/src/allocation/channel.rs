@@ -1,0 +1,109 @@
+//! A connection of the rendezvous: one message of JSON each way, authenticated by the cluster key.
+//! Nothing is parsed before its proof is checked, and no message holds a secret.
+
+use std::io;
+use std::net::IpAddr;
+
+use convoy_access::{ClusterKey, NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// Its digit changes with the messages.
+const MAGIC: &[u8; 8] = b"convoyR1";
+
+/// Room for the identifiers of all GPUs of a node, or for a long error.
+const MAX_MESSAGE_BYTES: u32 = 64 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ChannelError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(
+        "another program or version of Convoy answers there: choose another port in --rdzv-endpoint"
+    )]
+    Foreign,
+    #[error("it has another secret: give all nodes the same file as --cluster-key")]
+    WrongKey,
+    #[error("its message is malformed, so install the same version on all nodes: {0}")]
+    Malformed(#[from] serde_json::Error),
+}
+
+pub(super) struct Channel {
+    stream: TcpStream,
+    key: ClusterKey,
+    role: Role,
+    /// The dialer's, then the listener's.
+    nonces: [[u8; NONCE_BYTES]; 2],
+}
+
+impl Channel {
+    pub(super) async fn open(
+        mut stream: TcpStream,
+        key: ClusterKey,
+        role: Role,
+    ) -> Result<Self, ChannelError> {
+        stream.set_nodelay(true)?;
+        let (Nonce(own), mut other) = (Nonce::fresh()?, [0; NONCE_BYTES]);
+        stream.write_all(&[&MAGIC[..], &own].concat()).await?;
+        let mut magic = [0; MAGIC.len()];
+        stream.read_exact(&mut magic).await?;
+        if magic != *MAGIC {
+            return Err(ChannelError::Foreign);
+        }
+        stream.read_exact(&mut other).await?;
+        let nonces = match role {
+            Role::Dialer => [own, other],
+            Role::Listener => [other, own],
+        };
+        Ok(Self {
+            stream,
+            key,
+            role,
+            nonces,
+        })
+    }
+
+    /// The address of this end.
+    pub(super) fn local_ip(&self) -> io::Result<IpAddr> {
+        Ok(self.stream.local_addr()?.ip().to_canonical())
+    }
+
+    /// Of a peer that has sent its message: whether it no longer waits for the answer.
+    pub(super) fn is_closed(&self) -> bool {
+        let read = self.stream.try_read(&mut [0]);
+        !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<(), ChannelError> {
+        let body = serde_json::to_vec(message)?;
+        let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
+        let proof = self.proof(self.role, &body);
+        let frame = [&length[..], &body, proof.as_bytes()].concat();
+        Ok(self.stream.write_all(&frame).await?)
+    }
+
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T, ChannelError> {
+        let length = self.stream.read_u32().await?;
+        if length > MAX_MESSAGE_BYTES {
+            return Err(ChannelError::Foreign);
+        }
+        let (mut body, mut proof) = (vec![0; length as usize], [0; PROOF_BYTES]);
+        self.stream.read_exact(&mut body).await?;
+        self.stream.read_exact(&mut proof).await?;
+        let sender = match self.role {
+            Role::Dialer => Role::Listener,
+            Role::Listener => Role::Dialer,
+        };
+        if Proof::from_bytes(proof) != self.proof(sender, &body) {
+            return Err(ChannelError::WrongKey);
+        }
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    fn proof(&self, role: Role, body: &[u8]) -> Proof {
+        let [dialer, listener] = &self.nonces;
+        self.key.prove(role, &[MAGIC, dialer, listener, body])
+    }
+}

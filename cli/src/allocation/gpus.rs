@@ -1,0 +1,57 @@
+//! The GPUs that this process may use.
+
+use anyhow::{Context, ensure};
+use convoy_common::limits::MAX_SLOTS;
+use nvml_wrapper::Nvml;
+
+use crate::run::VISIBLE_GPUS as VISIBLE;
+
+/// One of them.
+#[derive(Clone, Debug)]
+pub(super) struct Gpu {
+    /// As `CUDA_VISIBLE_DEVICES` names it in this process.
+    pub(super) name: String,
+    /// The same in all processes, also where cgroups show each task its own GPU as number 0.
+    pub(super) uuid: String,
+}
+
+/// Whether Slurm has given this task any.
+pub(super) fn are_granted() -> bool {
+    std::env::var(VISIBLE).is_ok_and(|list| !matches!(list.as_str(), "" | "-1" | "NoDevFiles"))
+}
+
+/// The first `wanted` of them, or all.
+pub(super) fn visible(wanted: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
+    let nvml = Nvml::init().with_context(|| {
+        format!("the NVIDIA driver can't be used: `convoy doctor` says more; to train on CPUs, leave --gpus out and unset {VISIBLE}")
+    })?;
+    let names: Vec<String> = match std::env::var(VISIBLE) {
+        Ok(list) => list.split(',').map(|name| name.trim().to_owned()).collect(),
+        Err(_) => (0..nvml.device_count()?)
+            .map(|index| index.to_string())
+            .collect(),
+    };
+    // As CUDA does, which ignores all from the first invalid entry on.
+    let gpus = names.into_iter().map_while(|name| {
+        let uuid = match name.parse() {
+            Ok(index) => nvml
+                .device_by_index(index)
+                .and_then(|gpu| gpu.uuid())
+                .ok()?,
+            Err(_) if name.starts_with("GPU-") || name.starts_with("MIG-") => name.clone(),
+            Err(_) => return None,
+        };
+        Some(Gpu { name, uuid })
+    });
+    let gpus = Vec::from_iter(gpus.take(wanted.unwrap_or(MAX_SLOTS) as usize));
+    ensure!(
+        !gpus.is_empty(),
+        "this process sees no GPU: check {VISIBLE}, or ask for GPUs, as with `srun --gpus-per-node N`"
+    );
+    ensure!(
+        wanted.is_none_or(|wanted| wanted as usize == gpus.len()),
+        "--nproc-per-node asks for more workers than the {} GPUs that this process sees: leave it out",
+        gpus.len()
+    );
+    Ok(gpus)
+}

@@ -1,0 +1,144 @@
+//! The folder in which the coordinators of a run keep their logs, on a shared disk or on each node.
+//!
+//! Each launch of a run is a new cluster, whose coordinators have the subfolders
+//! `launch-LAUNCH-ID`. The log of a run on one machine lies in the folder itself, as launch 0. A
+//! member with a coordinator shares the lock that such a run, or `convoy rm`, takes for itself.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use convoy_coordinator::LOCK_FILE;
+
+use super::roster::Unfinished;
+
+const PREFIX: &str = "launch-";
+/// In a data folder.
+const STEP_FILE: &str = ".step";
+
+#[derive(Debug)]
+pub(crate) struct Replicas {
+    folder: PathBuf,
+    lock: Option<File>,
+}
+
+impl Replicas {
+    pub(crate) fn new(folder: PathBuf) -> Self {
+        Self { folder, lock: None }
+    }
+
+    /// What this node offers for the job with this number.
+    pub(crate) fn unfinished(&self, job_number: u64) -> Unfinished {
+        let launches = self.launches();
+        let folders = launches
+            .iter()
+            .flat_map(|(launch, folders)| folders.iter().map(move |folder| (*launch, folder)));
+        let progress = folders.filter_map(|(launch, folder)| match launch {
+            0 => Some((0, 0)),
+            _ => Some((
+                launch,
+                fs::read_to_string(folder.join(STEP_FILE))
+                    .ok()?
+                    .parse()
+                    .unwrap_or(0),
+            )),
+        });
+        Unfinished {
+            job_number,
+            progress: progress.max(),
+            newest_launch: launches.keys().copied().max().unwrap_or(0),
+        }
+    }
+
+    /// Notes that this coordinator holds the job's state. Logs can't be compared before the
+    /// rendezvous, as nodes that share them would lock each other out.
+    pub(super) fn note_step(&self, launch: u64, id: u64, step: u64) -> std::io::Result<()> {
+        fs::write(self.data_dir(launch, id).join(STEP_FILE), step.to_string())
+    }
+
+    /// Whether the run has ever been launched as an allocation.
+    pub(crate) fn has_launches(&self) -> bool {
+        self.launches().keys().any(|launch| *launch > 0)
+    }
+
+    pub(super) fn data_dir(&self, launch: u64, id: u64) -> PathBuf {
+        self.folder.join(format!("{PREFIX}{launch}-{id}"))
+    }
+
+    /// The data folders of each launch before this one, the newest first.
+    pub(super) fn before(&self, launch: u64) -> Vec<Vec<PathBuf>> {
+        let mut launches = self.launches();
+        launches.retain(|earlier, _| *earlier < launch);
+        launches.into_values().rev().collect()
+    }
+
+    /// Frees the disk once `launch` holds the state. What stays is never preferred to that.
+    pub(super) fn remove_before(&self, launch: u64) {
+        for folder in self.before(launch).concat() {
+            if folder != self.folder {
+                let _ = fs::remove_dir_all(folder);
+                continue;
+            }
+            for file in self.entries().filter(|path| is_log_file(path)) {
+                let _ = fs::remove_file(file);
+            }
+        }
+    }
+
+    /// Marks the run as running, until this is dropped.
+    pub(super) fn lock(&mut self) -> anyhow::Result<()> {
+        convoy_files::ensure_folder(&self.folder)?;
+        let path = self.folder.join(LOCK_FILE);
+        let mut options = File::options();
+        let file = options.read(true).append(true).create(true).open(&path);
+        let file = file.with_context(|| format!("cannot open {}", path.display()))?;
+        let locked = file.try_lock_shared();
+        locked.with_context(|| {
+            format!(
+                "cannot lock {}: does another run train this job?",
+                path.display()
+            )
+        })?;
+        self.lock = Some(file);
+        Ok(())
+    }
+
+    /// Removes the folder of a run that is over, if no other member still uses it; else the last
+    /// of them does.
+    pub(super) fn remove(self) {
+        let is_last = |lock: File| lock.unlock().is_ok() && lock.try_lock().is_ok();
+        if self.lock.is_some_and(is_last) {
+            // What hinders is no reason to fail a run that is over.
+            let _ = fs::remove_dir_all(&self.folder);
+        }
+    }
+
+    fn entries(&self) -> impl Iterator<Item = PathBuf> {
+        let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path())
+    }
+
+    fn launches(&self) -> BTreeMap<u64, Vec<PathBuf>> {
+        let mut launches: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
+        for path in self.entries() {
+            if let Some(launch) = launch_number(&path) {
+                launches.entry(launch).or_default().push(path);
+            } else if is_log_file(&path) {
+                launches.insert(0, vec![self.folder.clone()]);
+            }
+        }
+        launches
+    }
+}
+
+fn launch_number(path: &Path) -> Option<u64> {
+    let name = path.file_name()?.to_str()?.strip_prefix(PREFIX)?;
+    name.split_once('-')?.0.parse().ok()
+}
+
+/// As the journal counts them: hidden files are none.
+fn is_log_file(path: &Path) -> bool {
+    let is_hidden = |name: &std::ffi::OsStr| name.as_encoded_bytes().starts_with(b".");
+    path.is_file() && !path.file_name().is_some_and(is_hidden)
+}

@@ -1,0 +1,120 @@
+//! What `srun` tells its tasks, and the two files by which they find each other.
+
+use std::env;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use convoy_access::Nonce;
+
+/// Step numbers from here on are those of batch scripts and of the shells of `salloc`.
+const FIRST_SPECIAL_STEP: u64 = 0xffff_fff0;
+
+/// Two names with a port each.
+const MAX_ENDPOINTS_BYTES: u64 = 4_096;
+
+/// The job step that this process is a task of.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Step {
+    pub(crate) job: u64,
+    number: u64,
+    /// How often the job was requeued.
+    pub(crate) restarts: u64,
+    /// From 0.
+    pub(crate) task: u32,
+    pub(crate) tasks: u32,
+    pub(super) hosts: u32,
+}
+
+impl Step {
+    /// None outside `srun`, also in a batch script.
+    pub(crate) fn from_env() -> Option<Self> {
+        Self::from_variables(|name| env::var(name).ok())
+    }
+
+    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let number = |name| variable(name)?.parse::<u64>().ok();
+        let count = |name| u32::try_from(number(name)?).ok();
+        Some(Self {
+            job: number("SLURM_JOB_ID")?,
+            number: number("SLURM_STEP_ID").filter(|step| *step < FIRST_SPECIAL_STEP)?,
+            restarts: number("SLURM_RESTART_COUNT").unwrap_or(0),
+            task: count("SLURM_PROCID")?,
+            tasks: count("SLURM_STEP_NUM_TASKS").filter(|tasks| *tasks > 0)?,
+            hosts: count("SLURM_STEP_NUM_NODES")?,
+        })
+    }
+
+    pub(super) fn files(&self, work_dir: &Path) -> StepFiles {
+        let stem = format!(".slurm-{}-{}-{}", self.job, self.number, self.restarts);
+        StepFiles {
+            key: work_dir.join(format!("{stem}.key")),
+            endpoints: work_dir.join(format!("{stem}.endpoints")),
+        }
+    }
+}
+
+/// Written by task 0 into the work folder, which all nodes share, and readable by its user only.
+#[derive(Clone, Debug)]
+pub(super) struct StepFiles {
+    pub(super) key: PathBuf,
+    /// `HOST:PORT` of the rendezvous, a line for each way to reach it.
+    pub(super) endpoints: PathBuf,
+}
+
+impl StepFiles {
+    pub(super) fn write_key(&self) -> anyhow::Result<()> {
+        convoy_files::ensure_folder(&self.key.with_file_name(""))?;
+        let Nonce(secret) = Nonce::fresh()?;
+        Ok(convoy_files::replace_private(&self.key, |file| {
+            file.write_all(&secret)
+        })?)
+    }
+
+    pub(super) fn write_endpoints(&self, endpoints: &[String]) -> anyhow::Result<()> {
+        let lines = endpoints.join("\n");
+        Ok(convoy_files::replace_private(&self.endpoints, |file| {
+            writeln!(file, "{lines}")
+        })?)
+    }
+
+    /// Empty until task 0 has written them.
+    pub(super) fn read_endpoints(&self) -> Vec<String> {
+        // An NFS client remembers for a minute that a name did not exist, unless it opens the
+        // folder.
+        drop(self.endpoints.parent().map(fs::read_dir));
+        let mut text = String::new();
+        let read = |file: File| file.take(MAX_ENDPOINTS_BYTES).read_to_string(&mut text);
+        match File::open(&self.endpoints).and_then(read) {
+            Ok(_) => text.lines().map(str::to_owned).collect(),
+            Err(_) => Vec::new(),
+        }
+    }
+
+    pub(super) fn remove(&self) {
+        for file in [&self.endpoints, &self.key] {
+            // It may not have been written.
+            let _ = fs::remove_file(file);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn step(step_id: Option<&str>) -> Option<Step> {
+        Step::from_variables(|name| match name {
+            "SLURM_STEP_ID" => step_id.map(str::to_owned),
+            "SLURM_RESTART_COUNT" => None,
+            _ => Some("3".to_owned()),
+        })
+    }
+
+    #[test]
+    fn only_a_task_of_srun_is_in_a_step() {
+        assert_eq!(step(Some("0")).map(|step| step.tasks), Some(3));
+        assert_eq!(step(None), None, "a batch script");
+        assert_eq!(step(Some("4294967290")), None, "the shell of salloc");
+    }
+}

@@ -1,0 +1,56 @@
+//! What the pods of the Helm chart run.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use convoy_client::{CoordinatorAddress, Endpoints};
+use convoy_common::ids::NodeId;
+
+use super::jobs::node_id;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum KubernetesCommand {
+    /// Start a coordinator: with its data, or else in the place of the one that had its address.
+    Coordinator(Box<CoordinatorPod>),
+    /// Get a certificate, and start an agent.
+    Agent(AgentPod),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CoordinatorPod {
+    /// The configuration that all coordinators share, without id, peers, addresses and folders.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Folder on the pod's volume.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) dir: PathBuf,
+    /// Where the others reach this pod, http://HOST:PORT.
+    #[arg(long)]
+    pub(crate) address: CoordinatorAddress,
+    /// The same of all coordinators, separated by commas. Only the first may create the cluster.
+    #[arg(long, value_name = "ADDRESSES")]
+    pub(crate) coordinators: Endpoints,
+    /// The Secret, in the pod's namespace, that is filled when the cluster is created.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) secret: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AgentPod {
+    /// The configuration that all agents share, without node_id and credentials.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Folder for the pod's own configuration and certificate.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) dir: PathBuf,
+    /// Name of the node.
+    #[arg(long, value_parser = node_id)]
+    pub(crate) name: NodeId,
+    /// The pod's address; used unless the configuration names an interface.
+    #[arg(long, value_name = "IP")]
+    pub(crate) address: IpAddr,
+    /// File with a join token for nodes.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) token_file: PathBuf,
+}

@@ -1,0 +1,56 @@
+//! An agent's pod gets a new certificate at each start.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail};
+use convoy_access::tls::{Credentials, Identity, generate_key};
+use convoy_cli::config_file::ConfigFile;
+use convoy_client::{AccountsClient, Caller, Endpoints};
+use convoy_common::config::AgentConfig;
+use convoy_proto::v1;
+use convoy_proto::v1::join_reply::Credentials as Issued;
+
+use super::retry;
+use crate::arguments::AgentPod;
+use crate::commands::login::read_token;
+
+/// Returns the file of its configuration.
+pub(super) async fn prepare(pod: &AgentPod) -> anyhow::Result<PathBuf> {
+    let mut file = ConfigFile::open(pod.config.clone())?.moved_to(pod.dir.join("agent.toml"));
+    file.set("node_id", pod.name.as_str());
+    file.set("credentials", "credentials");
+    if !file.has("interface") {
+        file.set("listen", pod.address.to_string());
+    }
+    let config: AgentConfig = file.checked()?;
+    let key = generate_key()?;
+    let request = v1::JoinRequest {
+        node_id: pod.name.to_string(),
+        public_key: key.public_key_raw().to_vec(),
+    };
+    let reply = retry(async || {
+        // Each time, as an admin may replace it.
+        let token = std::fs::read_to_string(&pod.token_file);
+        let token = token.with_context(|| format!("cannot read {}", pod.token_file.display()))?;
+        let credentials = Credentials::default().with_token(read_token(Some(token.trim()))?);
+        let endpoints = Endpoints::new(config.coordinators.clone())?.with_credentials(credentials);
+        Ok(AccountsClient::new(Caller::new(endpoints))
+            .join(&request)
+            .await?)
+    })
+    .await;
+    let Some(Issued::Node(signed)) = reply.credentials else {
+        bail!(
+            "{} holds no token for nodes: `convoy cluster token node` prints one",
+            pod.token_file.display()
+        );
+    };
+    Identity::write_node(
+        &pod.dir.join("credentials"),
+        &key,
+        &signed.chain,
+        signed.lifetime_s,
+    )?;
+    file.save()?;
+    Ok(file.file().to_owned())
+}

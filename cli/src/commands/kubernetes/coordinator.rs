@@ -1,0 +1,186 @@
+//! A coordinator's pod: who it is, and whether the cluster is created.
+//!
+//! The Secret holds the certificate authority, and so says that the cluster exists.
+//!
+//! **Invariant:** a cluster counts as created only once its authority is in the Secret. That is put
+//! there only while the Secret has none, and after all other pods have noted in it that they have
+//! no data. So no loss of volumes, or of the Secret, starts a second cluster: a pod without data
+//! takes a new id in the one that exists, or waits for it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use anyhow::{Context, bail, ensure};
+use convoy_access::tls::{AUTHORITY_FILE, Authority, Credentials, fingerprint_in};
+use convoy_cli::config_file::ConfigFile;
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
+use convoy_common::accounts::HostRole;
+use convoy_common::config::CoordinatorConfig;
+use convoy_coordinator::CertificateSettings;
+use convoy_output::notice;
+use serde::{Deserialize, Serialize};
+
+use super::retry;
+use super::secret::Secret;
+use crate::arguments::CoordinatorPod;
+use crate::commands::host::{add_coordinator, create_cluster, is_empty};
+use crate::commands::users::add_join_token;
+
+/// Entries of the Secret, beside [`AUTHORITY_FILE`].
+const AUTHORITY_WITH_KEY: &str = "authority-with-key.pem";
+const NODE_TOKEN: &str = "node-token";
+
+/// In the pod's folder.
+const DATA: &str = "data";
+const CREDENTIALS: &str = "credentials";
+const MEMBERSHIP: &str = "membership.json";
+
+/// Ten years: each agent needs it at each start.
+const NODE_TOKEN_HOURS: u32 = (convoy_common::limits::MAX_LIFETIME_S / 3_600) as u32;
+
+/// What the volume says about the coordinator that its data are of.
+#[derive(Serialize, Deserialize)]
+struct Membership {
+    id: u64,
+    /// With itself; none for the one that created the cluster.
+    peers: BTreeMap<u64, CoordinatorAddress>,
+}
+
+impl Membership {
+    const FOUNDER: Self = Self {
+        id: 1,
+        peers: BTreeMap::new(),
+    };
+}
+
+/// Returns the file of its configuration.
+pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
+    // Before anything is waited for.
+    let config: CoordinatorConfig = configuration(pod, &Membership::FOUNDER)?.checked()?;
+    let path = pod.dir.join(MEMBERSHIP);
+    let stored = match fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        read => Some(
+            serde_json::from_slice(&read?)
+                .with_context(|| format!("{} is damaged", path.display()))?,
+        ),
+    };
+    let membership = match stored.filter(|_| !is_empty(&config.data_dir)) {
+        Some(membership) => membership,
+        None => retry(async || enter(pod, &config).await).await,
+    };
+    convoy_files::replace(&path, |file| Ok(serde_json::to_writer(file, &membership)?))?;
+    let file = configuration(pod, &membership)?;
+    file.save()?;
+    Ok(file.file().to_owned())
+}
+
+fn configuration(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Result<ConfigFile> {
+    let mut file = ConfigFile::open(pod.config.clone())?.moved_to(pod.dir.join("coordinator.toml"));
+    file.set("id", i64::try_from(membership.id)?);
+    file.set("advertised_address", pod.address.to_string());
+    file.set("data_dir", DATA);
+    file.set("credentials", CREDENTIALS);
+    if !membership.peers.is_empty() {
+        file.set("join", true);
+        file.set_peers(&membership.peers)?;
+    }
+    Ok(file)
+}
+
+/// One attempt of a pod that is no member yet, or no longer.
+async fn enter(pod: &CoordinatorPod, config: &CoordinatorConfig) -> anyhow::Result<Membership> {
+    let (secret, credentials) = (Secret::read(&pod.secret)?, pod.dir.join(CREDENTIALS));
+    let Some(pem) = secret.get(AUTHORITY_WITH_KEY) else {
+        create(pod, config, secret).await?;
+        return Ok(Membership::FOUNDER);
+    };
+    let authority = Authority::from_pem(&pem)
+        .with_context(|| format!("the Secret {} is damaged", pod.secret))?;
+    if !is_empty(&config.data_dir) {
+        // It has filled the Secret, and ended before it wrote that down.
+        ensure!(
+            fingerprint_in(&credentials) == Some(authority.fingerprint()),
+            "{} holds the data of another cluster: delete this pod's volume",
+            config.data_dir.display()
+        );
+        return Ok(Membership::FOUNDER);
+    }
+    authority.write(&credentials)?;
+    join(pod, authority).await.with_context(|| {
+        format!(
+            "this volume is empty, and the Secret {} shows that the cluster exists, so this pod joins it and creates no other. If a majority of the volumes is lost, see \"Lost volumes\" in docs/kubernetes.md",
+            pod.secret
+        )
+    })
+}
+
+async fn create(
+    pod: &CoordinatorPod,
+    config: &CoordinatorConfig,
+    secret: Secret,
+) -> anyhow::Result<()> {
+    let addresses = pod.coordinators.addresses();
+    let notes =
+        Vec::from_iter((1..addresses.len()).map(|index| format!("volume-{index}-is-empty")));
+    let mut others = addresses[1..].iter().zip(&notes);
+    if addresses[0] != pod.address {
+        let own = others.find(|(address, _)| **address == pod.address);
+        let (_, note) = own.context("--address is not among --coordinators")?;
+        if secret.get(note).is_none() {
+            secret.update(&[(note, "true")], &[])?;
+        }
+        bail!("the first coordinator has not created the cluster yet");
+    }
+    if let Some((other, _)) = others.find(|(_, note)| secret.get(note).is_none()) {
+        bail!(
+            "a new cluster needs all coordinators with empty volumes, and {other} has not reported one; if it has data, restore the Secret {}",
+            pod.secret
+        );
+    }
+    // Left by an attempt that did not get as far as the Secret, and so never served anyone.
+    if !is_empty(&config.data_dir) {
+        fs::remove_dir_all(&config.data_dir)?;
+    }
+    // That of lost data must not be taken for that of the new ones.
+    drop(fs::remove_file(pod.dir.join(MEMBERSHIP)));
+    let (authority, credentials) = (Authority::generate()?, pod.dir.join(CREDENTIALS));
+    authority.write(&credentials)?;
+    let fingerprint = authority.fingerprint();
+    let add_token = async |accounts: &AccountsClient| {
+        add_join_token(accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await
+    };
+    let token = create_cluster(config, authority.clone(), add_token).await?;
+    let (pem, token) = (authority.to_pem(), token.expose().to_string());
+    let public = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
+    let entries = [
+        (AUTHORITY_WITH_KEY, pem.as_str()),
+        (AUTHORITY_FILE, public.as_str()),
+        (NODE_TOKEN, token.as_str()),
+    ];
+    secret.update(&entries, &notes)?;
+    notice(format_args!("created the cluster {}", config.cluster));
+    Ok(())
+}
+
+/// Under a new id, as the votes of the one that had this address are lost with its data.
+async fn join(pod: &CoordinatorPod, authority: Authority) -> anyhow::Result<Membership> {
+    let identity = CertificateSettings::default().identity(authority)?;
+    let credentials = Credentials::default().with_identity(identity);
+    let caller = Caller::new(pod.coordinators.clone().with_credentials(credentials));
+    let coordinators = CoordinatorsClient::of(caller.clone());
+    let mut peers = BTreeMap::new();
+    for member in coordinators.status().await?.members {
+        match member.address.parse() {
+            Ok(address) if address == pod.address => coordinators.remove(member.id).await?,
+            address => peers.extend(address.map(|address| (member.id, address))),
+        }
+    }
+    let id = AccountsClient::new(caller).reserve_coordinator().await?;
+    add_coordinator(&coordinators, id, &pod.address).await?;
+    peers.insert(id, pod.address.clone());
+    notice(format_args!("joins the cluster as coordinator {id}"));
+    Ok(Membership { id, peers })
+}

@@ -1,0 +1,122 @@
+//! Which node is slow, from all-reduces between pairs of them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use convoy_cli::words::one_line;
+use serde::Serialize;
+
+use super::super::report::headed;
+
+/// A node is slow if its best link has less than this share of the typical node's best.
+const SLOW_SHARE: f64 = 0.5;
+/// With more nodes, the table has only the slowest.
+const MAX_ROWS: usize = 16;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Link {
+    pub(super) nodes: [String; 2],
+    pub(super) busbw_gb_s: f64,
+}
+
+/// A node's links as bandwidth and partner, the slowest first.
+type Partners<'a> = Vec<(f64, &'a str)>;
+
+/// The nodes by their best link, the slowest first. A healthy node's worst link leads to a slow one.
+pub(super) struct Summary<'a>(Vec<(&'a str, Partners<'a>)>);
+
+fn best(partners: &Partners<'_>) -> f64 {
+    partners.last().map_or(0.0, |(rate, _)| *rate)
+}
+
+impl<'a> Summary<'a> {
+    pub(super) fn new(links: &'a [Link]) -> Self {
+        let mut nodes: BTreeMap<&str, Partners<'a>> = BTreeMap::new();
+        for Link {
+            nodes: [one, other],
+            busbw_gb_s,
+        } in links
+        {
+            nodes.entry(one).or_default().push((*busbw_gb_s, other));
+            nodes.entry(other).or_default().push((*busbw_gb_s, one));
+        }
+        let mut nodes = Vec::from_iter(nodes);
+        for (_, partners) in &mut nodes {
+            partners.sort_by(|one, other| one.0.total_cmp(&other.0));
+        }
+        nodes.sort_by(|one, other| best(&one.1).total_cmp(&best(&other.1)));
+        Self(nodes)
+    }
+
+    fn typical(&self) -> f64 {
+        self.0
+            .get(self.0.len() / 2)
+            .map_or(0.0, |(_, partners)| best(partners))
+    }
+
+    fn slow(&self) -> impl Iterator<Item = &(&'a str, Partners<'a>)> {
+        self.0
+            .iter()
+            .filter(|(_, partners)| best(partners) < SLOW_SHARE * self.typical())
+    }
+
+    pub(super) fn slow_nodes(&self) -> Vec<&'a str> {
+        self.slow().map(|(node, _)| *node).collect()
+    }
+}
+
+impl fmt::Display for Summary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.len() < 3 {
+            return write!(
+                f,
+                "a slow node can be told from the others only among three hosts or more"
+            );
+        }
+        let mut table = headed(&["node", "best busbw in a pair", "with", "worst", "with"]);
+        for (node, partners) in self.0.iter().take(MAX_ROWS) {
+            let ends = partners.last().into_iter().chain(partners.first());
+            let cells = ends.flat_map(|(rate, other)| [format!("{rate:.3}"), one_line(other)]);
+            table.add_row([one_line(node)].into_iter().chain(cells));
+        }
+        write!(f, "{table}")?;
+        let typical = self.typical();
+        for (node, partners) in self.slow() {
+            let (node, best) = (one_line(node), best(partners));
+            write!(
+                f,
+                "\nslow node: {node} reaches {best:.3} GB/s at best, a typical node {typical:.3}; check its network link"
+            )?;
+        }
+        match self.slow().next() {
+            None => write!(f, "\nno node is slow"),
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_node_is_named_and_its_partners_are_not() {
+        let links = |slow_gb_s| {
+            [
+                ("a", "b", 9.0),
+                ("a", "c", slow_gb_s),
+                ("b", "c", slow_gb_s),
+            ]
+            .map(|(one, other, busbw_gb_s)| Link {
+                nodes: [one, other].map(str::to_owned),
+                busbw_gb_s,
+            })
+        };
+        assert_eq!(Summary::new(&links(1.0)).slow_nodes(), ["c"]);
+        assert!(
+            Summary::new(&links(6.0))
+                .to_string()
+                .ends_with("no node is slow")
+        );
+    }
+}

@@ -1,0 +1,166 @@
+//! `convoy bench allreduce --nodes`: a job whose workers time all-reduces before they train for one
+//! step. Rank 0 writes the results into its log.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use convoy_cli::words::count;
+use convoy_client::LogFrom;
+use convoy_common::ids::{Incarnation, WorkerId, WorkerRef};
+use convoy_common::limits::MAX_DATA_SHARDS;
+use convoy_common::spec::{AllreduceBenchmark, AllreduceReport, JobSpec};
+use convoy_output::{answer, notice};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::super::arguments::{AllreduceArguments, size_text};
+use super::super::cluster::{Runner, Training, nodes};
+use super::super::report::Report;
+use super::links::{self, Link};
+use super::{Measured, Row, table};
+use crate::small_job::{Dataset, SmallJob};
+
+/// Between two reads of the log.
+const READ_PERIOD: Duration = Duration::from_millis(250);
+/// BatchNorm needs two samples in each data shard.
+const SHARD_SAMPLES: u32 = 2;
+const IMAGE_SIDE_PX: u32 = 8;
+
+/// Measures on this many nodes, prints the result and writes it.
+pub(in crate::bench) async fn run(
+    arguments: &AllreduceArguments,
+    runner: &mut Runner,
+) -> anyhow::Result<()> {
+    let rounds = arguments.common.rounds.get();
+    let report = Report::of_cluster(rounds, &arguments.common.file)?;
+    let workers = workers(runner, arguments.nodes).await?;
+    let folder = tempfile::tempdir().context("no temporary folder")?;
+    let benchmark = AllreduceBenchmark {
+        sizes_bytes: arguments.sizes.0.clone(),
+        rounds,
+    };
+    let mut spec = spec(folder.path(), workers, benchmark)?;
+    runner.ship(&mut spec, folder.path(), &|_| {}).await?;
+    let mut job = runner.start(&spec, workers).await?;
+    let names = job.view.workers.iter();
+    let names = BTreeMap::from_iter(names.map(|worker| (worker.rank, worker.node_id.clone())));
+    let (mut rows, mut links, mut transport) = (Vec::new(), Vec::new(), "TCP");
+    for result in read_results(runner, &mut job).await? {
+        match result {
+            AllreduceReport::Size {
+                bytes,
+                iterations,
+                seconds,
+                wrong,
+            } => {
+                let measured = Measured::new("convoy", seconds, wrong, workers, bytes);
+                rows.push(Row::new(workers, bytes, iterations, vec![measured]));
+            }
+            AllreduceReport::Link {
+                ranks,
+                bytes,
+                seconds,
+            } => links.push(Link {
+                nodes: ranks.map(|rank| names.get(&rank).cloned().unwrap_or_default()),
+                busbw_gb_s: bytes as f64 / seconds / 1e9,
+            }),
+            AllreduceReport::Done { over_nccl } => {
+                transport = if over_nccl { "NCCL" } else { "TCP" }
+            }
+        }
+    }
+    let (used, summary) = (nodes(&job.view), links::Summary::new(&links));
+    answer(format_args!(
+        "\nall-reduce in place between {} on {}, over {transport}; bandwidths in GB/s\n{}\n{summary}",
+        count(workers.into(), "worker"),
+        count(used.len() as u64, "node"),
+        table::table(&rows)
+    ));
+    report.write(json!({
+        "benchmark": "allreduce",
+        "transport": transport,
+        "nodes": used,
+        "rows": rows,
+        "links": links,
+        "slow_nodes": summary.slow_nodes(),
+    }))?;
+    super::check_sums(&rows)
+}
+
+/// One for each slot of the largest nodes; without a number, of all.
+async fn workers(runner: &Runner, nodes: Option<u32>) -> anyhow::Result<u32> {
+    let slots = runner.slots().await?;
+    let wanted = nodes.map_or(slots.len().max(2), |nodes| nodes as usize);
+    ensure!(
+        wanted <= slots.len(),
+        "{wanted} nodes are needed, and the cluster has {} that can be used: see `convoy nodes`",
+        slots.len()
+    );
+    Ok(slots[..wanted].iter().sum::<u32>().min(MAX_DATA_SHARDS))
+}
+
+fn spec(folder: &Path, workers: u32, benchmark: AllreduceBenchmark) -> anyhow::Result<JobSpec> {
+    let batch = SHARD_SAMPLES * workers;
+    let job = SmallJob {
+        name: "bench-allreduce",
+        batch,
+        data_shards: workers,
+        epochs: 1,
+        checkpoint_every_epochs: 1,
+        workers,
+    };
+    let dataset = Dataset::write(folder, batch, IMAGE_SIDE_PX)?;
+    let mut spec = JobSpec::from_json(&job.spec(Path::new("checkpoints"), &dataset))?;
+    spec.benchmark = Some(benchmark);
+    // Checks the limits of the benchmark too.
+    Ok(JobSpec::from_json(&spec.to_json()?)?)
+}
+
+/// Up to the last, while the job is undisturbed.
+async fn read_results(runner: &Runner, job: &mut Training) -> anyhow::Result<Vec<AllreduceReport>> {
+    let first = job.view.workers.iter().find(|worker| worker.rank == 0);
+    let first = first.context("the job has no worker")?;
+    let worker = WorkerRef {
+        job: job.id.clone(),
+        worker: WorkerId(first.worker_id),
+        incarnation: Incarnation(first.incarnation),
+    };
+    let (mut results, mut unread, mut offset) = (Vec::new(), Vec::new(), 0);
+    loop {
+        let part = runner
+            .jobs
+            .read_log(&worker, LogFrom::Offset(offset))
+            .await?;
+        offset = part.offset + part.bytes.len() as u64;
+        unread.extend(part.bytes);
+        let end = unread
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |last| last + 1);
+        let lines = Vec::from_iter(unread.drain(..end));
+        for result in lines
+            .split(|byte| *byte == b'\n')
+            .flat_map(serde_json::from_slice)
+        {
+            if let AllreduceReport::Size { bytes, .. } = result {
+                notice(format_args!("{}: done", size_text(bytes)));
+            }
+            results.push(result);
+        }
+        if matches!(results.last(), Some(AllreduceReport::Done { .. })) {
+            return Ok(results);
+        }
+        ensure!(
+            !part.is_complete || offset < part.length,
+            "the first worker ended without all results: see `convoy logs {}`",
+            job.id
+        );
+        if !job.is_finished() {
+            timeout(READ_PERIOD, job.next()).await.unwrap_or(Ok(()))?;
+        } else {
+            tokio::time::sleep(READ_PERIOD).await;
+        }
+    }
+}

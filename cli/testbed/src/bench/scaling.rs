@@ -1,0 +1,249 @@
+//! `convoy bench scaling`: one job spec with several numbers of workers, each as a job of its own.
+
+mod plot;
+
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use convoy_cli::failure::Misuse;
+use convoy_cli::result_file;
+use convoy_cli::words::{count, grouped, percent_roughly, rate};
+use convoy_common::limits::MAX_DATA_SHARDS;
+use convoy_common::spec::JobSpec;
+use convoy_output::{answer, notice};
+use convoy_proto::v1;
+use serde::Serialize;
+use serde_json::json;
+
+use super::arguments::FileArguments;
+use super::cluster::{ClusterArguments, Runner, Training, nodes};
+use super::report::{Report, headed};
+use crate::statistics::rotation;
+
+/// Steps that are not measured, and that are at least.
+const MIN_STEPS: u64 = 3;
+/// So that a small dataset lasts for the measurement.
+const MIN_EPOCHS: u32 = 100_000;
+/// A job's name has at most 64 bytes.
+const MAX_STEM_BYTES: usize = 56;
+
+/// Where the time of a step goes, in the order of [`Point::parts_ms`].
+const PARTS: [&str; 5] = ["data", "forward", "backward", "all-reduce", "update"];
+
+#[derive(Debug, Args)]
+pub struct ScalingArguments {
+    /// The job spec, a TOML file. Its global batch stays the same for all numbers of workers.
+    pub spec: PathBuf,
+    /// Numbers of workers, such as 1,2,4,8.
+    #[arg(long, required = true, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_DATA_SHARDS)))]
+    workers: Vec<u32>,
+    /// Seconds for which each job is measured, after a quarter as long to warm up.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    seconds: u64,
+    /// Jobs for each number of workers, in rotated order; the median one is shown.
+    #[arg(long, default_value = "1")]
+    rounds: NonZeroU32,
+    /// Draw the result as SVG into this file.
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
+    #[command(flatten)]
+    file: FileArguments,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArguments,
+}
+
+/// What one job did.
+#[derive(Clone, Debug, Serialize)]
+struct Point {
+    workers: u32,
+    nodes: usize,
+    /// In training steps, without evaluations and checkpoints.
+    images_per_second: f64,
+    /// Images a second for each worker, relative to the job with the fewest workers.
+    efficiency: f64,
+    step_ms: f64,
+    /// `step_ms`, divided as the workers report.
+    parts_ms: [f64; PARTS.len()],
+}
+
+/// Measures each number of workers, prints the result and writes it.
+pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> anyhow::Result<()> {
+    let report = Report::of_cluster(arguments.rounds.get(), &arguments.file)?;
+    if let Some(file) = &arguments.plot {
+        let is_svg = file
+            .extension()
+            .is_some_and(|ending| ending.eq_ignore_ascii_case("svg"));
+        ensure!(
+            is_svg,
+            Misuse("--plot writes SVG: give it a name that ends with .svg".to_owned())
+        );
+        result_file::check("--plot", file)?;
+    }
+    let mut counts = arguments.workers.clone();
+    counts.sort_unstable();
+    counts.dedup();
+    let spec = prepare(arguments, &counts, runner).await?;
+    let mut rounds = vec![Vec::new(); counts.len()];
+    for index in
+        (0..arguments.rounds.get() as usize).flat_map(|round| rotation(counts.len(), round))
+    {
+        let mut job = runner.start(&spec, counts[index]).await?;
+        let point = measure(
+            &mut job,
+            counts[index],
+            Duration::from_secs(arguments.seconds),
+        )
+        .await?;
+        notice(format_args!(
+            "{}: {}",
+            count(point.workers.into(), "worker"),
+            rate(point.images_per_second)
+        ));
+        rounds[index].push(point);
+        runner.clean_up().await;
+    }
+    let all = Vec::from_iter(
+        rounds
+            .iter()
+            .map(|points| Vec::from_iter(points.iter().map(|point| point.images_per_second))),
+    );
+    let points = medians(rounds);
+    answer(table(&points));
+    if let Some(file) = &arguments.plot {
+        let svg = plot::draw(&points, &spec.name);
+        convoy_files::replace(file, |file| file.write_all(svg.as_bytes()))?;
+        answer(format_args!("the plot is in {}", file.display()));
+    }
+    report.write(json!({
+        "benchmark": "scaling",
+        "global_batch": spec.training.global_batch,
+        "parts": PARTS,
+        "rows": points,
+        "images_per_second_by_round": all,
+    }))
+}
+
+async fn prepare(
+    arguments: &ScalingArguments,
+    counts: &[u32],
+    runner: &Runner,
+) -> anyhow::Result<JobSpec> {
+    let mut spec: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
+    for workers in counts {
+        spec.check_workers(*workers)?;
+    }
+    let (slots, most) = (
+        runner.slots().await?.iter().sum::<u32>(),
+        counts.last().copied().unwrap_or(0),
+    );
+    ensure!(
+        most <= slots,
+        "{most} workers need as many slots, and the nodes have {slots}: leave that number out of --workers"
+    );
+    spec.name = format!("{:.MAX_STEM_BYTES$}-scaling", spec.name);
+    spec.training.epochs = spec.training.epochs.max(MIN_EPOCHS);
+    let folder = convoy_documents::folder_of(&arguments.spec)?;
+    runner
+        .ship(&mut spec, &folder, &|line| notice(line))
+        .await?;
+    Ok(spec)
+}
+
+async fn measure(job: &mut Training, workers: u32, length: Duration) -> anyhow::Result<Point> {
+    let progress = |job: &Training| job.view.progress.clone().unwrap_or_default();
+    let step = |progress: &v1::Progress| progress.position.map_or(0, |position| position.step);
+    let began = Instant::now();
+    while !job.is_finished() && (step(&progress(job)) < MIN_STEPS || began.elapsed() < length / 4) {
+        job.next().await?;
+    }
+    let (first, began, mut times) = (progress(job), Instant::now(), Vec::new());
+    while !job.is_finished()
+        && (step(&progress(job)) < step(&first) + MIN_STEPS || began.elapsed() < length)
+    {
+        job.next().await?;
+        times.extend(
+            job.view
+                .workers
+                .iter()
+                .filter_map(|worker| worker.step_times),
+        );
+    }
+    let last = progress(job);
+    let steps = step(&last)
+        .checked_sub(step(&first))
+        .filter(|steps| *steps >= MIN_STEPS && !times.is_empty());
+    let steps = steps.with_context(|| {
+        format!(
+            "job {} ended before it was measured: take early stopping out of the spec",
+            job.id
+        )
+    })?;
+    let seconds = last.step_seconds - first.step_seconds;
+    let parts_us = |times: &v1::StepTimes| {
+        [
+            times.data_us,
+            times.forward_us,
+            times.backward_us,
+            times.reduction_us,
+            times.update_us,
+        ]
+    };
+    let sum_us = |part: usize| times.iter().map(|times| parts_us(times)[part]).sum::<u64>() as f64;
+    let (parts, step_ms) = (
+        std::array::from_fn::<_, { PARTS.len() }, _>(sum_us),
+        1e3 * seconds / steps as f64,
+    );
+    Ok(Point {
+        workers,
+        nodes: nodes(&job.view).len(),
+        images_per_second: last.samples.saturating_sub(first.samples) as f64 / seconds,
+        efficiency: 1.0,
+        step_ms,
+        parts_ms: parts.map(|us| step_ms * us / parts.iter().sum::<f64>().max(1.0)),
+    })
+}
+
+/// The median job of each number of workers, with its efficiency.
+fn medians(rounds: Vec<Vec<Point>>) -> Vec<Point> {
+    let median = |mut points: Vec<Point>| {
+        points.sort_by(|one, other| one.images_per_second.total_cmp(&other.images_per_second));
+        points.get(points.len() / 2).cloned()
+    };
+    let mut points = Vec::from_iter(rounds.into_iter().filter_map(median));
+    let each = |point: &Point| point.images_per_second / f64::from(point.workers);
+    let base = points.first().map_or(1.0, each);
+    for point in &mut points {
+        point.efficiency = each(point) / base;
+    }
+    points
+}
+
+fn table(points: &[Point]) -> String {
+    // An epoch is cut into equal steps, which can be smaller than the global batch.
+    let images = points
+        .first()
+        .map_or(0.0, |point| point.images_per_second * point.step_ms / 1e3);
+    let heads = ["workers", "nodes", "images/s", "efficiency", "step, ms"];
+    let mut table = headed(&[heads, PARTS].concat());
+    for point in points {
+        let figures = [
+            point.workers.to_string(),
+            point.nodes.to_string(),
+            grouped(point.images_per_second.round() as u64),
+            percent_roughly(point.efficiency),
+            format!("{:.1}", point.step_ms),
+        ];
+        let all_ms = point.parts_ms.iter().sum::<f64>().max(f64::MIN_POSITIVE);
+        table.add_row(
+            figures
+                .into_iter()
+                .chain(point.parts_ms.map(|ms| percent_roughly(ms / all_ms))),
+        );
+    }
+    format!(
+        "\nsteps of {images:.0} images; all-reduce is what backward did not hide, and the wait for slower workers\n{table}"
+    )
+}
