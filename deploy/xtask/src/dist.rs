@@ -1,6 +1,7 @@
-//! `cargo xtask dist`: the packages. Both hold the same `bin` and `share`, and neither holds libtorch.
+//! `cargo xtask dist`: the packages. Wheel and .deb hold the same `bin` and `share`; only images hold libtorch.
 
 mod deb;
+mod image;
 mod wheel;
 
 use std::fs;
@@ -15,6 +16,8 @@ use convoy_setup::{commands, libtorch};
 use crate::steps::{Ending, Steps};
 use crate::workspace::{PROGRAMS, Workspace};
 use crate::{python, quickstart, setup};
+
+pub(crate) use image::{Image, Variant};
 
 const NAME: &str = "convoy-train";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -37,9 +40,17 @@ pub(crate) struct Wanted {
     /// Folder for them; target/dist by default.
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
-    /// Leave the .deb out, which needs dpkg-deb.
+    /// Leave out the images, and the .deb, which needs dpkg-deb.
     #[arg(long)]
     wheel_only: bool,
+    /// The images to write as OCI archives.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "cpu",
+        conflicts_with = "wheel_only"
+    )]
+    images: Vec<Variant>,
     /// Build with the libtorch that programs beside this Python would find, if the tree has none yet.
     #[arg(long, value_name = "FILE")]
     for_python: Option<PathBuf>,
@@ -92,6 +103,34 @@ pub(crate) fn run(
                 bytes as f64 / 1e6
             ));
         }
+        Ok(Ending::Done)
+    })?;
+    let mut images = wanted.images.iter().filter(|_| !wanted.wheel_only);
+    images.try_for_each(|variant| pack_image(workspace, *variant, &out, steps))
+}
+
+fn pack_image(
+    workspace: &Workspace,
+    variant: Variant,
+    out: &Path,
+    steps: &mut Steps,
+) -> Result<()> {
+    let torch = match variant {
+        Variant::Cpu => workspace.libtorch_link(),
+        Variant::Cuda => python::TORCHVISION.ensure(workspace, steps)?.join("torch"),
+    };
+    let image = Image {
+        variant,
+        programs: &workspace.target.join(PROFILE),
+        torch: &torch,
+    };
+    steps.run("image", "the programs with libtorch", || {
+        let archive = image.pack(out)?;
+        let megabytes = fs::metadata(&archive)?.len() / 1_000_000;
+        notice(format_args!(
+            "    {}: {megabytes} MB",
+            workspace.shown(&archive)
+        ));
         Ok(Ending::Done)
     })
 }
@@ -216,6 +255,26 @@ mod tests {
             open.extend(dependencies.iter().map(|dependency| &dependency["index"]));
         }
         assert!(seen.len() > 100, "{} units", seen.len());
+    }
+
+    #[test]
+    fn chart_and_examples_name_the_images_of_this_version() {
+        let workspace = Workspace::locate().unwrap();
+        for (file, text) in [
+            (
+                "deploy/helm/convoy/Chart.yaml",
+                format!("appVersion: \"{VERSION}\""),
+            ),
+            (
+                "deploy/kubernetes/job.yaml",
+                format!("convoy:{VERSION}-cuda"),
+            ),
+        ] {
+            assert!(
+                read(&workspace, file).unwrap().contains(&text),
+                "{file} lacks {text}"
+            );
+        }
     }
 
     #[test]

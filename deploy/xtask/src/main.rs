@@ -6,6 +6,7 @@ mod browser;
 mod dist;
 mod fuzz;
 mod gpu_bundle;
+mod launchers;
 mod libtorch;
 mod lint;
 mod node;
@@ -59,7 +60,7 @@ enum Command {
         #[command(flatten)]
         common: Common,
     },
-    /// Build the packages: a wheel for pip, and a .deb for the hosts of a cluster.
+    /// Build the packages: a wheel for pip, a .deb for the hosts of a cluster, and an OCI image.
     Dist {
         #[command(flatten)]
         wanted: dist::Wanted,

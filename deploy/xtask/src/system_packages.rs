@@ -35,6 +35,16 @@ pub(crate) fn establish_for_tests() -> Result<Ending> {
     provide(&programs_of_tests())
 }
 
+/// The same for packages that are known by one of their files.
+pub(crate) fn establish_files(packages: &[(&'static str, &str)]) -> Result<Ending> {
+    let programs = packages.iter().map(|(package, file)| Program {
+        name: package,
+        package,
+        is_there: std::path::Path::new(file).exists(),
+    });
+    provide(&Vec::from_iter(programs))
+}
+
 fn provide(programs: &[Program]) -> Result<Ending> {
     let missing = missing(programs);
     if missing.is_empty() {

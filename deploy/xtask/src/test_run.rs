@@ -9,7 +9,9 @@ use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;
-use crate::{browser, fuzz, lint, node, python, scripts, setup, system_packages, timed_tests};
+use crate::{
+    browser, fuzz, launchers, lint, node, python, scripts, setup, system_packages, timed_tests,
+};
 
 /// The package of tests that start real processes.
 const PROCESS_TESTS: &str = "cluster-tests";
@@ -137,6 +139,10 @@ pub(crate) enum LongStep {
     ProcessTests,
     /// Train the examples to their end.
     Accuracy,
+    /// Jobs on a real Slurm; needs root.
+    Slurm,
+    /// The image and the Helm chart on a real Kubernetes; needs root and cgroup v1.
+    Kubernetes,
     /// The fuzzer, for a minute on each target.
     Fuzz,
     /// Known vulnerabilities of dependencies.
@@ -150,7 +156,7 @@ impl LongStep {
             Self::Simulation => Some(&LONG_SIMULATION),
             Self::ProcessTests => Some(&LONG_PROCESS_TESTS),
             Self::Accuracy => Some(&ACCURACY),
-            Self::Fuzz | Self::Advisories => None,
+            Self::Slurm | Self::Kubernetes | Self::Fuzz | Self::Advisories => None,
         }
     }
 }
@@ -186,7 +192,8 @@ pub(crate) fn run(
     };
     if let Some(chosen) = chosen {
         let mut suites = chosen.iter().filter_map(|step| step.suite());
-        if suites.any(|suite| suite.profile == "ci") {
+        let launches = chosen.contains(&LongStep::Slurm) || chosen.contains(&LongStep::Kubernetes);
+        if launches || suites.any(|suite| suite.profile == "ci") {
             build(workspace, steps)?;
         }
         return run_long(workspace, chosen, &beside, steps);
@@ -226,6 +233,8 @@ fn run_long(
 ) -> Result<()> {
     let run = |step: &LongStep| match step.suite() {
         Some(suite) => run_suite(workspace, suite, beside, steps),
+        None if *step == LongStep::Slurm => launchers::slurm(workspace, &beside.torchvision, steps),
+        None if *step == LongStep::Kubernetes => launchers::kubernetes(workspace, steps),
         None if *step == LongStep::Fuzz => fuzz::run(workspace, &fuzz::Wanted::everything(), steps),
         None => lint::advisories(workspace, steps),
     };

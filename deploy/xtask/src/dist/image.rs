@@ -1,0 +1,227 @@
+//! An image as an OCI archive, made without a container engine and without a base image: the
+//! programs, libtorch, and the few system libraries of this machine that they load.
+//!
+//! <https://github.com/opencontainers/image-spec/blob/main/image-layout.md>
+
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use convoy_setup::commands;
+use convoy_setup::staging::Staging;
+use serde_json::{Value, json};
+
+use super::{SUMMARY, VERSION, strip, write};
+use crate::workspace::PROGRAMS;
+
+/// As in `deploy/Containerfile`, and the `fsGroup` of the Helm chart.
+const USER: u32 = 65_532;
+const MEDIA: &str = "application/vnd.oci.image";
+const PACKAGES: &str = "opt";
+const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// Loaded by name at run time, by glibc or by the NVIDIA driver that is mounted into the container.
+const GLIBC_PARTS: [&str; 4] = [
+    "libdl.so.2",
+    "libpthread.so.0",
+    "librt.so.1",
+    "libutil.so.1",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Variant {
+    Cpu,
+    /// With the CUDA and NCCL of PyTorch: about 4 GB.
+    Cuda,
+}
+
+/// What goes into an image.
+pub(crate) struct Image<'a> {
+    pub(crate) variant: Variant,
+    /// The folder of the four programs.
+    pub(crate) programs: &'a Path,
+    /// A folder `torch`, with the folder `nvidia` of its packages beside it.
+    pub(crate) torch: &'a Path,
+}
+
+impl Image<'_> {
+    /// Writes the archive into `out`, and returns its path.
+    pub(crate) fn pack(&self, out: &Path) -> Result<PathBuf> {
+        let tag = format!("{VERSION}-{}", format!("{:?}", self.variant).to_lowercase());
+        let archive = out.join(format!("convoy-{tag}.oci.tar"));
+        let staging = Staging::begin(&archive)?;
+        let (runtime, own) = (
+            staging.subfolder("runtime")?,
+            staging.subfolder("programs")?,
+        );
+        let layout = staging.subfolder("layout")?;
+        fs::create_dir_all(own.join("usr/local/bin"))?;
+        for program in PROGRAMS {
+            strip(
+                &self.programs.join(program),
+                &own.join("usr/local/bin").join(program),
+            )?;
+        }
+        self.lay_out_runtime(&runtime)?;
+        // Two layers, so that an upgrade transfers only the small one.
+        let layer = |tree: &PathBuf| blob(&layout, "layer.v1.tar", |file| tar(tree, file));
+        let layers = [layer(&runtime)?, layer(&own)?];
+        let json_blob =
+            |kind, value: Value| blob(&layout, kind, |file| write(file, &value.to_string()));
+        let config = json_blob("config.v1+json", configuration(&layers))?;
+        let media_type = format!("{MEDIA}.manifest.v1+json");
+        let manifest = json!({"schemaVersion": 2, "mediaType": media_type, "config": config, "layers": layers});
+        let mut manifest = json_blob("manifest.v1+json", manifest)?;
+        manifest["annotations"] = json!({
+            "org.opencontainers.image.ref.name": tag,
+            "io.containerd.image.name": format!("docker.io/library/convoy:{tag}"),
+        });
+        write(
+            &layout.join("index.json"),
+            &json!({"schemaVersion": 2, "manifests": [manifest]}).to_string(),
+        )?;
+        write(
+            &layout.join("oci-layout"),
+            r#"{"imageLayoutVersion":"1.0.0"}"#,
+        )?;
+        let packed = staging.subfolder("packed")?.join("image.tar");
+        tar(&layout, &packed)?;
+        fs::rename(packed, &archive)?;
+        Ok(archive)
+    }
+
+    /// As links, which `tar` follows.
+    fn lay_out_runtime(&self, tree: &Path) -> Result<()> {
+        let link = |from: &Path, to: &Path| {
+            let to = tree.join(to.strip_prefix("/").unwrap_or(to));
+            let linked = fs::create_dir_all(to.with_file_name(""))
+                .and_then(|()| symlink(fs::canonicalize(from)?, to));
+            linked.with_context(|| format!("cannot put {} into the image", from.display()))
+        };
+        let (torch, packages) = (self.torch.canonicalize()?, Path::new(PACKAGES));
+        for part in ["lib", "version.py"] {
+            link(&torch.join(part), &packages.join("torch").join(part))?;
+        }
+        let mut loaded = Vec::from(PROGRAMS.map(|program| self.programs.join(program)));
+        // The libtorch for CPUs needs two of these too, unless it was built without CUDA.
+        let nvidia = fs::read_dir(torch.with_file_name("nvidia"));
+        for package in nvidia.into_iter().flatten().flatten() {
+            let (libraries, place) = (package.path().join("lib"), packages.join("nvidia"));
+            if libraries.is_dir() {
+                link(&libraries, &place.join(package.file_name()).join("lib"))?;
+                let files = fs::read_dir(libraries)?.flatten().map(|file| file.path());
+                loaded.extend(files.filter(|file| file.to_string_lossy().contains(".so")));
+            }
+        }
+        for file in system_libraries(&loaded, &torch)?
+            .into_iter()
+            .chain([CERTIFICATES.into()])
+        {
+            link(&file, &file)?;
+        }
+        write(
+            &tree.join("etc/passwd"),
+            &format!("root:x:0:0::/root:\nconvoy:x:{USER}:{USER}::/work:\n"),
+        )?;
+        write(
+            &tree.join("etc/group"),
+            &format!("root:x:0:\nconvoy:x:{USER}:\n"),
+        )?;
+        // All files are root's, so these are open to all, as /tmp is.
+        for folder in ["tmp", "work"].map(|folder| tree.join(folder)) {
+            fs::create_dir_all(&folder)?;
+            fs::set_permissions(folder, Permissions::from_mode(0o1777))?;
+        }
+        Ok(())
+    }
+}
+
+/// What the dynamic linker finds for these files outside the packages around `torch`.
+fn system_libraries(files: &[PathBuf], torch: &Path) -> Result<BTreeSet<PathBuf>> {
+    let mut ldd = Command::new("ldd");
+    ldd.args(files).env("LD_LIBRARY_PATH", torch.join("lib"));
+    let listed = commands::capture(&mut ldd, "listing the libraries")?;
+    let packages = torch.with_file_name("");
+    let paths = listed.lines().filter_map(|line| {
+        let (found, _address) = line.strip_prefix('\t')?.rsplit_once(" (")?;
+        Some(PathBuf::from(
+            found.split_once(" => ").map_or(found, |(_, path)| path),
+        ))
+    });
+    let is_system = |path: &PathBuf| {
+        path.is_absolute()
+            && path
+                .canonicalize()
+                .is_ok_and(|real| !real.starts_with(&packages))
+    };
+    let mut found = BTreeSet::from_iter(paths.filter(is_system));
+    let libc = found
+        .iter()
+        .find(|path| path.ends_with("libc.so.6"))
+        .cloned();
+    let libc = libc.context("the programs load no libc.so.6")?;
+    found.extend(GLIBC_PARTS.map(|part| libc.with_file_name(part)));
+    Ok(found)
+}
+
+fn configuration(layers: &[Value]) -> Value {
+    json!({
+        "architecture": "amd64",
+        "os": "linux",
+        "config": {
+            "User": format!("{USER}:{USER}"),
+            "Entrypoint": ["convoy"],
+            "WorkingDir": "/work",
+            "Env": [
+                "PATH=/usr/local/bin",
+                format!("CONVOY_LIBTORCH=/{PACKAGES}/torch"),
+                "NVIDIA_DRIVER_CAPABILITIES=compute,utility",
+            ],
+            "Labels": {
+                "org.opencontainers.image.description": SUMMARY,
+                "org.opencontainers.image.version": VERSION,
+            },
+        },
+        // Layers are not compressed, so these are their digests.
+        "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| &layer["digest"]))},
+    })
+}
+
+/// Stores what `fill` writes under its hash, and returns its descriptor.
+fn blob(layout: &Path, kind: &str, fill: impl FnOnce(&Path) -> Result<()>) -> Result<Value> {
+    let (blobs, file) = (layout.join("blobs/sha256"), layout.join("new"));
+    fs::create_dir_all(&blobs)?;
+    fill(&file)?;
+    let line = commands::capture(
+        Command::new("sha256sum").arg("--zero").arg(&file),
+        "sha256sum",
+    )?;
+    let (hash, size) = (
+        line.split(' ').next().unwrap_or_default(),
+        fs::metadata(&file)?.len(),
+    );
+    fs::rename(file, blobs.join(hash))?;
+    Ok(
+        json!({"mediaType": format!("{MEDIA}.{kind}"), "digest": format!("sha256:{hash}"), "size": size}),
+    )
+}
+
+/// The same files give the same bytes.
+fn tar(tree: &Path, file: &Path) -> Result<()> {
+    let mut names = Vec::from_iter(fs::read_dir(tree)?.flatten().map(|entry| entry.file_name()));
+    names.sort();
+    let mut tar = Command::new("tar");
+    tar.args([
+        "--create",
+        "--dereference",
+        "--sort=name",
+        "--mtime=@0",
+        "--mode=a+rX",
+    ])
+    .args(["--owner=0", "--group=0", "--numeric-owner", "--file"])
+    .args([file, Path::new("--directory"), tree])
+    .args(names);
+    commands::capture(&mut tar, "packing the image").map(drop)
+}

@@ -1,0 +1,175 @@
+"""The commands of docs/kubernetes.md on a real Kubernetes; `cargo xtask test --long kubernetes` runs this."""
+
+import json
+import os
+import re
+import sys
+import unittest
+
+import kubernetes_cluster
+import sandbox
+from kubernetes_cluster import add_volume, apply, get
+from sandbox import ROOT, attempt, folder, run, start, weights, write_job
+
+# Long enough for all that a test does to it.
+CHART_EPOCHS = 200
+JOB_EPOCHS = 60
+# The image has no CUDA, and comes from no registry.
+ON_CPUS = " --set agents.gpus=0,image.repository=convoy"
+EVERYTHING = "ingress.enabled=true,ingress.host=convoy.example,tls.siteSecret=site,agents.hostNetwork=true,agents.rdma.resource=rdma/hca"
+MONITORS = "serviceMonitor.enabled=true,serviceMonitor.tokenSecret=tokens"
+
+
+def documented(beginning):
+    return sandbox.documented("kubernetes.md", beginning)
+
+
+def state():
+    pods = run("kubectl get pods -o name").split()
+    logs = [f"--- {pod}\n{attempt(f'kubectl logs --tail=25 {pod}').stdout}" for pod in pods]
+    return "\n".join([run("kubectl get pods -o wide; kubectl get events | tail -20"), *logs])
+
+
+def eventually(what, look):
+    return sandbox.eventually(what, look, state)
+
+
+def log_of(pod):
+    return attempt(f"kubectl logs {pod}").stdout
+
+
+def wait_until_ready(*sets):
+    for name in sets:
+        eventually(f"{name} is rolled out", lambda name=name: attempt(f"kubectl rollout status statefulset/{name} --timeout=5s").returncode == 0)
+
+
+class Client:
+    """`convoy` outside the cluster, behind a forwarded port, which ends with the pod that it leads to."""
+
+    def __init__(self, path):
+        self.path, self.forward = path, None
+
+    def attempt(self, line):
+        if self.forward is None or self.forward.poll() is not None:
+            log = self.path / "forward.log"
+            log.write_text("")
+            self.forward = start(documented("kubectl port-forward").rstrip(" &"), log)
+            eventually("the port is forwarded", lambda: "Forwarding" in log.read_text() or self.forward.poll() is not None)
+        return attempt(line, cwd=self.path)
+
+    def run(self, line):
+        ended = self.attempt(line)
+        assert ended.returncode == 0, f"{line}: {ended.stderr}\n{state()}"
+        return ended.stdout.strip()
+
+    def shown(self, command):
+        return json.loads(eventually(f"`convoy {command}` works", lambda: self.attempt(f"convoy {command} -o json").stdout))
+
+    def trains_on(self, job, workers):
+        """Waits until the job has made steps with so many workers."""
+
+        def step():
+            shown = self.shown(f"describe {job}")
+            assert shown["state"] not in ("finished", "failed"), shown["reason"]
+            training = [worker for worker in shown["workers"] if worker["state"] == "training"]
+            return len(training) == workers and shown["progress"] and shown["progress"]["step"]
+
+        first = eventually(f"{workers} workers train", step)
+        eventually("the job goes on", lambda: (step() or 0) > first)
+
+    def voters(self):
+        return sorted(one["id"] for one in self.shown("cluster status")["coordinators"] if one["standing"] == "voter")
+
+
+class Kubernetes(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        kubernetes_cluster.set_up()
+        run(f"ctr -n k8s.io images import {os.environ['CONVOY_IMAGE']}")
+
+    def test_chart_is_clean_and_its_schema_refuses_wrong_values(self):
+        run(f"helm lint --strict deploy/helm/convoy && helm lint --strict deploy/helm/convoy --set {EVERYTHING},{MONITORS}", cwd=ROOT)
+        rendered = run(f"helm template checked deploy/helm/convoy --set {EVERYTHING}", cwd=ROOT)
+        run("kubectl apply --dry-run=server -f -", input=rendered)
+        for words in ('"nvidia.com/gpu":1', '"rdma/hca":1', "hostNetwork: true", "mountPath: /dev/shm"):
+            self.assertIn(words, rendered)
+        for wrong in ("coordinators.replicas=2", "agents.gpu=8", "ingress.enabled=true"):
+            self.assertIn("schema", attempt(f"helm template deploy/helm/convoy --set {wrong}", cwd=ROOT).stderr)
+
+    def test_job_outlives_deleted_pods_an_upgrade_and_scaling_and_no_second_cluster_starts(self):
+        for claim in [f"data-convoy-{kind}-{index}" for kind in ("coordinator", "agent") for index in range(3)]:
+            add_volume(claim)
+        run(documented("helm install") + ON_CPUS + ",agents.replicas=2", cwd=ROOT)
+        wait_until_ready("convoy-coordinator", "convoy-agent")
+        client = Client(write_job(folder("client"), CHART_EPOCHS))
+        token = run(documented("kubectl exec")).split()[-1]
+        client.run(documented("convoy login").replace("TOKEN", token))
+        job = client.run(documented("convoy submit"))
+        client.trains_on(job, 2)
+
+        run("kubectl delete pod convoy-agent-0 convoy-coordinator-0")
+        wait_until_ready("convoy-coordinator", "convoy-agent")
+        client.trains_on(job, 2)
+        self.assertIn("drain", client.run(f"convoy events --job {job}"))
+        run("kubectl delete pod convoy-agent-1 --force --grace-period=0")
+        wait_until_ready("convoy-agent")
+        client.trains_on(job, 2)
+
+        run(documented("helm upgrade") + " --set agents.replicas=3,agents.drainSeconds=50,coordinators.config='allow_chaos = false'", cwd=ROOT)
+        wait_until_ready("convoy-coordinator", "convoy-agent")
+        client.trains_on(job, 3)
+        run(documented("helm upgrade") + " --set agents.replicas=2", cwd=ROOT)
+        client.trains_on(job, 2)
+
+        # The one that created the cluster loses its volume.
+        self.replace_volumes("convoy-coordinator-0")
+        eventually("it is a new member of the same cluster", lambda: client.voters() == [2, 3, 4])
+        eventually("the job ends", lambda: client.shown(f"describe {job}")["state"] in ("finished", "failed"))
+        client.run(f"convoy audit {job}")
+        self.assertEqual(client.shown(f"describe {job}")["checkpoints"][-1]["weights_sha256"], sandbox.reference_weights(CHART_EPOCHS))
+
+        self.replace_volumes(*(f"convoy-coordinator-{index}" for index in range(3)))
+        eventually("it waits for the cluster", lambda: "creates no other" in log_of("convoy-coordinator-0"))
+        self.assertNotIn("created the cluster", log_of("convoy-coordinator-0"))
+        run("helm uninstall convoy --wait")
+
+    def replace_volumes(self, *pods):
+        claims = [f"data-{pod}" for pod in pods]
+        run(f"kubectl delete --wait=false persistentvolumeclaim {' '.join(claims)} && kubectl delete pod {' '.join(pods)}")
+        for claim in claims:
+            add_volume(claim)
+
+    def test_single_job_outlives_its_first_pod_and_takes_it_back(self):
+        files = write_job(add_volume("train-files", "ReadWriteMany"), JOB_EPOCHS)
+        claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+        apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "train-files"}, "spec": claim})
+        run(documented("head -c 32"))
+        example = (ROOT / "deploy/kubernetes/job.yaml").read_text()
+        on_cpus = example.replace("-cuda", "-cpu").replace("--gpus", "--summary=summary.json").replace("nvidia.com/gpu: 1", "memory: 4Gi")
+        (files / "job.yaml").write_text(on_cpus)
+        run(documented("kubectl apply").replace("deploy/kubernetes", str(files)))
+
+        def pod(index):
+            return f"-l batch.kubernetes.io/job-completion-index={index}"
+
+        def output(index):
+            return log_of(f"--tail=-1 {pod(index)}")
+
+        eventually("the job trains", lambda: "epoch 2/" in output(0))
+        run(f"kubectl delete pod {pod(0)}")
+        eventually("the second pod prints", lambda: "shows the progress from here on" in output(1))
+        eventually("the first pod is back", lambda: re.search("with 3 workers", output(1)))
+        eventually("the Job is complete", lambda: get("job train")["status"].get("succeeded") == 3)
+        self.assertEqual([run.name for run in (files / "checkpoints").iterdir()], ["job-1"])
+        self.assertEqual(weights(files / "summary.json"), sandbox.reference_weights(JOB_EPOCHS))
+
+
+def main():
+    if sandbox.INSIDE in os.environ:
+        unittest.main(warnings="ignore")
+    with kubernetes_cluster.cgroups() as enter_cgroups:
+        return sandbox.enter(["--ipc", "--cgroup"], enter_cgroups)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,163 @@
+"""The commands of docs/slurm.md on a real Slurm; `cargo xtask test --long slurm` runs this."""
+
+import json
+import re
+import statistics
+import subprocess
+import sys
+import time
+import unittest
+
+import sandbox
+import slurm_cluster
+from sandbox import ROOT, attempt, eventually, folder, run, start, weights, write_job
+
+# Long enough for all that a test does to it.
+EPOCHS = 40
+SUMMARY = " --summary summary.json"
+SAVED = r"continues after step (\d+)"
+
+
+def documented(beginning):
+    return sandbox.documented("slurm.md", beginning)
+
+
+def wait_for(log, pattern, times=1):
+    def look():
+        found = re.findall(pattern, log.read_text()) if log.exists() else []
+        return len(found) >= times and found[times - 1]
+
+    return eventually(f"{log.name} has {pattern!r} {times} times", look, log.read_text)
+
+
+def wait_for_step_after(log, saved):
+    def look():
+        return any(int(step) > saved for step in re.findall(r"checkpoint after step (\d+)", log.read_text().replace(",", "")))
+
+    eventually(f"the job is past step {saved}", look, log.read_text)
+
+
+def seconds_until(line, pattern, path):
+    began = time.monotonic()
+    with subprocess.Popen(line, shell=True, cwd=path, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        lines = [(time.monotonic() - began, text) for text in process.stdout]
+    times = [seconds for seconds, text in lines if re.search(pattern, text)]
+    assert process.returncode == 0 and times, lines
+    return times[0]
+
+
+class Slurm(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        slurm_cluster.set_up()
+
+    def setUp(self):
+        slurm_cluster.boot_nodes()
+        self.path = folder(self.id())
+
+    @classmethod
+    def reference(cls):
+        if not hasattr(cls, "weights"):
+            cls.weights = sandbox.reference_weights(EPOCHS)
+        return cls.weights
+
+    def test_job_outlives_its_first_node_and_ends_with_the_weights_of_one_machine(self):
+        write_job(self.path, EPOCHS)
+        log = self.path / "output"
+        srun = start(documented("srun -N3 --no-kill") + SUMMARY, log, cwd=self.path)
+        wait_for(log, "epoch 3/")
+        slurm_cluster.kill_node("n1")
+        wait_for(log, "node n2 shows the progress")
+        self.assertEqual(srun.wait(sandbox.TIMEOUT_S), 0, log.read_text())
+        self.assertEqual(weights(self.path / "summary.json"), self.reference(), log.read_text())
+
+    def submit(self, epochs, line):
+        write_job(self.path, epochs)
+        (self.path / "train.sbatch").write_text((ROOT / "deploy/slurm/train.sbatch").read_text())
+        job = run(line + SUMMARY, cwd=self.path).split()[-1]
+        return job, self.path / f"slurm-{job}.out"
+
+    def test_job_is_saved_and_requeued_before_its_time_limit_and_saved_at_scancel(self):
+        job, log = self.submit(100_000, documented("sbatch ").replace("12:00:00", "2"))
+        saved = int(wait_for(log, SAVED))
+        wait_for_step_after(log, saved)
+        run(f"scancel {job}")
+        self.assertGreater(int(wait_for(log, SAVED, 2)), saved)
+        eventually("it stays cancelled", lambda: "JobState=CANCELLED" in run(f"scontrol show job {job}"), log.read_text)
+
+    def test_requeued_job_continues_on_fewer_nodes_and_ends_with_the_weights_of_one_machine(self):
+        job, log = self.submit(EPOCHS, documented("sbatch "))
+        wait_for(log, "epoch 2/")
+        # As a preemption does.
+        run(f"scontrol requeue {job}")
+        wait_for_step_after(log, int(wait_for(log, SAVED)))
+        # It also runs the batch script.
+        slurm_cluster.kill_node("n1")
+        wait_for(log, "on 2 tasks")
+        eventually("the job ends", lambda: "JobState=COMPLETED" in run(f"scontrol show job {job}"), log.read_text)
+        self.assertEqual(weights(self.path / "summary.json"), self.reference(), log.read_text())
+        self.assertEqual(log.read_text().count("exactly once: each of 2,400 samples in each of"), 1, log.read_text())
+        self.assertEqual([run.name for run in (self.path / "checkpoints").iterdir()], ["job-1"])
+
+    def test_one_task_prints_and_names_the_key_that_leaves_tasks_without_a_worker(self):
+        write_job(self.path, 1)
+        ended = attempt("srun -N3 --ntasks-per-node=2 convoy run job.toml", cwd=self.path)
+        self.assertEqual(ended.returncode, 0, ended.stderr)
+        for words in ("3 workers for 1 epoch", "3 coordinators", "only 3 of 6 slots are used, as training.data_shards = 3"):
+            self.assertEqual(ended.stderr.count(words), 1, ended.stderr)
+        self.assertEqual(ended.stdout.count("weights SHA-256"), 1, ended.stdout)
+        self.assertEqual([path.name for path in (self.path / ".convoy").glob(".slurm*")], [])
+
+    def test_error_is_printed_once_and_ends_all_tasks(self):
+        write_job(self.path, 1)
+        (self.path / "data/train-labels").unlink()
+        ended = attempt(documented("srun -N3 convoy run"), cwd=self.path)
+        self.assertNotEqual(ended.returncode, 0)
+        self.assertEqual(len([line for line in ended.stderr.splitlines() if line.startswith("error:")]), 1, ended.stderr)
+        self.assertIn("train-labels", ended.stderr)
+
+    def test_too_few_tasks_are_refused_at_once(self):
+        spec = write_job(self.path, 1) / "job.toml"
+        spec.write_text(spec.read_text().replace("min_workers = 1", "min_workers = 3"))
+        ended = attempt("srun -N2 convoy run job.toml --local-addr eth0", cwd=self.path)
+        self.assertEqual((ended.returncode, ended.stderr.count("elastic.min_workers = 3")), (1, 1), ended.stderr)
+
+    def test_job_that_is_requeued_after_its_run_does_not_train_again(self):
+        write_job(self.path, 1)
+        script = 'srun convoy run job.toml --local-addr eth0; [ -n "$SLURM_RESTART_COUNT" ] || { scontrol requeue $SLURM_JOB_ID; sleep infinity; }'
+        job = run(f"sbatch -N2 --requeue --open-mode=append --parsable --wrap '{script}'", cwd=self.path)
+        wait_for(self.path / f"slurm-{job}.out", "job-1 finished before")
+
+    def test_tasks_with_a_number_of_workers_stay_separate_jobs_and_say_so(self):
+        write_job(self.path, 1)
+        ended = attempt("srun -N3 convoy run job.toml --workers 1", cwd=self.path)
+        self.assertEqual((ended.returncode, ended.stderr.count("each of the 3 tasks trains a job of its own")), (0, 1), ended.stderr)
+        self.assertEqual(len(list((self.path / "checkpoints").iterdir())), 3)
+
+    def test_benchmarks_run_inside_an_allocation(self):
+        write_job(self.path, 1)
+        print(run(documented("srun -N3 convoy bench allreduce") + " --sizes 1KiB,1MiB --json allreduce.json", cwd=self.path))
+        self.assertEqual(json.loads((self.path / "allreduce.json").read_text())["nodes"], ["n1", "n2", "n3"])
+        print(run(documented("srun -N3 convoy bench scaling") + " --seconds 2 --json scaling.json", cwd=self.path))
+        rows = json.loads((self.path / "scaling.json").read_text())["rows"]
+        self.assertEqual([(row["workers"], row["nodes"]) for row in rows], [(1, 1), (2, 2), (3, 3)])
+
+    def test_first_step_is_timed_beside_torchrun(self):
+        write_job(self.path, 1)
+        # With compiled bytecode, as an ordinary installation has it.
+        python = f"env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX={folder('bytecode')} {sys.executable}"
+        torchrun = f"{python} -m torch.distributed.run --nnodes 3 --rdzv-backend c10d --rdzv-endpoint n1 {ROOT}/tests/launchers/first_step.py"
+        # Convoy's line comes later than its first step, with the first report of one.
+        contenders = {"convoy": (documented("srun -N3 convoy run"), r"step [1-9]"), "torchrun": (f"srun -N3 {torchrun}", "step 1 is done")}
+        seconds = {name: [] for name in contenders}
+        # The first round fills the caches.
+        for _ in range(4):
+            for name, (line, pattern) in contenders.items():
+                seconds[name].append(seconds_until(line, pattern, self.path))
+        for name, (_, *times) in seconds.items():
+            print(f"\nfrom srun to the first step, {name}: median {statistics.median(times):.2f} s, {min(times):.2f} to {max(times):.2f}", end=" ")
+
+
+if __name__ == "__main__":
+    code = sandbox.enter()
+    unittest.main(warnings="ignore") if code is None else sys.exit(code)
