@@ -17,6 +17,12 @@ if torch.__version__.partition("+")[0] != sys.argv[2]:
 sys.path.insert(0, sys.argv[1])
 from convoy_export import main, problems
 
+
+def refuse_download(url, *_arguments, **_options):
+    raise RuntimeError(f"tests download no weights, and {url} was asked for")
+
+
+torch.hub.load_state_dict_from_url = refuse_download
 answers, sys.stdout = sys.stdout, sys.stderr
 print("ready", file=answers, flush=True)
 for line in sys.stdin:

@@ -116,7 +116,10 @@ def from_timm(name: str, classes: int | None, trained: bool, channels: int) -> L
 
 def from_torchvision(name: str, classes: int | None, trained: bool, _channels: int) -> Loaded:
     models = library("torchvision.models")
-    network = made(lambda: models.get_model(name, weights="DEFAULT" if trained else None), name)
+    builder = made(lambda: models.get_model_builder(name), name)
+    # Segmenters would download the weights of their backbone.
+    options = {"weights_backbone": None} if "weights_backbone" in inspect.signature(builder).parameters else {}
+    network = made(lambda: builder(weights="DEFAULT" if trained else None, **options), name)
     if classes is not None:
         replace_last_layer(network, classes)
     size = 299 if name == "inception_v3" else SIZE

@@ -46,8 +46,20 @@ pub(crate) fn has_torch() -> bool {
 pub(crate) fn export(folder: &Path, text: &str, arguments: &[&str]) -> Result<NetworkFile, String> {
     let source = folder.join("net.py");
     fs::write(&source, text).unwrap();
-    let [folder_name, source] = [folder, &source].map(|path| path.to_str().unwrap());
-    let words = [&[folder_name, source, "--out=net.graph"], arguments].concat();
+    export_source(folder, source.to_str().unwrap(), arguments)
+}
+
+/// The same for a file, or a network of a library.
+pub(crate) fn export_source(
+    folder: &Path,
+    source: &str,
+    arguments: &[&str],
+) -> Result<NetworkFile, String> {
+    let words = [
+        &[folder.to_str().unwrap(), source, "--out=net.graph"],
+        arguments,
+    ]
+    .concat();
     let mut server = SERVER.as_ref().unwrap().lock().unwrap();
     let requests = server.process.stdin.as_mut().unwrap();
     writeln!(requests, "{}", serde_json::json!(words)).unwrap();

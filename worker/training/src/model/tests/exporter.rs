@@ -10,7 +10,7 @@ use tch::Kind;
 
 use super::noise;
 use crate::model::{Pass, build};
-use crate::tests::python::{export, has_torch};
+use crate::tests::python::{export, export_source, has_torch};
 
 const NETWORK: &str = "\
 import torch
@@ -258,5 +258,22 @@ fn python_of_built_in_networks_has_their_tensors() {
             state
         };
         assert_eq!(sorted(file.state()), sorted(own), "{name}");
+    }
+}
+
+#[test]
+#[ignore = "half a minute"]
+fn long_untrained_segmenter_of_torchvision_downloads_no_backbone() {
+    if has_torch() {
+        let (folder, source) = (
+            tempfile::tempdir().unwrap(),
+            "torchvision:lraspp_mobilenet_v3_large",
+        );
+        let file = export_source(
+            folder.path(),
+            source,
+            &["--untrained", "--classes=3", "--size=32"],
+        );
+        assert_eq!(file.unwrap().network.task().targets[0].name, "mask");
     }
 }
