@@ -41,7 +41,7 @@ pub(crate) use kubernetes::{AgentPod, CoordinatorPod, KubernetesCommand};
 pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
 pub(crate) use models::{
     EvaluateArguments, ModelArgument, ModelCommand, NetworkArguments, NewArguments,
-    PredictArguments, ResultForm,
+    PredictArguments, PredictionForm, ResultForm,
 };
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};

@@ -16,8 +16,31 @@ const MIN_GPU_SHARD: u32 = 16;
 const GPU_SHARD: u32 = 64;
 /// The batch for which learning rates are written, and the smallest that is chosen.
 pub(crate) const BASE_BATCH: u32 = 32;
+/// The same for detectors and U-Nets, which learn more from more steps than from larger ones.
+pub(crate) const DENSE_BATCH: u32 = 8;
 /// Shards shrink to leave an epoch of a small dataset so many steps.
 const MIN_STEPS: u64 = 8;
+
+/// How much one sample is to a network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Load {
+    Classifier,
+    /// An exported network with targets, which has larger images or outputs.
+    Task,
+    /// A built-in detector or U-Net. Its images are large and labelled all over, so half as many
+    /// fill a GPU and give BatchNorm its statistics.
+    Dense,
+}
+
+impl Load {
+    /// As far as the smallest shards depend on it.
+    fn from_spec(spec: &JobSpec) -> Self {
+        match spec.model.task.is_dense() {
+            true => Self::Dense,
+            false => Self::Classifier,
+        }
+    }
+}
 
 /// The workers that a job is meant for.
 #[derive(Clone, Copy, Debug)]
@@ -30,31 +53,33 @@ impl Workers {
     /// The most that the spec's batch has large enough shards for: for advice where nobody said
     /// how many there will be.
     pub(crate) fn max_for_batch(spec: &JobSpec, on_gpus: bool) -> Self {
-        let most = spec.training.global_batch / min_shard(on_gpus);
+        let most = spec.training.global_batch / min_shard(on_gpus, Load::from_spec(spec));
         let count = most
             .min(spec.elastic.max_workers)
             .max(spec.elastic.min_workers);
         Self { count, on_gpus }
     }
 
-    /// The global batch for one shard on each worker. Tasks have larger images, or outputs.
-    pub(crate) fn suitable_batch(self, samples: u64, is_task: bool) -> u32 {
-        let wanted = match (self.on_gpus, is_task) {
-            (true, false) => GPU_SHARD,
-            (true, true) => MIN_GPU_SHARD,
-            (false, _) => 2 * MIN_BATCH_NORM_SHARD,
+    /// The global batch for one shard on each worker.
+    pub(crate) fn suitable_batch(self, samples: u64, load: Load) -> u32 {
+        let min = min_shard(self.on_gpus, load);
+        let (wanted, smallest_batch) = match (self.on_gpus, load) {
+            (_, Load::Dense) => (min, DENSE_BATCH),
+            (true, Load::Classifier) => (GPU_SHARD, BASE_BATCH),
+            (true, Load::Task) => (MIN_GPU_SHARD, BASE_BATCH),
+            (false, Load::Classifier | Load::Task) => (2 * MIN_BATCH_NORM_SHARD, BASE_BATCH),
         };
         let available = samples / (MIN_STEPS * u64::from(self.count));
         let available = u32::try_from(available).unwrap_or(u32::MAX);
-        let shard = (1 << available.max(1).ilog2()).clamp(min_shard(self.on_gpus), wanted);
-        let batch = shard.max(BASE_BATCH.div_ceil(self.count)) * self.count;
-        self.sufficient_batch(batch, Some(samples))
+        let shard = (1 << available.max(1).ilog2()).clamp(min, wanted);
+        let batch = shard.max(smallest_batch.div_ceil(self.count)) * self.count;
+        self.sufficient_batch(batch, Some(samples), load)
     }
 
     /// The smallest batch from `batch` on that gives each worker a large enough shard, or else
     /// takes the whole epoch.
-    fn sufficient_batch(self, batch: u32, samples: Option<u64>) -> u32 {
-        let min = min_shard(self.on_gpus);
+    fn sufficient_batch(self, batch: u32, samples: Option<u64>, load: Load) -> u32 {
+        let min = min_shard(self.on_gpus, load);
         let suffices = |batch: &u32| {
             shard_size(*batch, self.count, samples) >= min
                 || samples.is_some_and(|samples| samples <= u64::from(*batch))
@@ -66,11 +91,13 @@ impl Workers {
 }
 
 /// The fewest samples that a shard should have.
-pub(crate) fn min_shard(on_gpus: bool) -> u32 {
-    match on_gpus {
-        true => MIN_GPU_SHARD,
-        false => MIN_BATCH_NORM_SHARD,
-    }
+pub(crate) fn min_shard(on_gpus: bool, load: Load) -> u32 {
+    let min = if on_gpus {
+        MIN_GPU_SHARD
+    } else {
+        MIN_BATCH_NORM_SHARD
+    };
+    if load == Load::Dense { min / 2 } else { min }
 }
 
 /// What a command knows of a job beyond its spec.
@@ -107,8 +134,9 @@ pub(crate) fn warning(spec: &JobSpec, known: Known, wanted: Workers) -> Option<S
     let size = shard_size(batch, shards, known.samples);
     // A frozen backbone normalises with its stored statistics.
     let is_frozen = spec.model.freeze == Freeze::Backbone && spec.model.freeze_epochs.is_none();
-    let is_noisy = size < MIN_BATCH_NORM_SHARD && known.has_batch_norm && !is_frozen;
-    let starves_gpu = wanted.on_gpus && size < MIN_GPU_SHARD;
+    let load = Load::from_spec(spec);
+    let is_noisy = size < min_shard(false, load) && known.has_batch_norm && !is_frozen;
+    let starves_gpu = wanted.on_gpus && size < min_shard(true, load);
     let why = match (starves_gpu, is_noisy) {
         (false, false) => return None,
         (false, true) => "for BatchNorm, which sees one shard",
@@ -133,7 +161,8 @@ pub(crate) fn warning(spec: &JobSpec, known: Known, wanted: Workers) -> Option<S
 /// The lines that give large enough shards to as many of the workers as the data allow. None if
 /// all data are in one shard already.
 fn cure(spec: &JobSpec, samples: Option<u64>, wanted: Workers) -> Option<String> {
-    let full_shards = samples.map(|samples| samples / u64::from(min_shard(wanted.on_gpus)));
+    let load = Load::from_spec(spec);
+    let full_shards = samples.map(|samples| samples / u64::from(min_shard(wanted.on_gpus, load)));
     let full_shards = full_shards.and_then(|shards| u32::try_from(shards).ok());
     let workers = full_shards.map_or(wanted.count, |shards| shards.clamp(1, wanted.count));
     let mut lines = Vec::new();
@@ -148,7 +177,7 @@ fn cure(spec: &JobSpec, samples: Option<u64>, wanted: Workers) -> Option<String>
         count: workers,
         ..wanted
     };
-    let batch = possible.sufficient_batch(spec.training.global_batch, samples);
+    let batch = possible.sufficient_batch(spec.training.global_batch, samples, load);
     if spec.training.global_batch < batch {
         lines.push(format!("`global_batch = {batch}` in [training]"));
     }
@@ -228,15 +257,25 @@ mod tests {
     #[test]
     fn suitable_batches_are_never_warned_of() {
         for (count, samples) in [(1, 40), (2, 40), (3, 100), (8, 244), (64, 1_281_167)] {
-            for (on_gpus, is_task) in [(false, false), (true, false), (true, true)] {
+            for (on_gpus, load) in [
+                (false, Load::Classifier),
+                (true, Load::Classifier),
+                (true, Load::Task),
+                (false, Load::Dense),
+                (true, Load::Dense),
+            ] {
                 let workers = Workers { count, on_gpus };
-                let batch = workers.suitable_batch(samples, is_task);
-                let found = warning(&spec(batch, count), known(Some(samples)), workers);
+                let batch = workers.suitable_batch(samples, load);
+                let mut spec = spec(batch, count);
+                if load == Load::Dense {
+                    spec.model.task = convoy_common::spec::TaskName::Detection;
+                }
+                let found = warning(&spec, known(Some(samples)), workers);
                 assert_eq!(found, None);
             }
         }
         let (count, on_gpus) = (4, true);
-        let batch = |samples| Workers { count, on_gpus }.suitable_batch(samples, false);
+        let batch = |samples| Workers { count, on_gpus }.suitable_batch(samples, Load::Classifier);
         assert_eq!([244, 1_100, 50_000].map(batch), [64, 128, 256]);
     }
 }

@@ -13,12 +13,15 @@ use convoy_common::spec::{
     BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility,
 };
 use convoy_common::task::Task;
-use convoy_network::{Description, Fit, NetworkError, NetworkFile, standard_metric_names};
+use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile, standard_metric_names};
 
 /// Opens the files, if the spec names any, and says in one line what will be taken from them.
 pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> {
     let Workload { model, images, .. } = data;
     let shape = [images.channels, images.height, images.width];
+    if let Some(task) = &data.task {
+        task.check_spec(spec)?;
+    }
     let path = match model.network() {
         NetworkSource::BuiltIn(_) => {
             check_built_in_metric(spec, model)?;
@@ -26,9 +29,6 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
         }
         NetworkSource::File(path) => path,
     };
-    if let Some(task) = convoy_network::task_of(model)? {
-        task.check_spec(spec)?;
-    }
     let file = own_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
     let Best { metric, is } = best(spec, &file.network)?;
@@ -64,7 +64,8 @@ pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result
         return Ok(());
     };
     // The metrics don't depend on the images.
-    let task = Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
+    let classifier = || Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
+    let task = BuiltIn::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
     let best = Best::of(&spec.training, &names).map_err(|error| Misuse(error.to_string()))?;
     check_direction(&best)
@@ -83,7 +84,7 @@ fn best(spec: &JobSpec, network: &Description) -> anyhow::Result<Best> {
     Ok(best)
 }
 
-/// Of a classifier's standard metrics, only the loss is better when it is lower.
+/// Of the standard metrics of classifiers and built-in networks, only the loss is better when it is lower.
 fn check_direction(Best { metric, is }: &Best) -> Result<(), Misuse> {
     match *is == BestIs::Lowest && metric != metrics::LOSS {
         true => Err(Misuse(format!(

@@ -47,7 +47,10 @@ pub use images::{
 pub use layout::{BoxFormat, DataLayout, DecimalMark, LabelsSpec, RunOrder};
 pub use logging::LoggingSpec;
 pub use message::{SpecTooLong, check_message};
-pub use model::{Freeze, ImagesTooSmall, ModelName, ModelSpec, NetworkSource, Stem, is_sha256};
+pub use model::{
+    Freeze, ImagesTooSmall, MAX_BOXES, MIN_INPUT_SIDE_PX, ModelName, ModelSpec, NetworkSource,
+    Stem, TaskName, is_sha256,
+};
 pub use optimizer::{OptimizerName, OptimizerSpec};
 pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
 pub use schedule::{ScheduleName, ScheduleSpec};

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use serde::Deserialize;
 
-use crate::spec::MAX_CHANNELS;
+use crate::spec::{MAX_CHANNELS, ModelSpec, TaskName};
 
 pub use spec::MisplacedKey;
 
@@ -34,6 +34,9 @@ pub const EMBEDDING: &str = "embedding";
 /// The one target of a classifier.
 pub const LABEL: &str = "label";
 
+/// Of the built-in detector. Objects of one class that overlap by more are rare.
+const NMS_IOU: f64 = 0.6;
+
 /// The declaration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -48,6 +51,9 @@ pub struct Task {
     /// target is the label of any data format, and every step counts its accuracy.
     #[serde(skip)]
     pub is_classifier: bool,
+    /// Whether `model.task` declares it, so that keys of the spec change it, and not an export.
+    #[serde(skip)]
+    pub is_built_in: bool,
     /// Their names, if the network says them; else the data do.
     pub class_names: Vec<String>,
     /// Whether samples have no image, as texts. The network is then given one black pixel.
@@ -173,6 +179,37 @@ impl Task {
         }
     }
 
+    /// The target of a built-in network, to which the network adds its predictions. None for
+    /// classification, whose images and classes follow from the data.
+    #[must_use]
+    pub fn built_in(model: &ModelSpec) -> Option<Self> {
+        let (length, ignore) = (model.max_boxes(), model.ignore_index());
+        let nms_iou = NMS_IOU;
+        let (name, kind) = match model.task {
+            TaskName::Classification => return None,
+            TaskName::MultiLabel => ("labels", Kind::Classes),
+            TaskName::Detection => ("objects", Kind::Boxes { length, nms_iou }),
+            TaskName::Segmentation => ("mask", Kind::Mask { ignore }),
+        };
+        let name = name.to_owned();
+        Some(Self {
+            images: model.input_shape(),
+            classes: model.outputs(),
+            is_built_in: true,
+            targets: vec![Field { name, kind }],
+            ..Self::default()
+        })
+    }
+
+    /// For messages: what gives the network this number of classes.
+    #[must_use]
+    pub fn how_to_set_classes(&self, classes: usize) -> String {
+        match self.is_built_in {
+            true => format!("set model.classes = {classes}"),
+            false => format!("export the network again with --classes {classes}"),
+        }
+    }
+
     /// Inputs, then targets: the order of their values in samples and batches.
     pub fn fields(&self) -> impl Iterator<Item = &Field> + Clone {
         self.inputs.iter().chain(&self.targets)
@@ -214,6 +251,24 @@ impl Task {
                 EMBEDDING => target.kind == Kind::Class,
                 name => target.name == name,
             })
+    }
+
+    /// The kind of the target that a prediction answers; none for an embedding.
+    #[must_use]
+    pub fn kind_of(&self, prediction: &Prediction) -> Option<&Kind> {
+        let target = self
+            .target_of(prediction)
+            .filter(|_| prediction.name != EMBEDDING);
+        target.map(|target| &self.targets[target].kind)
+    }
+
+    /// Whether a prediction says where things are in the image: boxes, masks and instances.
+    #[must_use]
+    pub fn is_spatial(&self, prediction: &Prediction) -> bool {
+        matches!(
+            self.kind_of(prediction),
+            Some(Kind::Boxes { .. } | Kind::Mask { .. } | Kind::Instances { .. })
+        )
     }
 
     /// Whether it is within all limits, and predictions fit their targets.

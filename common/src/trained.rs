@@ -1,11 +1,15 @@
 //! What a trained model needs beside its weights to be used: it is stored with them, in checkpoints and exported files.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{Interpolation, MasksSpec, ModelName, PixelsSpec, Stem, is_usual};
+use crate::spec::{
+    Interpolation, MAX_BOXES, MasksSpec, ModelName, ModelSpec, PixelsSpec, Stem, TaskName,
+    WeightsSource, is_usual,
+};
 
 /// What a model takes and what its answers mean.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,10 +19,85 @@ pub struct TrainedModel {
     pub network: Option<ModelName>,
     /// What a ResNet begins with.
     pub stem: Stem,
+    /// Of a built-in network that is no classifier.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TrainedTask>,
     /// Names of the classes, in the order of their scores.
     pub classes: Vec<String>,
     /// What is done to an image before the network gets it.
     pub images: ImageInput,
+}
+
+/// The keys of `[model]` that a built-in network was trained with, beside those of a classifier.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "as in `ModelSpec`")]
+pub struct TrainedTask {
+    pub name: TaskName,
+    pub input_shape: Option<[u32; 3]>,
+    pub ignore_index: Option<u16>,
+}
+
+impl TrainedTask {
+    /// None for classifiers and exported networks.
+    #[must_use]
+    pub fn from_spec(model: &ModelSpec) -> Option<Self> {
+        (model.task != TaskName::Classification).then_some(Self {
+            name: model.task,
+            input_shape: model.input_shape,
+            ignore_index: model.ignore_index,
+        })
+    }
+}
+
+impl TrainedModel {
+    /// Its network, with the weights in `file`.
+    #[must_use]
+    pub fn model_spec(&self, file: &Path) -> ModelSpec {
+        let classes = u32::try_from(self.classes.len()).unwrap_or(u32::MAX);
+        let Some(name) = self.network else {
+            return ModelSpec::own(file.into(), classes);
+        };
+        let task = self.task.as_ref();
+        ModelSpec {
+            stem: self.stem,
+            init: Some(WeightsSource::File(file.into())),
+            task: task.map(|task| task.name).unwrap_or_default(),
+            input_shape: task.and_then(|task| task.input_shape),
+            ignore_index: task.and_then(|task| task.ignore_index),
+            // Only the loss needs a tight limit.
+            max_boxes: Some(MAX_BOXES),
+            ..ModelSpec::new(name, classes)
+        }
+    }
+
+    /// Whether released builds, which skip the fields that they don't know, would misuse it.
+    #[must_use]
+    pub fn has_newer_keys(&self) -> bool {
+        let ImageInput {
+            pixels,
+            masks,
+            letterbox,
+            ..
+        } = &self.images;
+        self.task.is_some() || *letterbox || !is_usual(pixels) || !is_usual(masks)
+    }
+
+    /// Checks the keys that it has of a job spec, as a job spec's are checked.
+    ///
+    /// # Errors
+    /// The keys that are wrong, and why.
+    pub fn check_keys(&self) -> Result<(), String> {
+        let ImageInput { pixels, masks, .. } = &self.images;
+        let model = self.model_spec(Path::new("model.safetensors"));
+        if self.task.is_some() && self.network.is_none_or(|name| name == ModelName::SmallCnn) {
+            return Err("it has a task, and no ResNet".to_owned());
+        }
+        let checked = pixels
+            .validate()
+            .and(masks.validate())
+            .and(model.validate());
+        checked.map_err(|report| report.to_string().trim_end().to_owned())
+    }
 }
 
 /// How an image becomes what a network takes: as test images did in training. A network with a task takes whole images of its own size.
@@ -28,6 +107,9 @@ pub struct ImageInput {
     pub size: u32,
     /// Shorter side to which an image is scaled before its middle is taken, in pixels.
     pub resize: u32,
+    /// `data.letterbox` of the job.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub letterbox: bool,
     /// How it is scaled.
     pub interpolation: Interpolation,
     /// Subtracted from each channel after scaling to 0..1.
@@ -40,23 +122,6 @@ pub struct ImageInput {
     /// `[data.masks]` of the job.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub masks: MasksSpec,
-}
-
-impl ImageInput {
-    /// Whether it has a key of `[data.pixels]` or `[data.masks]`.
-    #[must_use]
-    pub fn has_conversion(&self) -> bool {
-        !is_usual(&self.pixels) || !is_usual(&self.masks)
-    }
-
-    /// Checks those keys as a job spec's are checked.
-    ///
-    /// # Errors
-    /// The keys that are wrong, and why.
-    pub fn check_conversion(&self) -> Result<(), String> {
-        let checked = self.pixels.validate().and_then(|()| self.masks.validate());
-        checked.map_err(|report| report.to_string().trim_end().to_owned())
-    }
 }
 
 /// A line that `convoy-worker predict` writes for `convoy`.
@@ -78,7 +143,8 @@ pub enum Reply {
         /// Other evaluations leave its targets empty.
         predicted: Predicted,
     },
-    /// The last line, with the metrics of an evaluation: the standard ones, then the custom ones.
+    /// The last line, with the metrics of an evaluation: the standard ones, the custom ones, then
+    /// those of boxes and masks at the images' own size.
     Finished(Vec<Measured>),
     /// The last line after an error.
     Failed(String),
@@ -89,6 +155,9 @@ pub enum Reply {
 pub struct Predicted {
     /// Its image; without one, its table and line.
     pub file_name: String,
+    /// Width and height of that image, where boxes or masks are predicted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<(u32, u32)>,
     /// By the name of their target.
     pub targets: BTreeMap<String, Answer>,
     /// Why it can't be read.

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod allocation;
+mod built_in_tasks;
 mod checks;
 mod counts;
 mod faults;

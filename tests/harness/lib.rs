@@ -1,6 +1,7 @@
 //! Starts `convoy` with real agents and workers for tests, and looks after what they leave behind.
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
+mod built_in;
 pub mod coordinators;
 mod daemon;
 mod hosted;

@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::Path;
 
+use convoy_common::spec::TaskName;
+use convoy_data::synthetic::write_shapes;
 use harness::{SIDE, Site, eventually, files_below};
 use image::{GrayImage, Luma};
 use serde_json::Value;
@@ -132,6 +134,21 @@ fn network_weights_and_data_of_the_laptop_are_uploaded_once_and_train_as_they_do
     fs::remove_dir_all(laptop.join("photos")).unwrap();
     site.convoy("resubmit photos-1").unwrap();
     assert_eq!(final_weights(&site, "photos-3"), expected);
+}
+
+#[test]
+fn masks_of_a_built_in_segmenter_are_uploaded_with_their_images() {
+    let site = Site::start(&["a"]);
+    let laptop = site.laptop();
+    write_shapes(&laptop.join("shapes"), TaskName::Segmentation, [32, 8]).unwrap();
+    site.convoy("new shapes").unwrap();
+    let text = fs::read_to_string(laptop.join("shapes.toml")).unwrap();
+    let is_kept = |line: &&str| !line.starts_with("init") && !line.starts_with("freeze");
+    let lines = Vec::from_iter(text.lines().filter(is_kept));
+    fs::write(laptop.join("shapes.toml"), lines.join("\n")).unwrap();
+    // More workers than there are slots, so that the job waits.
+    let told = site.convoy("submit shapes.toml --workers 2").unwrap();
+    assert_says(&told, &["80 files of "]);
 }
 
 #[test]

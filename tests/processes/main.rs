@@ -3,6 +3,7 @@
 
 mod bad_input;
 mod benchmarks;
+mod built_in_tasks;
 mod chaos;
 mod cluster;
 mod copies;

@@ -4,6 +4,7 @@
 mod answers;
 mod pictures;
 mod samples;
+mod spatial;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::Args;
 use convoy_checkpoint::WeightsFile;
-use convoy_common::spec::{ModelSpec, WeightsSource};
+use convoy_common::task::Kind;
 use convoy_common::trained::{Predicted, Reply, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_metrics::Tally;
@@ -23,8 +24,10 @@ use tch::Tensor;
 use crate::line;
 use pictures::Pictures;
 use samples::{Sample, Samples};
+use spatial::OriginalTally;
 
 #[derive(Clone, Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct PredictArguments {
     /// A model that `convoy checkpoint export` wrote.
     #[arg(long)]
@@ -38,6 +41,12 @@ pub(crate) struct PredictArguments {
     /// Where masks, boxes and Grad-CAM are drawn.
     #[arg(long)]
     draw: Option<PathBuf>,
+    /// Where masks are saved, with the indexes of their classes.
+    #[arg(long)]
+    masks: Option<PathBuf>,
+    /// Refuse a network that predicts no boxes.
+    #[arg(long)]
+    needs_boxes: bool,
     /// Draw Grad-CAM.
     #[arg(long)]
     explain: bool,
@@ -58,8 +67,10 @@ struct Predictor<'a> {
     model: Model,
     trained: TrainedModel,
     pictures: Option<Pictures>,
+    masks: Option<Pictures>,
     /// The standard metrics; present in an evaluation.
     tally: Option<Tally>,
+    original: Option<OriginalTally>,
     /// Present in an evaluation of a network with custom metrics.
     custom: Option<MetricSums>,
 }
@@ -75,15 +86,7 @@ impl<'a> Predictor<'a> {
         let processor = prepare_processor(arguments.gpu)?;
         let file = &arguments.model;
         let trained = WeightsFile::open(file)?.trained_model()?;
-        let classes = u32::try_from(trained.classes.len())?;
-        let spec = match trained.network {
-            Some(name) => ModelSpec {
-                stem: trained.stem,
-                init: Some(WeightsSource::File(file.clone())),
-                ..ModelSpec::new(name, classes)
-            },
-            None => ModelSpec::own(file.clone(), classes),
-        };
+        let spec = trained.model_spec(file);
         let shape = match convoy_network::task_of(&spec)?.map(|task| task.images) {
             Some([channels, height, width]) => ImageShape {
                 channels,
@@ -105,6 +108,8 @@ impl<'a> Predictor<'a> {
         Ok(Self {
             pictures: arguments.draw.as_deref().map(Pictures::new).transpose()?,
             tally: arguments.evaluate.then(|| Tally::new(&model.task)),
+            masks: arguments.masks.as_deref().map(Pictures::new).transpose()?,
+            original: arguments.evaluate.then(|| OriginalTally::new(&model.task)),
             custom,
             arguments,
             processor,
@@ -133,6 +138,7 @@ impl<'a> Predictor<'a> {
             }
             metrics.push(custom);
         }
+        metrics.extend(self.original.iter().flat_map(OriginalTally::results));
         line::tell(&Reply::Finished(metrics))
     }
 
@@ -151,25 +157,26 @@ impl<'a> Predictor<'a> {
         let mut rows = rows.chunks(width.max(1));
         for (index, sample) in batch {
             let (file, label) = (source.path(*index), source.label(*index));
-            let mut targets = BTreeMap::new();
+            let mut predicted = Predicted {
+                file_name: file.display().to_string(),
+                size: None,
+                targets: BTreeMap::new(),
+                error: sample.as_ref().err().cloned(),
+            };
             if let Ok(sample) = sample {
                 let row = rows.next().unwrap_or_default();
                 // An evaluation shows single samples only where they have a label.
                 if !self.arguments.evaluate || label.is_some() {
-                    targets = self.answers(row, source, *index)?;
+                    self.answer(row, source, *index, &mut predicted)?;
+                }
+                if let Some((original, table)) = self.original.as_mut().zip(source.table()) {
+                    original.add(table, *index, row)?;
                 }
                 if self.arguments.explain {
                     self.explain(&sample.image, &file)?;
                 }
             }
-            line::tell(&Reply::Sample {
-                label,
-                predicted: Predicted {
-                    file_name: file.display().to_string(),
-                    targets,
-                    error: sample.as_ref().err().cloned(),
-                },
-            })?;
+            line::tell(&Reply::Sample { label, predicted })?;
         }
         Ok(())
     }
@@ -209,7 +216,7 @@ impl<'a> Predictor<'a> {
         let mut drawing = Drawing::of_values(image, shape, &input.mean, &input.std);
         drawing.heat(&heat, shape[2]);
         if let Some(pictures) = &mut self.pictures {
-            pictures.save(&drawing, file, "gradcam")?;
+            drawing.save(&pictures.path(file, "gradcam"))?;
         }
         Ok(())
     }
@@ -237,11 +244,17 @@ fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyh
         task.is_classifier || !arguments.explain,
         "--explain is for classifiers of images; this network declares inputs or targets"
     );
-    let mut targets = task
-        .predictions
-        .iter()
-        .filter_map(|one| task.target_of(one));
-    let is_drawn = targets.any(|target| task.shape(&task.targets[target].kind).len() > 1);
+    let kinds = || task.predictions.iter().filter_map(|one| task.kind_of(one));
+    ensure!(
+        !arguments.needs_boxes || kinds().any(|kind| matches!(kind, Kind::Boxes { .. })),
+        "this network predicts no boxes: choose another --output than coco"
+    );
+    let is_mask = |kind: &Kind| matches!(kind, Kind::Mask { .. } | Kind::Instances { .. });
+    ensure!(
+        arguments.masks.is_none() || kinds().any(is_mask),
+        "this network predicts no masks: leave --masks out"
+    );
+    let is_drawn = kinds().any(|kind| task.shape(kind).len() > 1);
     let refusal = match task.is_classifier {
         true => "a classifier has no masks or boxes to draw: add --explain for Grad-CAM",
         false => "this network predicts no masks, boxes or images: leave --draw out",

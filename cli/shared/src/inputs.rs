@@ -21,7 +21,7 @@ use convoy_network::NetworkFile;
 use convoy_proto::v1;
 
 use crate::display::TransferBar;
-use crate::spec_file::{has_batch_norm, pin_network};
+use crate::spec_file::{declared_task, has_batch_norm, pin_network};
 use crate::words::{count, printable, size};
 use nodes::Nodes;
 
@@ -79,12 +79,13 @@ impl Shipping<'_> {
             .map(|network| NetworkFile::open(&network.path));
         let opened = opened.transpose().context("model.file can't be used")?;
         let has_batch_norm = has_batch_norm(&spec.model, opened.as_ref());
+        let task = declared_task(&spec.model, opened.as_ref());
         let mut shipment = Shipment {
             how: self,
             nodes: Nodes::connect(self.caller, data.origin().key()).await?,
             spec,
             data,
-            task: opened.and_then(|file| file.network.task),
+            task,
             network_sources: Vec::new(),
             uploaded: Vec::new(),
         };

@@ -10,7 +10,7 @@ use convoy_common::task::Task;
 use convoy_data::{Choices, Files, ImageShape, Recognised, Splits, Transform};
 use convoy_files::sha256_of;
 use convoy_inputs::Store;
-use convoy_network::NetworkFile;
+use convoy_network::{BuiltIn, NetworkFile};
 
 use crate::display::TransferBar;
 use crate::words::{grouped, printable};
@@ -105,9 +105,15 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 /// With the inputs and targets that the network declares.
 pub fn open_data(data: &DataSpec, model: &ModelSpec) -> anyhow::Result<Splits> {
     let task = convoy_network::task_of(model).context("model.file can't be used")?;
+    Ok(with_files(|files| {
+        files.open(data, model.classes, task.as_ref())
+    })?)
+}
+
+/// Shows the progress of what `read` downloads.
+pub fn with_files<T>(read: impl FnOnce(&Files) -> T) -> T {
     let bar = TransferBar::start(false);
-    let files = Files::new(None, Arc::clone(bar.progress()));
-    Ok(files.open(data, model.classes, task.as_ref())?)
+    read(&Files::new(None, Arc::clone(bar.progress())))
 }
 
 /// Whether the network is known to use BatchNorm. `file` is `model.file`, if that is open.
@@ -122,16 +128,26 @@ pub fn has_batch_norm(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
     }
 }
 
+/// What a built-in network or the open `file` declares; none for a classifier, and for a file that
+/// is not open.
+#[must_use]
+pub fn declared_task(model: &ModelSpec, file: Option<&NetworkFile>) -> Option<Task> {
+    match model.network() {
+        NetworkSource::BuiltIn(_) => BuiltIn::task(model),
+        NetworkSource::File(_) => file?.network.task.clone(),
+    }
+}
+
 /// Finds the layout of the data at `path`, for a network with this task or for a classifier.
 pub fn recognise(
     path: &Path,
     task: Option<&Task>,
     choices: &Choices,
 ) -> anyhow::Result<Recognised> {
-    let bar = TransferBar::start(false);
-    let files = Files::new(None, Arc::clone(bar.progress()));
     let classifier = Task::classifier([3, 0, 0], 0);
-    Ok(files.recognise(path, task.unwrap_or(&classifier), choices)?)
+    Ok(with_files(|files| {
+        files.recognise(path, task.unwrap_or(&classifier), choices)
+    })?)
 }
 
 /// Opens the data as [`Files::inspect`] does, with a line for each kind of file or row that is not used.
@@ -141,9 +157,7 @@ pub fn inspect_data(
     task: Option<&Task>,
     is_new: bool,
 ) -> anyhow::Result<(Splits, Vec<String>)> {
-    let bar = TransferBar::start(false);
-    let files = Files::new(None, Arc::clone(bar.progress()));
-    let (splits, notes) = files.inspect(data, classes, task, is_new)?;
+    let (splits, notes) = with_files(|files| files.inspect(data, classes, task, is_new))?;
     Ok((splits, notes.iter().map(|note| printable(note)).collect()))
 }
 
@@ -153,7 +167,8 @@ pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
     let (data, seed) = (&spec.data, spec.training.seed);
     let file = spec.model.file.as_deref().map(NetworkFile::open);
     let file = file.transpose().context("model.file can't be used")?;
-    let task = file.as_ref().and_then(|file| file.network.task.as_ref());
+    let task = declared_task(&spec.model, file.as_ref());
+    let task = task.as_ref();
     let (splits, unused) = inspect_data(data, spec.model.classes, task, is_new)?;
     let shape = splits.train.shape();
     spec.model.check_images(shape.height, shape.width)?;

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use convoy_cli::arguments::Coordinators;
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::WorkerRange;
+use convoy_common::spec::TaskName;
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArguments {
@@ -17,6 +18,15 @@ pub(crate) struct NewArguments {
     /// Train this network of `convoy model export` instead of a pretrained ResNet-18.
     #[arg(long, value_name = "FILE")]
     pub(crate) network: Option<PathBuf>,
+    /// What to learn: classification, multi_label, detection or segmentation; by default what the labels are for.
+    #[arg(long, value_name = "NAME", conflicts_with = "network")]
+    pub(crate) task: Option<TaskName>,
+    /// The value of unlabelled pixels in mask files, if it is not 255.
+    #[arg(long, value_name = "VALUE", conflicts_with = "network")]
+    pub(crate) ignore_index: Option<u16>,
+    /// Train all layers of the pretrained network: slower, and better for images unlike everyday photographs.
+    #[arg(long)]
+    pub(crate) all_layers: bool,
     #[command(flatten)]
     pub(crate) reading: super::ReadingArguments,
     /// Leave out the samples whose files are missing or can't be decoded.
@@ -92,6 +102,9 @@ pub(crate) struct PredictArguments {
     /// Draw masks and boxes over the images, as PNG files in this folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) draw: Option<PathBuf>,
+    /// Write masks into this folder, as PNG files of the images' size whose pixels are the indexes of classes.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) masks: Option<PathBuf>,
     /// Draw where a classifier found its answer (Grad-CAM), into the folder of --draw, or `explained`.
     #[arg(long)]
     pub(crate) explain: bool,
@@ -99,8 +112,8 @@ pub(crate) struct PredictArguments {
     #[arg(long, value_name = "SCORE", default_value_t = 0.3)]
     pub(crate) min_score: f32,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = ResultForm::Table)]
-    pub(crate) output: ResultForm,
+    #[arg(short, long, value_enum, default_value_t = PredictionForm::Table)]
+    pub(crate) output: PredictionForm,
 }
 
 #[derive(Debug, Args)]
@@ -124,6 +137,19 @@ pub(crate) enum ResultForm {
     Json,
     /// For spreadsheets.
     Csv,
+}
+
+/// How predictions are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PredictionForm {
+    /// For people.
+    Table,
+    /// For programs.
+    Json,
+    /// For spreadsheets.
+    Csv,
+    /// Boxes as COCO JSON, for labelling tools and pycocotools.
+    Coco,
 }
 
 fn shardable(text: &str) -> anyhow::Result<WorkerRange> {

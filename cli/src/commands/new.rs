@@ -1,30 +1,33 @@
 //! `convoy new`: a job spec for a dataset.
 
 mod data_keys;
+mod network;
 mod recipe;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::{count, printable};
-use convoy_common::spec::{JobSpec, OnBroken, is_remote};
-use convoy_common::task::Task;
-use convoy_data::{Recognised, image_files};
+use convoy_common::redaction::redacted_path;
+use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
+use convoy_data::{Recognised, TaskData, image_files};
 use convoy_files::Created;
-use convoy_network::{NetworkFile, Preparation, Split};
 use convoy_output::{answer, notice};
 
 use self::data_keys::DataKeys;
-use self::recipe::{Recipe, Sizing};
+use self::network::Lines;
+use self::recipe::Sizing;
 use super::spec::class_list;
 use crate::arguments::NewArguments;
-use crate::shards::{Workers, min_shard};
+use crate::shards::{Load, Workers, min_shard};
 use crate::starting_weights;
 
 /// Fewer leave no test split, or no full batch.
 const LEAST_IMAGES: usize = 40;
+/// For recipes that must be sized, where `--workers` is not given.
+const DEFAULT_WORKERS: u32 = 2;
 /// Longer names of folders are cut.
 const MOST_NAME_BYTES: usize = 40;
 
@@ -41,46 +44,41 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let is_beside = out
         .parent()
         .is_some_and(|parent| parent.as_os_str().is_empty());
-    let mut network = match &arguments.network {
-        Some(file) => Some(own_network(file, is_beside)?),
-        None => None,
-    };
+    let exported = |file| Lines::exported(file, is_beside, arguments.all_layers);
+    let exported = arguments.network.as_deref().map(exported).transpose()?;
     let data = if is_beside { folder } else { &absolute };
     check_enough_images(folder)?;
-    let task = network.as_ref().and_then(|lines| lines.task.as_ref());
-    let mut found = spec_file::recognise(data, task, &arguments.reading.choices())?;
-    if let Some(lines) = network
-        .as_mut()
-        .filter(|_| found.images.pixels.has_floats())
-    {
-        lines.recipe = lines.recipe.for_floats();
-    }
+    let (mut found, network) = match exported {
+        Some(lines) => (
+            spec_file::recognise(data, lines.task.as_ref(), &arguments.reading.choices())?,
+            lines,
+        ),
+        None => built_in(data, arguments)?,
+    };
     if arguments.skip_broken {
         found.images.on_broken = OnBroken::Skip;
         found.images.labels.skip_missing = true;
     }
-    let data = &DataKeys::new(&found.images)?;
-    let mut text = spec(&name, data, network.as_ref(), None);
+    let mut text = spec(&name, &found.images, &network, None)?;
     let (first, workload) = checked(&text, &out)?;
     report(&found, &workload);
     if arguments.network.is_some() {
         starting_weights::check(&first, &workload)?;
     }
     let on_gpus = arguments.gpus;
-    let workers = arguments.workers.map(|range| Workers {
-        count: range.max,
-        on_gpus,
-    });
+    let wanted = arguments.workers.map(|range| range.max);
+    let wanted = wanted.or(network.recipe.needs_sizing().then_some(DEFAULT_WORKERS));
+    let workers = wanted.map(|count| Workers { count, on_gpus });
     let min = arguments.workers.and_then(|range| range.min);
     if let Some(workers) = workers {
         let samples = workload.plan.samples();
-        check_enough_for(workers, samples)?;
+        check_enough_for(workers, samples, network.recipe.load())?;
         let sizing = Sizing {
             workers,
             min,
             samples,
         };
-        text = spec(&name, data, network.as_ref(), Some(sizing));
+        text = spec(&name, &found.images, &network, Some(sizing))?;
         JobSpec::parse(&text, &out.display().to_string())?;
     }
     write_new(&out, &text)?;
@@ -92,6 +90,74 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     ));
     answer(next_steps(&out, &first, workers, min));
     Ok(ExitCode::SUCCESS)
+}
+
+/// How the data are read, and the built-in network for their labels.
+fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(Recognised, Lines)> {
+    let NewArguments {
+        task,
+        ignore_index,
+        gpus,
+        ..
+    } = *arguments;
+    let choices = arguments.reading.choices();
+    let read =
+        spec_file::with_files(|files| files.recognise_task(data, task, ignore_index, &choices));
+    let (mut found, task) = match task {
+        Some(name) => read.with_context(|| format!("the data can't be read for --task {name}; without that flag, their labels choose the task"))?,
+        None => read?,
+    };
+    let name = task.as_ref().map(|found| found.task).unwrap_or_default();
+    ensure!(
+        ignore_index.is_none() || name == TaskName::Segmentation,
+        "--ignore-index is for masks, and the task is {name}: leave it out"
+    );
+    let Some(task) = task else {
+        return Ok((found, Lines::classifier(arguments.all_layers)));
+    };
+    check_enough_classes(&task, &found.images.masks, ignore_index)?;
+    let images = &found.images;
+    let lines = Lines::built_in(&task, arguments.all_layers, gpus)?;
+    let has_numbers =
+        task.has_mask_files && images.masks.palette.is_empty() && images.masks.threshold.is_none();
+    ensure!(
+        ignore_index.is_none() || has_numbers,
+        "--ignore-index is for mask files of indexes or grey levels, which these are not: leave it out; data.masks.ignore of the spec names unlabelled colours"
+    );
+    let has_plain_masks = task.has_mask_files && *images.masks == MasksSpec::default();
+    if has_plain_masks
+        && task.classes > 2
+        && ignore_index.is_none()
+        && images.labels.class_names.is_none()
+    {
+        let last = task.classes - 1;
+        found.notes.push(format!(
+            "the values 0 to {last} of the masks are taken to be classes; if one marks unlabelled pixels, add it as in --ignore-index {last}"
+        ));
+    }
+    found.evidence += &format!("; task {name}");
+    Ok((found, lines))
+}
+
+fn check_enough_classes(
+    data: &TaskData,
+    masks: &MasksSpec,
+    ignore_index: Option<u16>,
+) -> anyhow::Result<()> {
+    let TaskData { task, classes, .. } = *data;
+    let fewest = if task == TaskName::Segmentation { 2 } else { 1 };
+    // Grey levels are no indexes, and the ignored one is not among them.
+    let is_class = |value: u16| u32::from(value) < classes && masks.levels.is_empty();
+    let left = classes - u32::from(ignore_index.is_some_and(is_class));
+    let cure = match ignore_index {
+        Some(_) => "leave --ignore-index out, since the background is a class too",
+        None => "label more of them, or name another --task",
+    };
+    ensure!(
+        left >= fewest,
+        "{task} needs {fewest} or more classes, and the training images have {left}: {cure}"
+    );
+    Ok(())
 }
 
 /// Of the job and of its spec. Several specs for one folder are several jobs.
@@ -130,10 +196,14 @@ fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
     }
 }
 
-fn check_enough_for(Workers { count, on_gpus }: Workers, samples: u64) -> anyhow::Result<()> {
-    let min = min_shard(on_gpus);
+fn check_enough_for(
+    Workers { count, on_gpus }: Workers,
+    samples: u64,
+    load: Load,
+) -> anyhow::Result<()> {
+    let min = min_shard(on_gpus, load);
     let most = (samples / u64::from(min)).max(1);
-    anyhow::ensure!(
+    ensure!(
         u64::from(count) <= most,
         "{samples} training images are too few for {count} workers, which need {min} each: use --workers {most} or fewer"
     );
@@ -156,7 +226,7 @@ fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
         true => image_files(folder)?.len(),
         false => 0,
     };
-    anyhow::ensure!(
+    ensure!(
         images == 0 || images >= LEAST_IMAGES,
         "{} holds {}: {LEAST_IMAGES} are the least to learn from and to test with",
         folder.display(),
@@ -199,7 +269,7 @@ fn next_steps(out: &Path, spec: &JobSpec, workers: Option<Workers>, min: Option<
 
 /// The name of the folder, as a job may have it.
 fn name(folder: &Path) -> String {
-    let folder = convoy_common::redaction::redacted_path(folder);
+    let folder = redacted_path(folder);
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     let plain = |symbol: char| {
         if symbol.is_ascii_alphanumeric() {
@@ -215,76 +285,6 @@ fn name(folder: &Path) -> String {
     }
 }
 
-/// What a spec says of its network.
-struct Lines {
-    /// In `[model]`.
-    model: String,
-    /// In `[data]`.
-    data: String,
-    recipe: Recipe,
-    task: Option<Task>,
-}
-
-fn own_network(file: &Path, is_beside: bool) -> anyhow::Result<Lines> {
-    let network = NetworkFile::open(file)?.network;
-    let path = match is_beside {
-        true => file.to_path_buf(),
-        false => std::path::absolute(file)?,
-    };
-    let model = format!("file = {}", quoted(&path)?);
-    if network.task.is_some() {
-        return Ok(Lines {
-            model,
-            data: String::new(),
-            recipe: Recipe::Task,
-            task: network.task,
-        });
-    }
-    let [channels, height, width] = network.images;
-    anyhow::ensure!(
-        height == width,
-        "{} takes images of {height}x{width}, and folders of images give squares: export it with another --size",
-        file.display()
-    );
-    let Preparation {
-        resize,
-        interpolation,
-        mean,
-        std,
-    } = network.preparation.clone();
-    let mut data = format!("\nimage_size = {height}");
-    let mut say = |key: &str, value: String| data += &format!("\n{key} = {value}");
-    if let Some(resize) = resize {
-        say("resize", resize.to_string());
-    }
-    if let Some(interpolation) = interpolation {
-        say("interpolation", serde_json::to_string(&interpolation)?);
-    }
-    if !mean.is_empty() {
-        say("mean", format!("{mean:?}"));
-        say("std", format!("{std:?}"));
-    } else if channels == 1 {
-        // One value each makes images grey: those of ImageNet.
-        say("mean", "[0.449]".to_owned());
-        say("std", "[0.226]".to_owned());
-    }
-    // One that learnt nothing has nothing to keep.
-    let has_head = |graph| Split::of(&network, graph).is_some();
-    let can_freeze =
-        network.is_trained && has_head(&network.evaluation) && has_head(&network.training);
-    let model = model + if can_freeze { FREEZE } else { "" };
-    Ok(Lines {
-        model,
-        data,
-        recipe: if can_freeze {
-            Recipe::LastLayer
-        } else {
-            Recipe::Classifier
-        },
-        task: Some(Task::classifier(network.images, 0)),
-    })
-}
-
 pub(super) fn quoted(path: &Path) -> anyhow::Result<String> {
     let text = path.to_str();
     let text = text.with_context(|| format!("{} is no UTF-8: rename it", path.display()))?;
@@ -292,27 +292,24 @@ pub(super) fn quoted(path: &Path) -> anyhow::Result<String> {
     Ok(serde_json::to_string(text)?)
 }
 
-const FREEZE: &str = "
-freeze = \"backbone\"                   # trains the last layer only: quick without a GPU";
-
-fn spec(name: &str, keys: &DataKeys, network: Option<&Lines>, sized_for: Option<Sizing>) -> String {
-    let DataKeys { lines, tables } = keys;
-    let usual = Lines {
-        model: format!(
-            "name = \"resnet18\"\ninit = \"hf://timm/resnet18.a1_in1k\"   # pretrained on ImageNet{FREEZE}"
-        ),
-        data: String::new(),
-        recipe: Recipe::LastLayer,
-        task: None,
-    };
+fn spec(
+    name: &str,
+    images: &ImagesSpec,
+    network: &Lines,
+    sized_for: Option<Sizing>,
+) -> anyhow::Result<String> {
+    let DataKeys { lines, tables } = DataKeys::new(images)?;
     let Lines {
         model,
         data,
         recipe,
         ..
-    } = network.unwrap_or(&usual);
-    let (augment, training) = (recipe.augment(), recipe.training(sized_for));
-    format!(
+    } = network;
+    let (augment, training) = (
+        recipe.augment(images.pixels.has_floats()),
+        recipe.training(sized_for),
+    );
+    Ok(format!(
         r#"name = "{name}"
 
 [model]
@@ -327,17 +324,17 @@ format = "images"{lines}{data}
 folder = "checkpoints"
 keep_best = 1   # the best epoch stays, beside the newest ones
 "#
-    )
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use convoy_common::spec::{Freeze, ImagesSpec};
+    use convoy_common::spec::Freeze;
 
     use super::*;
 
-    fn keys(folder: &Path) -> DataKeys {
-        DataKeys::new(&ImagesSpec::new(folder.into(), None)).unwrap()
+    fn spec_for(name: &str, folder: &Path, network: &Lines) -> String {
+        spec(name, &ImagesSpec::new(folder.into(), None), network, None).unwrap()
     }
 
     #[test]
@@ -349,8 +346,8 @@ mod tests {
             description["is_trained"] = is_trained.into();
             let text = description.to_string();
             convoy_network::example::write_described(&file, &text, 3, 4).unwrap();
-            let lines = own_network(&file, false).unwrap();
-            let text = spec("x", &keys(folder.path()), Some(&lines), None);
+            let lines = Lines::exported(&file, false, false).unwrap();
+            let text = spec_for("x", folder.path(), &lines);
             let model = JobSpec::parse(&text, "x.toml").unwrap().model;
             assert_eq!(model.file.as_deref(), Some(file.as_path()));
             assert_eq!(model.freeze == Freeze::Backbone, is_trained, "{text}");
@@ -369,7 +366,7 @@ mod tests {
         ] {
             let name = name(Path::new(folder));
             assert_eq!(name, expected);
-            let text = spec(&name, &keys(Path::new(folder)), None, None);
+            let text = spec_for(&name, Path::new(folder), &Lines::classifier(false));
             let mut read = JobSpec::parse(&text, "job.toml").unwrap();
             read.resolve_paths(Path::new("/elsewhere"));
             assert!(text.contains("test_share"), "{text}");

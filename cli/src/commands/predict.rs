@@ -1,6 +1,7 @@
 //! `convoy predict`: what a trained model says of samples. A classifier's answers have a line for
 //! each image, all others one for each target.
 
+mod coco;
 mod model_file;
 pub(super) mod predictor;
 pub(super) mod sheet;
@@ -16,7 +17,7 @@ use convoy_common::trained::{Answer, Found, Predicted};
 use convoy_output::{answer, notice};
 use serde::Serialize;
 
-use crate::arguments::{PredictArguments, ResultForm};
+use crate::arguments::{PredictArguments, PredictionForm, ResultForm};
 use predictor::{Results, classes, option};
 use sheet::Sheet;
 
@@ -72,13 +73,24 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     let mut options = vec![format!("--min-score={}", arguments.min_score).into()];
     options.extend(arguments.explain.then(|| "--explain".into()));
     options.extend(folder.map(|folder| option("--draw=", folder)));
+    let masks = arguments.masks.as_deref();
+    options.extend(masks.map(|folder| option("--masks=", folder)));
+    options.extend((arguments.output == PredictionForm::Coco).then(|| "--needs-boxes".into()));
     let results = Results::compute(&arguments.model, &options, &arguments.images)?;
-    match results.is_classifier {
-        true => print_by_image(&results.samples, arguments.output)?,
-        false => print_by_target(&results.samples, arguments.output)?,
+    let print = |form| match results.is_classifier {
+        true => print_by_image(&results.samples, form),
+        false => print_by_target(&results.samples, form),
+    };
+    match arguments.output {
+        PredictionForm::Table => print(ResultForm::Table)?,
+        PredictionForm::Json => print(ResultForm::Json)?,
+        PredictionForm::Csv => print(ResultForm::Csv)?,
+        PredictionForm::Coco => answer(coco::document(&results)),
     }
-    if let Some(folder) = folder {
-        notice(format_args!("the pictures are in {}", folder.display()));
+    for (what, folder) in [("pictures", folder), ("masks", masks)] {
+        if let Some(folder) = folder {
+            notice(format_args!("the {what} are in {}", folder.display()));
+        }
     }
     Ok(results.exit_code())
 }

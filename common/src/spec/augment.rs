@@ -31,6 +31,15 @@ pub struct AugmentSpec {
     #[schemars(inner(range(min = 0.01, max = 1.0)))]
     #[garde(inner(custom(area_shares)))]
     pub random_resized_crop: Option<[f64; 2]>,
+    /// For boxes and masks: scale each image by a random factor in this range, such as `[0.7, 1.4]`, then crop or pad it at a random position.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(inner(range(min = MIN_SCALE, max = MAX_SCALE)))]
+    #[garde(inner(custom(scales)))]
+    pub scale_jitter: Option<[f64; 2]>,
+    /// For boxes and masks: make this share of the images mosaics, of a part of the image and parts of three random others.
+    #[serde(skip_serializing_if = "is_zero")]
+    #[garde(range(min = 0.0, max = 1.0))]
+    pub mosaic: f64,
     /// Mirror half of the images top to bottom.
     #[serde(skip_serializing_if = "is_usual")]
     #[schemars(!skip_serializing_if)]
@@ -87,6 +96,12 @@ pub struct AugmentSpec {
 }
 
 impl AugmentSpec {
+    /// Whether whole images are placed at random, which only networks with targets support.
+    #[must_use]
+    pub fn places_images(&self) -> bool {
+        self.scale_jitter.is_some() || self.mosaic > 0.0
+    }
+
     /// Whether any key asks for work on single images beyond `crop_padding` and `flip`. Those two
     /// are folded into normalisation; erasing and mixing work on whole micro-batches.
     #[must_use]
@@ -181,6 +196,19 @@ fn area_shares([least, most]: &[f64; 2], (): &()) -> garde::Result {
     }
     let reason = format!("must be two ascending shares from 0.01 to 1, is [{least}, {most}]");
     Err(garde::Error::new(reason))
+}
+
+/// The range of large-scale jitter (Ghiasi et al., 2021) lies within these.
+const MIN_SCALE: f64 = 0.1;
+const MAX_SCALE: f64 = 4.0;
+
+fn scales([min, max]: &[f64; 2], (): &()) -> garde::Result {
+    if MIN_SCALE <= *min && min <= max && *max <= MAX_SCALE {
+        return Ok(());
+    }
+    Err(garde::Error::new(format!(
+        "must be two ascending factors from {MIN_SCALE} to {MAX_SCALE}, is [{min}, {max}]"
+    )))
 }
 
 /// So many in a row leave nothing of an image.

@@ -48,6 +48,8 @@ pub struct ImagesSpec {
     pub image_size: Option<u32>,
     /// See [`ImagesSpec::resize`].
     pub resize: Option<u32>,
+    /// Whether whole images are padded to the network's size, instead of stretched.
+    pub letterbox: bool,
     /// How images are scaled.
     pub interpolation: Interpolation,
     /// What is done about a file that can't be decoded.
@@ -117,6 +119,7 @@ impl ImagesSpec {
             validation_share: None,
             image_size: None,
             resize: None,
+            letterbox: false,
             interpolation: Interpolation::default(),
             on_broken: OnBroken::default(),
             folders: Box::default(),

@@ -1,5 +1,6 @@
 //! `[model]`: the network.
 
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -10,10 +11,12 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_usual;
 use super::weights::{WeightsSource, weights_source};
+use super::{MAX_IMAGE_SIZE_PX, is_usual};
 use crate::document::file_path;
 use crate::limits::MAX_CLASSES;
+
+pub use task::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 
 /// The network.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
@@ -29,10 +32,28 @@ pub struct ModelSpec {
     #[schemars(length(min = 1))]
     #[garde(inner(custom(file_path)))]
     pub file: Option<PathBuf>,
-    /// Number of classes. Default: as many as the data have.
+    /// What a built-in ResNet learns. See [Detection and segmentation](detection-and-segmentation.md).
+    #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub task: TaskName,
+    /// Number of classes; needed with `task`, and at least 2 for classification and segmentation. Default: as many as the data have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[garde(range(min = 2, max = MAX_CLASSES))]
+    #[garde(range(min = 1, max = MAX_CLASSES))]
     pub classes: Option<u32>,
+    /// With `task`, channels, height and width of the images that the network gets. Default: `[3, 320, 320]`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(inner(range(min = 1, max = MAX_IMAGE_SIZE_PX)))]
+    #[garde(inner(custom(task::input_shape)))]
+    pub input_shape: Option<[u32; 3]>,
+    /// For detection, the most boxes that an image or a mosaic may have. Default: 100.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = MAX_BOXES))]
+    pub max_boxes: Option<u32>,
+    /// For segmentation, the value of unlabelled pixels in mask files. Default: 255 with 3 to 255 classes, and otherwise none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(max = 65535))]
+    pub ignore_index: Option<u16>,
     /// What a built-in ResNet begins with.
     #[serde(default)]
     #[garde(skip)]
@@ -67,7 +88,11 @@ impl ModelSpec {
         Self {
             name: Some(name),
             file: None,
+            task: TaskName::default(),
             classes: Some(classes),
+            input_shape: None,
+            max_boxes: None,
+            ignore_index: None,
             stem: Stem::default(),
             dropout: 0.0,
             init: None,
@@ -262,4 +287,7 @@ pub enum Freeze {
     /// Only the last linear layer is trained. All before it keeps its weights and BatchNorm statistics, so that a step has no backward pass
     /// to speak of.
     Backbone,
+    /// The first convolution and `layer1` of a built-in ResNet keep their weights and BatchNorm statistics, as in torchvision's detectors. That saves
+    /// the backward pass over the largest feature maps.
+    FirstStage,
 }

@@ -22,7 +22,8 @@ pub struct OptimizerSpec {
     /// Peak learning rate; for a batch of `base_batch` samples if that is set.
     #[garde(range(min = 1e-9, max = 1000.0))]
     pub learning_rate: f64,
-    /// Peak learning rate of the last linear layer, which starts from random weights where the others come from `model.init`. Default: `learning_rate`.
+    /// Peak learning rate of the last linear layer, or of all that follows the ResNet in a built-in detector or U-Net: these start from random weights
+    /// where the others come from `model.init`. Default: `learning_rate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-9, max = 1000.0))]
     pub head_learning_rate: Option<f64>,

@@ -4,6 +4,7 @@ mod images;
 mod optimizer;
 mod pixels;
 mod schedule;
+mod task;
 mod training;
 
 use super::{Freeze, JobSpec, ModelName, Stem};
@@ -27,6 +28,7 @@ pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(one_network(spec));
     findings.extend(stem(spec));
+    findings.extend(task::check(spec));
     findings.extend(frozen_without_weights(spec));
     findings.extend(freeze_epochs_without_freeze(spec));
     findings.extend(channels(spec));
@@ -101,8 +103,12 @@ fn stem(spec: &JobSpec) -> Option<Finding> {
 }
 
 fn freeze_epochs_without_freeze(spec: &JobSpec) -> Option<Finding> {
-    (spec.model.freeze == Freeze::None && spec.model.freeze_epochs.is_some()).then(|| {
-        let reason = "nothing is frozen";
+    let reason = match spec.model.freeze {
+        Freeze::None => "nothing is frozen",
+        Freeze::FirstStage => "the first stage stays frozen to the end",
+        Freeze::Backbone => return None,
+    };
+    spec.model.freeze_epochs.map(|_| {
         Finding::value(path("model.freeze_epochs"), reason)
             .note("set model.freeze = \"backbone\", or remove the key")
     })
@@ -110,7 +116,7 @@ fn freeze_epochs_without_freeze(spec: &JobSpec) -> Option<Finding> {
 
 fn frozen_without_weights(spec: &JobSpec) -> Option<Finding> {
     let is_random = spec.model.init.is_none() && spec.model.file.is_none();
-    (spec.model.freeze == Freeze::Backbone && is_random).then(|| {
+    (spec.model.freeze != Freeze::None && is_random).then(|| {
         let reason = "needs model.init: random weights would never be trained";
         let note =
             "set model.init = \"hf://timm/resnet18.a1_in1k\", for example, or remove the key";

@@ -1,6 +1,6 @@
 //! Keys of a job spec that don't go with the task of its network.
 
-use super::{Kind, Task};
+use super::{Field, Kind, Task};
 use crate::spec::{Balance, DataFiles, JobSpec, OnBroken};
 
 /// Such a key.
@@ -25,7 +25,16 @@ impl Task {
             return Ok(());
         };
         let has = |kind: Kind| self.targets.iter().any(|target| target.kind == kind);
-        let whole = "it gets whole images, at the size that it was exported for";
+        let (whole, own_loss) = match self.is_built_in {
+            true => (
+                "it gets whole images, at the size in model.input_shape",
+                "model.task says what is minimised",
+            ),
+            false => (
+                "it gets whole images, at the size that it was exported for",
+                "its method loss() says what is minimised",
+            ),
+        };
         let keys = [
             (
                 images
@@ -58,11 +67,21 @@ impl Task {
             (
                 spec.says_loss(),
                 "training.loss, label_smoothing, class_weights or balance_classes",
-                "its method loss() says what is minimised",
+                own_loss,
+            ),
+            (
+                augment.mosaic > 0.0 && !self.can_be_tiled(),
+                "data.augment.mosaic",
+                "only boxes and masks can be joined",
             ),
         ];
         let misplaced = keys.into_iter().find(|(is_set, ..)| *is_set);
         misplaced.map_or(Ok(()), |(_, key, reason)| Err(MisplacedKey { key, reason }))
+    }
+
+    fn can_be_tiled(&self) -> bool {
+        let is_tiled = |field: &Field| matches!(field.kind, Kind::Boxes { .. } | Kind::Mask { .. });
+        !self.without_image && self.fields().all(is_tiled)
     }
 }
 

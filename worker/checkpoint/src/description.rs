@@ -13,23 +13,22 @@ const KEY: &str = "convoy_model";
 /// Under which a network of the user's own stands, as `convoy model export` wrote it: the file with its weights is a network file too.
 pub const NETWORK_KEY: &str = "convoy_network";
 
-/// A model with keys of `[data.pixels]` or `[data.masks]`. Released readers skip fields that they
-/// don't know, and would convert images in another way; this form they refuse.
+/// A model that [`TrainedModel::has_newer_keys`], in a form that released readers refuse.
 #[derive(Serialize, Deserialize)]
 struct Versioned<M> {
     version: u32,
     model: M,
 }
 
-/// Of [`Versioned`]; the bare model is version 1.
-const VERSION: u32 = 2;
+/// Of [`Versioned`]. The bare model is version 1; version 2 has neither tasks nor letterboxing.
+const VERSION: u32 = 3;
 
 /// The metadata that says how to use `model`.
 #[must_use]
 pub fn describe(model: &TrainedModel) -> BTreeMap<String, String> {
     // Numbers, names and lists of them always become JSON.
     let version = VERSION;
-    let json = match model.images.has_conversion() {
+    let json = match model.has_newer_keys() {
         true => serde_json::to_string(&Versioned { version, model }),
         false => serde_json::to_string(model),
     };
@@ -54,7 +53,7 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
     )?;
     let unreadable = |error| format!("its description of the model is not understood: {error}");
     let model: TrainedModel = match serde_json::from_str::<Versioned<serde_json::Value>>(json) {
-        Ok(Versioned { version: VERSION, model }) => serde_json::from_value(model),
+        Ok(Versioned { version: 2..=VERSION, model }) => serde_json::from_value(model),
         Ok(Versioned { version, .. }) => {
             return Err(format!(
                 "its description of the model has version {version}, and {VERSION} is the newest known: upgrade Convoy"
@@ -63,13 +62,12 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
         Err(_) => serde_json::from_str(json),
     }
     .map_err(unreadable)?;
-    model.images.check_conversion()?;
     let (classes, images) = (model.classes.len(), &model.images);
     let is_usable = (1..=MAX_CLASSES as usize).contains(&classes)
         && (1..=MAX_IMAGE_SIZE_PX).contains(&images.size)
         && (images.size..=MAX_RESIZE_PX).contains(&images.resize);
     match is_usable {
-        true => Ok(model),
+        true => model.check_keys().map(|()| model),
         false => Err(format!(
             "it describes {classes} classes and images of {} pixels from {}, which no model has",
             images.size, images.resize
@@ -79,8 +77,8 @@ pub(crate) fn read(metadata: &BTreeMap<String, String>) -> Result<TrainedModel, 
 
 #[cfg(test)]
 mod tests {
-    use convoy_common::spec::{Interpolation, MasksSpec, ModelName, PixelsSpec, Stem};
-    use convoy_common::trained::ImageInput;
+    use convoy_common::spec::{Interpolation, MasksSpec, ModelName, PixelsSpec, Stem, TaskName};
+    use convoy_common::trained::{ImageInput, TrainedTask};
 
     use super::*;
 
@@ -88,16 +86,26 @@ mod tests {
         TrainedModel {
             network: Some(ModelName::Resnet18),
             stem: Stem::Imagenet,
+            task: None,
             classes: ["ants", "bees"].map(str::to_owned).to_vec(),
             images: ImageInput {
                 size,
                 resize: 256,
+                letterbox: false,
                 interpolation: Interpolation::Bicubic,
                 mean: vec![0.5],
                 std: vec![0.25],
                 pixels: PixelsSpec::default(),
                 masks: MasksSpec::default(),
             },
+        }
+    }
+
+    fn task(input_shape: [u32; 3]) -> TrainedTask {
+        TrainedTask {
+            name: TaskName::Detection,
+            input_shape: Some(input_shape),
+            ignore_index: None,
         }
     }
 
@@ -117,11 +125,16 @@ mod tests {
         let (mut deep, mut coloured) = (model(224), model(224));
         deep.images.pixels.value_range = Some([0.0, 4095.0]);
         coloured.images.masks.palette = vec![[0, 0, 0].into(), [255, 0, 0].into()];
-        for model in [deep, coloured] {
+        let (mut padded, mut detector) = (model(224), model(224));
+        padded.images.letterbox = true;
+        detector.task = Some(task([3, 64, 96]));
+        for model in [deep, coloured, padded, detector] {
             let mut metadata = describe(&model);
             assert!(serde_json::from_str::<TrainedModel>(&metadata[KEY]).is_err());
-            assert_eq!(read(&metadata), Ok(model));
-            let newer = metadata[KEY].replace("\"version\":2", "\"version\":3");
+            assert_eq!(read(&metadata).as_ref(), Ok(&model));
+            let older = metadata[KEY].replace("\"version\":3", "\"version\":2");
+            assert_eq!(read(&[(KEY.to_owned(), older)].into()), Ok(model));
+            let newer = metadata[KEY].replace("\"version\":3", "\"version\":4");
             metadata.insert(KEY.to_owned(), newer);
             assert!(read(&metadata).unwrap_err().contains("upgrade Convoy"));
         }
@@ -136,5 +149,8 @@ mod tests {
         );
         let reason = read(&describe(&model(1_000_000))).unwrap_err();
         assert!(reason.contains("images of 1000000 pixels"), "{reason}");
+        let mut huge = model(224);
+        huge.task = Some(task([3, 1_000_000, 64]));
+        assert!(read(&describe(&huge)).unwrap_err().contains("input_shape"));
     }
 }

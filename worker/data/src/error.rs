@@ -15,6 +15,11 @@ pub enum DataError {
     /// A [`PathPolicy`](crate::PathPolicy) gave this reason against a file.
     #[error("{0}")]
     NotAllowed(String),
+    /// Keys that place whole images, in a classifier's spec.
+    #[error(
+        "data.letterbox, data.augment.scale_jitter and data.augment.mosaic are for boxes, masks and other targets, and this network is a classifier: leave them out, and use data.augment.random_resized_crop"
+    )]
+    NotForClassifiers,
     /// Balanced sampling would never take them.
     #[error(
         "training.balance_classes = \"sampling\" needs a class for every sample, and {unlabelled} have none: label them, or leave the key out"

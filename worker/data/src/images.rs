@@ -55,15 +55,16 @@ use samples::cells::Cell;
 use sources::Source;
 use view::View;
 
-pub use drawing::Drawing;
+pub use drawing::{Drawing, save_mask};
 pub use error::{Defect, ImagesError};
 pub use limits::lower_pixel_limit;
 pub use pack::{PackedSplit, Packing, pack, spec_lines};
 pub use probe::decoding_digest;
 pub(crate) use raw::augmented;
 pub use reader::{ImageReader, image_files, image_input, labelled_images};
-pub use recognition::{Choices, Recognised};
+pub use recognition::{Choices, LabelKind, Recognised, TaskData};
 pub use remote::{RemoteFiles, remote_files, remote_files_with};
+pub use view::Frame;
 
 /// The samples of each split.
 struct Listed<S> {

@@ -95,6 +95,10 @@ impl Splits {
 /// If a file is missing, damaged or of another format, if files that belong together differ, if a label has no class, or
 /// if `mean` and `std` don't fit the images. The error names the file, the numbers and what to do.
 pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> {
+    let is_letterboxed = matches!(&spec.files, DataFiles::Images(images) if images.letterbox);
+    if is_letterboxed || spec.augment.places_images() {
+        return Err(DataError::NotForClassifiers);
+    }
     let mut splits = match &spec.files {
         DataFiles::Idx(paths) => open_idx(paths, classes)?,
         DataFiles::Cifar10 { folder } => open_cifar(CifarVersion::Cifar10, folder, classes)?,

@@ -4,6 +4,7 @@
 //! about the class, so that a CNN learns it in seconds with and without augmentation.
 
 mod cifar;
+mod shapes;
 mod tiff;
 
 use std::fs::File;
@@ -16,6 +17,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 pub use cifar::{write_cifar10_dataset, write_cifar100_dataset};
+pub use shapes::write_shapes;
 pub use tiff::tiff;
 
 /// What to make.

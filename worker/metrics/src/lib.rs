@@ -12,7 +12,7 @@ mod tests;
 
 use std::ops::Range;
 
-use convoy_common::task::{EMBEDDING, Kind, Task};
+use convoy_common::task::{Kind, Task};
 use convoy_common::trained::Measured;
 
 pub use classes::THRESHOLD;
@@ -70,6 +70,18 @@ struct Part {
     numbers: Vec<i64>,
 }
 
+impl Part {
+    fn add(&mut self, sample: u64, predicted: &[f32], target: &[f32]) {
+        let (sums, width) = self.measure.room();
+        let start = sample as usize * width;
+        self.numbers
+            .resize(self.numbers.len().max(sums + start + width), 0);
+        let (sums, rows) = self.numbers.split_at_mut(sums);
+        self.measure
+            .add(predicted, target, sums, &mut rows[start..start + width]);
+    }
+}
+
 /// A test or validation split is too large for the metrics of its task.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -94,7 +106,7 @@ impl Tally {
                 continue;
             };
             let subject = Subject {
-                kind: (prediction.name != EMBEDDING).then_some(&task.targets[target].kind),
+                kind: task.kind_of(prediction),
                 classes: task.classes as usize,
                 values: prediction.values,
             };
@@ -143,23 +155,21 @@ impl Tally {
     /// Counts a batch: the index of each sample in its split, a row of predictions for each, and the values of each field.
     pub fn add(&mut self, samples: &[u64], predicted: &[f32], fields: &[Vec<f32>]) {
         for part in &mut self.0 {
-            let (sums, width) = part.measure.room();
             for (place, sample) in samples.iter().enumerate() {
                 let own = |all: &[f32]| {
                     place * all.len() / samples.len()..(place + 1) * all.len() / samples.len()
                 };
-                let (start, targets) = (*sample as usize * width, &fields[part.field]);
-                part.numbers
-                    .resize(part.numbers.len().max(sums + start + width), 0);
-                let (sums, rows) = part.numbers.split_at_mut(sums);
                 let predicted = &predicted[own(predicted)][part.predicted.clone()];
-                part.measure.add(
-                    predicted,
-                    &targets[own(targets)],
-                    sums,
-                    &mut rows[start..start + width],
-                );
+                let targets = &fields[part.field];
+                part.add(*sample, predicted, &targets[own(targets)]);
             }
+        }
+    }
+
+    /// Counts one prediction of one sample. Masks may have any size, the same for both.
+    pub fn add_one(&mut self, prediction: &str, sample: u64, predicted: &[f32], target: &[f32]) {
+        for part in self.0.iter_mut().filter(|part| part.name == prediction) {
+            part.add(sample, predicted, target);
         }
     }
 

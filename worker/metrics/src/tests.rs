@@ -1,4 +1,4 @@
-use convoy_common::task::MISSING;
+use convoy_common::task::{EMBEDDING, MISSING};
 use serde_json::{Value, json};
 
 use super::*;

@@ -2,17 +2,25 @@
 //! libtorch to be described.
 
 mod builder;
+mod detector;
+mod recorder;
 mod resnet;
 mod small_cnn;
 #[cfg(test)]
 mod tests;
+mod unet;
 
-use convoy_common::spec::{ModelName, ModelSpec};
+use convoy_common::spec::{ModelName, ModelSpec, TaskName};
+use convoy_common::task::{BOX_VALUES, Prediction, Task};
 
-use crate::description::{Description, Preparation, StateEntry, StateTensor};
-use builder::Builder;
+use crate::description::{Computation, Description, Preparation, StateEntry, StateTensor};
+use builder::{Activation, Builder};
 pub use builder::{Init, NewTensor};
-use resnet::{basic_block, bottleneck, resnet};
+use recorder::{Recorder, Var};
+use resnet::{backbone, basic_block, bottleneck};
+
+/// The module of all layers that follow the ResNet in a detector or a U-Net.
+pub(crate) const HEAD: &str = "head";
 
 /// A built-in network for one size of images and number of classes.
 #[derive(Clone, Debug)]
@@ -24,22 +32,13 @@ pub struct BuiltIn {
 }
 
 impl BuiltIn {
-    /// The network `name` with the stem and classes of `spec`; `images` is channels, height, width.
+    /// The network `name` with the task, stem and classes of `spec`; `images` is channels, height, width.
     #[must_use]
     pub fn new(name: ModelName, spec: &ModelSpec, images: [usize; 3]) -> Self {
-        let (stem, classes) = (spec.stem, spec.outputs() as usize);
         let build = |is_training| {
             let (mut builder, x) = Builder::new(images, is_training);
-            let nn = &mut builder;
-            let scores = match name {
-                ModelName::SmallCnn => small_cnn::small_cnn(nn, x, classes),
-                ModelName::Resnet18 => resnet(nn, x, stem, basic_block, [2, 2, 2, 2], classes),
-                ModelName::Resnet34 => resnet(nn, x, stem, basic_block, [3, 4, 6, 3], classes),
-                ModelName::Resnet50 => resnet(nn, x, stem, bottleneck, [3, 4, 6, 3], classes),
-                ModelName::Resnet101 => resnet(nn, x, stem, bottleneck, [3, 4, 23, 3], classes),
-                ModelName::Resnet152 => resnet(nn, x, stem, bottleneck, [3, 8, 36, 3], classes),
-            };
-            builder.finish(scores)
+            let outputs = layers(&mut builder, x, name, spec);
+            builder.finish(outputs)
         };
         let ((training, tensors), (evaluation, _)) = (build(true), build(false));
         let state = tensors.iter().map(|tensor| StateTensor {
@@ -47,6 +46,8 @@ impl BuiltIn {
             role: tensor.role,
         });
         let last_layer = tensors.last().and_then(|last| last.name.rsplit_once('.'));
+        let last_layer = last_layer.map(|(layer, _)| layer);
+        let head = spec.task.is_dense().then_some(HEAD).or(last_layer);
         let network = Description {
             version: crate::VERSION,
             source: name.to_string(),
@@ -54,16 +55,32 @@ impl BuiltIn {
             preparation: Preparation::default(),
             classes: spec.outputs(),
             is_trained: false,
-            head: last_layer.map(|(layer, _)| layer.to_owned()),
+            head: head.map(str::to_owned),
             state: state.collect(),
             training,
             evaluation,
-            loss: None,
+            loss: loss(spec),
             metrics: None,
-            task: None,
-            prediction: None,
+            task: Self::task(spec),
+            prediction: prediction(spec),
         };
         Self { network, tensors }
+    }
+
+    /// What `model.task` declares, with its prediction. None for classification.
+    #[must_use]
+    pub fn task(spec: &ModelSpec) -> Option<Task> {
+        let mut task = Task::built_in(spec)?;
+        let target = task.targets.first()?;
+        let values = match spec.task {
+            TaskName::Detection => BOX_VALUES * detector::locations(task.images),
+            TaskName::Classification | TaskName::MultiLabel | TaskName::Segmentation => {
+                task.values(&target.kind)
+            }
+        };
+        let name = target.name.clone();
+        task.predictions = vec![Prediction { name, values }];
+        Some(task)
     }
 
     /// What a file of weights for it should have.
@@ -75,4 +92,54 @@ impl BuiltIn {
         };
         self.tensors.iter().map(entry).collect()
     }
+}
+
+fn layers(nn: &mut Builder, x: Activation, name: ModelName, spec: &ModelSpec) -> Activation {
+    let classes = spec.outputs() as usize;
+    let features = match name {
+        ModelName::SmallCnn => return small_cnn::small_cnn(nn, x, classes),
+        ModelName::Resnet18 => backbone(nn, x, spec, basic_block, [2, 2, 2, 2]),
+        ModelName::Resnet34 => backbone(nn, x, spec, basic_block, [3, 4, 6, 3]),
+        ModelName::Resnet50 => backbone(nn, x, spec, bottleneck, [3, 4, 6, 3]),
+        ModelName::Resnet101 => backbone(nn, x, spec, bottleneck, [3, 4, 23, 3]),
+        ModelName::Resnet152 => backbone(nn, x, spec, bottleneck, [3, 8, 36, 3]),
+    };
+    match spec.task {
+        TaskName::Classification | TaskName::MultiLabel => {
+            resnet::classifier(nn, features[4], classes)
+        }
+        TaskName::Detection => detector::head(nn, features, classes),
+        TaskName::Segmentation => unet::decoder(nn, x, features, classes),
+    }
+}
+
+/// None for classification, whose loss `[training]` chooses.
+fn loss(spec: &ModelSpec) -> Option<Computation> {
+    let (graph, classes) = (&Recorder::default(), spec.outputs() as usize);
+    let (outputs, target) = (graph.input(None), graph.input(None));
+    let loss = match spec.task {
+        TaskName::Classification => return None,
+        TaskName::MultiLabel => multi_label_loss(outputs, target, classes),
+        TaskName::Detection => detector::loss(graph, outputs, target, spec.input_shape(), classes),
+        TaskName::Segmentation => unet::loss(graph, outputs, target, classes),
+    };
+    Some(graph.finish(loss.node))
+}
+
+/// Binary cross-entropy: the mean over the classes, of which the unknown ones count as 0.
+fn multi_label_loss<'r>(logits: Var<'r>, labels: Var<'r>, classes: usize) -> Var<'r> {
+    let each = logits.binary_cross_entropy(labels.clamp_min(0.0));
+    (each * labels.ge(0.0)).total() / classes as f64
+}
+
+fn prediction(spec: &ModelSpec) -> Option<Computation> {
+    let (graph, classes) = (&Recorder::default(), spec.outputs() as usize);
+    let outputs = graph.input(None);
+    let rows = match spec.task {
+        TaskName::Classification => return None,
+        TaskName::MultiLabel => outputs.sigmoid(),
+        TaskName::Detection => detector::prediction(graph, outputs, spec.input_shape(), classes),
+        TaskName::Segmentation => unet::prediction(outputs),
+    };
+    Some(graph.finish(rows.node))
 }

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::{CheckpointError, NETWORK_KEY, OwnedTensor, WeightsFile};
-use convoy_common::spec::ModelSpec;
+use convoy_common::spec::{ModelSpec, NetworkSource};
 use convoy_common::task::Task;
 use serde::Deserialize;
 
+use crate::built_in::BuiltIn;
 use crate::check::check;
 use crate::description::{Description, Role, StateEntry, StateTensor};
 use crate::fit::Misfit;
@@ -207,8 +208,10 @@ impl NetworkFile {
 /// # Errors
 /// If its file can't be used.
 pub fn task_of(model: &ModelSpec) -> Result<Option<Task>, NetworkError> {
-    let file = model.file.as_deref().map(NetworkFile::open).transpose()?;
-    Ok(file.and_then(|file| file.network.task))
+    match model.network() {
+        NetworkSource::BuiltIn(_) => Ok(BuiltIn::task(model)),
+        NetworkSource::File(path) => Ok(NetworkFile::open(path)?.network.task),
+    }
 }
 
 /// What is wrong where both a network and the job spec say what is minimised.

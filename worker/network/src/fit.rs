@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use convoy_checkpoint::{TensorDescription, WeightsFile};
 use convoy_common::spec::{ModelName, ModelSpec, NetworkSource, Stem};
 
+use crate::built_in::HEAD;
 use crate::{BuiltIn, NetworkError, NetworkFile, StateEntry};
 use names::Names;
 
@@ -142,7 +143,13 @@ fn compare(
     let mut differences = Vec::new();
     for layer in &layers[..there] {
         match (&layer.classes, &layer.sources) {
-            (Some(anew), _) if Some(layer.name) == head => fit.anew = Some(anew.clone()),
+            (Some(anew), _)
+                if [layer.name, module_of(layer.name)]
+                    .map(Some)
+                    .contains(&head) =>
+            {
+                fit.anew = Some(anew.clone())
+            }
             (_, Ok(sources)) => fit.sources.extend(sources.iter().cloned()),
             (_, Err(found)) => differences.extend(found.iter().cloned()),
         }
@@ -190,7 +197,7 @@ struct Layer<'a> {
     is_absent: bool,
     /// By the network's names, or what differs.
     sources: Result<Vec<(String, Source)>, Vec<String>>,
-    /// Set if it is a linear layer with other outputs in the file, and the same otherwise.
+    /// Set if it is a linear layer or a convolution with other outputs in the file, and the same otherwise.
     classes: Option<Anew>,
 }
 
@@ -252,12 +259,16 @@ fn source(
     ))
 }
 
-/// Of a matrix and a bias, each as it is in the file and in the network.
+/// Of weights and a bias, each as it is in the file and in the network.
 fn other_classes(found: &[(&[usize], &[usize])]) -> Option<Anew> {
-    let [([outputs, inputs], [classes, same]), ([biases], _)] = found else {
+    let [
+        ([outputs, inputs @ ..], [classes, same @ ..]),
+        ([biases], _),
+    ] = found
+    else {
         return None;
     };
-    let is_other = outputs != classes && inputs == same && biases == outputs;
+    let is_other = outputs != classes && !inputs.is_empty() && inputs == same && biases == outputs;
     is_other.then_some(Anew::Classes {
         found: *outputs,
         classes: *classes,
@@ -275,7 +286,9 @@ fn advice(spec: &ModelSpec, images: [usize; 3], file: &WeightsFile) -> String {
     });
     let fits = |(name, other): &(ModelName, ModelSpec)| {
         let fit = built_in(*name, other, images, file);
-        fit.is_ok_and(|fit| !matches!(fit.anew, Some(Anew::From(_))))
+        let lacks_backbone =
+            |anew: &Anew| matches!(anew, Anew::From(layer) if module_of(layer) != HEAD);
+        fit.is_ok_and(|fit| !fit.anew.as_ref().is_some_and(lacks_backbone))
     };
     let mut fitting = others.filter(fits);
     match fitting.next() {

@@ -1,11 +1,9 @@
 //! From a row of predictions to what people read and see, by the kind of each target.
 
-use std::collections::BTreeMap;
-
-use convoy_common::task::{EMBEDDING, Kind, decode};
-use convoy_common::trained::{Answer, Found};
-use convoy_data::Drawing;
-use convoy_metrics::{THRESHOLD, detections};
+use convoy_common::task::{Kind, decode};
+use convoy_common::trained::{Answer, Found, Predicted};
+use convoy_data::{Drawing, save_mask};
+use convoy_metrics::THRESHOLD;
 use tch::Tensor;
 
 use super::Predictor;
@@ -15,42 +13,64 @@ use super::samples::Samples;
 const MAX_CLASSES: usize = 5;
 
 impl Predictor<'_> {
-    /// The answers for sample `index` by target; saves their pictures where `--draw` asks for them.
-    pub(super) fn answers(
+    /// Fills in what is predicted of sample `index`; saves the files that the flags ask for.
+    pub(super) fn answer(
         &mut self,
         row: &[f32],
         source: &Samples,
         index: usize,
-    ) -> anyhow::Result<BTreeMap<String, Answer>> {
-        let (task, mut answers) = (&self.model.task, BTreeMap::new());
+        predicted: &mut Predicted,
+    ) -> anyhow::Result<()> {
+        let (task, file) = (&self.model.task, source.path(index));
         for (prediction, range) in task.predicted() {
-            let name = &prediction.name;
-            let target = task.target_of(prediction).filter(|_| name != EMBEDDING);
-            let kind = target.map(|target| &task.targets[target].kind);
-            let (mut answer, drawing) = self.answer(kind, &row[range], || source.drawing(index))?;
+            let (name, kind, values) = (&prediction.name, task.kind_of(prediction), &row[range]);
+            let (mut answer, drawing) = match source.table().filter(|_| task.is_spatial(prediction))
+            {
+                None => self.of_whole_image(kind, values)?,
+                Some(table) => {
+                    let mut drawing = Drawing::of_sample(table, index)?;
+                    let frame = table.frame(drawing.size());
+                    predicted.size = Some(frame.size);
+                    let answer = if let Some(Kind::Boxes { nms_iou, .. }) = kind {
+                        self.boxes(values, *nms_iou, frame, &mut drawing)
+                    } else {
+                        let mask = frame.mask(values);
+                        if let Some(masks) = &mut self.masks {
+                            save_mask(
+                                &mask,
+                                frame.size,
+                                &masks.path(&file, &format!("{name}-ids")),
+                            )?;
+                        }
+                        let has_classes = matches!(kind, Some(Kind::Mask { .. }));
+                        let names = if has_classes {
+                            &self.trained.classes[..]
+                        } else {
+                            &[]
+                        };
+                        self.regions(&mask, names, &mut drawing)
+                    };
+                    (answer, Some(drawing))
+                }
+            };
             if let Some((pictures, drawing)) = self.pictures.as_mut().zip(drawing) {
-                let file = pictures.save(&drawing, &source.path(index), name)?;
+                let path = pictures.path(&file, name);
+                drawing.save(&path)?;
                 if let Answer::Text(text) = &mut answer {
-                    *text = file.display().to_string();
+                    *text = path.display().to_string();
                 }
             }
-            answers.insert(name.clone(), answer);
+            predicted.targets.insert(name.clone(), answer);
         }
-        Ok(answers)
+        Ok(())
     }
 
-    fn answer(
+    fn of_whole_image(
         &self,
         kind: Option<&Kind>,
         values: &[f32],
-        image: impl Fn() -> anyhow::Result<Drawing>,
     ) -> anyhow::Result<(Answer, Option<Drawing>)> {
         let (names, shape) = (&self.trained.classes[..], self.model.task.images);
-        let regions = |names| -> anyhow::Result<_> {
-            let mut drawing = image()?;
-            drawing.mask(values, shape[2]);
-            Ok((ranked(shares(values), names, usize::MAX), Some(drawing)))
-        };
         let answer = match kind {
             None | Some(Kind::Numbers { .. }) => {
                 Answer::Numbers(values.iter().copied().map(Some).collect())
@@ -67,9 +87,9 @@ impl Predictor<'_> {
                 let present = all.filter(|(_, probability)| *probability >= THRESHOLD.into());
                 ranked(present, names, usize::MAX)
             }
-            Some(Kind::Mask { .. }) => return regions(names),
-            Some(Kind::Instances { .. }) => return regions(&[]),
-            Some(Kind::Boxes { nms_iou, .. }) => return Ok(self.boxes(values, *nms_iou, image()?)),
+            Some(Kind::Mask { .. } | Kind::Instances { .. } | Kind::Boxes { .. }) => {
+                unreachable!("only tables have these, and they are spatial")
+            }
             Some(Kind::Image | Kind::View) => {
                 let input = &self.trained.images;
                 let drawing = Drawing::of_values(values, shape, &input.mean, &input.std);
@@ -81,47 +101,14 @@ impl Predictor<'_> {
         };
         Ok((answer, None))
     }
-
-    fn boxes(
-        &self,
-        values: &[f32],
-        nms_iou: f64,
-        mut drawing: Drawing,
-    ) -> (Answer, Option<Drawing>) {
-        let (names, [_, height, width]) = (&self.trained.classes, self.model.task.images);
-        let (across, down) = drawing.size();
-        let scales = [
-            f64::from(across) / width as f64,
-            f64::from(down) / height as f64,
-        ];
-        let all = detections(values, names.len(), nms_iou).into_iter();
-        let found = all
-            .filter(|one| one.score >= self.arguments.min_score)
-            .map(|one| {
-                let edges = std::array::from_fn(|edge| one.edges[edge] * scales[edge % 2]);
-                drawing.outline(edges, one.class);
-                Found {
-                    name: names[one.class].clone(),
-                    score: one.score.into(),
-                    edges: Some(edges),
-                }
-            });
-        (Answer::Found(found.collect()), Some(drawing))
-    }
-}
-
-/// Each number of a mask with its share of the pixels.
-fn shares(mask: &[f32]) -> impl Iterator<Item = (usize, f64)> {
-    let mut pixels = BTreeMap::<usize, usize>::new();
-    mask.iter()
-        .for_each(|number| *pixels.entry(*number as usize).or_default() += 1);
-    pixels
-        .into_iter()
-        .map(|(number, count)| (number, count as f64 / mask.len() as f64))
 }
 
 /// The highest first.
-fn ranked(scores: impl Iterator<Item = (usize, f64)>, names: &[String], most: usize) -> Answer {
+pub(super) fn ranked(
+    scores: impl Iterator<Item = (usize, f64)>,
+    names: &[String],
+    most: usize,
+) -> Answer {
     let mut scores: Vec<_> = scores.filter(|(_, score)| score.is_finite()).collect();
     scores.sort_by(|one, other| other.1.total_cmp(&one.1));
     let found = |(number, score): (usize, f64)| Found {

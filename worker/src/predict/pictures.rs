@@ -1,11 +1,10 @@
-//! The folder of `convoy predict --draw`.
+//! The folder of `convoy predict --draw` or `--masks`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use convoy_data::Drawing;
 
 pub(super) struct Pictures {
     folder: PathBuf,
@@ -23,13 +22,8 @@ impl Pictures {
         })
     }
 
-    /// As `street.mask.png` for the `mask` of `street.jpg`.
-    pub(super) fn save(
-        &mut self,
-        drawing: &Drawing,
-        image: &Path,
-        what: &str,
-    ) -> anyhow::Result<PathBuf> {
+    /// A new name on each call, as `street.mask.png` for the `mask` of `street.jpg`.
+    pub(super) fn path(&mut self, image: &Path, what: &str) -> PathBuf {
         let (stem, what) = (
             image.file_stem().unwrap_or_default().display(),
             what.replace('/', "_"),
@@ -39,8 +33,6 @@ impl Pictures {
             number += 1;
             name = format!("{stem}-{number}.{what}.png");
         }
-        let path = self.folder.join(name);
-        drawing.save(&path)?;
-        Ok(path)
+        self.folder.join(name)
     }
 }

@@ -10,8 +10,8 @@ use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec, MasksSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
-    Choices, DataError, Dataset, Drawing, Files, ImageReader, ImagesError, Split, TaskDataset,
-    image_files, labelled_images,
+    Choices, DataError, Dataset, Files, ImageReader, ImagesError, Split, TaskDataset, image_files,
+    labelled_images,
 };
 use convoy_output::notice;
 
@@ -80,11 +80,11 @@ impl Samples {
         }
     }
 
-    /// The image at the size of its file, to draw masks and boxes on.
-    pub(super) fn drawing(&self, index: usize) -> anyhow::Result<Drawing> {
+    /// None for a classifier.
+    pub(super) fn table(&self) -> Option<&TaskDataset> {
         match self {
-            Self::Images(..) => bail!("a classifier has no masks or boxes to draw"),
-            Self::Table(table) => Ok(Drawing::of_sample(table, index)?),
+            Self::Images(..) => None,
+            Self::Table(table) => Some(table),
         }
     }
 

@@ -13,7 +13,7 @@ use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
     Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision, Reproducibility,
 };
-use convoy_common::trained::TrainedModel;
+use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_torch::Processor;
 use convoy_training::{Accounting, LossFunction, Trainer, TrainerSpec, TrainingError};
@@ -73,6 +73,7 @@ impl Loaded {
                 NetworkSource::File(_) => None,
             },
             stem: model.stem,
+            task: TrainedTask::from_spec(model),
             classes: if names.is_empty() {
                 numbers()
             } else {

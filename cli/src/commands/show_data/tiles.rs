@@ -145,12 +145,7 @@ impl<'a> Painter<'a> {
             let (edges, class) = (edges.map(|edge| f64::from(edge) * scale), class as usize);
             self.coloured.insert(class);
             picture.outline(edges, class);
-            let top = (edges[1] as u32).saturating_sub(Drawing::CHARACTER_PX.1);
-            picture.tag(
-                &self.name(class),
-                (edges[0] as u32, top),
-                Drawing::colour(class),
-            );
+            picture.label_box(&self.name(class), edges, class);
         }
         rows.count()
     }

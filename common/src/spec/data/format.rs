@@ -64,6 +64,7 @@ impl DataFormat {
                 "validation_share",
                 "image_size",
                 "resize",
+                "letterbox",
                 "interpolation",
                 "on_broken",
             ],

@@ -104,6 +104,11 @@ pub(super) struct DataTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_RESIZE_PX))]
     resize: Option<u32>,
+    /// For boxes, masks and other targets: keep the aspect ratio of each image, and pad it with black to the network's size. Otherwise it is stretched.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    letterbox: bool,
     /// How images are scaled.
     #[serde(default, skip_serializing_if = "is_usual")]
     #[schemars(!skip_serializing_if)]
@@ -160,7 +165,7 @@ pub(super) enum WrongKeys {
 
 impl DataTable {
     /// The keys that some formats don't have, and whether they are there.
-    fn own_keys(&self) -> [(&'static str, bool); 21] {
+    fn own_keys(&self) -> [(&'static str, bool); 22] {
         [
             ("root", self.root.is_some()),
             ("layout", self.layout.is_some()),
@@ -181,6 +186,7 @@ impl DataTable {
             ("validation_share", self.validation_share.is_some()),
             ("image_size", self.image_size.is_some()),
             ("resize", self.resize.is_some()),
+            ("letterbox", self.letterbox),
             ("interpolation", !is_usual(&self.interpolation)),
             ("on_broken", !is_usual(&self.on_broken)),
         ]
@@ -228,6 +234,7 @@ impl TryFrom<DataTable> for DataSpec {
                 validation_share: table.validation_share,
                 image_size: table.image_size,
                 resize: table.resize,
+                letterbox: table.letterbox,
                 interpolation: table.interpolation,
                 on_broken: table.on_broken,
                 root: table.root,
@@ -303,6 +310,7 @@ impl DataTable {
             validation_share: images.validation_share,
             image_size: images.image_size,
             resize: images.resize,
+            letterbox: images.letterbox,
             interpolation: images.interpolation,
             on_broken: images.on_broken,
             labels: *images.labels,

@@ -312,7 +312,7 @@ fn the_schema_says_which_keys_go_with_which_format() {
                 "properties": {
                     "train_images": false, "train_labels": false, "test_images": false, "test_labels": false,
                     "train": false, "test": false, "test_share": false, "validation": false, "validation_share": false,
-                    "image_size": false, "resize": false, "interpolation": false, "on_broken": false,
+                    "image_size": false, "resize": false, "letterbox": false, "interpolation": false, "on_broken": false,
                     "root": false, "layout": false, "validation_images": false, "validation_labels": false,
                     "labels": false, "pixels": false, "masks": false,
                 },

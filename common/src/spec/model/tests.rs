@@ -130,3 +130,58 @@ fn images_that_small_cnn_cannot_halve_twice_are_refused() {
     let deep = ModelSpec::new(ModelName::Resnet18, 10);
     assert_eq!(deep.check_images(1, 1), Ok(()));
 }
+
+#[test]
+fn keys_that_do_not_go_with_the_task_are_refused() {
+    let problems = |keys: &str| {
+        let text = format!(
+            "name = 'x'\nmodel = {{ {keys} }}\ndata = {{ format = 'images', train = 'x' }}\ntraining = {{ epochs = 1, global_batch = 8 }}\n\
+             optimizer = {{ name = 'sgd', learning_rate = 0.1 }}\ncheckpoints = {{ folder = 'x' }}"
+        );
+        JobSpec::parse(&text, "job.toml")
+            .err()
+            .map(|errors| errors.to_string())
+    };
+    let resnet = |keys: &str| {
+        problems(&format!(
+            "name = 'resnet18', init = 'w.safetensors', {keys}"
+        ))
+    };
+    assert_eq!(
+        resnet("task = 'detection', classes = 1, freeze = 'first_stage'"),
+        None
+    );
+    for (keys, expected) in [
+        ("task = 'detection'", "needs model.classes"),
+        ("task = 'segmentation', classes = 1", "at least 2"),
+        ("classes = 1", "at least 2"),
+        (
+            "task = 'segmentation', classes = 2, max_boxes = 5",
+            "does not go with",
+        ),
+        (
+            "task = 'detection', classes = 2, ignore_index = 5",
+            "does not go with",
+        ),
+        (
+            "task = 'detection', classes = 2, dropout = 0.1",
+            "does not go with",
+        ),
+        (
+            "task = 'detection', classes = 2, freeze = 'backbone'",
+            "first_stage",
+        ),
+        (
+            "task = 'detection', classes = 2, input_shape = [3, 8, 64]",
+            "from 32 to 4096",
+        ),
+        ("input_shape = [3, 64, 64]", "does not go with"),
+        ("freeze = 'first_stage', freeze_epochs = 1", "to the end"),
+    ] {
+        let found = resnet(keys).unwrap_or_default();
+        assert!(found.contains(expected), "{keys}: {found}");
+    }
+    for network in ["name = 'small_cnn'", "file = 'net.graph'"] {
+        assert!(problems(&format!("{network}, task = 'detection', classes = 2")).is_some());
+    }
+}

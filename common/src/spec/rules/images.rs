@@ -2,7 +2,7 @@
 
 use super::path;
 use crate::document::Finding;
-use crate::spec::{DataFiles, DataSpec, HeldOut, ImagesSpec, is_remote};
+use crate::spec::{AugmentSpec, DataFiles, DataSpec, HeldOut, ImagesSpec, is_remote};
 
 /// Of the images in one folder.
 const MOST_HELD_OUT: f64 = 0.9;
@@ -17,6 +17,7 @@ pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
         nothing_left(images),
         crop_beyond_image(images),
         address_below_root(images),
+        two_crops(&data.augment),
     ];
     found.into_iter().flatten().collect()
 }
@@ -73,5 +74,13 @@ fn address_below_root(images: &ImagesSpec) -> Option<Finding> {
     (images.root.is_some() && has_address).then(|| {
         let reason = "the other paths of [data] start from data.root, and one is an address";
         Finding::value(path("data.root"), reason).note("put the address into data.root")
+    })
+}
+
+fn two_crops(augment: &AugmentSpec) -> Option<Finding> {
+    (augment.random_resized_crop.is_some() && augment.places_images()).then(|| {
+        let reason =
+            "random_resized_crop, which presets set too, does not go with scale_jitter or mosaic";
+        Finding::key(path("data.augment"), reason).note("leave one of them out")
     })
 }

@@ -33,7 +33,7 @@ fn colour_changes(augment: &AugmentSpec) -> Option<Finding> {
             set.join(", ")
         );
         Finding::key(path("data.augment"), reason).note(
-            "use no preset, and only random_resized_crop, crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
+            "use no preset, and only random_resized_crop, scale_jitter, mosaic, crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
         )
     })
 }

@@ -64,6 +64,13 @@ impl Canvas {
         }
     }
 
+    pub(crate) fn black((width, height): (u32, u32)) -> Self {
+        Self::new(
+            vec![0; 3 * width as usize * height as usize],
+            width as usize,
+        )
+    }
+
     /// Turns an image against the clock around its middle.
     pub(super) fn rotate(&mut self, degrees: f64) {
         let angle = -degrees.to_radians();

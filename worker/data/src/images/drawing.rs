@@ -1,5 +1,6 @@
 //! Images with what is known of them, or what a model finds in them, drawn over them.
 
+mod mask;
 mod text;
 
 use std::io::{self, Cursor};
@@ -9,6 +10,8 @@ use image::{ImageFormat, Rgb, RgbImage};
 
 use super::error::ImagesError;
 use super::tasks::TaskDataset;
+
+pub use mask::save_mask;
 
 /// Okabe and Ito's colours, which people with any colour vision tell apart; further classes get darker and lighter ones.
 const COLOURS: [[u8; 3]; 7] = [
@@ -140,6 +143,12 @@ impl Drawing {
                 .filter(is_edge)
                 .for_each(|x| self.0.put_pixel(x, y, Rgb(Self::colour(class))));
         }
+    }
+
+    /// Writes a name above the top left corner of a box, in the colour of its class.
+    pub fn label_box(&mut self, name: &str, [left, top, ..]: [f64; 4], class: usize) {
+        let top = (top as u32).saturating_sub(Self::CHARACTER_PX.1);
+        self.tag(name, (left as u32, top), Self::colour(class));
     }
 
     /// Writes it as a PNG file.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::document::DocumentErrors;
 use convoy_common::redaction::redacted_path;
+
+use super::recognition::LabelKind;
 use convoy_files::FileError;
 use convoy_inputs::InputError;
 use convoy_stores::StoreError;
@@ -163,6 +165,8 @@ pub enum ImagesError {
         path: PathBuf,
         /// What was found, and how to choose.
         reason: String,
+        /// The labels that it has, if they are for another task.
+        other: Option<LabelKind>,
     },
     /// A network with a task, and data that have nothing but classes.
     #[error("a network that declares inputs or targets needs data.format = \"images\"")]

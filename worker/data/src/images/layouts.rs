@@ -131,7 +131,7 @@ impl Request<'_> {
             Some(Field { name, .. }) => Err(unusable(
                 self.path,
                 format!(
-                    "the network takes {name:?}, and read in this way the data give only a class for each image; `convoy new` with --network finds the layout that has it"
+                    "the network takes {name:?}, and read in this way the data give only a class for each image; `convoy new` finds the layout that has it"
                 ),
             )),
             None => Ok(()),

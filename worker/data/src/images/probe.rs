@@ -35,6 +35,7 @@ pub fn decoding_digest() -> [u8; 16] {
             let view = View::plain(&ImageInput {
                 size: 32,
                 resize: 36,
+                letterbox: false,
                 interpolation,
                 mean: Vec::new(),
                 std: Vec::new(),

@@ -37,6 +37,7 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
     Some(ImageInput {
         size,
         resize,
+        letterbox: matches!(&spec.files, DataFiles::Images(images) if images.letterbox),
         interpolation,
         mean,
         std,

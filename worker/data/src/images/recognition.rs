@@ -13,6 +13,7 @@ pub(crate) mod names;
 mod part;
 mod readings;
 mod survey;
+mod task;
 
 use std::path::{Path, PathBuf};
 
@@ -32,8 +33,10 @@ use super::lookup::parent;
 use super::sources::{self, Source};
 use crate::files::{self, Files};
 
+pub use part::LabelKind;
 pub(crate) use part::{Content, Fit, Part, Spread, spread};
 pub(crate) use survey::Survey;
+pub use task::TaskData;
 
 /// Beside fewer loose images, archives are the data.
 const MAX_STRAY_IMAGES: usize = 10;
@@ -64,6 +67,8 @@ pub struct Recognised {
     pub notes: Vec<String>,
     /// Whether `train` is called a training split, within what the user named.
     pub is_training_split: bool,
+    /// Of its mask files, if the task did not say how many classes there are.
+    mask_count: Option<conversion::MaskCount>,
 }
 
 impl Files {
@@ -99,6 +104,7 @@ fn recognise(
         evidence: evidence.to_owned(),
         notes: Vec::new(),
         is_training_split: false,
+        mask_count: None,
     };
     if let Some(layout) =
         packed(local)?.filter(|layout| choices.layout.is_none_or(|own| own == *layout))
@@ -116,7 +122,10 @@ fn recognise(
         let parts = parts(&mut survey)?;
         let reason = match choose(&survey, parts) {
             Ok(reading) => return described(&survey, reading, path, local),
-            Err(Refusal::Final(reason)) => return Err(unrecognised(path, reason)),
+            Err(Refusal::Final(reason)) => return Err(unrecognised(path, reason, None)),
+            Err(Refusal::OtherTask(reason, labels)) => {
+                return Err(unrecognised(path, reason, Some(labels)));
+            }
             Err(Refusal::Unreadable(error)) => return Err(error),
             Err(Refusal::Nothing(reason)) => reason,
         };
@@ -134,12 +143,16 @@ fn recognise(
         let (layout, _) = layouts::implied("the data", local, task)?;
         return Ok(alone(layout, "it lists images"));
     }
-    Err(unrecognised(path, refusal.unwrap_or_default()))
+    Err(unrecognised(path, refusal.unwrap_or_default(), None))
 }
 
-fn unrecognised(path: &Path, reason: String) -> ImagesError {
+fn unrecognised(path: &Path, reason: String, other: Option<LabelKind>) -> ImagesError {
     let path = path.to_path_buf();
-    ImagesError::Unrecognised { path, reason }
+    ImagesError::Unrecognised {
+        path,
+        reason,
+        other,
+    }
 }
 
 /// The layout of a pattern, or of one file that holds images with their labels.
@@ -219,7 +232,7 @@ fn described(
         masks: located(&train.masks),
         classes: classes.as_ref().map(|(_, list)| list),
     };
-    notes.extend(conversion::suggest(&examples, survey.task, &mut images)?);
+    let mask_count = conversion::suggest(&examples, survey.task, &mut images, &mut notes);
     let is_training_split = survey.named.is_none() && train.role.is_some_and(Role::is_training);
     if is_remote(path) && survey.named.is_some() {
         // Only the table and its images were downloaded.
@@ -232,6 +245,7 @@ fn described(
         evidence: train.evidence,
         notes,
         is_training_split,
+        mask_count,
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod dataset;
 pub(super) mod masks;
+mod mosaic;
 mod samples;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
             data.augment.clone(),
             (*spec.pixels).clone(),
         )
+        .with_letterbox(spec.letterbox)
     };
     let normalisation = Transform::evaluation(view().shape(), &data.mean, &data.std)?;
     Ok(splits.into_datasets(|samples| TaskDataset {
@@ -73,8 +75,13 @@ fn check_channels(path: &Path, pixels: &PixelsSpec, task: &Task) -> Result<(), I
         return Ok(());
     }
     let reason = format!(
-        "the network takes {channels} channels, and data.pixels.bands names {bands}: set data.pixels.bands = {:?}, or export the network with other --channels",
-        Vec::from_iter(1..=channels)
+        "the network takes {channels} channels, and data.pixels.bands names {bands}: set data.pixels.bands = {:?}, or {}",
+        Vec::from_iter(1..=channels),
+        if task.is_built_in {
+            "change the channels in model.input_shape"
+        } else {
+            "export the network with other --channels"
+        }
     );
     Err(unusable(path, reason))
 }
@@ -101,7 +108,8 @@ impl TaskDataset {
             input.interpolation,
             AugmentSpec::default(),
             input.pixels.clone(),
-        );
+        )
+        .with_letterbox(input.letterbox);
         Ok(Self {
             samples: Samples::read(&located, split, &task, Some(&model.classes))?.0,
             source: located.files,

@@ -7,6 +7,7 @@ mod manifests;
 mod masks;
 mod packed;
 mod pixels;
+mod placement;
 mod remote;
 mod rows;
 

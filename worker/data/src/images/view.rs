@@ -5,6 +5,7 @@
 mod part;
 mod placement;
 mod resample;
+mod tile;
 
 use convoy_common::spec::{AugmentSpec, DataSpec, ImagesSpec, Interpolation, PixelsSpec};
 use convoy_common::trained::ImageInput;
@@ -22,14 +23,18 @@ use crate::draws::Draws;
 
 use part::Part;
 pub(super) use placement::Placement;
+pub use tile::Frame;
+use tile::{Tile, Window};
 
 /// How images are seen.
 pub(super) struct View {
     channels: usize,
     /// Width and height.
     size: (u32, u32),
-    /// Without it the whole image is seen, stretched.
+    /// Without it the whole image is seen.
     resize: Option<u32>,
+    /// Whether a whole image is padded, instead of stretched.
+    letterbox: bool,
     interpolation: Interpolation,
     augment: AugmentSpec,
     pixels: PixelsSpec,
@@ -54,6 +59,7 @@ impl View {
             channels: channels(&spec.pixels, data.mean.len().max(data.std.len())),
             size: (spec.image_size(), spec.image_size()),
             resize: Some(spec.resize()),
+            letterbox: false,
             interpolation: spec.interpolation,
             pixels: (*spec.pixels).clone(),
             augment: data.augment.clone(),
@@ -66,6 +72,7 @@ impl View {
             channels: channels(&input.pixels, input.mean.len()),
             size: (input.size, input.size),
             resize: Some(input.resize),
+            letterbox: false,
             interpolation: input.interpolation,
             pixels: input.pixels.clone(),
             augment: AugmentSpec::default(),
@@ -84,10 +91,15 @@ impl View {
             // Both at most some thousand.
             size: (width as u32, height as u32),
             resize: None,
+            letterbox: false,
             interpolation,
             augment,
             pixels,
         }
+    }
+
+    pub(super) fn with_letterbox(self, letterbox: bool) -> Self {
+        Self { letterbox, ..self }
     }
 
     /// For IDX and CIFAR images, which have the input size already.
@@ -140,7 +152,8 @@ impl View {
             let part = self.part(image.size(), draws.as_mut());
             (image, part)
         };
-        let Rendered { canvas, floats } = self.render_decoded(&image, part, draws.as_mut())?;
+        let tile = Tile::filling(part, self.size);
+        let Rendered { canvas, floats } = self.render_tiles(&[(&image, tile)], draws.as_mut())?;
         Ok(self.finish(&canvas, floats))
     }
 
@@ -151,7 +164,8 @@ impl View {
         mut draws: Option<Draws>,
     ) -> Result<Vec<u8>, String> {
         let part = self.part(image.dimensions(), draws.as_mut());
-        Ok(self.planes(&self.render(image, part, draws.as_mut())?))
+        let pixels = self.scaled_part(image, Tile::filling(part, self.size))?;
+        Ok(self.planes(&self.augmented(pixels, draws.as_mut())))
     }
 
     /// The same of the planes of a [`View::raw`] image. Unless they are RGB, each is augmented as a
@@ -177,59 +191,75 @@ impl View {
     }
 
     /// Which part is seen of an image of this size.
-    fn part(&self, (width, height): (u32, u32), draws: Option<&mut Draws>) -> Part {
-        let (width, height) = (f64::from(width), f64::from(height));
+    fn part(&self, source: (u32, u32), draws: Option<&mut Draws>) -> Part {
+        let (width, height) = (f64::from(source.0), f64::from(source.1));
         let (across, down) = (f64::from(self.size.0), f64::from(self.size.1));
         match (draws.zip(self.augment.random_resized_crop), self.resize) {
             (Some((draws, shares)), _) => Part::random(width, height, across / down, shares, draws),
             (None, Some(resize)) => Part::middle(width, height, across, f64::from(resize)),
-            (None, None) => Part {
-                left: 0.0,
-                top: 0.0,
-                width,
-                height,
-            },
+            (None, None) => Part::whole(source),
         }
     }
 
-    /// Scales a part of an image to the input size and, given `draws`, augments it. Images of all
-    /// formats come through here.
-    fn render(
+    /// Scales the parts of images to their windows, on black, and given `draws` augments the whole.
+    /// The job spec allows floats only geometric changes.
+    fn render_tiles(
+        &self,
+        tiles: &[(&Decoded, Tile)],
+        draws: Option<&mut Draws>,
+    ) -> Result<Rendered, String> {
+        let ImageShape { height, width, .. } = self.shape();
+        let (mut pixels, mut floats) = (Vec::new(), None);
+        for (image, tile) in tiles {
+            let (window, area) = (
+                tile.window,
+                tile.window.width as usize * tile.window.height as usize,
+            );
+            match image {
+                Decoded::Bytes(image) if window == Window::whole(self.size) => {
+                    pixels = self.scaled_part(image, *tile)?
+                }
+                Decoded::Bytes(image) => {
+                    pixels.resize(3 * height * width, 0);
+                    let part = self.scaled_part(image, *tile)?;
+                    window.paste(part.as_chunks::<3>().0, pixels.as_chunks_mut().0, width);
+                }
+                Decoded::Floats(planes) => {
+                    let part =
+                        resample::scaled(planes, tile.part, window.size(), self.interpolation);
+                    let all = floats.get_or_insert_with(|| vec![0.0; self.shape().values()]);
+                    for (plane, own) in all
+                        .chunks_exact_mut(height * width)
+                        .zip(part.chunks_exact(area))
+                    {
+                        window.paste(own, plane, width);
+                    }
+                }
+            }
+        }
+        pixels.resize(3 * height * width, 0);
+        let canvas = self.augmented(pixels, draws);
+        Ok(Rendered { canvas, floats })
+    }
+
+    fn scaled_part(
         &self,
         image: &RgbImage,
-        part: Part,
-        draws: Option<&mut Draws>,
-    ) -> Result<Canvas, String> {
+        Tile { part, window, .. }: Tile,
+    ) -> Result<Vec<u8>, String> {
         let options = ResizeOptions::new()
             .resize_alg(ResizeAlg::Convolution(filter(self.interpolation)))
             .crop(part.left, part.top, part.width, part.height);
-        let mut canvas = Canvas::new(scaled(image, self.size, &options)?, self.size.0 as usize);
+        scaled(image, window.size(), &options)
+    }
+
+    /// Images of all formats come through here.
+    fn augmented(&self, pixels: Vec<u8>, draws: Option<&mut Draws>) -> Canvas {
+        let mut canvas = Canvas::new(pixels, self.size.0 as usize);
         if let Some(draws) = draws {
             augment::apply(&mut canvas, &self.augment, draws);
         }
-        Ok(canvas)
-    }
-
-    /// The same for bytes and floats. The job spec allows floats only geometric changes.
-    fn render_decoded(
-        &self,
-        image: &Decoded,
-        part: Part,
-        draws: Option<&mut Draws>,
-    ) -> Result<Rendered, String> {
-        let (canvas, floats) = match image {
-            Decoded::Bytes(image) => (self.render(image, part, draws)?, None),
-            Decoded::Floats(planes) => {
-                let ImageShape { height, width, .. } = self.shape();
-                let mut canvas = Canvas::new(vec![0; 3 * height * width], width);
-                if let Some(draws) = draws {
-                    augment::apply(&mut canvas, &self.augment, draws);
-                }
-                let floats = resample::scaled(planes, part, self.size, self.interpolation);
-                (canvas, Some(floats))
-            }
-        };
-        Ok(Rendered { canvas, floats })
+        canvas
     }
 
     /// Floats make the moves of `canvas`; bytes have made them.

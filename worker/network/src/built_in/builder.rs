@@ -1,10 +1,13 @@
 //! Records layers as ATen calls, with the tensor names, initialisation and defaults of `torch.nn`.
 
-use crate::description::{Call, Computation, Role, Value};
+use super::recorder::{Recorder, list};
+use crate::description::{Computation, Role, Value};
 
 /// The defaults of `torch.nn.BatchNorm2d`.
 const MOMENTUM: f64 = 0.1;
 const EPSILON: f64 = 1e-5;
+/// The standard deviation of weights that are to leave a layer's outputs near its bias.
+const SMALL_WEIGHTS: f64 = 0.01;
 
 /// How a tensor gets its first values.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,22 +42,19 @@ pub(super) enum ConvInit {
 /// A tensor of the forward pass.
 #[derive(Clone, Copy)]
 pub(super) struct Activation {
-    /// Its index in [`Builder::nodes`].
+    /// Its index in [`Builder::graph`].
     node: usize,
     /// Channels, height and width of one sample; features count as channels of one pixel.
     pub(super) shape: [usize; 3],
 }
 
-enum Node {
-    Input(Option<String>),
-    Call(Call),
-}
-
 /// One forward pass. Layers infer their input size from the activation that they get.
 pub(super) struct Builder {
     pub(super) conv_init: ConvInit,
+    /// While it is set, layers compute as in evaluation, and their weights are buffers, which no optimizer updates.
+    pub(super) is_frozen: bool,
     is_training: bool,
-    nodes: Vec<Node>,
+    graph: Recorder,
     tensors: Vec<NewTensor>,
 }
 
@@ -63,11 +63,13 @@ impl Builder {
     pub(super) fn new(shape: [usize; 3], is_training: bool) -> (Self, Activation) {
         let builder = Self {
             conv_init: ConvInit::KaimingUniform,
+            is_frozen: false,
             is_training,
-            nodes: vec![Node::Input(None)],
+            graph: Recorder::default(),
             tensors: Vec::new(),
         };
-        (builder, Activation { node: 0, shape })
+        let node = builder.graph.input(None).node;
+        (builder, Activation { node, shape })
     }
 
     /// `nn.Conv2d(_, channels, kernel, stride, padding=kernel // 2, bias=False)`.
@@ -112,9 +114,73 @@ impl Builder {
             init: Init::Constant(0.0),
         });
         let use_cudnn = Value::Bool(false);
-        values.push(Value::Bool(self.is_training));
+        values.push(Value::Bool(self.is_training && !self.is_frozen));
         values.extend([Value::Float(MOMENTUM), Value::Float(EPSILON), use_cudnn]);
         self.call("aten::batch_norm", x, values, x.shape)
+    }
+
+    /// A convolution `conv`, a BatchNorm `bn` and a ReLU.
+    pub(super) fn conv_norm_relu(
+        &mut self,
+        name: &str,
+        x: Activation,
+        channels: usize,
+        kernel: usize,
+    ) -> Activation {
+        let x = self.conv2d(&format!("{name}.conv"), x, channels, kernel, 1);
+        let x = self.batch_norm(&format!("{name}.bn"), x);
+        self.relu(x)
+    }
+
+    /// `nn.Conv2d(_, channels, 1)`, whose outputs start near `bias`.
+    pub(super) fn projection(
+        &mut self,
+        name: &str,
+        x: Activation,
+        channels: usize,
+        bias: f64,
+    ) -> Activation {
+        let ([inputs, height, width], role) = (x.shape, Role::Parameter);
+        let (shape, init) = ([channels, inputs, 1, 1], Init::Normal(SMALL_WEIGHTS));
+        let weight = self.tensor(name, "weight", role, &shape, init);
+        let bias = self.tensor(name, "bias", role, &[channels], Init::Constant(bias));
+        let values = vec![weight, bias, pair(1), pair(0), pair(1), Value::Integer(1)];
+        self.call("aten::conv2d", x, values, [channels, height, width])
+    }
+
+    /// `F.interpolate(x, like.shape[2:], mode="bilinear")`.
+    pub(super) fn upsample(&mut self, x: Activation, like: Activation) -> Activation {
+        let [_, height, width] = like.shape;
+        let size = list([height as i64, width as i64]);
+        let values = vec![size, Value::Bool(false), Value::None];
+        self.call(
+            "aten::upsample_bilinear2d.vec",
+            x,
+            values,
+            [x.shape[0], height, width],
+        )
+    }
+
+    /// `torch.cat([x, other], 1)`.
+    pub(super) fn concatenate(&mut self, x: Activation, other: Activation) -> Activation {
+        let node = self
+            .graph
+            .cat([x.node, other.node].map(Value::Place), 1)
+            .node;
+        let [channels, height, width] = x.shape;
+        let shape = [channels + other.shape[0], height, width];
+        Activation { node, shape }
+    }
+
+    /// `torch.cat([x.flatten(2) for x in maps], 2)`.
+    pub(super) fn concatenate_pixels(&mut self, maps: &[Activation]) -> Activation {
+        let rows = maps
+            .iter()
+            .map(|x| self.graph.var(x.node).flatten(2).into());
+        let node = self.graph.cat(rows, 2).node;
+        let pixels = maps.iter().map(|x| x.shape[1] * x.shape[2]).sum();
+        let shape = [maps[0].shape[0], pixels, 1];
+        Activation { node, shape }
     }
 
     /// `nn.Linear(_, features)`.
@@ -165,33 +231,7 @@ impl Builder {
 
     /// The graph that computes `output`, and its tensors in the order in which layers were called.
     pub(super) fn finish(self, output: Activation) -> (Computation, Vec<NewTensor>) {
-        // A computation numbers all inputs before the first call.
-        let is_input = |node: &&Node| matches!(node, Node::Input(_));
-        let first_call = self.nodes.iter().filter(is_input).count();
-        let (mut inputs, mut calls, mut places) = (Vec::new(), Vec::new(), Vec::new());
-        for node in self.nodes {
-            match node {
-                Node::Input(name) => {
-                    places.push(inputs.len());
-                    inputs.push(name);
-                }
-                Node::Call(mut call) => {
-                    for value in &mut call.values {
-                        if let Value::Place(node) = value {
-                            *node = places[*node];
-                        }
-                    }
-                    places.push(first_call + calls.len());
-                    calls.push(call);
-                }
-            }
-        }
-        let computation = Computation {
-            inputs,
-            calls,
-            output: places[output.node],
-        };
-        (computation, self.tensors)
+        (self.graph.finish(output.node), self.tensors)
     }
 
     fn tensor(
@@ -203,14 +243,15 @@ impl Builder {
         init: Init,
     ) -> Value {
         let (name, shape) = (format!("{layer}.{name}"), shape.to_vec());
-        self.nodes.push(Node::Input(Some(name.clone())));
+        let role = if self.is_frozen { Role::Buffer } else { role };
+        let input = self.graph.input(Some(name.clone())).into();
         self.tensors.push(NewTensor {
             name,
             role,
             shape,
             init,
         });
-        Value::Place(self.nodes.len() - 1)
+        input
     }
 
     fn call(
@@ -221,8 +262,7 @@ impl Builder {
         shape: [usize; 3],
     ) -> Activation {
         values.insert(0, Value::Place(x.node));
-        let (node, operator) = (self.nodes.len(), operator.to_owned());
-        self.nodes.push(Node::Call(Call { operator, values }));
+        let node = self.graph.call(operator, values).node;
         Activation { node, shape }
     }
 }

@@ -1,7 +1,7 @@
 //! ResNets (He et al., 2015) with torchvision's names and initialisation, and the stride of a
 //! bottleneck in its 3x3 convolution ("V1.5"). Strides round up, so no image is too small.
 
-use convoy_common::spec::Stem;
+use convoy_common::spec::{Freeze, ModelSpec, Stem};
 
 use super::builder::{Activation, Builder, ConvInit};
 
@@ -16,22 +16,25 @@ pub(super) fn bottleneck(width: usize, stride: usize) -> Vec<[usize; 3]> {
     vec![[width, 1, 1], [width, 3, stride], [4 * width, 1, 1]]
 }
 
-pub(super) fn resnet(
+/// The feature maps after the first convolution and after each stage. With the usual stem, their
+/// strides are 2, 4, 8, 16 and 32.
+pub(super) fn backbone(
     nn: &mut Builder,
     mut x: Activation,
-    stem: Stem,
+    ModelSpec { stem, freeze, .. }: &ModelSpec,
     block: Block,
     depths: [usize; 4],
-    classes: usize,
-) -> Activation {
+) -> [Activation; 5] {
     nn.conv_init = ConvInit::KaimingNormal;
+    nn.is_frozen = *freeze == Freeze::FirstStage;
     x = match stem {
         Stem::Imagenet => nn.conv2d("conv1", x, 64, 7, 2),
         Stem::Cifar => nn.conv2d("conv1", x, 64, 3, 1),
     };
     x = nn.batch_norm("bn1", x);
     x = nn.relu(x);
-    if stem == Stem::Imagenet {
+    let mut features = [x; 5];
+    if *stem == Stem::Imagenet {
         x = nn.max_pool2d(x, 3, 2, 1);
     }
     for (stage, depth) in depths.into_iter().enumerate() {
@@ -40,9 +43,16 @@ pub(super) fn resnet(
             let stride = if stage > 0 && index == 0 { 2 } else { 1 };
             x = residual(nn, &name, x, &block(64 << stage, stride), stride);
         }
+        features[stage + 1] = x;
+        nn.is_frozen = false;
     }
-    x = nn.global_avg_pool(x);
-    x = nn.flatten(x);
+    nn.conv_init = ConvInit::KaimingUniform;
+    features
+}
+
+pub(super) fn classifier(nn: &mut Builder, features: Activation, classes: usize) -> Activation {
+    let x = nn.global_avg_pool(features);
+    let x = nn.flatten(x);
     nn.linear("fc", x, classes)
 }
 

@@ -56,3 +56,24 @@ fn the_cifar_stem_differs_in_its_first_convolution_alone() {
     assert_eq!(cifar[0], "conv1.weight F32 64x3x3x3");
     assert_eq!(imagenet[1..], cifar[1..]);
 }
+
+#[test]
+fn networks_of_all_tasks_are_valid_and_deterministic_on_gpus() {
+    for task in [
+        TaskName::MultiLabel,
+        TaskName::Detection,
+        TaskName::Segmentation,
+    ] {
+        for name in [ModelName::Resnet18, ModelName::Resnet50] {
+            let spec = ModelSpec {
+                task,
+                input_shape: Some([1, 33, 70]),
+                ..ModelSpec::new(name, 3)
+            };
+            let network = BuiltIn::new(name, &spec, spec.input_shape()).network;
+            assert_eq!(network.task().check(), Ok(()));
+            assert_eq!(crate::check_member_network(&network), Ok(()));
+            assert!(network.varying_on_gpus().is_empty());
+        }
+    }
+}

@@ -1,5 +1,6 @@
 use std::fs;
 
+use convoy_common::spec::TaskName;
 use tempfile::TempDir;
 
 use super::*;
@@ -230,4 +231,25 @@ fn a_file_of_two_networks_is_refused() {
     let error = told(&small_cnn(4), GREY, &tensors).unwrap_err();
     let part = "it has several such networks, whose names begin with \"student.\" and \"teacher.\"";
     assert!(error.contains(part), "{error}");
+}
+
+#[test]
+fn a_detector_starts_from_a_classifier_or_from_a_detector_of_other_classes() {
+    let resnet = |task, classes| ModelSpec {
+        task,
+        ..ModelSpec::new(ModelName::Resnet18, classes)
+    };
+    let detector = resnet(TaskName::Detection, 3);
+    let from =
+        |task, classes| told(&detector, COLOUR, &saved(&resnet(task, classes), COLOUR)).unwrap();
+    let backbone = from(TaskName::Classification, 10);
+    assert!(
+        backbone.starts_with("100 tensors; all layers from head."),
+        "{backbone}"
+    );
+    let other = from(TaskName::Detection, 5);
+    assert!(
+        other.ends_with("the file has 5 classes and model.classes is 3"),
+        "{other}"
+    );
 }

@@ -104,7 +104,9 @@ impl Model {
         let loss = network.loss.as_ref().map(graph).transpose()?;
         let prediction = network.prediction.as_ref().map(graph).transpose()?;
         let metric_sums = custom.map(|custom| graph(&custom.sums)).transpose()?;
-        if let (Some(head), Some(_), Some(_)) = (&network.head, training.split, evaluation.split) {
+        // The head of a detector or U-Net takes several feature maps, so no graph splits before it.
+        let has_head = spec.task.is_dense() || training.split.and(evaluation.split).is_some();
+        if let Some(head) = network.head.as_ref().filter(|_| has_head) {
             registry.mark_head(head);
         }
         Ok(Self {

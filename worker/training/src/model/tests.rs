@@ -1,5 +1,6 @@
 //! Networks by themselves.
 
+mod built_in_tasks;
 mod exported;
 mod exporter;
 mod overfitting;

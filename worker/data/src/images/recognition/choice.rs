@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::DataLayout;
 
 use super::names::{is_conventional, shown};
-use super::part::{Fit, Part};
+use super::part::{Fit, LabelKind, Part};
 use super::readings::{self, Reading};
 use super::survey::Survey;
 use crate::files;
@@ -19,6 +19,8 @@ pub(super) enum Refusal {
     /// A folder above may have more.
     Nothing(String),
     Final(String),
+    /// The labels are for another task.
+    OtherTask(String, LabelKind),
     Unreadable(ImagesError),
 }
 
@@ -44,11 +46,11 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
         ([one], Some(other))
             if one.train.layout == DataLayout::ClassFolders && labels_most(other, one) =>
         {
-            Err(Refusal::Final(format!(
-                "{}; to take the folders as classes instead ({}), add --layout class_folders",
-                other_task(survey, other),
-                listed(&Vec::from_iter(one.train.classes.iter().cloned()))
-            )))
+            let classes = listed(&Vec::from_iter(one.train.classes.iter().cloned()));
+            let folders = format!(
+                "; to take the folders as classes instead ({classes}), add --layout class_folders"
+            );
+            Err(other_task(survey, other, &folders))
         }
         ([one], _) => Ok(without_masks((*one).clone(), &all)),
         ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
@@ -61,7 +63,7 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
             reading.train.notes.push(note);
             Ok(reading)
         }
-        ([], Some(other)) => Err(Refusal::Final(other_task(survey, other))),
+        ([], Some(other)) => Err(other_task(survey, other, "")),
         ([], None) if is_decided && !all.is_empty() => Err(Refusal::Final(format!(
             "no labels that the network takes were found as the flags say; found: {}",
             Vec::from_iter(all.iter().take(4).map(|one| format!(
@@ -169,23 +171,28 @@ fn is_chosen(survey: &Survey<'_>, reading: &Reading) -> bool {
         && (choices.columns.is_empty() || reading.train.layout == DataLayout::Table)
 }
 
-fn other_task(survey: &Survey<'_>, reading: &Reading) -> String {
-    let Fit::OtherTask(content) = reading.train.fit else {
+/// `alternative` ends the sentence.
+fn other_task(survey: &Survey<'_>, reading: &Reading, alternative: &str) -> Refusal {
+    let Fit::OtherTask(labels) = reading.train.fit else {
         unreachable!("only such readings are of another task");
     };
-    let found = format!("it has {content} ({})", reading.train.evidence);
-    match survey.task.is_classifier {
-        true => format!(
-            "{found}, and the network learns one class for each image; name a network for them with --network (docs/tasks.md)"
-        ),
+    let misfit = match survey.task.is_classifier {
+        true => "and the network learns one class for each image".to_owned(),
         false => {
             let fields = Vec::from_iter(survey.task.fields().map(|field| field.name.clone()));
             format!(
-                "{found}, which don't give what the network takes ({}); name another with --network",
+                "which don't give what the network takes ({})",
                 listed(&fields)
             )
         }
-    }
+    };
+    let reason = format!(
+        "it has {} ({}), {misfit}; `convoy new` takes a network for them as --network, or a built-in one with --task {}{alternative}",
+        labels.describe(),
+        reading.train.evidence,
+        labels.task()
+    );
+    Refusal::OtherTask(reason, labels)
 }
 
 fn nothing(survey: &Survey<'_>) -> String {

@@ -8,7 +8,6 @@ use convoy_common::task::{Kind, Task};
 use crate::images::class_list::ClassList;
 use crate::images::contents::{Contents, spread};
 use crate::images::decode;
-use crate::images::error::ImagesError;
 use crate::images::tasks::masks::{MaskFile, Tally};
 
 const IMAGES_READ: usize = 32;
@@ -22,39 +21,58 @@ pub(super) struct Examples<'a> {
     pub(super) classes: Option<&'a ClassList>,
 }
 
-/// Sets the keys, and returns a sentence for each guess.
+/// What mask files hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MaskCount {
+    pub(super) classes: usize,
+    /// With two classes, whether the second is known to be 1, and not 255.
+    pub(super) has_ones: bool,
+}
+
+/// Sets the keys, with a note for each guess. Returns how many classes the mask files have, if
+/// the task has 0.
 pub(super) fn suggest(
     examples: &Examples<'_>,
     task: &Task,
     spec: &mut ImagesSpec,
-) -> Result<Vec<String>, ImagesError> {
-    let mut notes = Vec::new();
+    notes: &mut Vec<String>,
+) -> Option<MaskCount> {
     if !task.without_image {
         let contents = Contents::new(read_some(&examples.images, IMAGES_READ));
         // The built-in networks' weights are for RGB.
         let channels = Some(task.images[0]).filter(|channels| *channels > 0);
-        *spec.pixels = pixels(&contents, channels.unwrap_or(3), &mut notes);
+        *spec.pixels = pixels(&contents, channels.unwrap_or(3), notes);
     }
-    let mask = task.fields().find_map(|field| {
+    let ignore = task.fields().find_map(|field| {
         let Kind::Mask { ignore } = field.kind else {
             return None;
         };
         Some(ignore)
-    });
-    if let Some(ignore) = mask {
-        let files = read_some(&examples.masks, MASKS_READ);
-        let tally = Tally::new(files.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
-        let named = examples.classes.map_or(&[][..], |list| &list.colours);
-        if let Some((masks, sentence)) = tally.guess(task.classes as usize, ignore, named) {
-            *spec.masks = masks;
-            notes.push(sentence);
-        }
+    })?;
+    let files = read_some(&examples.masks, MASKS_READ);
+    let tally = Tally::new(files.filter_map(|bytes| MaskFile::decode(&bytes).ok()));
+    let named = examples.classes.map_or(&[][..], |list| &list.colours);
+    let is_unknown = task.classes == 0 && !examples.masks.is_empty();
+    let counted = is_unknown.then(|| tally.classes(examples.classes, ignore));
+    let classes = counted.unwrap_or(task.classes as usize);
+    if let Some((masks, sentence)) = tally.guess(classes, ignore, named) {
+        *spec.masks = masks;
+        notes.push(sentence);
     }
-    Ok(notes)
+    counted.map(|classes| MaskCount {
+        classes,
+        has_ones: tally.has(1),
+    })
 }
 
 fn read_some(files: &[PathBuf], count: usize) -> impl Iterator<Item = Vec<u8>> {
-    spread(files.len(), count).filter_map(|index| decode::read(&files[index]).ok())
+    // Each beginning of this order is spread too, for readers that stop early.
+    let mut indexes = Vec::from_iter(spread(files.len(), count).enumerate());
+    indexes.sort_by_key(|(rank, _)| rank.reverse_bits());
+    indexes
+        .into_iter()
+        .map(|(_, index)| index)
+        .filter_map(|index| decode::read(&files[index]).ok())
 }
 
 fn pixels(contents: &Contents, channels: usize, notes: &mut Vec<String>) -> PixelsSpec {

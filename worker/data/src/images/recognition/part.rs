@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{DataLayout, LabelsSpec};
+use convoy_common::spec::{DataLayout, LabelsSpec, TaskName};
 use convoy_common::task::{Kind, Task};
 
 use super::names::Role;
@@ -45,9 +45,42 @@ pub(crate) enum Fit {
     /// Only reading it will tell.
     LastResort,
     /// It holds these labels, which the network does not take.
-    OtherTask(&'static str),
+    OtherTask(LabelKind),
     /// It names images, and has no targets for this reason. It may be the list of a split.
     Unusable(String),
+}
+
+/// What the images of a dataset are labelled with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "the names say it")]
+pub enum LabelKind {
+    Boxes,
+    BoxesAndMasks,
+    Class,
+    Masks,
+    SeveralClasses,
+}
+
+impl LabelKind {
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Self::Boxes => "boxes",
+            Self::BoxesAndMasks => "boxes and masks",
+            Self::Class => "classes of whole images",
+            Self::Masks => "masks",
+            Self::SeveralClasses => "several classes for an image",
+        }
+    }
+
+    /// The built-in task that learns them.
+    pub(super) fn task(self) -> TaskName {
+        match self {
+            Self::Boxes | Self::BoxesAndMasks => TaskName::Detection,
+            Self::Class => TaskName::Classification,
+            Self::Masks => TaskName::Segmentation,
+            Self::SeveralClasses => TaskName::MultiLabel,
+        }
+    }
 }
 
 /// What an annotation format holds.
@@ -89,10 +122,10 @@ impl Content {
             Some(main) if main.kind == Kind::Classes && !self.has_tags => Fit::Guessed,
             Some(_) => Fit::Named,
             None => Fit::OtherTask(match (self.has_boxes, self.has_masks) {
-                (true, true) => "boxes and masks",
-                (true, false) => "boxes",
-                (false, true) => "masks",
-                (false, false) => "classes of whole images",
+                (true, true) => LabelKind::BoxesAndMasks,
+                (true, false) => LabelKind::Boxes,
+                (false, true) => LabelKind::Masks,
+                (false, false) => LabelKind::Class,
             }),
         }
     }

@@ -5,7 +5,7 @@ use convoy_common::task::{BOX_VALUES, MISSING};
 use crate::images::view::Placement;
 
 /// A row without a box.
-const PADDING: [f32; BOX_VALUES] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0];
+pub(crate) const PADDING: [f32; BOX_VALUES] = [0.0, 0.0, 0.0, 0.0, MISSING, 0.0];
 /// Tools round boxes so far beyond their image.
 const TOLERANCE_PX: f64 = 1.5;
 

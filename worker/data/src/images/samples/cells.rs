@@ -40,6 +40,14 @@ impl Cell {
         None
     }
 
+    /// None of other kinds.
+    pub(crate) fn boxes(&self) -> &[Object] {
+        if let Self::Boxes(objects) = self {
+            return objects;
+        }
+        &[]
+    }
+
     /// Adds what another row says of the same image. Of single values the first counts.
     pub(crate) fn merge(&mut self, other: Self) {
         match (self, other) {

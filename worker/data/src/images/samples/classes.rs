@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::limits::MAX_CLASSES;
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{Field, Kind, Task};
 
 use super::SampleList;
 use super::cells::{Cell, whole};
@@ -118,7 +118,12 @@ impl Classes {
         let mut own = list.class_names.clone();
         let is_unlabelled = labels.clone().next().is_none();
         if is_unlabelled && own.len() > task.classes as usize {
-            own.clear();
+            // A list may end with a name for the pixels that are ignored.
+            let ignore = u16::try_from(own.len() - 1).ok();
+            let is_ignored =
+                |field: &Field| ignore.is_some() && field.kind == Kind::Mask { ignore };
+            let fits = own.len() - 1 == task.classes as usize && task.fields().any(is_ignored);
+            own.truncate(if fits { own.len() - 1 } else { 0 });
         }
         let listed: BTreeSet<&str> = own.iter().map(String::as_str).collect();
         let is_index =

@@ -19,7 +19,7 @@ use crate::images::error::{Defect, ImagesError};
 use crate::images::jpeg;
 use crate::images::samples::boxes;
 use crate::images::samples::cells::Cell;
-use crate::images::view::{Decoded, Placement, View};
+use crate::images::view::{Decoded, Frame, Placement, View};
 use crate::transform::Transform;
 
 /// One split.
@@ -48,11 +48,33 @@ impl TaskDataset {
         self.normalisation.normalised(pixels)
     }
 
+    /// Takes predictions back to an image of this width and height.
+    #[must_use]
+    pub fn frame(&self, size: (u32, u32)) -> Frame {
+        self.view.frame(size)
+    }
+
+    /// The boxes or the mask of a sample's target, in pixels of its image file, which has this size.
+    ///
+    /// # Errors
+    /// If they can't be read.
+    pub fn original_target(
+        &self,
+        index: usize,
+        target: usize,
+        size: (u32, u32),
+    ) -> Result<Vec<f32>, ImagesError> {
+        let cell = &self.samples.cells(index)[self.task.inputs.len() + target];
+        let (kind, placement) = (&self.task.targets[target].kind, Placement::unchanged(size));
+        self.source
+            .scope(|| self.values(index, kind, cell, &placement))
+    }
+
     pub(crate) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {
         self.decoded(index).map(Decoded::into_rgb)
     }
 
-    fn decoded(&self, index: usize) -> Result<Decoded, ImagesError> {
+    pub(super) fn decoded(&self, index: usize) -> Result<Decoded, ImagesError> {
         match self.task.without_image {
             true => Ok(Decoded::Bytes(RgbImage::new(1, 1))),
             false => decoded(
@@ -65,6 +87,12 @@ impl TaskDataset {
 
     fn sample(&self, index: usize, mut draws: Option<Draws>) -> Result<Sample<'_>, ImagesError> {
         let image = self.decoded(index)?;
+        if let Some(draws) = &mut draws
+            && self.view.wants_mosaic(draws)
+            && let Some(sample) = self.mosaic(index, &image, draws)?
+        {
+            return Ok(sample);
+        }
         let mut see = || {
             let seen = self.view.placed(&image, draws.as_mut());
             seen.map_err(|reason| Defect::Image(reason).at(&self.file(index)))
@@ -87,16 +115,11 @@ impl TaskDataset {
     }
 
     fn clipped_boxes(&self, index: usize, size: (u32, u32)) -> u32 {
-        let of_cell = |cell: &Cell| {
-            let Cell::Boxes(objects) = cell else {
-                return 0;
-            };
-            boxes::count_clipped(objects, size)
-        };
+        let of_cell = |cell: &Cell| boxes::count_clipped(cell.boxes(), size);
         self.samples.cells(index).iter().map(of_cell).sum()
     }
 
-    fn values(
+    pub(super) fn values(
         &self,
         index: usize,
         kind: &Kind,
@@ -133,9 +156,8 @@ impl TaskDataset {
                     let see = |bytes: &[u8]| self.view.beside(&self.view.decode(bytes)?, placement);
                     self.normalised(&decoded(&path, bytes, see)?)
                 } else {
-                    let (size, classes) = (placement.source, self.task.classes);
-                    let read =
-                        |bytes: &[u8]| masks::values(bytes, size, kind, classes, &self.masks);
+                    let (size, task) = (placement.source, &self.task);
+                    let read = |bytes: &[u8]| masks::values(bytes, size, kind, task, &self.masks);
                     placement.mask(&decoded(&path, bytes, read)?)
                 }
             }

@@ -1,6 +1,7 @@
 //! From the pixels of a mask file to classes, as `[data.masks]` says. Without keys each pixel is
 //! the number of its class, as a grey value or as an index into the file's palette.
 
+mod count;
 mod file;
 mod guess;
 
@@ -32,13 +33,13 @@ pub(super) fn values(
     bytes: &[u8],
     image: (u32, u32),
     kind: &Kind,
-    classes: u32,
+    task: &Task,
     spec: &MasksSpec,
 ) -> Result<Vec<f32>, Defect> {
     let file = MaskFile::decode(bytes).map_err(Defect::Mask)?;
     let plain = MasksSpec::default();
     let (ignore, classes, spec) = if let Kind::Mask { ignore } = kind {
-        (*ignore, classes, spec)
+        (*ignore, task.classes, spec)
     } else if let Kind::Instances { ignore } = kind {
         (*ignore, u32::MAX, &plain)
     } else {
@@ -69,7 +70,7 @@ pub(super) fn values(
     }
     let numbers = numbers(&file, spec.alpha)?;
     match spec.levels.is_empty() {
-        true => by_index(&numbers, ignore, classes),
+        true => by_index(&numbers, ignore, classes, task),
         false => by_level(
             &numbers,
             ignore,
@@ -98,7 +99,12 @@ fn numbers(file: &MaskFile, is_alpha: bool) -> Result<Vec<u16>, Defect> {
     })
 }
 
-fn by_index(numbers: &[u16], ignore: Option<u16>, classes: u32) -> Result<Vec<f32>, Defect> {
+fn by_index(
+    numbers: &[u16],
+    ignore: Option<u16>,
+    classes: u32,
+    task: &Task,
+) -> Result<Vec<f32>, Defect> {
     let mut unknown = None;
     let value = |&number: &u16| match number {
         _ if Some(number) == ignore => MISSING,
@@ -123,10 +129,12 @@ fn by_index(numbers: &[u16], ignore: Option<u16>, classes: u32) -> Result<Vec<f3
         classes - 1,
         listed(found.iter())
     );
-    let cure = format!(
-        "export the network with --classes {}, or, if {value} marks unlabelled pixels, declare the mask with \"ignore\": {value}; {key}",
-        u32::from(value) + 1
-    );
+    let ignoring = match task.is_built_in {
+        true => format!("set model.ignore_index = {value}"),
+        false => format!("declare the mask with \"ignore\": {value}"),
+    };
+    let more = task.how_to_set_classes(usize::from(value) + 1);
+    let cure = format!("{more}, or, if {value} marks unlabelled pixels, {ignoring}; {key}");
     Err(unknown_class(value, reason, &cure))
 }
 
@@ -234,8 +242,9 @@ pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<
         };
         if named > task.classes as usize {
             let reason = format!(
-                "[data.masks] has {named} classes, the network {}; export the network again with --classes {named}, or move colours to data.masks.ignore",
-                task.classes
+                "[data.masks] has {named} classes, the network {}; {}, or move colours to data.masks.ignore",
+                task.classes,
+                task.how_to_set_classes(named)
             );
             return Err(unusable(&samples.folder, reason));
         }
@@ -251,8 +260,12 @@ pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<
             MaskFile::decode(&read(&samples.folder.join(name)).ok()?).ok()
         });
         if *ignore == Some(WHITE) && is_black_and_white(files.clone(), spec.alpha) {
+            let two_classes = match task.is_built_in {
+                true => "set model.classes = 2 without model.ignore_index",
+                false => "declare \"ignore\": None and export the network with --classes 2",
+            };
             let reason = format!(
-                "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks set data.masks.levels = [0, 255], or declare \"ignore\": None and export the network with --classes 2"
+                "the masks of {name:?} hold only 0 and 255, which is ignored; for black and white masks set data.masks.levels = [0, 255], or {two_classes}"
             );
             return Err(unusable(&samples.folder, reason));
         }

@@ -38,8 +38,9 @@ impl Samples {
         if names.len() > task.classes as usize {
             let (found, own) = (names.len(), task.classes);
             let reason = format!(
-                "it has {found} classes ({}), the network {own}; export the network again with --classes {found}",
-                listed(&names)
+                "it has {found} classes ({}), the network {own}; {}",
+                listed(&names),
+                task.how_to_set_classes(found)
             );
             return Err(unusable(&list.path, reason));
         }
@@ -48,7 +49,14 @@ impl Samples {
             if let (Kind::Boxes { length, .. }, Cell::Boxes(boxes)) = (&field.kind, cell) {
                 check_length(boxes.len(), *length, "boxes").map_err(|reason| {
                     let image = list.files.path(index / fields);
-                    unusable(&image, format!("{}: {reason}", field.name))
+                    let reason = match task.is_built_in {
+                        true => format!(
+                            "it has {} boxes, and model.max_boxes is {length}; raise that key",
+                            boxes.len()
+                        ),
+                        false => format!("{}: {reason}", field.name),
+                    };
+                    unusable(&image, reason)
                 })?;
             }
         }
@@ -87,6 +95,11 @@ impl Samples {
                 .count()
         };
         let mut notes = Vec::new();
+        let loss = if task.is_built_in {
+            "so does the loss"
+        } else {
+            "loss() has to"
+        };
         for (field, Field { name, .. }) in task
             .fields()
             .enumerate()
@@ -94,7 +107,7 @@ impl Samples {
         {
             notes.push((
                 count(field, Cell::has_gaps),
-                format!("lack {name:?} or a part of it: metrics leave that out, and loss() has to"),
+                format!("lack {name:?} or a part of it: metrics leave that out, and {loss}"),
             ));
             notes.push((
                 count(

@@ -265,7 +265,10 @@ fn mask_with_a_palette_gives_its_indexes() {
         &bytes,
         (3, 1),
         &Kind::Mask { ignore: None },
-        3,
+        &Task {
+            classes: 3,
+            ..Task::default()
+        },
         &MasksSpec::default(),
     );
     assert_eq!(values, Ok(vec![2.0, 0.0, 1.0]));

@@ -3,6 +3,7 @@
 mod cases;
 mod notation;
 mod property;
+mod tasks;
 mod writers;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Masks as people have them, and the keys that read them.
 
-use convoy_common::spec::{MasksSpec, Stem};
+use convoy_common::spec::{MasksSpec, Stem, TaskName};
 use convoy_common::task::{Field, Kind, MISSING};
 use convoy_common::trained::TrainedModel;
 use image::{GrayImage, Luma, RgbImage, Rgba, RgbaImage};
@@ -226,6 +226,70 @@ fn label_map_orders_the_colours_and_those_that_it_lacks_are_ignored() {
 }
 
 #[test]
+fn classes_of_each_kind_of_mask_are_counted_without_a_network() {
+    for (number, (classes, mask, _)) in KINDS.into_iter().enumerate() {
+        let mut case = Case::new(classes, mask, "");
+        let (known, choices) = (images(&mut case.data), Choices::default());
+        let found =
+            Files::default().recognise_task(known.root.as_ref().unwrap(), None, None, &choices);
+        let (found, data) = found.unwrap();
+        assert_eq!(
+            (data.unwrap().classes, &found.images.masks),
+            (classes, &known.masks),
+            "{number}"
+        );
+    }
+}
+
+#[test]
+fn value_that_is_ignored_is_no_class_and_white_is_one_unless_ones_were_seen() {
+    let check = |mask: fn(u32) -> Vec<u8>, named, expected: (u32, Option<u16>, &[u16])| {
+        let (mut case, choices) = (Case::new(4, mask, ""), Choices::default());
+        let root = images(&mut case.data).root.clone().unwrap();
+        let (found, data) = Files::default()
+            .recognise_task(&root, Some(TaskName::Segmentation), named, &choices)
+            .unwrap();
+        let data = data.unwrap();
+        assert_eq!(
+            (
+                data.classes,
+                data.ignore_index,
+                &found.images.masks.levels[..]
+            ),
+            expected
+        );
+    };
+    check(
+        |shift| levels(ImageFormat::Png, 85, shift),
+        Some(255),
+        (3, Some(255), &[0, 85, 170]),
+    );
+    check(
+        |shift| levels(ImageFormat::Png, 1, shift),
+        Some(3),
+        (3, Some(3), &[]),
+    );
+    check(
+        |_| grey(ImageFormat::Png, |x| class(x, 0, 2)),
+        None,
+        (2, Some(255), &[]),
+    );
+    check(|_| grey(ImageFormat::Png, |_| 0), None, (2, None, &[]));
+}
+
+#[test]
+fn list_of_classes_may_end_with_the_ignored_value() {
+    let mut case = Case::new(
+        4,
+        |shift| levels(ImageFormat::Png, 1, shift),
+        "sky\nroad\ncar\nvoid\n",
+    );
+    (case.task.classes, case.task.targets[0].kind) = (3, Kind::Mask { ignore: Some(3) });
+    let train = open_for(&case.data, None, Some(&case.task)).unwrap().train;
+    assert_eq!(train.class_names(), ["sky", "road", "car"]);
+}
+
+#[test]
 fn trained_model_reads_masks_by_the_palette_of_its_training() {
     let mut case = Case::new(4, |shift| coloured(ImageFormat::Png, shift), "");
     images(&mut case.data).masks.palette.reverse();
@@ -237,6 +301,7 @@ fn trained_model_reads_masks_by_the_palette_of_its_training() {
     let model = TrainedModel {
         network: None,
         stem: Stem::default(),
+        task: None,
         classes: ["0", "1", "2", "3"].map(str::to_owned).to_vec(),
         images: image_input(&case.data, shape).unwrap(),
     };
@@ -277,6 +342,7 @@ fn trained_model_takes_the_colours_of_a_label_map_by_name() {
     let model = TrainedModel {
         network: None,
         stem: Stem::default(),
+        task: None,
         classes: ["background", "apple", "lime", "plum"]
             .map(str::to_owned)
             .to_vec(),

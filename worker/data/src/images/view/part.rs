@@ -22,6 +22,15 @@ pub(super) struct Part {
 }
 
 impl Part {
+    pub(super) fn whole((width, height): (u32, u32)) -> Self {
+        Self {
+            left: 0.0,
+            top: 0.0,
+            width: width.into(),
+            height: height.into(),
+        }
+    }
+
     /// What `CenterCrop` of `size` leaves after `Resize` to `resize`, in pixels of the image before both. As there, the scaled image has whole
     /// pixels, and the crop begins at one.
     pub(super) fn middle(width: f64, height: f64, size: f64, resize: f64) -> Self {

@@ -1,7 +1,10 @@
 //! Masks, boxes and second images, cropped, scaled and moved together with their image.
 
+use std::rc::Rc;
+
 use convoy_common::task::MISSING;
 
+use super::tile::{Tile, nearest};
 use super::{Decoded, Part, Rendered, View};
 use crate::augment::{Canvas, crop_and_flip};
 use crate::dataset::Pixels;
@@ -11,8 +14,9 @@ use crate::draws::Draws;
 pub(in crate::images) struct Placement {
     /// Width and height of the image in its file.
     pub(in crate::images) source: (u32, u32),
-    part: Part,
-    canvas: Canvas,
+    tile: Tile,
+    /// The images of a mosaic share it.
+    canvas: Rc<Canvas>,
 }
 
 impl View {
@@ -22,22 +26,45 @@ impl View {
         image: &Decoded,
         mut draws: Option<&mut Draws>,
     ) -> Result<(Pixels<'static>, Placement), String> {
-        let source = image.size();
-        let part = self.part(source, draws.as_deref_mut());
-        let Rendered { mut canvas, floats } =
-            self.render_decoded(image, part, draws.as_deref_mut())?;
+        let tile = self.tile(image.size(), draws.as_deref_mut());
+        let (pixels, [placement]) = self.composed([(image, tile)], draws)?;
+        Ok((pixels, placement))
+    }
+
+    /// Draws whether a training sample becomes a mosaic.
+    pub(in crate::images) fn wants_mosaic(&self, draws: &mut Draws) -> bool {
+        draws.chance(self.augment.mosaic)
+    }
+
+    /// As [`View::placed`], for the four images of a mosaic.
+    pub(in crate::images) fn mosaic(
+        &self,
+        images: [&Decoded; 4],
+        draws: &mut Draws,
+    ) -> Result<(Pixels<'static>, [Placement; 4]), String> {
+        let tiles = self.mosaic_tiles(images.map(Decoded::size), draws);
+        self.composed(
+            [0, 1, 2, 3].map(|index| (images[index], tiles[index])),
+            Some(draws),
+        )
+    }
+
+    fn composed<const N: usize>(
+        &self,
+        tiles: [(&Decoded, Tile); N],
+        mut draws: Option<&mut Draws>,
+    ) -> Result<(Pixels<'static>, [Placement; N]), String> {
+        let Rendered { mut canvas, floats } = self.render_tiles(&tiles, draws.as_deref_mut())?;
         if let Some(draws) = draws {
             crop_and_flip(&mut canvas, &self.augment, draws);
         }
-        let planes = self.finish(&canvas, floats);
-        Ok((
-            planes,
-            Placement {
-                source,
-                part,
-                canvas,
-            },
-        ))
+        let (planes, canvas) = (self.finish(&canvas, floats), Rc::new(canvas));
+        let placements = tiles.map(|(image, tile)| Placement {
+            source: image.size(),
+            tile,
+            canvas: Rc::clone(&canvas),
+        });
+        Ok((planes, placements))
     }
 
     /// The same part of a second image of any size. Its colours stay.
@@ -51,10 +78,11 @@ impl View {
             let start = (start * factor).floor().min(side - 1.0);
             (start, (length * factor).round().clamp(1.0, side - start))
         };
-        let (mut part, (across, down)) = (first.part, first.source);
+        let (mut part, (across, down)) = (first.tile.part, first.source);
         (part.left, part.width) = span(part.left, part.width, across, image.size().0);
         (part.top, part.height) = span(part.top, part.height, down, image.size().1);
-        let Rendered { mut canvas, floats } = self.render_decoded(image, part, None)?;
+        let tile = Tile { part, ..first.tile };
+        let Rendered { mut canvas, floats } = self.render_tiles(&[(image, tile)], None)?;
         if floats.is_some() {
             return Ok(self.finish(&first.canvas, floats));
         }
@@ -64,30 +92,63 @@ impl View {
 }
 
 impl Placement {
+    /// Of an image that stays as it is in its file.
+    pub(in crate::images) fn unchanged(source: (u32, u32)) -> Self {
+        Self {
+            source,
+            tile: Tile::filling(Part::whole(source), source),
+            canvas: Rc::new(Canvas::black(source)),
+        }
+    }
+
     /// Of a mask of the source's size, by the nearest pixel. What comes in from outside has no class.
     pub(in crate::images) fn mask(&self, mask: &[f32]) -> Vec<f32> {
-        let nearest = |start: f64, length: f64, count: usize, side: u32| {
-            let middle = move |place| start + (place as f64 + 0.5) * length / count as f64;
-            (0..count).map(move |place| (middle(place) as usize).min(side as usize - 1))
-        };
-        let (part, (across, down)) = (self.part, self.source);
-        let columns: Vec<usize> =
-            nearest(part.left, part.width, self.canvas.width, across).collect();
-        let mut values = Vec::with_capacity(self.canvas.width * self.canvas.height);
-        for y in nearest(part.top, part.height, self.canvas.height, down) {
-            values.extend(columns.iter().map(|x| mask[y * across as usize + x]));
+        let Tile { part, window, .. } = self.tile;
+        let (across, down) = (self.source.0 as usize, self.source.1 as usize);
+        let columns = nearest(part.left, part.width, window.width);
+        let columns = Vec::from_iter(columns.map(|x| x.min(across - 1)));
+        let mut seen = Vec::with_capacity(columns.len() * window.height as usize);
+        for y in nearest(part.top, part.height, window.height) {
+            seen.extend(columns.iter().map(|x| mask[y.min(down - 1) * across + x]));
         }
+        let mut values = vec![MISSING; self.canvas.width * self.canvas.height];
+        window.paste(&seen, &mut values, self.canvas.width);
         self.canvas.repeat(&mut values, MISSING);
         values
     }
 
-    /// Of a box in pixels of the source; none if nothing of it is seen.
-    pub(in crate::images) fn edges(
-        &self,
-        [left, top, right, bottom]: [f64; 4],
-    ) -> Option<[f64; 4]> {
-        let x = |x: f64| (x - self.part.left) * self.canvas.width as f64 / self.part.width;
-        let y = |y: f64| (y - self.part.top) * self.canvas.height as f64 / self.part.height;
-        self.canvas.follow([x(left), y(top), x(right), y(bottom)])
+    /// Of a box in pixels of the source; none if too little of it is seen.
+    pub(in crate::images) fn edges(&self, edges: [f64; 4]) -> Option<[f64; 4]> {
+        let Tile {
+            part,
+            window,
+            min_visible,
+        } = self.tile;
+        let axes = [
+            (
+                self.source.0,
+                part.left,
+                part.width,
+                window.left,
+                window.width,
+            ),
+            (
+                self.source.1,
+                part.top,
+                part.height,
+                window.top,
+                window.height,
+            ),
+        ];
+        let both = [0, 1, 2, 3].map(|edge| {
+            let (side, start, length, offset, count) = axes[edge % 2];
+            let [side, offset, count] = [side, offset, count].map(f64::from);
+            let scaled = (edges[edge].clamp(0.0, side) - start) * count / length;
+            (offset + scaled, offset + scaled.clamp(0.0, count))
+        });
+        let (whole, seen) = (both.map(|edge| edge.0), both.map(|edge| edge.1));
+        let area = |[left, top, right, bottom]: [f64; 4]| (right - left) * (bottom - top);
+        let is_visible = area(seen) >= min_visible * area(whole);
+        self.canvas.follow(seen).filter(|_| is_visible)
     }
 }

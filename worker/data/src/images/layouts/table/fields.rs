@@ -12,7 +12,7 @@ use crate::images::error::listed;
 use crate::images::folders::{has_extension, is_image};
 use crate::images::layouts::{is_mask, main_target, names_of};
 use crate::images::recognition::names::{has_label_word, is_conventional, shown};
-use crate::images::recognition::{Fit, Survey};
+use crate::images::recognition::{Fit, LabelKind, Survey};
 use crate::images::samples::values::{is_mark, number};
 use crate::images::sheet::{LABELS, column_name};
 
@@ -88,7 +88,7 @@ pub(super) fn readings(
 }
 
 /// What the table holds, if a network that takes one class for each image would misread it.
-fn other_task(survey: &Survey<'_>, table: &Profile, keys: &LabelsSpec) -> Option<&'static str> {
+fn other_task(survey: &Survey<'_>, table: &Profile, keys: &LabelsSpec) -> Option<LabelKind> {
     main_target(survey.task).filter(|target| target.kind == Kind::Class)?;
     let images = table.distinct(keys.image_column.as_ref()?).len();
     let repeats = images < table.rows.len();
@@ -115,15 +115,15 @@ fn other_task(survey: &Survey<'_>, table: &Profile, keys: &LabelsSpec) -> Option
             .filter(|column| table.all(column, is_mark)),
     );
     if table.box_columns().is_some() && (!has_label || repeats) {
-        return Some("boxes");
+        return Some(LabelKind::Boxes);
     }
     if table.runs_column().is_some()
         || (!has_label && table.header.iter().any(|one| has_masks(&one)))
     {
-        return Some("masks");
+        return Some(LabelKind::Masks);
     }
     let is_wide = marks.len() > 1 && marks.len() + 2 >= table.header.len();
-    (is_wide && !has_label && !is_one_hot(table, &marks)).then_some("several classes for an image")
+    (is_wide && !has_label && !is_one_hot(table, &marks)).then_some(LabelKind::SeveralClasses)
 }
 
 fn is_one_hot(table: &Profile, columns: &[&String]) -> bool {

@@ -72,7 +72,12 @@ fn class_lists(table: &Profile, column: &str, classes: u32, keys: &mut LabelsSpe
         .cells(column)
         .map(|cell| items(cell, &['|', ';', ',', ' ']).unwrap_or_default());
     let lists = Vec::from_iter(lists);
-    let is_marks = |list: &Vec<Value>| list.len() == classes as usize && list.iter().all(is_mark);
+    // Where no network says how many classes there are, the first row does.
+    let length = match classes {
+        0 => lists.first().map_or(0, Vec::len).max(2),
+        known => known as usize,
+    };
+    let is_marks = |list: &Vec<Value>| list.len() == length && list.iter().all(is_mark);
     keys.multi_hot = !lists.is_empty() && lists.iter().all(is_marks);
     let cells = table.distinct(column);
     let words: BTreeSet<&str> = cells.iter().flat_map(|cell| cell.split(' ')).collect();

@@ -14,13 +14,13 @@ const MAX_SHADES: usize = 1 << 16;
 /// With more colours in all, each file has random ones for the same indexes.
 const MAX_SHARED_COLOURS: usize = 32;
 /// Levels closer than this may be indexes, of which some are too large.
-const MIN_GAP: u16 = 16;
+pub(super) const MIN_GAP: u16 = 16;
 /// In blurred masks, colours within this squared distance are one.
 const SAME_COLOUR: u32 = 40 * 40;
 /// A shorter run of equal pixels may be an edge.
 const MIN_RUN: usize = 6;
 /// The outlines in Pascal VOC's masks.
-const VOC_VOID: [u8; 3] = [224, 224, 192];
+pub(super) const VOC_VOID: [u8; 3] = [224, 224, 192];
 
 /// A pixel's number, if it has one, and its colour with alpha.
 type Shade = (Option<u16>, [u8; 4]);
@@ -28,8 +28,8 @@ type Shade = (Option<u16>, [u8; 4]);
 #[derive(Default)]
 pub(in crate::images) struct Tally {
     /// With the pixels that lie in runs of at least [`MIN_RUN`].
-    shades: BTreeMap<Shade, usize>,
-    is_lossy: bool,
+    pub(super) shades: BTreeMap<Shade, usize>,
+    pub(super) is_lossy: bool,
     /// Whether colours and indexes go together differently in different files.
     palettes_disagree: bool,
 }
@@ -61,7 +61,8 @@ impl Tally {
             }
             tally.is_lossy |= file.is_lossy;
             pixels += file.pixels().len();
-            if pixels > MAX_PIXELS {
+            // Empty masks say nothing of how classes are written.
+            if pixels > MAX_PIXELS && tally.shades.len() > 1 {
                 break;
             }
         }
@@ -94,13 +95,9 @@ impl Tally {
         ignore: Option<u16>,
         named: &[[u8; 3]],
     ) -> Option<Guess> {
-        if self.is_in_alpha() {
-            let alphas = self
-                .shades
-                .iter()
-                .map(|((_, rgba), solid)| (rgba[3].into(), *solid));
+        if let Some(alphas) = self.alphas() {
             let (spec, rest) = self
-                .of_numbers(&sums(alphas), classes, ignore)
+                .of_numbers(&alphas, classes, ignore)
                 .unwrap_or_default();
             let sentence = "masks are painted in the alpha channel (data.masks.alpha)";
             let separator = if rest.is_empty() { "" } else { "; " };
@@ -112,6 +109,24 @@ impl Tally {
                 format!("{sentence}{separator}{rest}"),
             ));
         }
+        match self.numbers(named) {
+            Some(numbers) => self.of_numbers(&numbers, classes, ignore),
+            None if named.is_empty() => Some(self.of_colours(classes)),
+            None => Some(self.of_label_map(named)),
+        }
+    }
+
+    /// The pixels in flat areas by their alpha, if the masks are painted in that.
+    pub(super) fn alphas(&self) -> Option<BTreeMap<u16, usize>> {
+        let alphas = self
+            .shades
+            .iter()
+            .map(|((_, rgba), solid)| (rgba[3].into(), *solid));
+        self.is_in_alpha().then(|| sums(alphas))
+    }
+
+    /// The same by their number, unless the masks are read by colour.
+    pub(super) fn numbers(&self, named: &[[u8; 3]]) -> Option<BTreeMap<u16, usize>> {
         let colours = self.colours();
         let is_grey = |[red, green, blue]: &[u8; 3]| {
             red.abs_diff(*green).max(red.abs_diff(*blue)) <= if self.is_lossy { 16 } else { 0 }
@@ -123,16 +138,11 @@ impl Tally {
         let numbers: Option<Vec<_>> = numbers.collect();
         let numbers = numbers.filter(|_| !self.is_lossy || colours.iter().all(is_grey));
         let is_named = colours.len() > 1 && colours.iter().all(|colour| named.contains(colour));
-        match numbers {
-            Some(numbers) if !self.palettes_disagree && !is_named => {
-                self.of_numbers(&sums(numbers.into_iter()), classes, ignore)
-            }
-            Some(_) | None if named.is_empty() => Some(self.of_colours(classes)),
-            Some(_) | None => Some(self.of_label_map(named)),
-        }
+        let numbers = numbers.filter(|_| !self.palettes_disagree && !is_named);
+        numbers.map(|numbers| sums(numbers.into_iter()))
     }
 
-    fn colours(&self) -> BTreeSet<[u8; 3]> {
+    pub(super) fn colours(&self) -> BTreeSet<[u8; 3]> {
         self.shades.keys().map(|(_, [rgb @ .., _])| *rgb).collect()
     }
 
@@ -157,15 +167,6 @@ impl Tally {
             return None;
         }
         let is_blurred = self.is_lossy || all.len() > classes.max(MAX_LISTED) + 1;
-        let solid = found
-            .iter()
-            .map(|(value, solid)| ([(*value).min(WHITE) as u8; 3], *solid));
-        let mut solid = Vec::from_iter(
-            dominant(solid)
-                .into_iter()
-                .map(|[grey, ..]| u16::from(grey)),
-        );
-        solid.sort_unstable();
         if is_blurred && classes == 2 && all.last() > Some(&(WHITE / 2)) {
             let threshold = Some(128);
             let sentence =
@@ -179,7 +180,7 @@ impl Tally {
             ));
         }
         let levels = match () {
-            () if is_blurred => solid,
+            () if is_blurred => dominant_levels(found),
             () if all.len() == classes => all,
             () => kept,
         };
@@ -286,7 +287,7 @@ impl Tally {
         )
     }
 
-    fn dominant_colours(&self) -> Vec<[u8; 3]> {
+    pub(super) fn dominant_colours(&self) -> Vec<[u8; 3]> {
         dominant(
             self.shades
                 .iter()
@@ -301,6 +302,20 @@ fn sums(counts: impl Iterator<Item = (u16, usize)>) -> BTreeMap<u16, usize> {
         *sums.entry(value).or_default() += count;
     }
     sums
+}
+
+/// The grey values of flat areas, in ascending order.
+pub(super) fn dominant_levels(found: &BTreeMap<u16, usize>) -> Vec<u16> {
+    let greys = found
+        .iter()
+        .map(|(value, solid)| ([(*value).min(WHITE) as u8; 3], *solid));
+    let mut levels = Vec::from_iter(
+        dominant(greys)
+            .into_iter()
+            .map(|[grey, ..]| u16::from(grey)),
+    );
+    levels.sort_unstable();
+    levels
 }
 
 /// The colours of flat areas, the most frequent first, without those that lie near an earlier one.
@@ -328,7 +343,7 @@ fn dominant(colours: impl Iterator<Item = ([u8; 3], usize)>) -> Vec<[u8; 3]> {
 }
 
 /// Pascal VOC deals the bits of an index out to red, green and blue, from their highest bit down.
-fn voc_colour(index: u8) -> [u8; 3] {
+pub(super) fn voc_colour(index: u8) -> [u8; 3] {
     let bit = |colour: u32, turn: u32| (u32::from(index) >> (3 * turn + colour) & 1) << (7 - turn);
     [0, 1, 2].map(|colour| (0..3).map(|turn| bit(colour, turn)).sum::<u32>() as u8)
 }

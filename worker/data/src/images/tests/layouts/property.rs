@@ -1,9 +1,10 @@
 //! One dataset in every layout gives the same samples, in a folder and in archives.
 
+use convoy_common::spec::TaskName;
 use serde_json::json;
 
 use super::writers::{self, POLYGON, RUNS, kaggle_runs};
-use super::{Choices, Set, Target, TempDir, fs};
+use super::{Choices, Files, Set, Target, TempDir, fs};
 use Target::{Boxes, Class, Mask, Tags};
 
 /// The layout that must be recognised, the targets that it gives, and its writer.
@@ -190,6 +191,10 @@ fn check(seed: u64) {
             1 => packed(&top, "tar", writers::tar),
             _ => top,
         };
+        let misjudged = misjudged(&set, &path, targets);
+        problems.extend(
+            misjudged.map(|problem| format!("seed {seed}, writer {number} ({layout}): {problem}")),
+        );
         for target in *targets {
             let problem = match set.read(&path, *target, &Choices::default()) {
                 Ok(read) if read.images.layout.unwrap().name() != *layout => {
@@ -206,6 +211,36 @@ fn check(seed: u64) {
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
+}
+
+/// Whether a built-in network gets one of the targets by default, and the right classes for each.
+fn misjudged(set: &Set<'_>, path: &std::path::Path, targets: &[Target]) -> Option<String> {
+    let classes = set.names.len() as u32;
+    let expected = Vec::from_iter(targets.iter().map(|target| match target {
+        Class | Target::Number => None,
+        Tags => Some((TaskName::MultiLabel, classes)),
+        Boxes => Some((TaskName::Detection, classes)),
+        Mask => Some((TaskName::Segmentation, classes + 1)),
+    }));
+    let found = |task| {
+        let found = Files::default().recognise_task(path, task, None, &Choices::default());
+        found
+            .map(|(_, data)| data.map(|data| (data.task, data.classes)))
+            .map_err(|error| error.to_string())
+    };
+    let default = found(None);
+    if !default
+        .as_ref()
+        .is_ok_and(|default| expected.contains(default))
+    {
+        return Some(format!("{default:?} by default"));
+    }
+    let mut named = expected
+        .iter()
+        .flatten()
+        .map(|one| (found(Some(one.0)), *one));
+    let wrong = named.find(|(found, expected)| *found != Ok(Some(*expected)));
+    wrong.map(|(found, expected)| format!("{found:?}, not {expected:?}"))
 }
 
 fn packed(

@@ -34,9 +34,9 @@ const FOLDERS: &[Case] = &[
         },
     ),
     (
-        "masks without a network",
+        "masks for a classifier",
         Class,
-        Refused("--network"),
+        Refused("as --network, or a built-in one with --task segmentation"),
         |set| {
             set.images("{s}/images/{i}.png");
             set.masks("{s}/masks/{i}.png");

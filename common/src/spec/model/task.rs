@@ -1,0 +1,112 @@
+//! `model.task`: what a built-in network learns.
+
+use std::fmt;
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::ModelSpec;
+use crate::spec::{MAX_CHANNELS, MAX_IMAGE_SIZE_PX};
+
+/// The loss compares each box of an image with each prediction.
+pub const MAX_BOXES: u32 = 10_000;
+/// The coarsest feature map of a ResNet then has one pixel.
+pub const MIN_INPUT_SIDE_PX: u32 = 32;
+const DEFAULT_INPUT_SHAPE: [u32; 3] = [3, 320, 320];
+const DEFAULT_MAX_BOXES: u32 = 100;
+/// Marks unlabelled pixels in Pascal VOC and Cityscapes, and the foreground in black and white masks.
+const WHITE: u16 = 255;
+
+/// What a built-in network learns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TaskName {
+    /// One class for each image.
+    #[default]
+    Classification,
+    /// Any number of classes for each image, with binary cross-entropy.
+    MultiLabel,
+    /// Boxes, with an anchor-free detector on a feature pyramid.
+    Detection,
+    /// A class for each pixel, with a U-Net.
+    Segmentation,
+}
+
+impl TaskName {
+    const ALL: [Self; 4] = [
+        Self::Classification,
+        Self::MultiLabel,
+        Self::Detection,
+        Self::Segmentation,
+    ];
+
+    /// The name as a spec writes it.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Classification => "classification",
+            Self::MultiLabel => "multi_label",
+            Self::Detection => "detection",
+            Self::Segmentation => "segmentation",
+        }
+    }
+
+    /// Whether it predicts at every position of an image, from several feature maps.
+    #[must_use]
+    pub fn is_dense(self) -> bool {
+        match self {
+            Self::Classification | Self::MultiLabel => false,
+            Self::Detection | Self::Segmentation => true,
+        }
+    }
+}
+
+impl fmt::Display for TaskName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for TaskName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let name = text.replace('-', "_");
+        let found = Self::ALL.into_iter().find(|task| task.as_str() == name);
+        found.ok_or_else(|| format!("the tasks are {}", Self::ALL.map(Self::as_str).join(", ")))
+    }
+}
+
+impl ModelSpec {
+    /// Channels, height and width of the images, for all tasks but classification.
+    #[must_use]
+    pub fn input_shape(&self) -> [usize; 3] {
+        let shape = self.input_shape.unwrap_or(DEFAULT_INPUT_SHAPE);
+        shape.map(|side| side as usize)
+    }
+
+    /// The most boxes of an image.
+    #[must_use]
+    pub fn max_boxes(&self) -> usize {
+        self.max_boxes.unwrap_or(DEFAULT_MAX_BOXES) as usize
+    }
+
+    /// The value of unlabelled pixels in mask files.
+    #[must_use]
+    pub fn ignore_index(&self) -> Option<u16> {
+        let is_class = self.outputs() == 2 || self.outputs() > u32::from(WHITE);
+        self.ignore_index.or((!is_class).then_some(WHITE))
+    }
+}
+
+pub(super) fn input_shape(shape: &[u32; 3], (): &()) -> garde::Result {
+    let [channels, sides @ ..] = shape;
+    let fits = |side| (MIN_INPUT_SIDE_PX..=MAX_IMAGE_SIZE_PX).contains(side);
+    if (1..=MAX_CHANNELS).contains(&(*channels as usize)) && sides.iter().all(fits) {
+        return Ok(());
+    }
+    Err(garde::Error::new(format!(
+        "must be 1 to {MAX_CHANNELS} channels, then a height and a width from {MIN_INPUT_SIDE_PX} to {MAX_IMAGE_SIZE_PX}, is {shape:?}"
+    )))
+}

@@ -1,0 +1,130 @@
+//! An anchor-free detector. At each location of a feature pyramid (Lin et al., 2017) it predicts a
+//! score for each class, and the distances to the four edges of a box (Tian et al., "FCOS", 2019).
+//!
+//! Its outputs are `[n, 4 + classes, locations]`: logarithms of distances in strides, then logits.
+
+mod loss;
+
+use super::HEAD;
+use super::builder::{Activation, Builder};
+use super::recorder::{Recorder, Var};
+
+pub(super) use loss::loss;
+
+/// Of the pyramid's levels, in the order of the locations.
+const STRIDES: [usize; 3] = [32, 16, 8];
+/// The pyramid has an eighth of the channels of the ResNet's last stage, or one for each class,
+/// up to this.
+const MAX_WIDTH: usize = 256;
+/// Scores start at 0.01, so that the background does not swamp the first steps.
+const FIRST_LOGIT: f64 = -4.6;
+/// Boxes start with sides of four strides.
+const FIRST_LOG_DISTANCE: f64 = 0.7;
+/// 400 strides: beyond any image, and far from overflow.
+const MAX_LOG_DISTANCE: f64 = 6.0;
+
+/// From the feature maps at strides 2 to 32.
+pub(super) fn head(nn: &mut Builder, features: [Activation; 5], classes: usize) -> Activation {
+    let width = (features[4].shape[0] / 8).max(classes.next_multiple_of(32));
+    let width = width.min(MAX_WIDTH);
+    let (mut coarser, mut levels) = (None, Vec::new());
+    for (stride, feature) in STRIDES.into_iter().zip(features.into_iter().rev()) {
+        let name = |part: &str| format!("{HEAD}.p{}.{part}", stride.ilog2());
+        let mut x = nn.conv_norm_relu(&name("lateral"), feature, width, 1);
+        if let Some(coarser) = coarser {
+            let context = nn.upsample(coarser, x);
+            x = nn.add(context, x);
+        }
+        x = nn.conv_norm_relu(&name("merge"), x, width, 3);
+        coarser = Some(x);
+        let mut branch = |part: &str, channels, bias| {
+            let tower = nn.conv_norm_relu(&name(&format!("{part}_tower")), x, width, 3);
+            nn.projection(&name(part), tower, channels, bias)
+        };
+        let boxes = branch("boxes", 4, FIRST_LOG_DISTANCE);
+        let scores = branch("scores", classes, FIRST_LOGIT);
+        levels.push(nn.concatenate(boxes, scores));
+    }
+    nn.concatenate_pixels(&levels)
+}
+
+/// Of all levels, for images of this shape.
+pub(super) fn locations([_, height, width]: [usize; 3]) -> usize {
+    let of_level = |stride: &usize| height.div_ceil(*stride) * width.div_ceil(*stride);
+    STRIDES.iter().map(of_level).sum()
+}
+
+/// For each location a row of its box within the image, its likeliest class, and that class's score.
+pub(super) fn prediction<'r>(
+    graph: &'r Recorder,
+    outputs: Var<'r>,
+    images: [usize; 3],
+    classes: usize,
+) -> Var<'r> {
+    let Decoded { boxes, logits, .. } = Decoded::new(graph, outputs, images, classes);
+    let (height, width) = (images[1] as f64, images[2] as f64);
+    let columns = [
+        boxes.left.clamp_min(0.0),
+        boxes.top.clamp_min(0.0),
+        boxes.right.clamp_max(width),
+        boxes.bottom.clamp_max(height),
+        logits.argmax(1).float(),
+        logits.amax(1).sigmoid(),
+    ];
+    graph.stack(columns, -1).flatten(1)
+}
+
+/// In pixels; the edges broadcast against those of other boxes.
+#[derive(Clone, Copy)]
+struct Boxes<'r> {
+    left: Var<'r>,
+    top: Var<'r>,
+    right: Var<'r>,
+    bottom: Var<'r>,
+}
+
+/// What the outputs mean.
+struct Decoded<'r> {
+    /// Of each location, in pixels.
+    x: Var<'r>,
+    y: Var<'r>,
+    /// `[n, 1, locations]`.
+    boxes: Boxes<'r>,
+    /// `[n, classes, locations]`.
+    logits: Var<'r>,
+}
+
+impl<'r> Decoded<'r> {
+    fn new(
+        graph: &'r Recorder,
+        outputs: Var<'r>,
+        [_, height, width]: [usize; 3],
+        classes: usize,
+    ) -> Self {
+        let levels = STRIDES.map(|stride| {
+            let (rows, columns) = (height.div_ceil(stride), width.div_ceil(stride));
+            let centres = |count: usize| (graph.arange(count as i64) + 0.5) * stride as f64;
+            let grid = |line: Var<'r>| line.expand([rows as i64, columns as i64]).flatten(0);
+            let x = grid(centres(columns).view([1, -1]));
+            let y = grid(centres(rows).view([-1, 1]));
+            [x, y, x * 0.0 + stride as f64]
+        });
+        let [x, y, strides] =
+            [0, 1, 2].map(|part| graph.cat(levels.map(|level| level[part].into()), 0));
+        let distances = outputs.narrow(1, 0, 4).clamp_max(MAX_LOG_DISTANCE).exp() * strides;
+        let distance = |edge| distances.narrow(1, edge, 1);
+        let boxes = Boxes {
+            left: x - distance(0),
+            top: y - distance(1),
+            right: x + distance(2),
+            bottom: y + distance(3),
+        };
+        let logits = outputs.narrow(1, 4, classes as i64);
+        Self {
+            x,
+            y,
+            boxes,
+            logits,
+        }
+    }
+}

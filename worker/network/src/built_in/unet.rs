@@ -1,0 +1,70 @@
+//! A U-Net (Ronneberger et al., 2015) whose encoder is a ResNet, with cross-entropy and Dice loss.
+
+use super::HEAD;
+use super::builder::{Activation, Builder};
+use super::recorder::{Recorder, Var};
+
+/// Channels and convolutions of the decoder's stages, at strides 16, 8, 4 and 2. The fine stages
+/// are narrow, since they have most of the pixels.
+const STAGES: [(usize, usize); 4] = [(128, 2), (64, 2), (32, 2), (32, 1)];
+/// With many classes, no stage is narrower than their number, up to this.
+const MAX_WIDTH: usize = 128;
+/// Dice counts rare classes as much as frequent ones, as mIoU does.
+const DICE_WEIGHT: f64 = 2.0;
+/// Classes with a smaller share of the pixels are weighted about as this one.
+const RARE_SHARE: f64 = 0.002;
+/// For a shard without labelled pixels.
+const EPSILON: f64 = 1e-6;
+
+/// Logits `[n, classes, height, width]`, from the feature maps at strides 2 to 32.
+pub(super) fn decoder(
+    nn: &mut Builder,
+    images: Activation,
+    [skips @ .., deepest]: [Activation; 5],
+    classes: usize,
+) -> Activation {
+    let min_width = classes.next_multiple_of(32).min(MAX_WIDTH);
+    let mut x = nn.conv_norm_relu(&format!("{HEAD}.reduce"), deepest, MAX_WIDTH, 1);
+    for (stage, (skip, (width, depth))) in skips.into_iter().rev().zip(STAGES).enumerate() {
+        x = nn.upsample(x, skip);
+        x = nn.concatenate(x, skip);
+        for layer in 0..depth {
+            let name = format!("{HEAD}.decoder.{stage}.{layer}");
+            x = nn.conv_norm_relu(&name, x, width.max(min_width), 3);
+        }
+    }
+    x = nn.projection(&format!("{HEAD}.logits"), x, classes, 0.0);
+    nn.upsample(x, images)
+}
+
+/// Of a shard, times its samples: the mean cross-entropy of the labelled pixels, with classes
+/// weighted by the inverse root of their area, and the mean soft Dice loss (Milletari et al., 2016)
+/// of the classes that occur.
+pub(super) fn loss<'r>(
+    graph: &'r Recorder,
+    logits: Var<'r>,
+    mask: Var<'r>,
+    classes: usize,
+) -> Var<'r> {
+    let mask = mask.unsqueeze(1).float();
+    let truth = mask.eq(graph.arange(classes as i64).view([1, -1, 1, 1]));
+    let is_labelled = mask.ge(0.0);
+    let log_probabilities = logits.contiguous().log_softmax(1);
+    let by_class = |values: Var<'r>| values.sum([0, 2, 3]);
+    let area = by_class(truth);
+    let weights = (area + area.total() * RARE_SHARE + 1.0).sqrt().reciprocal();
+    let log_likelihood = (by_class(log_probabilities * truth) * weights).total();
+    let cross_entropy = log_likelihood * -1.0 / (area * weights).total().clamp_min(EPSILON);
+
+    let predicted = log_probabilities.exp() * is_labelled;
+    let both = by_class(predicted * truth);
+    let dice = (both * 2.0 + 1.0) / (by_class(predicted) + area + 1.0);
+    let occurs = area.gt(0.0);
+    let dice_loss = (dice.complement() * occurs).total() / occurs.total().clamp_min(1.0);
+    (cross_entropy + dice_loss * DICE_WEIGHT) * logits.size(0)
+}
+
+/// The likeliest class of each pixel.
+pub(super) fn prediction(logits: Var<'_>) -> Var<'_> {
+    logits.argmax(1).float().flatten(1)
+}
