@@ -14,6 +14,7 @@ import runpy
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -95,13 +96,14 @@ def loss(net: Any, recipe: Recipe, images: Tensor, targets: Tensor) -> Tensor:
     return net.loss(outputs, {"objects": targets}) / len(images)
 
 
-def coco_map(found: Tensor, truth: Tensor) -> float:
+def coco_map(found: Iterable[Tensor], truth: Sequence[Tensor], nms_iou: float) -> tuple[float, float]:
+    """mAP and mAP50."""
     def listed(images: list[Tensor]) -> list[dict[str, Any]]:
         rows = [(image, row) for image, boxes in enumerate(images) for row in boxes.tolist() if row[4] >= 0]
         return [{"id": number, "image_id": image, "category_id": int(label), "bbox": [x, y, right - x, bottom - y], "area": 1, "iscrowd": 0, "score": score}
                 for number, (image, (x, y, right, bottom, label, score)) in enumerate(rows, 1)]
 
-    kept = [boxes[batched_nms(boxes[:, :4], boxes[:, 5], boxes[:, 4], 0.5)[:100]] for boxes in found]
+    kept = [boxes[batched_nms(boxes[:, :4], boxes[:, 5], boxes[:, 4], nms_iou)[:100]] for boxes in found]
     with contextlib.redirect_stdout(None):
         coco = COCO()
         images, categories = ([{"id": number} for number in range(len(items))] for items in (truth, CELLS))
@@ -111,7 +113,7 @@ def coco_map(found: Tensor, truth: Tensor) -> float:
         evaluation.evaluate()
         evaluation.accumulate()
         evaluation.summarize()
-    return float(evaluation.stats[0])
+    return float(evaluation.stats[0]), float(evaluation.stats[1])
 
 
 def with_pytorch(recipe: Recipe, data: Path, seed: int) -> tuple[float, float]:
@@ -130,7 +132,7 @@ def with_pytorch(recipe: Recipe, data: Path, seed: int) -> tuple[float, float]:
     with torch.no_grad():
         outputs = torch.cat([net.eval()(part) for part in tested.split(BATCH)])
     if recipe.metric == "map":
-        return coco_map(net.predict(outputs)["objects"], truth), time.monotonic() - began
+        return coco_map(net.predict(outputs)["objects"], list(truth), 0.5)[0], time.monotonic() - began
     said, true = (F.one_hot(mask[truth != recipe.classes], recipe.classes) for mask in (outputs.argmax(1), truth))
     return float(((said & true).sum(0) / (said | true).sum(0)).mean()), time.monotonic() - began
 
