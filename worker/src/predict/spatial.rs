@@ -12,8 +12,8 @@ use super::answers::ranked;
 
 /// The metrics of boxes and masks at the size of each image's file.
 pub(super) struct OriginalTally {
-    /// With only these predictions.
     task: Task,
+    /// Of the task's boxes and masks only.
     tally: Tally,
 }
 
