@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Raised with every change of our own code that changes some bit of some result.
-pub const NUMERICS_VERSION: u32 = 1;
+pub const NUMERICS_VERSION: u32 = 2;
 
 /// xxh3-128 of a replica's whole replicated state: parameters, buffers, optimizer, averages, magnitudes, counts. It finds
 /// replicas that differ by accident; it is no proof against someone who wants two to look alike.

@@ -41,11 +41,12 @@ fn compile_shim(lib: &Path) {
         // What libtorch asks for before it says AVX512.
         let avx512 = ["f", "vl", "bw", "dq"].map(|part| format!("-mavx512{part}"));
         let flags: Vec<&str> = avx512.iter().map(String::as_str).chain(["-mfma"]).collect();
-        for family in ["fixed_point", "normalise"] {
-            kernels(x86, family, "avx2", &["-mavx2", "-mfma"]);
+        let avx2 = ["-mavx2", "-mfma"];
+        for family in ["depthwise", "fixed_point", "normalise", "winograd"] {
+            kernels(x86, family, "avx2", &avx2);
             kernels(x86, family, "avx512", &flags);
         }
-        kernels(x86, "winograd", "avx512", &flags);
+        kernels(x86, "direct", "avx2", &avx2);
     }
 }
 

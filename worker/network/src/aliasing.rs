@@ -26,6 +26,14 @@ impl Description {
     }
 }
 
+impl Call {
+    /// Whether it writes to its first argument.
+    #[must_use]
+    pub fn is_in_place(&self) -> bool {
+        self.aten_name().is_some_and(|name| name.ends_with('_'))
+    }
+}
+
 fn writes_through_reshape(computation: &Computation) -> bool {
     let maker = |index: usize| {
         computation
@@ -45,8 +53,7 @@ fn writes_through_reshape(computation: &Computation) -> bool {
     }
     last_read[computation.output] = usize::MAX;
     let is_lost = |(index, call): (usize, &Call)| {
-        let is_in_place = call.aten_name().is_some_and(|name| name.ends_with('_'));
-        let written = first_argument(call).filter(|_| is_in_place);
+        let written = first_argument(call).filter(|_| call.is_in_place());
         written
             .and_then(|written| bases[written])
             .is_some_and(|base| {

@@ -266,7 +266,8 @@ impl Value {
 
 impl Call {
     /// Of an ATen operator, without `aten::` and overload: `add` of `aten::add.Tensor`.
-    pub(crate) fn aten_name(&self) -> Option<&str> {
+    #[must_use]
+    pub fn aten_name(&self) -> Option<&str> {
         self.operator.strip_prefix("aten::")?.split('.').next()
     }
 

@@ -1,11 +1,9 @@
 // Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
 #include "fixed_point_kernels.h"
 
-namespace {
+#include "vectors.h"
 
-constexpr size_t LANES = 16;
-typedef float Floats __attribute__((vector_size(4 * LANES)));
-typedef int32_t Ints __attribute__((vector_size(4 * LANES)));
+namespace {
 
 // As many values as a register holds, or a single one where fewer are left.
 struct Wide {
@@ -20,24 +18,6 @@ struct Single {
   static I to_ints(F value) { return static_cast<I>(value); }
   static F to_floats(I value) { return static_cast<F>(value); }
 };
-
-template <typename To, typename From>
-inline To bits(From from) {
-  static_assert(sizeof(To) == sizeof(From), "the same bits");
-  To to;
-  __builtin_memcpy(&to, &from, sizeof to);
-  return to;
-}
-template <typename V>
-inline V load(const float* from) {
-  V value;
-  __builtin_memcpy(&value, from, sizeof value);
-  return value;
-}
-template <typename V>
-inline void store(float* to, V value) {
-  __builtin_memcpy(to, &value, sizeof value);
-}
 
 constexpr int32_t WITHOUT_SIGN = 0x7fffffff;
 // 2^23: from here on every f32 is a whole number.

@@ -1,4 +1,4 @@
-// Loops between f32 values and sums of integers that lie in the memory of f32 values. Compiled as normalise_kernels.h says.
+// Loops between f32 values and sums of integers that lie in the memory of f32 values. Compiled as vectors.h says.
 #pragma once
 #include <cstddef>
 #include <cstdint>

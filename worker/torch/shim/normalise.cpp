@@ -100,21 +100,18 @@ void combine(const Partials& parts, const Blocks& blocks, std::vector<double>& m
   }
 }
 
-void move_running(const at::Tensor& running, double momentum, size_t channel, double value) {
-  float& kept = running.data_ptr<float>()[channel];
-  kept = static_cast<float>(momentum * value + (1.0 - momentum) * kept);
-}
+void move_running(float& kept, double momentum, double value) { kept = static_cast<float>(momentum * value + (1.0 - momentum) * kept); }
 
 // For each channel, `scale` and `shift` of Affine.
 struct AffineValues {
   std::vector<float> scale, shift;
 
-  AffineValues(const BatchNorm& norm, const Statistics& statistics) {
-    const float* const weight = norm.weight.const_data_ptr<float>();
-    const float* const bias = norm.bias.const_data_ptr<float>();
+  AffineValues(const at::Tensor& weights, const at::Tensor& biases, const Statistics& statistics) {
+    const float* const weight = weights.const_data_ptr<float>();
+    const float* const bias = biases.const_data_ptr<float>();
     const float* const mean = statistics.mean.const_data_ptr<float>();
     const float* const inverse = statistics.inverse_deviation.const_data_ptr<float>();
-    for (int64_t c = 0; c < norm.weight.numel(); ++c) {
+    for (int64_t c = 0; c < weights.numel(); ++c) {
       scale.push_back(inverse[c] * weight[c]);
       shift.push_back(bias[c] - mean[c] * scale.back());
     }
@@ -138,33 +135,30 @@ struct SlopeValues {
     const std::vector<double> products = Partials::total(parts.second, parts.channels);
     const float* const weights = weight.const_data_ptr<float>();
     const float* const inverses = statistics.inverse_deviation.const_data_ptr<float>();
+    float *const of_weight = weight_gradient.data_ptr<float>(), *const of_bias = bias_gradient.data_ptr<float>();
     for (size_t c = 0; c < parts.channels; ++c) {
       const double inverse = inverses[c], scale = inverse * weights[c], count = static_cast<double>(values);
-      weight_gradient.data_ptr<float>()[c] = static_cast<float>(products[c] * inverse);
-      bias_gradient.data_ptr<float>()[c] = static_cast<float>(sums[c]);
+      of_weight[c] = static_cast<float>(products[c] * inverse);
+      of_bias[c] = static_cast<float>(sums[c]);
       gain.push_back(static_cast<float>(scale));
-      slope.push_back(static_cast<float>(-scale * inverse * inverse * products[c] / count));
-      offset.push_back(static_cast<float>(-scale * sums[c] / count));
+      slope.push_back(statistics.are_own ? static_cast<float>(-scale * inverse * inverse * products[c] / count) : 0.0f);
+      offset.push_back(statistics.are_own ? static_cast<float>(-scale * sums[c] / count) : 0.0f);
     }
   }
 
   Slopes pointers() const { return {mean, gain.data(), slope.data(), offset.data()}; }
 };
 
-// Of dy and of dy * (x - mean), where dy is `gradient` where `out` is not clamped.
-Partials sums(const float* gradient, const at::Tensor& out, const at::Tensor& x, const Blocks& blocks, size_t channels,
-              const Statistics& statistics) {
-  const float* const results = out.const_data_ptr<float>();
-  const float* const values = x.const_data_ptr<float>();
-  const float* const mean = statistics.mean.const_data_ptr<float>();
+// Of dy and of dy * (x - mean).
+Partials sums(const Arriving& arriving, const Blocks& blocks, size_t channels) {
   Partials parts(blocks.count(), channels);
   blocks.each([&](size_t block, size_t begin, size_t end) {
-    const size_t first = begin * channels;
-    kernels().relu_sums(gradient + first, results + first, values + first, end - begin, channels, mean,
-                        &parts.first[block * channels], &parts.second[block * channels]);
+    kernels().sums(arriving, begin, end, channels, &parts.first[block * channels], &parts.second[block * channels]);
   });
   return parts;
 }
+
+const float* values_or_null(const at::Tensor& tensor) { return tensor.defined() ? tensor.const_data_ptr<float>() : nullptr; }
 
 at::Tensor empty(at::IntArrayRef shape, const at::TensorOptions& options) {
   return at::empty(shape, options, at::MemoryFormat::ChannelsLast);
@@ -173,6 +167,7 @@ at::Tensor empty(at::IntArrayRef shape, const at::TensorOptions& options) {
 }  // namespace
 
 Statistics measure(const at::Tensor& x, const BatchNorm& norm) {
+  if (!norm.is_training) return {norm.running_mean.clone(), (norm.running_var + norm.epsilon).rsqrt_(), false};
   const Shape shape(x);
   const Blocks blocks = Blocks::of_pixels(shape);
   const float* const values = x.const_data_ptr<float>();
@@ -186,56 +181,58 @@ Statistics measure(const at::Tensor& x, const BatchNorm& norm) {
   combine(parts, blocks, mean, squares);
 
   const auto count = static_cast<double>(shape.rows());
-  Statistics statistics{at::empty({x.size(1)}, x.options()), at::empty({x.size(1)}, x.options())};
+  const Statistics statistics{at::empty({x.size(1)}, x.options()), at::empty({x.size(1)}, x.options()), true};
+  float *const means = statistics.mean.data_ptr<float>(), *const inverses = statistics.inverse_deviation.data_ptr<float>();
+  float *const running_mean = norm.running_mean.data_ptr<float>(), *const running_var = norm.running_var.data_ptr<float>();
   for (size_t c = 0; c < channels; ++c) {
-    statistics.mean.data_ptr<float>()[c] = static_cast<float>(mean[c]);
-    statistics.inverse_deviation.data_ptr<float>()[c] = static_cast<float>(1.0 / std::sqrt(squares[c] / count + norm.epsilon));
-    move_running(norm.running_mean, norm.momentum, c, mean[c]);
-    move_running(norm.running_var, norm.momentum, c, squares[c] / (count - 1.0));
+    means[c] = static_cast<float>(mean[c]);
+    inverses[c] = static_cast<float>(1.0 / std::sqrt(squares[c] / count + norm.epsilon));
+    move_running(running_mean[c], norm.momentum, mean[c]);
+    move_running(running_var[c], norm.momentum, squares[c] / (count - 1.0));
   }
   return statistics;
 }
 
-at::Tensor norm_relu(const at::Tensor& x, const at::Tensor& residual, const BatchNorm& norm, const Statistics& statistics) {
+at::Tensor normalise(const at::Tensor& x, const at::Tensor& residual, const BatchNorm& norm, const Statistics& statistics,
+                     Activation activation) {
   const Shape shape(x);
-  const AffineValues affine(norm, statistics);
-  at::Tensor out = empty(x.sizes(), x.options());
+  const AffineValues affine(norm.weight, norm.bias, statistics);
+  at::Tensor out = at::empty_like(x);
   const float* const values = x.const_data_ptr<float>();
-  const float* const added = residual.defined() ? residual.const_data_ptr<float>() : nullptr;
+  const float* const added = values_or_null(residual);
   float* const results = out.data_ptr<float>();
   Blocks::of_pixels(shape).each([&](size_t, size_t begin, size_t end) {
     const size_t first = begin * shape.channels;
-    kernels().relu(values + first, added == nullptr ? nullptr : added + first, results + first, end - begin, shape.channels,
-                   affine.pointers());
+    kernels().apply(values + first, added == nullptr ? nullptr : added + first, results + first, end - begin, shape.channels,
+                    affine.pointers(), activation);
   });
   return out;
 }
 
-NormGradients norm_relu_backward(const at::Tensor& gradient, const at::Tensor& out, const at::Tensor& x,
-                                 const at::Tensor& weight, const Statistics& statistics, bool with_residual) {
+NormGradients normalise_backward(const at::Tensor& gradient, const Normalised& forward) {
+  const auto& [x, weight, bias, out, statistics, activation, has_residual] = forward;
   const Shape shape(x);
   const Blocks blocks = Blocks::of_pixels(shape);
-  const size_t channels = shape.channels;
-  const float* const given = gradient.const_data_ptr<float>();
-  const float* const results = out.const_data_ptr<float>();
-  const float* const values = x.const_data_ptr<float>();
-  const Partials parts = sums(given, out, x, blocks, channels, statistics);
-  const SlopeValues slopes(parts, shape.rows(), weight, statistics);
-  NormGradients gradients{empty(x.sizes(), x.options()), slopes.weight_gradient, slopes.bias_gradient, {}};
-  if (with_residual) gradients.residual = empty(x.sizes(), x.options());
-  float* const dx = gradients.x.data_ptr<float>();
-  float* const residual = with_residual ? gradients.residual.data_ptr<float>() : nullptr;
+  const AffineValues affine(weight, bias, statistics);
+  const at::Tensor dx = empty(x.sizes(), x.options());
+  // The residual's gradient is dy itself. Without one, dy is needed only until dx replaces it.
+  const at::Tensor dy = activation == Activation::NONE ? gradient : has_residual ? empty(x.sizes(), x.options()) : dx;
+  const Arriving arriving{gradient.const_data_ptr<float>(), x.const_data_ptr<float>(), values_or_null(out),
+                          statistics.mean.const_data_ptr<float>(), affine.pointers(), activation,
+                          dy.is_same(gradient) ? nullptr : dy.data_ptr<float>()};
+  const SlopeValues slopes(sums(arriving, blocks, shape.channels), shape.rows(), weight, statistics);
+  const float* const passed = dy.const_data_ptr<float>();
+  float* const results = dx.data_ptr<float>();
   blocks.each([&](size_t, size_t begin, size_t end) {
-    const size_t first = begin * channels;
-    kernels().relu_gradient(given + first, results + first, values + first, dx + first,
-                            residual == nullptr ? nullptr : residual + first, end - begin, channels, slopes.pointers());
+    const size_t first = begin * shape.channels;
+    kernels().gradient(passed + first, arriving.x + first, results + first, end - begin, shape.channels, slopes.pointers());
   });
-  return gradients;
+  return {dx, slopes.weight_gradient, slopes.bias_gradient, has_residual ? dy : at::Tensor()};
 }
 
 Pooled norm_pool_relu(const at::Tensor& x, const BatchNorm& norm, const Statistics& statistics) {
   const Shape shape(x);
-  const AffineValues affine(norm, statistics);
+  const AffineValues affine(norm.weight, norm.bias, statistics);
   const int64_t pooled[] = {x.size(0), x.size(1), x.size(2) / 2, x.size(3) / 2};
   Pooled made{empty(pooled, x.options()), empty(pooled, x.options().dtype(at::kByte)), empty(pooled, x.options())};
   const float* const values = x.const_data_ptr<float>();
@@ -253,8 +250,9 @@ NormGradients norm_pool_relu_backward(const at::Tensor& gradient, const Pooled& 
   const Shape shape(x);
   const float* const given = gradient.const_data_ptr<float>();
   // Only picked values have a gradient of their own.
-  const Partials parts =
-      sums(given, pooled.out, pooled.picked, Blocks::of_pooled_pixels(shape), shape.channels, statistics);
+  const Arriving arriving{given, pooled.picked.const_data_ptr<float>(), pooled.out.const_data_ptr<float>(),
+                          statistics.mean.const_data_ptr<float>(), {}, Activation::RELU, nullptr};
+  const Partials parts = sums(arriving, Blocks::of_pooled_pixels(shape), shape.channels);
   const SlopeValues slopes(parts, shape.rows(), weight, statistics);
   NormGradients gradients{empty(x.sizes(), x.options()), slopes.weight_gradient, slopes.bias_gradient, {}};
   const uint8_t* const pixels = pooled.picks.const_data_ptr<uint8_t>();

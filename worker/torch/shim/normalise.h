@@ -10,11 +10,15 @@ namespace convoy {
 struct BatchNorm {
   at::Tensor weight, bias, running_mean, running_var;
   double momentum, epsilon;
+  // Whether it uses the statistics of the batch, and not the running ones.
+  bool is_training;
 };
 
-// Of one batch; f32, one value for each channel.
+// What a batch is normalised by; f32, one value for each channel.
 struct Statistics {
   at::Tensor mean, inverse_deviation;
+  // Whether they are the batch's own, and so depend on it.
+  bool are_own;
 };
 
 // Gradients of `x`, of weight and bias, and of what was added to the normalised values.
@@ -22,13 +26,21 @@ struct NormGradients {
   at::Tensor x, weight, bias, residual;
 };
 
-// The batch's own statistics; moves the running ones towards them.
+// In training the batch's own statistics, towards which it moves the running ones; otherwise those.
 Statistics measure(const at::Tensor& x, const BatchNorm& norm);
 
-// max(0, norm(x) + residual); `residual` may be undefined.
-at::Tensor norm_relu(const at::Tensor& x, const at::Tensor& residual, const BatchNorm& norm, const Statistics& statistics);
-NormGradients norm_relu_backward(const at::Tensor& gradient, const at::Tensor& out, const at::Tensor& x,
-                                 const at::Tensor& weight, const Statistics& statistics, bool with_residual);
+// What backward needs of `normalise`; `out` only with ReLU.
+struct Normalised {
+  at::Tensor x, weight, bias, out;
+  Statistics statistics;
+  Activation activation;
+  bool has_residual;
+};
+
+// activation(norm(x) + residual); `residual` may be undefined, and is with SiLU.
+at::Tensor normalise(const at::Tensor& x, const at::Tensor& residual, const BatchNorm& norm, const Statistics& statistics,
+                     Activation activation);
+NormGradients normalise_backward(const at::Tensor& gradient, const Normalised& forward);
 
 // Pooled values, which pixel of its window each came from, and that pixel of `x`: backward's sums need no others.
 struct Pooled {

@@ -4,6 +4,7 @@
 #include <torch/csrc/autograd/custom_function.h>
 
 #include <optional>
+#include <tuple>
 
 #include "guarded.h"
 #include "layout.h"
@@ -13,6 +14,7 @@
 namespace {
 
 using at::Tensor;
+using convoy::Activation;
 using convoy::arriving;
 using convoy::BatchNorm;
 using convoy::NormGradients;
@@ -21,45 +23,51 @@ using convoy::Statistics;
 using torch::autograd::AutogradContext;
 using torch::autograd::variable_list;
 
-struct NormRelu : torch::autograd::Function<NormRelu> {
+// Autograd finds the tensors that need gradients among the arguments, so those of `norm` come again.
+struct Norm : torch::autograd::Function<Norm> {
   static Tensor forward(AutogradContext* context, const Tensor& x, const Tensor& weight, const Tensor& bias,
-                        const std::optional<Tensor>& residual, const Tensor& running_mean, const Tensor& running_var, double momentum,
-                        double epsilon) {
-    const BatchNorm norm{weight, bias, running_mean, running_var, momentum, epsilon};
-    const Statistics statistics = convoy::measure(x, norm);
-    Tensor out = convoy::norm_relu(x, residual.value_or(Tensor()), norm, statistics);
-    context->save_for_backward({x, weight, out, statistics.mean, statistics.inverse_deviation});
-    context->saved_data["with_residual"] = residual.has_value();
+                        const std::optional<Tensor>& residual, const BatchNorm* norm, Activation activation) {
+    const Statistics statistics = convoy::measure(x, *norm);
+    Tensor out = convoy::normalise(x, residual.value_or(Tensor()), *norm, statistics, activation);
+    // What is not saved may be changed in place.
+    const Tensor needed = activation == Activation::RELU ? out : Tensor();
+    context->save_for_backward({x, weight, bias, needed, statistics.mean, statistics.inverse_deviation});
+    context->saved_data["kind"] = std::tuple(statistics.are_own, static_cast<int64_t>(activation), residual.has_value());
     return out;
   }
 
   static variable_list backward(AutogradContext* context, const variable_list& gradients) {
     const variable_list saved = context->get_saved_variables();
-    NormGradients found =
-        convoy::norm_relu_backward(arriving(gradients[0]), saved[2], saved[0], saved[1], Statistics{saved[3], saved[4]},
-                                   context->saved_data["with_residual"].toBool());
-    return {found.x, found.weight, found.bias, found.residual, {}, {}, {}, {}};
+    const auto [are_own, activation, has_residual] = context->saved_data["kind"].to<std::tuple<bool, int64_t, bool>>();
+    const convoy::Normalised forward{
+        saved[0], saved[1], saved[2], saved[3], {saved[4], saved[5], are_own}, static_cast<Activation>(activation), has_residual};
+    NormGradients found = convoy::normalise_backward(arriving(gradients[0]), forward);
+    return {found.x, found.weight, found.bias, found.residual, {}, {}};
   }
 };
 
 struct NormPoolRelu : torch::autograd::Function<NormPoolRelu> {
-  static Tensor forward(AutogradContext* context, const Tensor& x, const Tensor& weight, const Tensor& bias,
-                        const Tensor& running_mean, const Tensor& running_var, double momentum, double epsilon) {
-    const BatchNorm norm{weight, bias, running_mean, running_var, momentum, epsilon};
-    const Statistics statistics = convoy::measure(x, norm);
-    const Pooled pooled = convoy::norm_pool_relu(x, norm, statistics);
+  static Tensor forward(AutogradContext* context, const Tensor& x, const Tensor& weight, const Tensor&, const BatchNorm* norm) {
+    const Statistics statistics = convoy::measure(x, *norm);
+    const Pooled pooled = convoy::norm_pool_relu(x, *norm, statistics);
     context->save_for_backward(
         {x, weight, pooled.out, pooled.picks, pooled.picked, statistics.mean, statistics.inverse_deviation});
+    context->saved_data["are_own"] = statistics.are_own;
     return pooled.out;
   }
 
   static variable_list backward(AutogradContext* context, const variable_list& gradients) {
     const variable_list saved = context->get_saved_variables();
-    NormGradients found = convoy::norm_pool_relu_backward(arriving(gradients[0]), Pooled{saved[2], saved[3], saved[4]}, saved[0],
-                                                          saved[1], Statistics{saved[5], saved[6]});
-    return {found.x, found.weight, found.bias, {}, {}, {}, {}};
+    const Statistics statistics{saved[5], saved[6], context->saved_data["are_own"].toBool()};
+    NormGradients found =
+        convoy::norm_pool_relu_backward(arriving(gradients[0]), Pooled{saved[2], saved[3], saved[4]}, saved[0], saved[1], statistics);
+    return {found.x, found.weight, found.bias, {}};
   }
 };
+
+BatchNorm tensors_of(const convoy_batch_norm& norm) {
+  return {*norm.weight, *norm.bias, *norm.running_mean, *norm.running_var, norm.momentum, norm.epsilon, norm.is_training};
+}
 
 // One value for each channel, where the kernels can read it.
 bool is_per_channel(const Tensor& values, const Tensor& x) {
@@ -69,6 +77,8 @@ bool is_per_channel(const Tensor& values, const Tensor& x) {
 
 bool are_taken(const Tensor& x, const convoy_batch_norm& norm) {
   if (at::autocast::is_autocast_enabled(at::kCPU) || !convoy::is_channels_last(x)) return false;
+  // A single value has no variance, which libtorch reports.
+  if (norm.is_training && x.numel() == x.size(1)) return false;
   for (const Tensor* values : {norm.weight, norm.bias, norm.running_mean, norm.running_var}) {
     if (!is_per_channel(*values, x)) return false;
   }
@@ -79,14 +89,16 @@ bool are_taken(const Tensor& x, const convoy_batch_norm& norm) {
 
 extern "C" {
 
-char* convoy_norm_relu(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, at::Tensor** out) {
+char* convoy_norm(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, int64_t activation, at::Tensor** out) {
   return convoy::guarded([&] {
     *out = nullptr;
     if (!are_taken(*x, norm)) return;
     if (residual != nullptr && (!convoy::is_channels_last(*residual) || residual->sizes() != x->sizes())) return;
+    // The gradient of SiLU is computed from `x` alone.
+    if (residual != nullptr && static_cast<Activation>(activation) == Activation::SILU) return;
     const auto added = residual == nullptr ? std::nullopt : std::optional<Tensor>(*residual);
-    *out = new Tensor(NormRelu::apply(*x, *norm.weight, *norm.bias, added, *norm.running_mean, *norm.running_var, norm.momentum,
-                                      norm.epsilon));
+    const BatchNorm layer = tensors_of(norm);
+    *out = new Tensor(Norm::apply(*x, layer.weight, layer.bias, added, &layer, static_cast<Activation>(activation)));
   });
 }
 
@@ -94,8 +106,8 @@ char* convoy_norm_pool_relu(at::Tensor* x, convoy_batch_norm norm, at::Tensor** 
   return convoy::guarded([&] {
     *out = nullptr;
     if (!are_taken(*x, norm) || x->size(2) < 2 || x->size(3) < 2) return;
-    *out = new Tensor(NormPoolRelu::apply(*x, *norm.weight, *norm.bias, *norm.running_mean, *norm.running_var, norm.momentum,
-                                          norm.epsilon));
+    const BatchNorm layer = tensors_of(norm);
+    *out = new Tensor(NormPoolRelu::apply(*x, layer.weight, layer.bias, &layer));
   });
 }
 

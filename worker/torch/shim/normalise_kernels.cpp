@@ -1,30 +1,18 @@
 // Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
 #include "normalise_kernels.h"
 
+#include "vectors.h"
+
 namespace {
 
+using convoy::Activation;
 using convoy::Affine;
+using convoy::Arriving;
 using convoy::NO_PIXEL;
 using convoy::Slopes;
 using convoy::Windows;
 
-// The compiler makes of these what the instruction set has: one register of AVX-512, two of AVX, four of SSE or NEON.
-constexpr size_t LANES = 16;
-typedef float Floats __attribute__((vector_size(4 * LANES)));
-typedef int32_t Ints __attribute__((vector_size(4 * LANES)));
 typedef uint8_t Bytes __attribute__((vector_size(LANES)));
-
-// `COUNT` registers of channels, or single channels where fewer are left than a register holds.
-template <typename Value, int COUNT>
-struct Width {
-  using V = Value;
-  static constexpr int N = COUNT;
-};
-
-inline void load(Floats& to, const float* from) { __builtin_memcpy(&to, from, sizeof to); }
-inline void load(float& to, const float* from) { to = *from; }
-inline void store(float* to, Floats from) { __builtin_memcpy(to, &from, sizeof from); }
-inline void store(float* to, float from) { *to = from; }
 
 inline Ints load_picks(const uint8_t* from, Floats) {
   Bytes bytes;
@@ -38,34 +26,13 @@ inline void store_picks(uint8_t* to, Ints from) {
 }
 inline void store_picks(uint8_t* to, int32_t from) { *to = static_cast<uint8_t>(from); }
 
-template <typename V>
-inline V at(const float* from) {
-  V value;
-  load(value, from);
-  return value;
-}
-
-template <typename V>
-constexpr size_t lanes() {
-  return sizeof(V) / sizeof(float);
-}
-
-// Calls `body(Width, channel)` for all channels, each width as long as it fits.
-template <int WIDEST, typename Body>
-inline void by_channels(size_t channels, Body body) {
-  size_t channel = 0;
-  for (; channel + WIDEST * LANES <= channels; channel += WIDEST * LANES) body(Width<Floats, WIDEST>{}, channel);
-  for (; channel + LANES <= channels; channel += LANES) body(Width<Floats, 1>{}, channel);
-  for (; channel < channels; ++channel) body(Width<float, 1>{}, channel);
-}
-
 void moments(const float* x, size_t rows, size_t channels, float* mean, float* squares) {
-  by_channels<2>(channels, [=](auto width, size_t channel) {
+  by_channels<4>(channels, [=](auto width, size_t channel) {
     using V = typename decltype(width)::V;
     constexpr int N = decltype(width)::N;
     V sums[N] = {}, odd[N] = {}, middle[N];
     const float* first = x + channel;
-    const auto value = [=](size_t row, int i) { return at<V>(first + row * channels + i * lanes<V>()); };
+    const auto value = [=](size_t row, int i) { return load<V>(first + row * channels + i * lanes<V>()); };
     // Two sums of each channel, since an addition waits for the one before it.
     for (size_t row = 0; row + 1 < rows; row += 2) {
       for (int i = 0; i < N; ++i) sums[i] += value(row, i), odd[i] += value(row + 1, i);
@@ -98,42 +65,73 @@ inline V clamped(V value) {
   return value <= 0.0f ? V{} : value;
 }
 
-void relu(const float* x, const float* residual, float* out, size_t rows, size_t channels, Affine affine) {
+inline Floats power_of_two(Floats shifted) { return bits<Floats>((bits<Ints>(shifted) + 127) << 23); }
+inline float power_of_two(float shifted) { return bits<float>((bits<uint32_t>(shifted) + 127) << 23); }
+
+// 1 / (1 + e^-y). With -y = n ln 2 + r, e^r is its series up to the sixth power, which is off by 1.2e-7 at most.
+template <typename V>
+INLINED V sigmoid(V y) {
+  // Beyond it the result is 1, or so small that its products would be subnormal.
+  constexpr float BOUND = 60.0f;
+  // Adding it leaves a whole number in the last bits.
+  constexpr float SHIFT = 12582912.0f;
+  constexpr float LOG2_E = 1.44269504f, LN_2_HIGH = 0.693359375f, LN_2_LOW = -2.12194440e-4f;
+  y = y < BOUND ? y : V{} + BOUND;
+  y = y > -BOUND ? y : V{} - BOUND;
+  const V shifted = SHIFT - y * LOG2_E, n = shifted - SHIFT, r = -y - n * LN_2_HIGH - n * LN_2_LOW;
+  const V series = 1 + r * (1 + r * (1.0f / 2 + r * (1.0f / 6 + r * (1.0f / 24 + r * (1.0f / 120 + r * (1.0f / 720))))));
+  return 1 / (1 + series * power_of_two(shifted));
+}
+
+template <Activation ACTIVATION>
+void apply_with(const float* x, const float* residual, float* out, size_t rows, size_t channels, Affine affine) {
   for (size_t row = 0; row < rows; ++row) {
     by_channels<1>(channels, [=](auto width, size_t channel) {
       using V = typename decltype(width)::V;
       const size_t i = row * channels + channel;
-      V y = at<V>(x + i) * at<V>(affine.scale + channel) + at<V>(affine.shift + channel);
-      if (residual != nullptr) y += at<V>(residual + i);
-      store(out + i, clamped(y));
+      V y = load<V>(x + i) * load<V>(affine.scale + channel) + load<V>(affine.shift + channel);
+      if (residual != nullptr) y += load<V>(residual + i);
+      if (ACTIVATION == Activation::RELU) y = clamped(y);
+      if (ACTIVATION == Activation::SILU) y *= sigmoid(y);
+      store(out + i, y);
     });
   }
 }
 
-template <typename V>
-inline V passed(const float* gradient, const float* out) {
-  return at<V>(out) <= 0.0f ? V{} : at<V>(gradient);
+void apply(const float* x, const float* residual, float* out, size_t rows, size_t channels, Affine affine, Activation activation) {
+  switch (activation) {
+    case Activation::NONE: return apply_with<Activation::NONE>(x, residual, out, rows, channels, affine);
+    case Activation::RELU: return apply_with<Activation::RELU>(x, residual, out, rows, channels, affine);
+    case Activation::SILU: return apply_with<Activation::SILU>(x, residual, out, rows, channels, affine);
+  }
 }
 
-void relu_sums(const float* gradient, const float* out, const float* x, size_t rows, size_t channels, const float* mean,
-               float* sums, float* products) {
-  by_channels<2>(channels, [=](auto width, size_t channel) {
-    using V = typename decltype(width)::V;
-    constexpr int N = decltype(width)::N;
-    V sum[N] = {}, product[N] = {};
-    for (size_t row = 0; row < rows; ++row) {
-      for (int i = 0; i < N; ++i) {
-        const size_t c = channel + i * lanes<V>(), at_row = row * channels + c;
-        const V dy = passed<V>(gradient + at_row, out + at_row);
-        sum[i] += dy;
-        product[i] += dy * (at<V>(x + at_row) - at<V>(mean + c));
+template <Activation ACTIVATION>
+void sums_with(const Arriving arriving, size_t begin, size_t end, size_t channels, float* sums, float* products) {
+  for (size_t row = begin; row < end; ++row) {
+    by_channels<1>(channels, [=](auto width, size_t c) {
+      using V = typename decltype(width)::V;
+      const size_t i = row * channels + c;
+      const V x = load<V>(arriving.x + i);
+      V dy = load<V>(arriving.gradient + i);
+      if (ACTIVATION == Activation::RELU) dy = load<V>(arriving.out + i) <= 0.0f ? V{} : dy;
+      if (ACTIVATION == Activation::SILU) {
+        const V y = x * load<V>(arriving.affine.scale + c) + load<V>(arriving.affine.shift + c), share = sigmoid(y);
+        dy *= share * (1 + y * (1 - share));
       }
-    }
-    for (int i = 0; i < N; ++i) {
-      store(sums + channel + i * lanes<V>(), sum[i]);
-      store(products + channel + i * lanes<V>(), product[i]);
-    }
-  });
+      if (arriving.dy != nullptr) store(arriving.dy + i, dy);
+      store(sums + c, load<V>(sums + c) + dy);
+      store(products + c, load<V>(products + c) + dy * (x - load<V>(arriving.mean + c)));
+    });
+  }
+}
+
+void sums(const Arriving& arriving, size_t begin, size_t end, size_t channels, float* sums, float* products) {
+  switch (arriving.activation) {
+    case Activation::NONE: return sums_with<Activation::NONE>(arriving, begin, end, channels, sums, products);
+    case Activation::RELU: return sums_with<Activation::RELU>(arriving, begin, end, channels, sums, products);
+    case Activation::SILU: return sums_with<Activation::SILU>(arriving, begin, end, channels, sums, products);
+  }
 }
 
 // What one channel's (or one register of channels') gradients are made of.
@@ -142,24 +140,21 @@ struct Slope {
   V mean, gain, slope, offset;
 
   Slope(const Slopes& slopes, size_t channel)
-      : mean(at<V>(slopes.mean + channel)),
-        gain(at<V>(slopes.gain + channel)),
-        slope(at<V>(slopes.slope + channel)),
-        offset(at<V>(slopes.offset + channel)) {}
+      : mean(load<V>(slopes.mean + channel)),
+        gain(load<V>(slopes.gain + channel)),
+        slope(load<V>(slopes.slope + channel)),
+        offset(load<V>(slopes.offset + channel)) {}
 
   V of(V x) const { return (x - mean) * slope + offset; }
 };
 
-void relu_gradient(const float* gradient, const float* out, const float* x, float* dx, float* residual, size_t rows,
-                   size_t channels, Slopes slopes) {
+void gradient(const float* dy, const float* x, float* dx, size_t rows, size_t channels, Slopes slopes) {
   for (size_t row = 0; row < rows; ++row) {
     by_channels<1>(channels, [=](auto width, size_t channel) {
       using V = typename decltype(width)::V;
       const size_t i = row * channels + channel;
       const Slope<V> slope(slopes, channel);
-      const V dy = passed<V>(gradient + i, out + i);
-      if (residual != nullptr) store(residual + i, dy);
-      store(dx + i, dy * slope.gain + slope.of(at<V>(x + i)));
+      store(dx + i, load<V>(dy + i) * slope.gain + slope.of(load<V>(x + i)));
     });
   }
 }
@@ -198,11 +193,11 @@ void pool(const float* x, float* out, uint8_t* picks, float* picked, size_t pool
   by_windows(pooled, pooled_end, windows, [=](auto width, size_t value, const size_t(&pixels)[4], size_t channel) {
     using V = typename decltype(width)::V;
     using Picks = decltype(load_picks(picks, V{}));
-    const V scale = at<V>(affine.scale + channel), shift = at<V>(affine.shift + channel);
-    V source = at<V>(x + pixels[0]), largest = source * scale + shift;
+    const V scale = load<V>(affine.scale + channel), shift = load<V>(affine.shift + channel);
+    V source = load<V>(x + pixels[0]), largest = source * scale + shift;
     Picks pick = {};
     for (int i = 1; i < 4; ++i) {
-      const V pixel = at<V>(x + pixels[i]), y = pixel * scale + shift;
+      const V pixel = load<V>(x + pixels[i]), y = pixel * scale + shift;
       // As libtorch's pooling: the first of equals, and a NaN is larger than all.
       const auto larger = (y > largest) | (y != y);
       largest = larger ? y : largest;
@@ -221,9 +216,9 @@ void pool_gradient(const float* gradient, const uint8_t* picks, const float* x, 
     using V = typename decltype(width)::V;
     const Slope<V> slope(slopes, channel);
     const auto pick = load_picks(picks + value, V{});
-    const V dy = at<V>(gradient + value) * slope.gain;
+    const V dy = load<V>(gradient + value) * slope.gain;
     for (int i = 0; i < 4; ++i) {
-      store(dx + pixels[i], (pick == i ? dy : V{}) + slope.of(at<V>(x + pixels[i])));
+      store(dx + pixels[i], (pick == i ? dy : V{}) + slope.of(load<V>(x + pixels[i])));
     }
   });
   // Pixels in no window.
@@ -232,7 +227,7 @@ void pool_gradient(const float* gradient, const uint8_t* picks, const float* x, 
       by_channels<1>(windows.channels, [=](auto width, size_t channel) {
         using V = typename decltype(width)::V;
         const size_t i = pixel + channel;
-        store(dx + i, Slope<V>(slopes, channel).of(at<V>(x + i)));
+        store(dx + i, Slope<V>(slopes, channel).of(load<V>(x + i)));
       });
     }
   };
@@ -248,5 +243,5 @@ void pool_gradient(const float* gradient, const uint8_t* picks, const float* x, 
 }  // namespace
 
 namespace convoy {
-extern const NormaliseKernels CONVOY_KERNELS = {moments, relu, relu_sums, relu_gradient, pool, pool_gradient};
+extern const NormaliseKernels CONVOY_KERNELS = {moments, apply, sums, gradient, pool, pool_gradient};
 }

@@ -1,7 +1,5 @@
 // Loops over channels-last f32 memory: rows of `channels` values that lie side by side, one row for each pixel.
-//
-// The source beside this header is compiled once for each instruction set; nothing of the standard library is used in it, so that
-// no inline function compiled for one set can be linked into another's callers.
+// Compiled as vectors.h says.
 #pragma once
 #include <cstddef>
 #include <cstdint>
@@ -12,6 +10,18 @@ namespace convoy {
 struct Affine {
   const float* scale;
   const float* shift;
+};
+
+// What follows the normalisation. `Activation` in program.rs has the same numbers.
+enum class Activation : int64_t { NONE, RELU, SILU };
+
+// What backward makes dy of, the gradient before the activation. ReLU needs `out` for it, and SiLU `affine`.
+struct Arriving {
+  const float *gradient, *x, *out, *mean;
+  Affine affine;
+  Activation activation;
+  // Where dy is kept, or null.
+  float* dy;
 };
 
 // One value for each channel: the gradient `dy * gain + (x - mean) * slope + offset` of what was normalised.
@@ -39,14 +49,12 @@ struct NormaliseKernels {
   // Mean of each channel, and the sum of the squared distances from it.
   void (*moments)(const float* x, size_t rows, size_t channels, float* mean, float* squares);
 
-  // max(0, x * scale + shift + residual); `residual` may be null.
-  void (*relu)(const float* x, const float* residual, float* out, size_t rows, size_t channels, Affine affine);
-  // The sums of dy and of dy * (x - mean), where dy is `gradient` where `out` is not clamped.
-  void (*relu_sums)(const float* gradient, const float* out, const float* x, size_t rows, size_t channels, const float* mean,
-                    float* sums, float* products);
-  // The gradient of x, and of the residual if `residual` is not null.
-  void (*relu_gradient)(const float* gradient, const float* out, const float* x, float* dx, float* residual, size_t rows,
-                        size_t channels, Slopes slopes);
+  // activation(x * scale + shift + residual); `residual` may be null, and is with SiLU.
+  void (*apply)(const float* x, const float* residual, float* out, size_t rows, size_t channels, Affine affine, Activation activation);
+  // Adds dy and dy * (x - mean) of the rows from `begin` to `end` to the sums of their channels.
+  void (*sums)(const Arriving& arriving, size_t begin, size_t end, size_t channels, float* sums, float* products);
+  // The gradient of x; it may take the place of dy.
+  void (*gradient)(const float* dy, const float* x, float* dx, size_t rows, size_t channels, Slopes slopes);
 
   // max(0, largest of x * scale + shift in each window), which pixel that was, and its x. For the sums over dy, the pixels of
   // all windows are rows like others.

@@ -16,6 +16,7 @@
 #include <vector>
 
 #include "deterministic.h"
+#include "fused.h"
 #include "guarded.h"
 #include "recurrent.h"
 #include "shim.h"
@@ -109,13 +110,13 @@ IValue typed(IValue value, const c10::TypePtr& type) {
   }
 }
 
-enum class Own { Nothing, NormRelu, NormPoolRelu, Convolve3x3, Autocast, Enable, Item, Add, Sub, Mul, FloorDiv, TrueDiv, Mod, Neg, Pow, Max, Min, Float, Int };
+enum class Own { Nothing, Norm, NormPoolRelu, Convolve, Autocast, Enable, Item, Add, Sub, Mul, FloorDiv, TrueDiv, Mod, Neg, Pow, Max, Min, Float, Int };
 
 constexpr std::pair<const char*, Own> OWN[] = {
     {"convoy::nothing", Own::Nothing},
-    {"convoy::norm_relu", Own::NormRelu},
+    {"convoy::norm", Own::Norm},
     {"convoy::norm_pool_relu", Own::NormPoolRelu},
-    {"convoy::convolve_3x3", Own::Convolve3x3},
+    {"convoy::convolve", Own::Convolve},
     {"autocast::enable", Own::Autocast},
     {"grad::enable", Own::Enable},  {"number::getitem", Own::Item},      {"number::add", Own::Add},         {"number::sub", Own::Sub},
     {"number::mul", Own::Mul},      {"number::floordiv", Own::FloorDiv}, {"number::truediv", Own::TrueDiv}, {"number::mod", Own::Mod},
@@ -158,45 +159,6 @@ IValue compute(Own own, const std::vector<IValue>& taken) {
     case Own::Int: return static_cast<int64_t>(x);
     default: TORCH_CHECK(false, "is no arithmetic");
   }
-}
-
-void check(char* message) {
-  if (message == nullptr) return;
-  const std::string text = message;
-  std::free(message);
-  TORCH_CHECK(false, text);
-}
-
-// What a function of ours made; nothing for tensors that it does not take.
-std::optional<Tensor> taken_over(char* message, Tensor* out) {
-  check(message);
-  if (out == nullptr) return std::nullopt;
-  const std::unique_ptr<Tensor> made(out);
-  return *made;
-}
-
-// As aten::batch_norm in training, then a sum, a max-pool of 2x2 or neither, then a ReLU.
-Tensor norm_relu(std::vector<IValue>& taken, bool pools) {
-  Tensor x = taken.at(0).toTensor(), weight = taken.at(1).toTensor(), bias = taken.at(2).toTensor();
-  Tensor mean = taken.at(3).toTensor(), var = taken.at(4).toTensor();
-  Tensor added = pools || taken.at(9).isNone() ? Tensor() : taken.at(9).toTensor();
-  const convoy_batch_norm norm{&weight, &bias, &mean, &var, number(taken.at(6)), number(taken.at(7))};
-  Tensor* out = nullptr;
-  char* message = pools ? convoy_norm_pool_relu(&x, norm, &out) : convoy_norm_relu(&x, norm, added.defined() ? &added : nullptr, &out);
-  if (const auto made = taken_over(message, out)) return *made;
-  // In place from here on: the backward passes of BatchNorm and pooling don't read their outputs.
-  Tensor y = at::batch_norm(x, weight, bias, mean, var, true, norm.momentum, norm.epsilon, taken.at(8).toBool());
-  if (pools) y = at::max_pool2d(y, {2, 2}, {2, 2});
-  if (added.defined()) y = added.sizes() == y.sizes() && added.dtype() == y.dtype() ? y.add_(added) : y.add(added);
-  return y.relu_();
-}
-
-Tensor convolve_3x3(std::vector<IValue>& taken) {
-  Tensor x = taken.at(0).toTensor(), weight = taken.at(1).toTensor();
-  Tensor* out = nullptr;
-  char* message = convoy_convolve_3x3(&x, &weight, &out);
-  if (const auto made = taken_over(message, out)) return *made;
-  return at::conv2d(x, weight, {}, 1, 1);
 }
 
 struct Call {
@@ -298,9 +260,9 @@ struct convoy_program {
         case Own::Autocast: break;
         // What runs without gradients as a whole stays so.
         case Own::Enable: c10::GradMode::set_enabled(stack.at(0).toBool() && learns); break;
-        case Own::NormRelu: at[call.place] = norm_relu(stack, false); break;
-        case Own::NormPoolRelu: at[call.place] = norm_relu(stack, true); break;
-        case Own::Convolve3x3: at[call.place] = convolve_3x3(stack); break;
+        case Own::Norm: at[call.place] = convoy::fused_norm(stack); break;
+        case Own::NormPoolRelu: at[call.place] = convoy::fused_norm_pool_relu(stack); break;
+        case Own::Convolve: at[call.place] = convoy::fused_convolve(stack); break;
         default: at[call.place] = compute(call.own, stack);
       }
       return;

@@ -97,22 +97,24 @@ char* convoy_device_sums_magnitudes(convoy_device_sums* sums, at::Tensor** out);
 // As convoy_fixed_sums_to_floats, into the places of the parameters first .. end.
 char* convoy_device_sums_to_floats(convoy_device_sums* sums, size_t first, size_t end);
 
-// A layer of BatchNorm in training; each tensor has one value for each channel.
+// A layer of BatchNorm; each tensor has one value for each channel.
 struct convoy_batch_norm {
   at::Tensor *weight, *bias, *running_mean, *running_var;
   double momentum, epsilon;
+  bool is_training;
 };
 
-// BatchNorm with the batch's own statistics and what follows it, in one: the running statistics move, autograd knows the function.
+// BatchNorm and what follows it, in one: in training the running statistics move, and autograd knows the function.
 // `out` becomes null for tensors that the kernels don't take (other layouts, types and devices, autocast): nothing happened then.
 //
-// max(0, norm(x) + residual); `residual` may be null.
-char* convoy_norm_relu(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, at::Tensor** out);
+// activation(norm(x) + residual), by the numbers of convoy::Activation; `residual` may be null, and is with SiLU.
+char* convoy_norm(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, int64_t activation, at::Tensor** out);
 // max(0, max_pool2d(norm(x), 2)), sides rounded down.
 char* convoy_norm_pool_relu(at::Tensor* x, convoy_batch_norm norm, at::Tensor** out);
 
-// The convolution of x by a weight of 3x3 with padding 1 and stride 1, by Winograd's algorithm; autograd knows the function. `out` as above.
-char* convoy_convolve_3x3(at::Tensor* x, at::Tensor* weight, at::Tensor** out);
+// As aten::conv2d without dilation; `bias` may be null, and autograd knows the function. `out` as above.
+char* convoy_convolve(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, int64_t stride, int64_t padding, int64_t groups,
+                      at::Tensor** out);
 
 // A network as a list of ATen calls. Places are numbered: first those of the inputs, then one for what each call makes.
 enum convoy_kind : int64_t {

@@ -1,204 +1,132 @@
-#include "winograd.h"
-
+// Convolutions of 3x3 with padding 1 and stride 1, over the kernels of winograd_kernels.h.
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
 
 #include <algorithm>
-#include <array>
 
 #include "capability.h"
-#include "layout.h"
+#include "convolution.h"
 #include "winograd_kernels.h"
 
 namespace convoy {
-namespace {
+namespace winograd {
 
-// Tiles of a block: with 64 channels in and out its matrices are 400 KB, which stay in a second-level cache of 1 MiB.
-constexpr size_t BLOCK_TILES = 48;
-// Sums of weight gradients that are made beside each other, by as many threads at most; there are enough tiles to make each worth it.
-constexpr size_t PARTS = 8;
-constexpr size_t LEAST_TILES = PARTS * BLOCK_TILES;
+// Tiles of a block, at most: with more its matrices leave the second-level cache, and with fewer
+// the weights are transformed too often.
+constexpr size_t BLOCK_TILES = 96;
+// Pixels of the image in an average tile, at least: one beyond the edge costs as much as one inside.
+constexpr size_t MIN_TILE_PIXELS = 6;
+// Tiles that are worth waking a thread for.
+constexpr int64_t GRAIN_TILES = 8;
 
-const WinogradKernels* fastest() {
+// None where registers are too narrow to be faster than libtorch.
+const WinogradKernels* kernels() {
 #ifdef CONVOY_X86
-  // Narrower registers are too few for a product's sums.
   if (capability() == Capability::AVX512) return &winograd_avx512;
+  if (capability() == Capability::AVX2) return &winograd_avx2;
 #endif
   return nullptr;
 }
 
-Tiling tiling(const at::Tensor& x) { return {static_cast<size_t>(x.size(2)), static_cast<size_t>(x.size(3))}; }
+size_t tiles_along(int64_t side) { return (side + TILE - 1) / TILE; }
 
-size_t tiles(const at::Tensor& x) { return x.size(0) * tiling(x).each(); }
+// The tiles of all images, in blocks of nearly equal length.
+struct Blocks {
+  Tiling tiling;
+  size_t tiles, count;
 
-at::Tensor matrices(size_t rows, size_t columns, const at::Tensor& like) {
-  return at::empty({static_cast<int64_t>(POINTS * rows * columns)}, like.options().memory_format(c10::nullopt));
-}
+  explicit Blocks(const at::Tensor& x)
+      : tiling{static_cast<size_t>(x.size(2)), static_cast<size_t>(x.size(3))},
+        tiles(x.size(0) * tiles_along(x.size(2)) * tiles_along(x.size(3))),
+        count((tiles + BLOCK_TILES - 1) / BLOCK_TILES) {}
 
-// A weight [outputs, inputs, 3, 3] wherever its values lie.
-struct Kernels {
-  float* first;
-  size_t outputs, inputs;
-  int64_t output_stride, input_stride, down_stride, right_stride;
-
-  explicit Kernels(const at::Tensor& weight)
-      : first(weight.mutable_data_ptr<float>()),
-        outputs(weight.size(0)),
-        inputs(weight.size(1)),
-        output_stride(weight.stride(0)),
-        input_stride(weight.stride(1)),
-        down_stride(weight.stride(2)),
-        right_stride(weight.stride(3)) {}
-
-  // What the gradient goes back through: roles exchanged, each kernel turned by half a turn.
-  Kernels turned() const {
-    Kernels back = *this;
-    back.first = first + 2 * down_stride + 2 * right_stride;
-    std::swap(back.outputs, back.inputs);
-    std::swap(back.output_stride, back.input_stride);
-    back.down_stride = -down_stride;
-    back.right_stride = -right_stride;
-    return back;
-  }
-
-  float* at(size_t output, size_t input) const {
-    return first + static_cast<int64_t>(output) * output_stride + static_cast<int64_t>(input) * input_stride;
-  }
-
-  // Where this pair is in the matrix of one point.
-  size_t place(size_t output, size_t input) const {
-    return (output / PANEL * inputs + input) * PANEL + output % PANEL;
-  }
-
-  // Calls `body(output, input)` for all pairs, those beside each other in a matrix one after the other.
-  template <typename Body>
-  void each(Body body) const {
-    for (size_t panel = 0; panel < outputs; panel += PANEL) {
-      for (size_t input = 0; input < inputs; ++input) {
-        for (size_t output = panel; output < panel + PANEL; ++output) body(output, input);
-      }
-    }
+  size_t length() const { return (tiles + count - 1) / count; }
+  TileBlock operator[](size_t block) const {
+    const size_t first = block * tiles / count;
+    return {tiling, first, (block + 1) * tiles / count - first};
   }
 };
 
-// G g G' for each kernel, as `[POINTS][outputs / PANEL][inputs][PANEL]`.
-void transform(const Kernels& weight, float* out) {
-  const size_t point = weight.outputs * weight.inputs;
-  weight.each([&](size_t output, size_t input) {
-    const float* const g = weight.at(output, input);
-    float* const to = out + weight.place(output, input);
-    float rows[4][3];
-    for (int64_t j = 0; j < 3; ++j) {
-      const float* const column = g + j * weight.right_stride;
-      const float top = column[0], middle = column[weight.down_stride], bottom = column[2 * weight.down_stride];
-      rows[0][j] = top;
-      rows[1][j] = 0.5f * (top + middle + bottom);
-      rows[2][j] = 0.5f * (top - middle + bottom);
-      rows[3][j] = bottom;
-    }
-    for (size_t i = 0; i < 4; ++i) {
-      to[(4 * i) * point] = rows[i][0];
-      to[(4 * i + 1) * point] = 0.5f * (rows[i][0] + rows[i][1] + rows[i][2]);
-      to[(4 * i + 2) * point] = 0.5f * (rows[i][0] - rows[i][1] + rows[i][2]);
-      to[(4 * i + 3) * point] = rows[i][2];
+// Transforms block after block of some images into the same memory.
+class Transformer {
+ public:
+  using Kernel = decltype(WinogradKernels::around);
+
+  Transformer(const at::Tensor& images, const Blocks& blocks, Kernel kernel)
+      : images(images),
+        zeros(at::zeros({images.size(1)}, at::kFloat)),
+        memory(floats(POINTS * (blocks.length() + 1) * images.size(1))),
+        kernel(kernel) {}
+
+  Transformed operator()(TileBlock block) const {
+    const Padded from{images.const_data_ptr<float>(), zeros.const_data_ptr<float>()};
+    const Transformed to{memory.mutable_data_ptr<float>(), static_cast<size_t>(images.size(1))};
+    at::parallel_for(0, block.count, GRAIN_TILES, [&](int64_t begin, int64_t end) { kernel(from, block, begin, end, to); });
+    return to;
+  }
+
+ private:
+  const at::Tensor images, zeros, memory;
+  const Kernel kernel;
+};
+
+// Calls `body(first channel, scratch)` for each panel. Like every inner loop here, it has threads
+// only where the outer loop has a single turn.
+template <typename Body>
+void each_panel(size_t channels, TileBlock block, Body body) {
+  const size_t panel = kernels()->panel;
+  at::parallel_for(0, channels / panel, 1, [&](int64_t begin, int64_t end) {
+    const at::Tensor scratch = floats(POINTS * (block.count + 2 * CHUNK) * panel);
+    for (int64_t index = begin; index < end; ++index) body(index * panel, scratch.mutable_data_ptr<float>());
+  });
+}
+
+void convolve(const at::Tensor& x, const at::Tensor& weight, bool is_turned, const at::Tensor& bias, at::Tensor& out) {
+  const Filters filters{weight.const_data_ptr<float>(), static_cast<size_t>(weight.size(0)), static_cast<size_t>(weight.size(1)), is_turned};
+  const Results results{out.mutable_data_ptr<float>(), bias.const_data_ptr<float>(), static_cast<size_t>(out.size(1))};
+  const Blocks blocks(x);
+  at::parallel_for(0, blocks.count, 1, [&](int64_t begin, int64_t end) {
+    const Transformer around(x, blocks, kernels()->around);
+    for (int64_t index = begin; index < end; ++index) {
+      const TileBlock block = blocks[index];
+      const Transformed images = around(block);
+      each_panel(results.channels, block,
+                 [&](size_t channel, float* scratch) { kernels()->convolve(images, block, filters, channel, scratch, results); });
     }
   });
 }
 
-// G' s G for each kernel, where s are the sums of all parts.
-void transform_back(const float* parts, size_t count, const Kernels& gradient) {
-  const size_t point = gradient.outputs * gradient.inputs;
-  gradient.each([&](size_t output, size_t input) {
-    const float* const from = parts + gradient.place(output, input);
-    float sums[POINTS] = {};
-    for (size_t part = 0; part < count; ++part) {
-      for (size_t i = 0; i < POINTS; ++i) sums[i] += from[(part * POINTS + i) * point];
-    }
-    float rows[3][4];
-    for (size_t j = 0; j < 4; ++j) {
-      const float even = 0.5f * (sums[4 + j] + sums[8 + j]), odd = 0.5f * (sums[4 + j] - sums[8 + j]);
-      rows[0][j] = sums[j] + even;
-      rows[1][j] = odd;
-      rows[2][j] = even + sums[12 + j];
-    }
-    float* const g = gradient.at(output, input);
-    for (int64_t i = 0; i < 3; ++i) {
-      float* const row = g + i * gradient.down_stride;
-      const float even = 0.5f * (rows[i][1] + rows[i][2]), odd = 0.5f * (rows[i][1] - rows[i][2]);
-      row[0] = rows[i][0] + even;
-      row[gradient.right_stride] = odd;
-      row[2 * gradient.right_stride] = even + rows[i][3];
-    }
-  });
+bool suits(const at::Tensor& x, const at::Tensor& weight, Geometry geometry) {
+  if (kernels() == nullptr || weight.size(2) != 3 || geometry.stride != 1 || geometry.padding != 1 || geometry.groups != 1) return false;
+  const size_t pixels = x.size(2) * x.size(3);
+  const bool fills_tiles = pixels >= MIN_TILE_PIXELS * tiles_along(x.size(2)) * tiles_along(x.size(3));
+  return fills_tiles && weight.size(0) % kernels()->panel == 0 && weight.size(1) % kernels()->panel == 0;
 }
 
-at::Tensor convolved(const at::Tensor& x, const Kernels& weight) {
-  const at::Tensor right = matrices(weight.inputs, weight.outputs, x);
-  transform(weight, right.mutable_data_ptr<float>());
-  at::Tensor out = at::empty({x.size(0), static_cast<int64_t>(weight.outputs), x.size(2), x.size(3)}, x.options(),
-                             at::MemoryFormat::ChannelsLast);
-  const at::Tensor none = at::zeros({x.size(1)}, x.options());
-  const Tiling cut = tiling(x);
-  const size_t all = tiles(x);
-  const float* const images = x.const_data_ptr<float>();
-  const float* const factors = right.const_data_ptr<float>();
-  float* const results = out.mutable_data_ptr<float>();
-  at::parallel_for(0, (all + BLOCK_TILES - 1) / BLOCK_TILES, 1, [&](int64_t begin, int64_t end) {
-    const at::Tensor left = matrices(BLOCK_TILES, weight.inputs, x), product = matrices(BLOCK_TILES, weight.outputs, x);
-    const at::Tensor spare = at::empty({out.size(1)}, x.options());
-    for (int64_t block = begin; block < end; ++block) {
-      const size_t first = block * BLOCK_TILES, count = std::min(BLOCK_TILES, all - first);
-      fastest()->around(images, none.const_data_ptr<float>(), weight.inputs, cut, first, count, BLOCK_TILES,
-                        left.mutable_data_ptr<float>());
-      fastest()->product(left.const_data_ptr<float>(), factors, BLOCK_TILES, weight.inputs, weight.outputs,
-                         product.mutable_data_ptr<float>());
-      fastest()->back(product.const_data_ptr<float>(), spare.mutable_data_ptr<float>(), weight.outputs, cut, first, count,
-                      BLOCK_TILES, results);
+void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry, at::Tensor& out) {
+  convolve(x, weight, false, bias, out);
+}
+
+void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geometry, at::Tensor& out) {
+  convolve(gradient, weight, true, at::zeros({out.size(1)}, at::kFloat), out);
+}
+
+void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry, at::Tensor& out) {
+  const Blocks blocks(x);
+  sum_parts(blocks.count, out, [&](size_t begin, size_t end, const at::Tensor& sum) {
+    const Transformer around(x, blocks, kernels()->around), within(gradient, blocks, kernels()->within);
+    for (size_t index = begin; index < end; ++index) {
+      const TileBlock block = blocks[index];
+      const Transformed images = around(block), given = within(block);
+      each_panel(images.channels, block, [&](size_t channel, float* scratch) {
+        kernels()->filter_gradient(images, given, block.count, channel, scratch, index > begin, sum.mutable_data_ptr<float>());
+      });
     }
   });
-  return out;
 }
 
-}  // namespace
+}  // namespace winograd
 
-bool is_winograd(const at::Tensor& x, const at::Tensor& weight) {
-  return fastest() != nullptr && is_channels_last(x) && weight.device().is_cpu() && weight.layout() == at::kStrided &&
-         weight.scalar_type() == at::kFloat && weight.dim() == 4 && weight.size(2) == 3 && weight.size(3) == 3 &&
-         weight.size(1) == x.size(1) && weight.size(0) > 0 && weight.size(0) % PANEL == 0 && weight.size(1) % PANEL == 0 &&
-         tiles(x) >= LEAST_TILES;
-}
-
-at::Tensor winograd(const at::Tensor& x, const at::Tensor& weight) { return convolved(x, Kernels(weight)); }
-
-at::Tensor winograd_input_gradient(const at::Tensor& gradient, const at::Tensor& weight) {
-  return convolved(gradient, Kernels(weight).turned());
-}
-
-at::Tensor winograd_weight_gradient(const at::Tensor& gradient, const at::Tensor& x, const at::Tensor& weight) {
-  at::Tensor out = at::empty_like(weight);
-  const Kernels kernel(out);
-  const at::Tensor sums = at::zeros({static_cast<int64_t>(PARTS * POINTS * kernel.inputs * kernel.outputs)}, x.options());
-  const at::Tensor none = at::zeros({std::max(x.size(1), gradient.size(1))}, x.options());
-  const Tiling cut = tiling(x);
-  const size_t all = tiles(x), blocks = (all + BLOCK_TILES - 1) / BLOCK_TILES;
-  const float* const zeros = none.const_data_ptr<float>();
-  const float* const images = x.const_data_ptr<float>();
-  const float* const given = gradient.const_data_ptr<float>();
-  float* const parts = sums.mutable_data_ptr<float>();
-  at::parallel_for(0, PARTS, 1, [&](int64_t begin, int64_t end) {
-    const at::Tensor left = matrices(BLOCK_TILES, kernel.inputs, x), right = matrices(BLOCK_TILES, kernel.outputs, x);
-    for (size_t part = begin; part < static_cast<size_t>(end); ++part) {
-      for (size_t block = part * blocks / PARTS; block < (part + 1) * blocks / PARTS; ++block) {
-        const size_t first = block * BLOCK_TILES, count = std::min(BLOCK_TILES, all - first);
-        fastest()->around(images, zeros, kernel.inputs, cut, first, count, BLOCK_TILES, left.mutable_data_ptr<float>());
-        fastest()->within(given, zeros, kernel.outputs, cut, first, count, BLOCK_TILES, right.mutable_data_ptr<float>());
-        fastest()->add_transposed_product(left.const_data_ptr<float>(), right.const_data_ptr<float>(), BLOCK_TILES, kernel.inputs,
-                                          kernel.outputs, parts + part * POINTS * kernel.inputs * kernel.outputs);
-      }
-    }
-  });
-  transform_back(parts, PARTS, kernel);
-  return out;
-}
+const ConvolutionMethod WINOGRAD = {winograd::suits, winograd::forward, winograd::input_gradient, winograd::weight_gradient};
 
 }  // namespace convoy

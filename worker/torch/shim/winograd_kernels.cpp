@@ -1,202 +1,197 @@
-// CONVOY_KERNELS is the table's name. See the header.
+// Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
 #include "winograd_kernels.h"
+
+#include "product.h"
 
 namespace {
 
-using convoy::PANEL;
-using convoy::POINTS;
-using convoy::PRODUCT_ROWS;
-using convoy::Tiling;
+using namespace convoy;
 
-constexpr size_t LANES = 16;
-typedef float Floats __attribute__((vector_size(4 * LANES)));
+// The polynomials are evaluated at 0, +-A, +-B and infinity. These round less than the
+// usual 1 and 2; see Barabasz et al., "Error Analysis and Improving the Accuracy of Winograd
+// Convolution for Deep Neural Networks" (2020). Their powers are exact in f32.
+constexpr float A = 0.625f, B = 1.5f, AA = A * A, BB = B * B;
+// One over the product of each point's distances from the others.
+constexpr float AT_0 = 1 / (AA * BB), AT_A = 1 / (2 * AA * (AA - BB)), AT_B = 1 / (2 * BB * (BB - AA));
 
-inline Floats at(const float* from) {
-  Floats value;
-  __builtin_memcpy(&value, from, sizeof value);
-  return value;
-}
-inline void store(float* to, Floats from) { __builtin_memcpy(to, &from, sizeof from); }
-
-// Where a tile is: its image's first value and its first pixel.
-struct Tile {
-  size_t image, row, column;
-
-  Tile(size_t index, const Tiling& tiling) {
-    const size_t within = index % tiling.each();
-    image = index / tiling.each() * tiling.height * tiling.width;
-    row = 2 * (within / tiling.columns());
-    column = 2 * (within % tiling.columns());
-  }
-
-  // The pixel's index, or `otherwise` beyond the edge; an unsigned number below zero is beyond it too.
-  bool has(size_t down, size_t right, const Tiling& tiling) const { return row + down < tiling.height && column + right < tiling.width; }
-  size_t pixel(size_t down, size_t right, const Tiling& tiling) const { return image + (row + down) * tiling.width + column + right; }
-};
-
-// Calls `body(channel, place)` for each register of channels, where `place` is that in a matrix of one point.
-template <typename Body>
-inline void by_channels(size_t channels, size_t length, size_t tile, Body body) {
-  for (size_t panel = 0; panel < channels / PANEL; ++panel) {
-    for (size_t c = 0; c < PANEL; c += LANES) body(panel * PANEL + c, (panel * length + tile) * PANEL + c);
-  }
-}
-
-// The rows that no tile belongs to.
-void clear(float* matrices, size_t channels, size_t count, size_t length) {
-  for (size_t panel = 0; panel < POINTS * channels / PANEL; ++panel) {
-    __builtin_memset(matrices + (panel * length + count) * PANEL, 0, (length - count) * PANEL * sizeof(float));
-  }
-}
-
-void around(const float* images, const float* none, size_t channels, Tiling tiling, size_t first, size_t count, size_t length,
-            float* out) {
-  const size_t point = length * channels;
-  for (size_t index = 0; index < count; ++index) {
-    const Tile tile(first + index, tiling);
-    const float* pixels[4][4];
-    for (size_t i = 0; i < 4; ++i) {
-      for (size_t j = 0; j < 4; ++j) {
-        pixels[i][j] = tile.has(i - 1, j - 1, tiling) ? images + tile.pixel(i - 1, j - 1, tiling) * channels : none;
-      }
-    }
-    by_channels(channels, length, index, [&](size_t channel, size_t place) {
-      Floats rows[4][4];
-#pragma GCC unroll 4
-      for (int j = 0; j < 4; ++j) {
-        const Floats d[4] = {at(pixels[0][j] + channel), at(pixels[1][j] + channel), at(pixels[2][j] + channel),
-                             at(pixels[3][j] + channel)};
-        rows[0][j] = d[0] - d[2];
-        rows[1][j] = d[1] + d[2];
-        rows[2][j] = d[2] - d[1];
-        rows[3][j] = d[1] - d[3];
-      }
-#pragma GCC unroll 4
-      for (int i = 0; i < 4; ++i) {
-        float* const to = out + 4 * i * point + place;
-        store(to, rows[i][0] - rows[i][2]);
-        store(to + point, rows[i][1] + rows[i][2]);
-        store(to + 2 * point, rows[i][2] - rows[i][1]);
-        store(to + 3 * point, rows[i][1] - rows[i][3]);
-      }
-    });
-  }
-  clear(out, channels, count, length);
-}
-
-void within(const float* images, const float* none, size_t channels, Tiling tiling, size_t first, size_t count, size_t length,
-            float* out) {
-  const size_t point = length * channels;
-  for (size_t index = 0; index < count; ++index) {
-    const Tile tile(first + index, tiling);
-    const float* pixels[2][2];
-    for (size_t i = 0; i < 2; ++i) {
-      for (size_t j = 0; j < 2; ++j) pixels[i][j] = tile.has(i, j, tiling) ? images + tile.pixel(i, j, tiling) * channels : none;
-    }
-    by_channels(channels, length, index, [&](size_t channel, size_t place) {
-      Floats rows[4][2];
-#pragma GCC unroll 2
-      for (int j = 0; j < 2; ++j) {
-        const Floats top = at(pixels[0][j] + channel), bottom = at(pixels[1][j] + channel);
-        rows[0][j] = top;
-        rows[1][j] = top + bottom;
-        rows[2][j] = top - bottom;
-        rows[3][j] = -bottom;
-      }
-#pragma GCC unroll 4
-      for (int i = 0; i < 4; ++i) {
-        float* const to = out + 4 * i * point + place;
-        store(to, rows[i][0]);
-        store(to + point, rows[i][0] + rows[i][1]);
-        store(to + 2 * point, rows[i][0] - rows[i][1]);
-        store(to + 3 * point, -rows[i][1]);
-      }
-    });
-  }
-  clear(out, channels, count, length);
-}
-
-void back(const float* matrices, float* spare, size_t channels, Tiling tiling, size_t first, size_t count, size_t length,
-          float* images) {
-  const size_t point = length * channels;
-  for (size_t index = 0; index < count; ++index) {
-    const Tile tile(first + index, tiling);
-    float* pixels[2][2];
-    for (size_t i = 0; i < 2; ++i) {
-      for (size_t j = 0; j < 2; ++j) pixels[i][j] = tile.has(i, j, tiling) ? images + tile.pixel(i, j, tiling) * channels : spare;
-    }
-    by_channels(channels, length, index, [&](size_t channel, size_t place) {
-      Floats rows[2][4];
-#pragma GCC unroll 4
-      for (int j = 0; j < 4; ++j) {
-        const float* const from = matrices + j * point + place;
-        const Floats m[4] = {at(from), at(from + 4 * point), at(from + 8 * point), at(from + 12 * point)};
-        rows[0][j] = m[0] + m[1] + m[2];
-        rows[1][j] = m[1] - m[2] - m[3];
-      }
-#pragma GCC unroll 2
-      for (int i = 0; i < 2; ++i) {
-        store(pixels[i][0] + channel, rows[i][0] + rows[i][1] + rows[i][2]);
-        store(pixels[i][1] + channel, rows[i][1] - rows[i][2] - rows[i][3]);
-      }
-    });
-  }
-}
-
-// PRODUCT_ROWS rows of two registers, to which products of `a` (one number for each row) and a row of a panel are added.
-struct Sums {
-  Floats low[PRODUCT_ROWS], high[PRODUCT_ROWS];
-
-  template <typename Values>
-  inline void add(const float* row, Values a) {
-    const Floats first = at(row), second = at(row + LANES);
-#pragma GCC unroll 8
-    for (size_t i = 0; i < PRODUCT_ROWS; ++i) {
-      const float value = a(i);
-      low[i] += value * first;
-      high[i] += value * second;
-    }
+// Each rule multiplies a column of FROM vectors by one of the matrices, which gives TO.
+struct InputRule {
+  static constexpr size_t FROM = 6, TO = 6;
+  static INLINED void apply(const Floats* d, Floats* r) {
+    const Floats even_a = d[4] - BB * d[2], odd_a = d[3] - BB * d[1], even_b = d[4] - AA * d[2], odd_b = d[3] - AA * d[1];
+    r[0] = AA * BB * d[0] + (d[4] - (AA + BB) * d[2]);
+    r[1] = even_a + A * odd_a, r[2] = even_a - A * odd_a;
+    r[3] = even_b + B * odd_b, r[4] = even_b - B * odd_b;
+    r[5] = AA * BB * d[1] + (d[5] - (AA + BB) * d[3]);
   }
 };
 
-void product(const float* left, const float* right, size_t length, size_t inputs, size_t outputs, float* out) {
-  for (size_t point = 0; point < POINTS; ++point) {
-    for (size_t panel = 0; panel < outputs / PANEL; ++panel) {
-      const float* const columns = right + (point * outputs + panel * PANEL) * inputs;
-      for (size_t row = 0; row < length; row += PRODUCT_ROWS) {
-        Sums sums = {};
-        for (size_t from = 0; from < inputs / PANEL; ++from) {
-          const float* const rows = left + ((point * inputs / PANEL + from) * length + row) * PANEL;
-          for (size_t k = 0; k < PANEL; ++k) {
-            sums.add(columns + (from * PANEL + k) * PANEL, [=](size_t i) { return rows[i * PANEL + k]; });
-          }
-        }
-        float* const to = out + ((point * outputs / PANEL + panel) * length + row) * PANEL;
-#pragma GCC unroll 8
-        for (size_t i = 0; i < PRODUCT_ROWS; ++i) {
-          store(to + i * PANEL, sums.low[i]);
-          store(to + i * PANEL + LANES, sums.high[i]);
-        }
-      }
+struct OutputRule {
+  static constexpr size_t FROM = 6, TO = 4;
+  static INLINED void apply(const Floats* m, Floats* y) {
+    const Floats even_a = m[1] + m[2], odd_a = m[1] - m[2], even_b = m[3] + m[4], odd_b = m[3] - m[4];
+    y[0] = m[0] + even_a + even_b;
+    y[1] = A * odd_a + B * odd_b;
+    y[2] = AA * even_a + BB * even_b;
+    y[3] = A * AA * odd_a + (B * BB * odd_b + m[5]);
+  }
+};
+
+// The transpose of OutputRule.
+struct OutputGradientRule {
+  static constexpr size_t FROM = 4, TO = 6;
+  static INLINED void apply(const Floats* y, Floats* m) {
+    const Floats even_a = y[0] + AA * y[2], odd_a = y[1] + AA * y[3], even_b = y[0] + BB * y[2], odd_b = y[1] + BB * y[3];
+    m[0] = y[0];
+    m[1] = even_a + A * odd_a, m[2] = even_a - A * odd_a;
+    m[3] = even_b + B * odd_b, m[4] = even_b - B * odd_b;
+    m[5] = y[3];
+  }
+};
+
+struct FilterRule {
+  static constexpr size_t FROM = 3, TO = 6;
+  static INLINED void apply(const Floats* g, Floats* u) {
+    const Floats even_a = AT_A * (g[0] + AA * g[2]), even_b = AT_B * (g[0] + BB * g[2]);
+    u[0] = AT_0 * g[0];
+    u[1] = even_a + AT_A * A * g[1], u[2] = even_a - AT_A * A * g[1];
+    u[3] = even_b + AT_B * B * g[1], u[4] = even_b - AT_B * B * g[1];
+    u[5] = g[2];
+  }
+};
+
+// The transpose of FilterRule.
+struct FilterGradientRule {
+  static constexpr size_t FROM = 6, TO = 3;
+  static INLINED void apply(const Floats* u, Floats* g) {
+    const Floats even_a = AT_A * (u[1] + u[2]), even_b = AT_B * (u[3] + u[4]);
+    g[0] = AT_0 * u[0] + (even_a + even_b);
+    g[1] = AT_A * A * (u[1] - u[2]) + AT_B * B * (u[3] - u[4]);
+    g[2] = AA * even_a + (BB * even_b + u[5]);
+  }
+};
+
+// Applies the rule to the columns and then to the rows of a square. `read(i)` and `write(i, value)`
+// count its vectors row by row.
+template <typename Rule, typename Read, typename Write>
+INLINED void transform(Read read, Write write) {
+  constexpr size_t FROM = Rule::FROM, TO = Rule::TO;
+  Floats halfway[TO][FROM], given[FROM], made[TO];
+  UNROLLED for (size_t j = 0; j < FROM; ++j) {
+    UNROLLED for (size_t i = 0; i < FROM; ++i) given[i] = read(i * FROM + j);
+    Rule::apply(given, made);
+    UNROLLED for (size_t i = 0; i < TO; ++i) halfway[i][j] = made[i];
+  }
+  UNROLLED for (size_t i = 0; i < TO; ++i) {
+    Rule::apply(halfway[i], made);
+    UNROLLED for (size_t j = 0; j < TO; ++j) write(i * TO + j, made[j]);
+  }
+}
+
+// Points `pixels` to the SIDE by SIDE pixels that are centred on a tile, or to `outside` beyond the edge.
+template <size_t SIDE, typename Value>
+INLINED void locate(Value* images, size_t channels, Tiling tiling, size_t tile, Value* outside, Value* (&pixels)[SIDE * SIDE]) {
+  constexpr size_t MARGIN = (SIDE - TILE) / 2;
+  const size_t columns = (tiling.width + TILE - 1) / TILE, rows = (tiling.height + TILE - 1) / TILE;
+  const size_t top = tile / columns % rows * TILE - MARGIN, left = tile % columns * TILE - MARGIN;
+  Value* const image = images + tile / columns / rows * tiling.height * tiling.width * channels;
+  UNROLLED for (size_t i = 0; i < SIDE; ++i) {
+    UNROLLED for (size_t j = 0; j < SIDE; ++j) {
+      // An unsigned number below zero is beyond the edge too.
+      const bool is_inside = top + i < tiling.height && left + j < tiling.width;
+      pixels[i * SIDE + j] = is_inside ? image + ((top + i) * tiling.width + left + j) * channels : outside;
     }
   }
 }
 
-void add_transposed_product(const float* left, const float* right, size_t length, size_t inputs, size_t outputs, float* sum) {
-  for (size_t point = 0; point < POINTS; ++point) {
-    for (size_t panel = 0; panel < outputs / PANEL; ++panel) {
-      const float* const columns = right + (point * outputs / PANEL + panel) * length * PANEL;
-      for (size_t row = 0; row < inputs; row += PRODUCT_ROWS) {
-        const float* const rows = left + (point * inputs / PANEL + row / PANEL) * length * PANEL + row % PANEL;
-        float* const to = sum + ((point * outputs + panel * PANEL) * inputs) + row * PANEL;
-        Sums sums = {};
-        for (size_t k = 0; k < length; ++k) sums.add(columns + k * PANEL, [=](size_t i) { return rows[k * PANEL + i]; });
-#pragma GCC unroll 8
-        for (size_t i = 0; i < PRODUCT_ROWS; ++i) {
-          store(to + i * PANEL, at(to + i * PANEL) + sums.low[i]);
-          store(to + i * PANEL + LANES, at(to + i * PANEL + LANES) + sums.high[i]);
+// Values from one point to the next, in matrices of so many rows.
+constexpr size_t point_stride(size_t rows) { return (rows + 1) * PANEL; }
+
+template <typename Rule>
+void transform_tiles(Padded images, TileBlock block, size_t begin, size_t end, Transformed out) {
+  const size_t stride = point_stride(block.count);
+  for (size_t tile = begin; tile < end; ++tile) {
+    const float* pixels[Rule::FROM * Rule::FROM];
+    locate<Rule::FROM>(images.values, out.channels, block.tiling, block.first + tile, images.zeros, pixels);
+    for (size_t c = 0; c < out.channels; c += LANES) {
+      float* const to = out.values + c / PANEL * POINTS * stride + tile * PANEL + c % PANEL;
+      transform<Rule>([&](size_t i) { return load(pixels[i] + c); }, [&](size_t i, Floats value) { store(to + i * stride, value); });
+    }
+  }
+}
+
+// G g G' of `count` input channels from `first` on, for a panel of results. `spare` holds the filters
+// with their outputs side by side.
+void transform_filters(const Filters& filters, size_t channel, size_t first, size_t count, float* spare, float* out) {
+  const ptrdiff_t inputs = filters.inputs;
+  const float* from = filters.values + (first * 9 + 8) * inputs + channel;
+  ptrdiff_t row_stride = 9 * inputs, tap_stride = -inputs;
+  if (!filters.is_turned) {
+    from = spare, row_stride = PANEL, tap_stride = point_stride(CHUNK);
+    for (size_t tap = 0; tap < 9; ++tap) {
+      pack_transposed(filters.values + (channel * 9 + tap) * inputs + first, 9 * inputs, count, spare + tap * tap_stride);
+    }
+  }
+  for (size_t row = 0; row < count; ++row, from += row_stride, out += PANEL) {
+    for (size_t c = 0; c < PANEL; c += LANES) {
+      transform<FilterRule>([&](ptrdiff_t i) { return load(from + i * tap_stride + c); },
+                            [&](size_t i, Floats value) { store(out + i * point_stride(CHUNK) + c, value); });
+    }
+  }
+}
+
+void write_results(const float* products, TileBlock block, size_t channel, Results out) {
+  const size_t stride = point_stride(block.count);
+  float outside[PANEL];
+  for (size_t tile = 0; tile < block.count; ++tile) {
+    float* pixels[TILE * TILE];
+    locate<TILE>(out.values + channel, out.channels, block.tiling, block.first + tile, outside, pixels);
+    for (size_t c = 0; c < PANEL; c += LANES) {
+      const float* const from = products + tile * PANEL + c;
+      const Floats bias = load(out.bias + channel + c);
+      transform<OutputRule>([&](size_t i) { return load(from + i * stride); },
+                            [&](size_t i, Floats value) { store(pixels[i] + c, value + bias); });
+    }
+  }
+}
+
+void convolve(Transformed images, TileBlock block, Filters filters, size_t channel, float* scratch, Results out) {
+  const size_t stride = point_stride(block.count);
+  float* const factors = scratch + POINTS * stride;
+  for (size_t first = 0; first < images.channels; first += CHUNK) {
+    const size_t count = smaller(CHUNK, images.channels - first);
+    transform_filters(filters, channel, first, count, factors + POINTS * point_stride(CHUNK), factors);
+    for (size_t point = 0; point < POINTS; ++point) {
+      by_rows(block.count, [&](auto sums, size_t row) {
+        const float* left = images.values + (first / PANEL * POINTS + point) * stride + row * PANEL;
+        const float* right = factors + point * point_stride(CHUNK);
+        for (size_t done = 0; done < count; done += PANEL, left += POINTS * stride, right += PANEL * PANEL) {
+#pragma GCC unroll 4
+          for (size_t k = 0; k < PANEL; ++k) sums.add([=](size_t i) { return left[i * PANEL + k]; }, right + k * PANEL);
         }
-      }
+        sums.write(scratch + point * stride + row * PANEL, PANEL, first > 0);
+      });
+    }
+  }
+  write_results(scratch, block, channel, out);
+}
+
+void filter_gradient(Transformed images, Transformed gradient, size_t count, size_t channel, float* scratch, bool adds, float* out) {
+  const size_t stride = point_stride(count), inputs = images.channels;
+  for (size_t first = 0; first < gradient.channels; first += PANEL) {
+    for (size_t point = 0; point < POINTS; ++point) {
+      const float* const right = images.values + (channel / PANEL * POINTS + point) * stride;
+      by_rows(PANEL, [&](auto sums, size_t row) {
+        const float* const left = gradient.values + (first / PANEL * POINTS + point) * stride + row;
+#pragma GCC unroll 4
+        for (size_t k = 0; k < count; ++k) sums.add([=](size_t i) { return left[k * PANEL + i]; }, right + k * PANEL);
+        sums.write(scratch + point * point_stride(PANEL) + row * PANEL, PANEL, false);
+      });
+    }
+    for (size_t i = 0; i < PANEL * PANEL; i += LANES) {
+      float* const to = out + (first + i / PANEL) * 9 * inputs + channel + i % PANEL;
+      transform<FilterGradientRule>([&](size_t point) { return load(scratch + point * point_stride(PANEL) + i); },
+                                    [&](size_t tap, Floats value) { store(to + tap * inputs, adds ? load(to + tap * inputs) + value : value); });
     }
   }
 }
@@ -204,5 +199,6 @@ void add_transposed_product(const float* left, const float* right, size_t length
 }  // namespace
 
 namespace convoy {
-extern const WinogradKernels CONVOY_KERNELS = {around, within, back, product, add_transposed_product};
+extern const WinogradKernels CONVOY_KERNELS = {PANEL, transform_tiles<InputRule>, transform_tiles<OutputGradientRule>, convolve,
+                                               filter_gradient};
 }

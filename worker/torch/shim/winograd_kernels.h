@@ -1,50 +1,76 @@
-// Pieces of a 3x3 convolution by Winograd's algorithm F(2x2, 3x3), over channels-last f32 memory.
+// Pieces of a 3x3 convolution by Winograd's algorithm F(4x4, 3x3), over channels-last f32 memory.
 //
-// Lavin, Gray, "Fast Algorithms for Convolutional Networks" (2015): y = A'[(G g G') . (B' d B)]A for each 2x2 tile of y, where d are the
-// 4x4 values of x around it. The products are 16 independent matrix products, of 4 multiplications a value where the plain sum has 9.
+// Lavin, Gray, "Fast Algorithms for Convolutional Networks" (2015): y = A'[(G g G') . (B' d B)]A for
+// each 4x4 tile of y, where d are the 6x6 values of x around it. The products are 36 independent
+// matrix products, of 2.25 multiplications a value where the plain sum has 9.
 //
-// The source beside this header is compiled for one instruction set; nothing of the standard library is used in it, so that no inline
-// function compiled for that set can be linked into another's callers.
+// Weights are transformed again for each block of tiles, a piece at a time: transformed, they are
+// four times as large, and reading them from memory takes longer than that.
 #pragma once
 #include <cstddef>
-#include <cstdint>
 
 namespace convoy {
 
-// Products of a 4x4 tile.
-constexpr size_t POINTS = 16;
-// Channels lie in panels of so many, two registers of AVX-512: a matrix of `rows` by `channels` is `[channels / PANEL][rows][PANEL]`.
-constexpr size_t PANEL = 32;
-// Rows of a product that stay in registers; tiles come in multiples of it.
-constexpr size_t PRODUCT_ROWS = 8;
+// Pixels on a side of a tile, and products of a tile.
+constexpr size_t TILE = 4;
+constexpr size_t POINTS = 36;
+// Input channels whose transformed weights are held at once; a multiple of every panel.
+constexpr size_t CHUNK = 64;
 
-// Dense images `[n, height, width, channels]`, cut in tiles of 2x2 whose last row and column may stand over the edge.
+// Dense images `[n, height, width, channels]`, cut in tiles that may stand over the last row and column.
 struct Tiling {
   size_t height, width;
-
-  size_t rows() const { return (height + 1) / 2; }
-  size_t columns() const { return (width + 1) / 2; }
-  size_t each() const { return rows() * columns(); }
 };
 
-// Each function works on the `count` tiles from `first` on over all images; matrices of tiles have `length` rows for each of the points,
-// of which those from `count` on are zeros. `none` are as many zeros as an image has channels; `spare` takes what is written over the edge.
+// The `count` tiles from `first` on, over all images.
+struct TileBlock {
+  Tiling tiling;
+  size_t first, count;
+};
+
+// The transformed tiles of a block, as `[channels / panel][POINTS][count + 1][panel]`. The spare row
+// keeps the points of a tile from sharing one set of the cache.
+struct Transformed {
+  float* values;
+  size_t channels;
+};
+
+// `[outputs][3][3][inputs]`. If `is_turned` it is read as the input's gradient needs it: with the
+// roles of the channels exchanged, and each filter turned by half a turn.
+struct Filters {
+  const float* values;
+  size_t outputs, inputs;
+  bool is_turned;
+};
+
+// Images to read; `zeros` has a value for each channel.
+struct Padded {
+  const float* values;
+  const float* zeros;
+};
+
+// Images to write; `bias` has a value for each channel.
+struct Results {
+  float* values;
+  const float* bias;
+  size_t channels;
+};
+
 struct WinogradKernels {
-  // B' d B of the 4x4 pixels around each tile, into `[POINTS][channels / PANEL][length][PANEL]`.
-  void (*around)(const float* images, const float* none, size_t channels, Tiling tiling, size_t first, size_t count, size_t length,
-                 float* out);
-  // A d A' of each tile's 2x2 pixels, into the same form.
-  void (*within)(const float* images, const float* none, size_t channels, Tiling tiling, size_t first, size_t count, size_t length,
-                 float* out);
-  // A' m A, from the same form to the tiles' pixels.
-  void (*back)(const float* matrices, float* spare, size_t channels, Tiling tiling, size_t first, size_t count, size_t length,
-               float* images);
-  // left * right for each point: `[POINTS][inputs / PANEL][length][PANEL]` times `[POINTS][outputs / PANEL][inputs][PANEL]`.
-  void (*product)(const float* left, const float* right, size_t length, size_t inputs, size_t outputs, float* out);
-  // Adds left' * right for each point: both of `length` rows, the sum `[POINTS][outputs / PANEL][inputs][PANEL]`.
-  void (*add_transposed_product)(const float* left, const float* right, size_t length, size_t inputs, size_t outputs, float* sum);
+  // Channels come in multiples of it.
+  size_t panel;
+  // B' d B of the 6x6 pixels around the tiles from `begin` to `end` of a block.
+  void (*around)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
+  // A d A' of their own 4x4 pixels.
+  void (*within)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
+  // The panel of result channels from `channel` on. `scratch` holds `POINTS * (count + 2 * CHUNK) * panel` values.
+  void (*convolve)(Transformed images, TileBlock block, Filters filters, size_t channel, float* scratch, Results out);
+  // The gradient of the filters for the panel of inputs from `channel` on, written or added to `out`.
+  void (*filter_gradient)(Transformed images, Transformed gradient, size_t count, size_t channel, float* scratch, bool adds,
+                          float* out);
 };
 
+extern const WinogradKernels winograd_avx2;
 extern const WinogradKernels winograd_avx512;
 
 }  // namespace convoy

@@ -43,7 +43,7 @@ pub use gradient::{GradientHooks, set_gradient};
 pub use kernel_check::{KernelError, check_kernels};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};
 pub use processor::{Processor, allow_tf32, load_cuda, upload, use_deterministic_kernels};
-pub use program::Program;
+pub use program::{Activation, Program};
 pub use region::{Elements, Number, Region, Value};
 pub use update::{AdamWStep, FusedUpdate, SgdStep};
 

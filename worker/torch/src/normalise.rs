@@ -1,4 +1,4 @@
-//! BatchNorm in training together with what follows it: two passes over memory forward and two backward, instead of one or two for
+//! BatchNorm together with what follows it: two passes over memory forward and two backward, instead of one or two for
 //! each operation.
 //!
 //! For what most training on CPUs has, f32 images that lie channels last; each function returns `None` for all else, having done
@@ -11,8 +11,8 @@
 
 use tch::Tensor;
 
-use crate::TorchError;
 use crate::sys::{self, pointer};
+use crate::{Activation, TorchError};
 
 const OPERATION: &str = "run a fused layer";
 
@@ -31,6 +31,8 @@ struct BatchNorm<'a> {
     momentum: f64,
     /// Added to the variance.
     epsilon: f64,
+    /// Otherwise it uses the running statistics.
+    is_training: bool,
 }
 
 impl BatchNorm<'_> {
@@ -43,37 +45,33 @@ impl BatchNorm<'_> {
             running_var: pointer(self.running_var),
             momentum: self.momentum,
             epsilon: self.epsilon,
+            is_training: self.is_training,
         }
     }
 }
 
-/// `relu(norm(x))` of `x` with shape `[n, channels, height, width]`.
+/// `activation(norm(x) + residual)` of `x` with shape `[n, channels, height, width]`.
 ///
 /// # Errors
 /// If libtorch fails.
-fn norm_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, TorchError> {
-    let mut out = std::ptr::null_mut();
-    // SAFETY: all tensors live through the call; a null residual stands for none.
-    let status = unsafe {
-        sys::convoy_norm_relu(pointer(x), norm.raw(), std::ptr::null_mut(), &raw mut out)
-    };
-    // SAFETY: `status` and `out` come from the call above.
-    unsafe { sys::made(OPERATION, status, out) }
-}
-
-/// `relu(norm(x) + residual)`; both have the same shape.
-///
-/// # Errors
-/// If libtorch fails.
-fn norm_add_relu(
+fn normalise(
     x: &Tensor,
     norm: BatchNorm<'_>,
-    residual: &Tensor,
+    residual: Option<&Tensor>,
+    activation: Activation,
 ) -> Result<Option<Tensor>, TorchError> {
     let mut out = std::ptr::null_mut();
-    // SAFETY: all tensors live through the call.
-    let status =
-        unsafe { sys::convoy_norm_relu(pointer(x), norm.raw(), pointer(residual), &raw mut out) };
+    let residual = residual.map_or(std::ptr::null_mut(), pointer);
+    // SAFETY: all tensors live through the call; a null residual stands for none.
+    let status = unsafe {
+        sys::convoy_norm(
+            pointer(x),
+            norm.raw(),
+            residual,
+            activation as i64,
+            &raw mut out,
+        )
+    };
     // SAFETY: `status` and `out` come from the call above.
     unsafe { sys::made(OPERATION, status, out) }
 }

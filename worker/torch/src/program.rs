@@ -13,6 +13,15 @@ use tch::Tensor;
 
 use crate::{TorchError, sys};
 
+/// What follows BatchNorm in the call `convoy::norm`, by the numbers of `shim/normalise_kernels.h`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the names say it")]
+pub enum Activation {
+    None = 0,
+    Relu = 1,
+    Silu = 2,
+}
+
 /// Images or outputs, and named inputs or targets.
 const MOST_GIVEN: usize = 1 + MAX_FIELDS;
 

@@ -60,6 +60,7 @@ pub(crate) struct BatchNorm {
     pub(crate) running_var: *mut C_tensor,
     pub(crate) momentum: f64,
     pub(crate) epsilon: f64,
+    pub(crate) is_training: bool,
 }
 
 pub(crate) type HookFn = extern "C" fn(context: *mut c_void, parameter: usize);
@@ -127,10 +128,11 @@ unsafe extern "C" {
         end: usize,
     ) -> *mut c_char;
     #[cfg(test)]
-    pub(crate) fn convoy_norm_relu(
+    pub(crate) fn convoy_norm(
         x: *mut C_tensor,
         norm: BatchNorm,
         residual: *mut C_tensor,
+        activation: i64,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     #[cfg(test)]
@@ -140,9 +142,13 @@ unsafe extern "C" {
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     #[cfg(test)]
-    pub(crate) fn convoy_convolve_3x3(
+    pub(crate) fn convoy_convolve(
         x: *mut C_tensor,
         weight: *mut C_tensor,
+        bias: *mut C_tensor,
+        stride: i64,
+        padding: i64,
+        groups: i64,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn convoy_program_new(inputs: usize, out: *mut *mut Program) -> *mut c_char;

@@ -10,6 +10,8 @@ const EPSILON: f64 = 1e-5;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Tail {
+    Nothing,
+    Silu,
     Relu,
     AddRelu,
     PoolRelu,
@@ -25,6 +27,7 @@ struct Case {
     bias: Tensor,
     /// What is added to the scores for the loss, of the shape of the values.
     direction: Option<Tensor>,
+    is_training: bool,
 }
 
 /// Even from -1 to 1, and different for each salt.
@@ -51,6 +54,7 @@ impl Case {
             weight: noise(&[shape[1]], 3.0) + 0.3,
             bias: noise(&[shape[1]], 4.0) * 0.3,
             direction: None,
+            is_training: true,
         }
     }
 
@@ -78,6 +82,7 @@ impl Case {
             running_var: &running_var,
             momentum: MOMENTUM,
             epsilon: EPSILON,
+            is_training: self.is_training,
         };
         let out = if fused {
             run(&x, norm, &residual, tail).unwrap().unwrap()
@@ -107,8 +112,10 @@ fn run(
     tail: Tail,
 ) -> Result<Option<Tensor>, TorchError> {
     match tail {
-        Tail::Relu => norm_relu(x, norm),
-        Tail::AddRelu => norm_add_relu(x, norm, residual),
+        Tail::Nothing => normalise(x, norm, None, Activation::None),
+        Tail::Silu => normalise(x, norm, None, Activation::Silu),
+        Tail::Relu => normalise(x, norm, None, Activation::Relu),
+        Tail::AddRelu => normalise(x, norm, Some(residual), Activation::Relu),
         Tail::PoolRelu => norm_pool_relu(x, norm),
     }
 }
@@ -119,12 +126,14 @@ fn plain(x: &Tensor, norm: BatchNorm<'_>, residual: &Tensor, tail: Tail) -> Tens
         Some(norm.bias),
         Some(norm.running_mean),
         Some(norm.running_var),
-        true,
+        norm.is_training,
         norm.momentum,
         norm.epsilon,
         false,
     );
     match tail {
+        Tail::Nothing => y,
+        Tail::Silu => y.silu(),
         Tail::Relu => y.relu(),
         Tail::AddRelu => (y + residual).relu(),
         Tail::PoolRelu => y.max_pool2d([2, 2], [2, 2], [0, 0], [1, 1], false).relu(),
@@ -139,7 +148,13 @@ fn difference(found: &Tensor, expected: &Tensor) -> f64 {
     (found - expected).abs().max().double_value(&[]) / largest
 }
 
-const TAILS: [Tail; 3] = [Tail::Relu, Tail::AddRelu, Tail::PoolRelu];
+const TAILS: [Tail; 5] = [
+    Tail::Nothing,
+    Tail::Silu,
+    Tail::Relu,
+    Tail::AddRelu,
+    Tail::PoolRelu,
+];
 
 /// Batches of one and of several; channels around the widths of registers; odd sides; blocks that are not full.
 const SHAPES: [[i64; 4]; 12] = [
@@ -160,8 +175,14 @@ const SHAPES: [[i64; 4]; 12] = [
 #[test]
 fn values_gradients_and_running_statistics_are_those_of_double_precision() {
     for shape in SHAPES {
-        for tail in TAILS {
-            let case = Case::new(shape);
+        for (tail, is_training) in TAILS
+            .into_iter()
+            .flat_map(|tail| [(tail, true), (tail, false)])
+        {
+            let case = Case {
+                is_training,
+                ..Case::new(shape)
+            };
             let found = case.results(tail, Kind::Float, true);
             let exact = case.results(tail, Kind::Double, false);
             assert_eq!(found.len(), exact.len());
@@ -169,7 +190,7 @@ fn values_gradients_and_running_statistics_are_those_of_double_precision() {
                 let off = difference(found, exact);
                 assert!(
                     off < 2e-5,
-                    "{shape:?} {tail:?}: result {index} is off by {off}"
+                    "{shape:?} {tail:?}, training {is_training}: result {index} is off by {off}"
                 );
             }
         }
@@ -231,6 +252,17 @@ fn gradients_say_how_values_change() {
 }
 
 #[test]
+fn silu_is_right_far_from_zero() {
+    let mut case = Case::new([2, 19, 9, 9]);
+    case.weight *= 100.0;
+    let found = case.results(Tail::Silu, Kind::Float, true);
+    let exact = case.results(Tail::Silu, Kind::Double, false);
+    for (found, exact) in found.iter().zip(&exact) {
+        assert!(difference(found, exact) < 2e-5);
+    }
+}
+
+#[test]
 fn the_first_of_equal_values_gets_the_gradient() {
     let mut case = Case::new([4, 17, 6, 6]);
     case.x = (case.x * 0.7).round();
@@ -279,6 +311,7 @@ fn a_gradient_of_another_layout_is_taken() {
             running_var: &var,
             momentum: MOMENTUM,
             epsilon: EPSILON,
+            is_training: true,
         };
         let out = run(&x, norm, &residual, tail).unwrap().unwrap();
         let direction = noise(&out.size(), 7.0).to_kind(Kind::Float);
@@ -302,6 +335,7 @@ fn other_layouts_types_and_autocast_are_left_to_libtorch() {
         running_var: &running,
         momentum: MOMENTUM,
         epsilon: EPSILON,
+        is_training: true,
     };
     let row_major = x.contiguous();
     let every_other = x.slice(3, 0, 4, 2);
@@ -317,14 +351,14 @@ fn other_layouts_types_and_autocast_are_left_to_libtorch() {
             assert!(run(refused, norm, &residual, tail).unwrap().is_none());
         }
     }
-    assert!(norm_add_relu(&x, norm, &row_major).unwrap().is_none());
+    assert!(run(&x, norm, &row_major, Tail::AddRelu).unwrap().is_none());
     assert!(norm_pool_relu(&x.narrow(2, 0, 1), norm).unwrap().is_none());
     {
         let _guard = Autocast::new(crate::Processor::Cpu, crate::CastTo::Bf16).unwrap();
-        assert!(norm_relu(&x, norm).unwrap().is_none());
+        assert!(run(&x, norm, &residual, Tail::Relu).unwrap().is_none());
     }
     assert_eq!(running, running.zeros_like(), "refusing changes nothing");
-    assert!(norm_relu(&x, norm).unwrap().is_some());
+    assert!(run(&x, norm, &residual, Tail::Relu).unwrap().is_some());
 }
 
 #[test]

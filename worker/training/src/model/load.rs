@@ -27,9 +27,9 @@ pub fn build(spec: &ModelSpec, shape: ImageShape, seed: u64) -> Result<Model, Mo
             spec.check_images(shape.height, shape.width)?;
             let built_in = BuiltIn::new(name, spec, images);
             let registry = initialise(&built_in, seed)?;
-            Model::new(spec, &built_in.network, registry, Kernels::All)?
+            Model::new(spec, &built_in.network, registry, Kernels::Convoy)?
         }
-        NetworkSource::File(path) => from_file(spec, path, images, Kernels::Training)?,
+        NetworkSource::File(path) => from_file(spec, path, images, Kernels::Convoy)?,
     };
     model.start = starting_weights::load(&model.registry, spec, images)?;
     Ok(model)
@@ -94,12 +94,8 @@ impl Model {
                 reason: source.to_string(),
             })
         };
-        let fuse = |computation| fused(computation, kernels, |name| registry.tensor(name));
-        let training = graph(&fuse(&network.training))?;
-        let evaluation = match kernels {
-            Kernels::All => graph(&fuse(&network.evaluation))?,
-            Kernels::Training | Kernels::None => graph(&network.evaluation)?,
-        };
+        let training = graph(&fused(&network.training, kernels))?;
+        let evaluation = graph(&fused(&network.evaluation, kernels))?;
         let custom = network.metrics.as_ref();
         let loss = network.loss.as_ref().map(graph).transpose()?;
         let prediction = network.prediction.as_ref().map(graph).transpose()?;

@@ -1,0 +1,134 @@
+// Compiled for each instruction set; CONVOY_KERNELS is the table's name in it. See the header.
+#include "depthwise_kernels.h"
+
+#include "vectors.h"
+
+namespace {
+
+using convoy::DepthwiseShape;
+
+// Registers of sums: as many as two units with a latency of four keep busy.
+constexpr int WIDEST = 8;
+// The filters' gradient takes rows with about so many pixels at once, which stay in the first-level cache for all taps.
+constexpr ptrdiff_t BAND_PIXELS = 32;
+
+// Along one axis: `count` pairs of positions in two arrays, from `first` and `second` on.
+struct Run {
+  ptrdiff_t count, first, second;
+};
+
+// Values from a pair to the next, in the two arrays.
+struct Steps {
+  ptrdiff_t first, second;
+};
+
+// Adds the products of all pairs in a rectangle, channel by channel, to `start` or to zeros.
+template <typename W>
+INLINED void sum_products(const float* first, const float* second, ptrdiff_t rows, ptrdiff_t columns, Steps down, Steps right,
+                          const float* start, float* out) {
+  using V = typename W::V;
+  V sums[W::N] = {};
+  for (ptrdiff_t row = 0; row < rows; ++row, first += down.first, second += down.second) {
+    const float *one = first, *other = second;
+    for (ptrdiff_t column = 0; column < columns; ++column, one += right.first, other += right.second) {
+      UNROLLED for (int i = 0; i < W::N; ++i) sums[i] += load<V>(one + i * lanes<V>()) * load<V>(other + i * lanes<V>());
+    }
+  }
+  if (start != nullptr) {
+    UNROLLED for (int i = 0; i < W::N; ++i) sums[i] += load<V>(start + i * lanes<V>());
+  }
+  UNROLLED for (int i = 0; i < W::N; ++i) store(out + i * lanes<V>(), sums[i]);
+}
+
+constexpr ptrdiff_t at_least(ptrdiff_t value, ptrdiff_t bound) { return value < bound ? bound : value; }
+constexpr ptrdiff_t at_most(ptrdiff_t value, ptrdiff_t bound) { return value > bound ? bound : value; }
+
+// The pixels and taps that make the result at `out`, along a side of `size` pixels.
+INLINED Run window(const DepthwiseShape& shape, ptrdiff_t out, ptrdiff_t size) {
+  const ptrdiff_t origin = out * shape.stride - shape.padding, tap = at_least(-origin, 0);
+  return {at_most(shape.side, size - origin) - tap, origin + tap, tap};
+}
+
+// The results that read `pixel`, the last first, and with which taps.
+template <ptrdiff_t STRIDE>
+INLINED Run readers(const DepthwiseShape& shape, ptrdiff_t pixel, ptrdiff_t out_size) {
+  const ptrdiff_t padded = pixel + shape.padding, last = at_most(padded / STRIDE, out_size - 1);
+  const ptrdiff_t first = at_least(padded - shape.side + STRIDE, 0) / STRIDE;
+  return {last - first + 1, last, padded - last * STRIDE};
+}
+
+// The results from `begin` to `end` whose `tap` lies inside a side of `size` pixels, and those pixels.
+template <ptrdiff_t STRIDE>
+INLINED Run reach(const DepthwiseShape& shape, ptrdiff_t tap, ptrdiff_t begin, ptrdiff_t end, ptrdiff_t size) {
+  const ptrdiff_t offset = tap - shape.padding;
+  begin = at_least(begin, (STRIDE - 1 - offset) / STRIDE);
+  return {at_most(end, (size - offset + STRIDE - 1) / STRIDE) - begin, begin, begin * STRIDE + offset};
+}
+
+void forward(const float* image, const float* filters, const float* bias, const DepthwiseShape& given, float* out) {
+  const DepthwiseShape shape = given;
+  const ptrdiff_t channels = shape.channels;
+  for (ptrdiff_t y = 0; y < shape.out_height; ++y) {
+    const Run rows = window(shape, y, shape.height);
+    by_channels<WIDEST>(channels, [&](auto width, size_t c) {
+      for (ptrdiff_t x = 0; x < shape.out_width; ++x) {
+        const Run columns = window(shape, x, shape.width);
+        sum_products<decltype(width)>(image + (rows.first * shape.width + columns.first) * channels + c,
+                                      filters + (rows.second * shape.side + columns.second) * channels + c, rows.count, columns.count,
+                                      {shape.width * channels, shape.side * channels}, {channels, channels}, bias + c,
+                                      out + (y * shape.out_width + x) * channels + c);
+      }
+    });
+  }
+}
+
+template <ptrdiff_t STRIDE>
+void input_gradient_with(const float* gradient, const float* filters, const DepthwiseShape shape, float* out) {
+  const ptrdiff_t channels = shape.channels;
+  for (ptrdiff_t y = 0; y < shape.height; ++y) {
+    const Run rows = readers<STRIDE>(shape, y, shape.out_height);
+    by_channels<WIDEST>(channels, [&](auto width, size_t c) {
+      for (ptrdiff_t x = 0; x < shape.width; ++x) {
+        const Run columns = readers<STRIDE>(shape, x, shape.out_width);
+        sum_products<decltype(width)>(gradient + (rows.first * shape.out_width + columns.first) * channels + c,
+                                      filters + (rows.second * shape.side + columns.second) * channels + c, rows.count, columns.count,
+                                      {-shape.out_width * channels, STRIDE * shape.side * channels}, {-channels, STRIDE * channels},
+                                      nullptr, out + (y * shape.width + x) * channels + c);
+      }
+    });
+  }
+}
+
+template <ptrdiff_t STRIDE>
+void filter_gradient_with(const float* gradient, const float* image, const DepthwiseShape shape, float* sums) {
+  const ptrdiff_t channels = shape.channels, band = at_least(BAND_PIXELS / shape.out_width, 1);
+  for (ptrdiff_t y = 0; y < shape.out_height; y += band) {
+    by_channels<WIDEST>(channels, [&](auto width, size_t c) {
+      for (ptrdiff_t down = 0; down < shape.side; ++down) {
+        const Run rows = reach<STRIDE>(shape, down, y, at_most(y + band, shape.out_height), shape.height);
+        for (ptrdiff_t right = 0; right < shape.side && rows.count > 0; ++right) {
+          const Run columns = reach<STRIDE>(shape, right, 0, shape.out_width, shape.width);
+          float* const sum = sums + (down * shape.side + right) * channels + c;
+          sum_products<decltype(width)>(gradient + (rows.first * shape.out_width + columns.first) * channels + c,
+                                        image + (rows.second * shape.width + columns.second) * channels + c, rows.count, columns.count,
+                                        {shape.out_width * channels, STRIDE * shape.width * channels}, {channels, STRIDE * channels}, sum,
+                                        sum);
+        }
+      }
+    });
+  }
+}
+
+void input_gradient(const float* gradient, const float* filters, const DepthwiseShape& shape, float* out) {
+  (shape.stride == 1 ? input_gradient_with<1> : input_gradient_with<2>)(gradient, filters, shape, out);
+}
+
+void filter_gradient(const float* gradient, const float* image, const DepthwiseShape& shape, float* sums) {
+  (shape.stride == 1 ? filter_gradient_with<1> : filter_gradient_with<2>)(gradient, image, shape, sums);
+}
+
+}  // namespace
+
+namespace convoy {
+extern const DepthwiseKernels CONVOY_KERNELS = {forward, input_gradient, filter_gradient};
+}

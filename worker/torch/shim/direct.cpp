@@ -1,0 +1,136 @@
+// Convolutions of any size and stride as matrix products, over the kernels of direct_kernels.h.
+#include <ATen/ATen.h>
+#include <ATen/Parallel.h>
+
+#include <algorithm>
+#include <utility>
+
+#include "capability.h"
+#include "convolution.h"
+#include "direct_kernels.h"
+
+namespace convoy {
+namespace direct {
+
+// Patches of a block: a piece of each stays in the second-level cache.
+constexpr size_t BLOCK_PATCHES = 192;
+
+// Only where they were measured to be faster: with AVX-512, oneDNN has other kernels.
+const DirectKernels* kernels() {
+#ifdef CONVOY_X86
+  if (capability() == Capability::AVX2) return &direct_avx2;
+#endif
+  return nullptr;
+}
+
+size_t whole_panels(size_t columns) { return (columns + kernels()->panel - 1) / kernels()->panel * kernels()->panel; }
+
+// Of images a row for each pixel, of a weight one for each output.
+Matrix matrix(const at::Tensor& dense, size_t columns) {
+  return {const_cast<float*>(dense.const_data_ptr<float>()), dense.numel() / columns, columns, columns};
+}
+
+// The rows from `first` on that make a block, but none from `end` on.
+Matrix block_of(Matrix all, size_t first, size_t end) {
+  return {all.values + first * all.stride, std::min(BLOCK_PATCHES, end - first), all.columns, all.stride};
+}
+
+size_t blocks_of(const Matrix& all) { return (all.rows + BLOCK_PATCHES - 1) / BLOCK_PATCHES; }
+
+// The patches of some images, one block at a time.
+class Patches {
+ public:
+  Patches(const at::Tensor& x, const at::Tensor& out, const at::Tensor& weight, Geometry geometry)
+      : shape{x.size(1), x.size(2), x.size(3), out.size(2), out.size(3), weight.size(2), geometry.stride, geometry.padding},
+        pixels(matrix(x, x.size(1))),
+        length(shape.side * shape.side * shape.channels),
+        // A line more, so that rows don't share one set of the cache.
+        stride(whole_panels(length) + kernels()->panel),
+        memory(floats(are_pixels() ? 0 : BLOCK_PATCHES * stride)) {}
+
+  // Where the block from `first` on lies.
+  Matrix block(size_t first, size_t count) const {
+    return are_pixels() ? block_of(pixels, first, first + count) : Matrix{memory.mutable_data_ptr<float>(), count, length, stride};
+  }
+
+  Matrix gather(size_t first, size_t count) const {
+    if (!are_pixels()) kernels()->gather(pixels.values, shape, first, block(first, count));
+    return block(first, count);
+  }
+
+  // Adds what was written to the block to the images, which `clear` has prepared.
+  void scatter(size_t first, size_t count) const {
+    if (!are_pixels()) kernels()->scatter(block(first, count), shape, first, pixels.values);
+  }
+
+  void clear(size_t first_image, size_t end) const {
+    const size_t each = shape.height * shape.width * shape.channels;
+    if (!are_pixels()) std::fill(pixels.values + first_image * each, pixels.values + end * each, 0.0f);
+  }
+
+ private:
+  bool are_pixels() const { return shape.side == 1 && shape.stride == 1 && shape.padding == 0; }
+
+  const PatchShape shape;
+  const Matrix pixels;
+  const size_t length, stride;
+  const at::Tensor memory;
+};
+
+Matrix filters_of(const at::Tensor& weight) { return matrix(weight, weight.numel() / weight.size(0)); }
+
+bool suits(const at::Tensor&, const at::Tensor&, Geometry geometry) { return kernels() != nullptr && geometry.groups == 1; }
+
+void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry geometry, at::Tensor& out) {
+  const Matrix filters = filters_of(weight), results = matrix(out, out.size(1));
+  const at::Tensor right = floats(whole_panels(filters.rows) * filters.columns), added = floats(whole_panels(filters.rows));
+  kernels()->pack_transposed(filters, right.mutable_data_ptr<float>());
+  kernels()->pack(matrix(bias, filters.rows), added.mutable_data_ptr<float>());
+  at::parallel_for(0, blocks_of(results), 1, [&](int64_t begin, int64_t end) {
+    const Patches patches(x, out, weight, geometry);
+    for (size_t first = begin * BLOCK_PATCHES; first < end * BLOCK_PATCHES; first += BLOCK_PATCHES) {
+      const Matrix block = block_of(results, first, results.rows);
+      kernels()->product(patches.gather(first, block.rows), right.const_data_ptr<float>(), added.const_data_ptr<float>(), block);
+    }
+  });
+}
+
+void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geometry geometry, at::Tensor& out) {
+  const Matrix filters = filters_of(weight), given = matrix(gradient, gradient.size(1));
+  const at::Tensor right = floats(filters.rows * whole_panels(filters.columns));
+  kernels()->pack(filters, right.mutable_data_ptr<float>());
+  // Patches overlap, so threads take whole images.
+  const size_t images = out.size(0), each = given.rows / images;
+  at::parallel_for(0, images, 1, [&](int64_t begin, int64_t end) {
+    const Patches patches(out, gradient, weight, geometry);
+    size_t cleared = begin;
+    for (size_t first = begin * each; first < end * each; first += BLOCK_PATCHES) {
+      const Matrix block = block_of(given, first, end * each);
+      const size_t reached = (first + block.rows + each - 1) / each;
+      patches.clear(std::exchange(cleared, reached), reached);
+      kernels()->product(block, right.const_data_ptr<float>(), nullptr, patches.block(first, block.rows));
+      patches.scatter(first, block.rows);
+    }
+  });
+}
+
+void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry geometry, at::Tensor& out) {
+  const Matrix given = matrix(gradient, gradient.size(1));
+  sum_parts(blocks_of(given), out, [&](size_t begin, size_t end, const at::Tensor& sum) {
+    const Patches patches(x, gradient, out, geometry);
+    const Matrix sums = filters_of(sum);
+    const at::Tensor left = floats(BLOCK_PATCHES * whole_panels(sums.rows)), right = floats(BLOCK_PATCHES * whole_panels(sums.columns));
+    for (size_t index = begin; index < end; ++index) {
+      const Matrix block = block_of(given, index * BLOCK_PATCHES, given.rows);
+      kernels()->pack(block, left.mutable_data_ptr<float>());
+      kernels()->pack(patches.gather(index * BLOCK_PATCHES, block.rows), right.mutable_data_ptr<float>());
+      kernels()->transposed_product(left.const_data_ptr<float>(), right.const_data_ptr<float>(), block.rows, index > begin, sums);
+    }
+  });
+}
+
+}  // namespace direct
+
+const ConvolutionMethod DIRECT = {direct::suits, direct::forward, direct::input_gradient, direct::weight_gradient};
+
+}  // namespace convoy
