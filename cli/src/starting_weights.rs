@@ -37,6 +37,9 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     if keeps && !file.network.is_trained {
         told += "; model.freeze keeps its weights: see that they are trained ones";
     }
+    if spec.model.freeze_batch_norm && model.init.is_none() && !file.network.is_trained {
+        told += "; model.freeze_batch_norm keeps its statistics: see that they are trained ones";
+    }
     let varying = Vec::from_iter(file.network.varying_on_gpus());
     if spec.training.reproducibility == Reproducibility::Bitwise && !varying.is_empty() {
         let names = varying.join(", ");

@@ -116,10 +116,11 @@ pub fn with_files<T>(read: impl FnOnce(&Files) -> T) -> T {
     read(&Files::new(None, Arc::clone(bar.progress())))
 }
 
-/// Whether the network is known to use BatchNorm. `file` is `model.file`, if that is open.
+/// Whether the network is known to normalise by a shard's statistics. `file` is `model.file`, if that is open.
 #[must_use]
 pub fn has_batch_norm(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
     match model.network() {
+        _ if model.freeze_batch_norm => false,
         NetworkSource::BuiltIn(_) => true,
         NetworkSource::File(_) => file.is_some_and(|file| {
             let mut calls = file.network.training.calls.iter();

@@ -79,6 +79,12 @@ pub struct ModelSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub freeze_epochs: Option<u32>,
+    /// BatchNorm layers normalise with the statistics of `init` in training too, and keep them; their weights are still trained. Suits fine-tuning on few
+    /// images or in small shards.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub freeze_batch_norm: bool,
 }
 
 impl ModelSpec {
@@ -98,6 +104,7 @@ impl ModelSpec {
             init: None,
             freeze: Freeze::default(),
             freeze_epochs: None,
+            freeze_batch_norm: false,
         }
     }
 

@@ -116,11 +116,21 @@ fn freeze_epochs_without_freeze(spec: &JobSpec) -> Option<Finding> {
 
 fn frozen_without_weights(spec: &JobSpec) -> Option<Finding> {
     let is_random = spec.model.init.is_none() && spec.model.file.is_none();
-    (spec.model.freeze != Freeze::None && is_random).then(|| {
-        let reason = "needs model.init: random weights would never be trained";
+    let (key, reason) = match (spec.model.freeze, spec.model.freeze_batch_norm) {
+        (Freeze::None, false) => return None,
+        (Freeze::None, true) => (
+            "model.freeze_batch_norm",
+            "needs model.init: a new network has no statistics to keep",
+        ),
+        (Freeze::Backbone | Freeze::FirstStage, _) => (
+            "model.freeze",
+            "needs model.init: random weights would never be trained",
+        ),
+    };
+    is_random.then(|| {
         let note =
             "set model.init = \"hf://timm/resnet18.a1_in1k\", for example, or remove the key";
-        Finding::value(path("model.freeze"), reason).note(note)
+        Finding::value(path(key), reason).note(note)
     })
 }
 

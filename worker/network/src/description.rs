@@ -290,6 +290,22 @@ impl Computation {
         self.calls.iter().any(|call| call.operator == AUXILIARY)
     }
 
+    /// The same with each BatchNorm that has running statistics normalising by them, as in evaluation.
+    #[must_use]
+    pub fn with_frozen_batch_norm(&self) -> Self {
+        let mut frozen = self.clone();
+        for Call { operator, values } in &mut frozen.calls {
+            if let (
+                "aten::batch_norm",
+                [_, _, _, Value::Place(_), Value::Place(_), is_training, ..],
+            ) = (operator.as_str(), values.as_mut_slice())
+            {
+                *is_training = Value::Bool(false);
+            }
+        }
+        frozen
+    }
+
     /// The places of what changes from run to run.
     #[must_use]
     pub fn given(&self) -> Vec<usize> {

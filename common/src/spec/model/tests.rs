@@ -181,6 +181,8 @@ fn keys_that_do_not_go_with_the_task_are_refused() {
         let found = resnet(keys).unwrap_or_default();
         assert!(found.contains(expected), "{keys}: {found}");
     }
+    let random = problems("name = 'resnet18', freeze_batch_norm = true").unwrap();
+    assert!(random.contains("no statistics to keep"), "{random}");
     for network in ["name = 'small_cnn'", "file = 'net.graph'"] {
         assert!(problems(&format!("{network}, task = 'detection', classes = 2")).is_some());
     }

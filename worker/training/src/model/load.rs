@@ -94,7 +94,13 @@ impl Model {
                 reason: source.to_string(),
             })
         };
-        let training = graph(&fused(&network.training, kernels))?;
+        let frozen = spec
+            .freeze_batch_norm
+            .then(|| network.training.with_frozen_batch_norm());
+        let training = graph(&fused(
+            frozen.as_ref().unwrap_or(&network.training),
+            kernels,
+        ))?;
         let evaluation = graph(&fused(&network.evaluation, kernels))?;
         let custom = network.metrics.as_ref();
         let loss = network.loss.as_ref().map(graph).transpose()?;

@@ -141,3 +141,24 @@ fn frozen_first_stage_keeps_its_weights_and_statistics_and_the_head_is_all_after
         assert_eq!(*tensor == before, is_first(name), "{name}");
     }
 }
+
+#[test]
+fn frozen_batch_norm_trains_its_weights_with_the_statistics_of_an_evaluation() {
+    let spec = ModelSpec {
+        freeze_batch_norm: true,
+        ..spec(TaskName::MultiLabel)
+    };
+    let model = build(&spec, COLOUR, 1).unwrap();
+    let images = noise(&[2, 3, 32, 32], Kind::Float);
+    let passes = [
+        Pass::Evaluation,
+        Pass::Training { seed: 0 },
+        Pass::Evaluation,
+    ];
+    let [before, trained, after] = passes.map(|pass| model.forward(&images, &[], pass).unwrap());
+    assert!(before == trained && before == after);
+    trained.sum(Kind::Float).backward();
+    for NamedTensor { name, tensor, .. } in &model.registry.parameters {
+        assert!(tensor.grad().abs().max().double_value(&[]) > 0.0, "{name}");
+    }
+}
