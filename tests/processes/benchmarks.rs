@@ -77,6 +77,7 @@ fn long_training_benchmark_measures_each_number_of_shards_with_one_and_two_worke
         "2",
         "--shards",
         "2,8",
+        "--memory",
     ]);
     let cases = figures["cases"].as_array().unwrap();
     assert_eq!(cases.len(), 2);
@@ -90,6 +91,7 @@ fn long_training_benchmark_measures_each_number_of_shards_with_one_and_two_worke
             assert_eq!(outcome["contender"]["micro_batches"], shards / workers);
             measured(&outcome["step_seconds"][0], 2);
             assert!(outcome["loss"].as_f64().unwrap() > 0.0);
+            assert!(outcome["peak_bytes"].as_u64().unwrap() > 10_000_000);
         }
         assert_eq!(outcomes.len(), expected.len());
     }

@@ -129,6 +129,12 @@ pub struct TrainArguments {
     /// Compute on a GPU, in bfloat16 and with one worker, also beside what torch.compile makes of PyTorch's step.
     #[arg(long, conflicts_with = "end_to_end")]
     pub(super) gpu: bool,
+    /// Also measure torch.compile on CPUs; it needs a C++ compiler, and minutes for each network.
+    #[arg(long, conflicts_with = "end_to_end")]
+    pub(super) compile: bool,
+    /// Also measure peak memory; for that each contender gets processes of its own, which all stay in memory.
+    #[arg(long)]
+    pub(super) memory: bool,
     /// Global batch size; by default 256 for small_cnn and 128 for the others, on a GPU 4096 for small_cnn, 1024 for resnet18
     /// and 256 for resnet50.
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..=MAX_BATCH))]

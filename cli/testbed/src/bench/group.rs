@@ -114,6 +114,12 @@ impl Group {
         json!({ "name": self.name, "processes": self.members.len(), "facts": self.facts })
     }
 
+    /// The most resident memory that any member has had.
+    pub(super) fn peak_bytes(&self) -> Option<u64> {
+        let peak = |member: &Member| crate::processes::peak_resident_bytes(member.child.pid());
+        self.members.iter().filter_map(peak).max()
+    }
+
     /// One turn of every member; their answers by rank.
     pub(super) async fn turn(
         &mut self,

@@ -1,6 +1,7 @@
 """Training steps of PyTorch as its users write them."""
 
 import contextlib
+import functools
 import gzip
 import json
 import os
@@ -102,12 +103,19 @@ class Resnet(nn.Module):
         return self.fc(torch.flatten(x, 1))
 
 
-def exported(config):
-    """The module that a network file was made from, with random weights."""
-    for file, text in config["exporter"][1:]:
+@functools.cache
+def exporter(files):
+    """Its last module. Loaded once, since it registers operators."""
+    for file, text in files[1:]:
         tool = types.ModuleType(file.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
         tool.__package__, sys.modules[tool.__name__] = "convoy_export", tool
         exec(text, tool.__dict__)
+    return tool
+
+
+def exported(config):
+    """The module that a network file was made from, with random weights."""
+    tool = exporter(tuple(map(tuple, config["exporter"])))
     classes = config["model"]["classes"]
     loaded = tool.load(config["source"], classes, False)
     return tool.Network(loaded.module.float(), tool.Task(loaded.module, loaded.images, classes)).train()
@@ -134,9 +142,11 @@ class Contender:
         self.device = torch.device("cuda" if config["gpu"] else "cpu")
         self.bf16 = config["precision"] == "bf16"
         self.net = model(config).to(self.device, memory_format=self.format)
-        self.sync = torch.compile(self.net) if compiled else self.net
+        self.sync = self.net
         if world > 1:
             self.sync = nn.parallel.DistributedDataParallel(self.net, gradient_as_bucket_view=True)
+        if compiled:
+            self.sync = torch.compile(self.sync)
         optimizer = config["optimizer"]
         self.optimizer = torch.optim.SGD(
             self.net.parameters(),

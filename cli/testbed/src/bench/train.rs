@@ -1,37 +1,34 @@
 //! `convoy bench train`: training steps, or everything from file to update, beside PyTorch's.
 
 mod contender;
+mod groups;
 mod table;
 mod workload;
 
 use std::path::absolute;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_common::spec::Reproducibility;
 use convoy_output::{answer, notice};
 use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::contender::{Contender, Side, end_to_end_contenders, pytorch_steps, step_contenders};
+use self::contender::{Contender, end_to_end_contenders, pytorch_steps, step_contenders};
+use self::groups::Groups;
 use self::workload::Workload;
 use super::arguments::{ModelArgument, TrainArguments};
-use super::group::{Answer, Group, Parts};
+use super::group::{Answer, Parts};
 use super::python::{self, Errors, Python};
 use super::report::Report;
 use crate::statistics::{Spread, rotation, slowest};
 
-const SCRIPT: &str = concat!(include_str!("small_cnn.py"), include_str!("train.py"));
 /// Untimed steps of each turn: caches and pages are the other contenders' when it begins.
 const WARM_UP_STEPS: u32 = 1;
 /// The same where batches are prepared ahead, until the first ones are used up, which cost nobody's time; and where kernels are chosen first.
 const LONG_WARM_UP_STEPS: u32 = 10;
 const END_TO_END_STEPS: u32 = 60;
-/// A few ResNet steps on a slow core, many times over.
-const TURN_LIMIT: Duration = Duration::from_secs(900);
 
 /// What was measured of one workload with one number of workers.
 #[derive(Debug, Serialize)]
@@ -56,6 +53,9 @@ struct Outcome {
     loss: f64,
     /// Where the time of a step went, of each member in each round.
     parts: Vec<Parts>,
+    /// With `--memory`: the most resident memory that any of its processes had, libraries included.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peak_bytes: Option<u64>,
 }
 
 /// Measures everything that was asked for, prints it and writes it.
@@ -141,7 +141,7 @@ async fn measure(
     let contenders = if arguments.end_to_end {
         end_to_end_contenders(&modes, &arguments.shards, workers, python.is_some())
     } else {
-        let formats = pytorch_steps(arguments.gpu);
+        let formats = pytorch_steps(arguments.gpu, arguments.compile);
         let formats = if python.is_some() { formats } else { &[] };
         step_contenders(&modes, &arguments.shards, workers, formats)
     };
@@ -151,7 +151,8 @@ async fn measure(
         workload.steps_per_turn()
     };
     let steps = arguments.steps.unwrap_or(default_steps);
-    let mut groups = Groups::start(spawner, python, workload, arguments, workers).await?;
+    let mut groups =
+        Groups::start(spawner, python, workload, arguments, workers, &contenders).await?;
     notice(format_args!(
         "{} with {workers} workers: ready",
         workload.name()
@@ -161,10 +162,13 @@ async fn measure(
         for place in rotation(outcomes.len(), round as usize) {
             let outcome = &mut outcomes[place];
             let turn = outcome.contender.turn(steps, warm_up(arguments));
-            let answers = groups.turn(outcome.contender.side(), &turn).await?;
+            let answers = groups.turn(place, &turn).await?;
             outcome.add(answers, arguments.end_to_end);
         }
         notice(format_args!("round {} done", round + 1));
+    }
+    for (index, outcome) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory) {
+        outcome.peak_bytes = groups.peak_bytes(index);
     }
     let facts = groups.facts();
     groups.end().await?;
@@ -186,80 +190,6 @@ fn warm_up(arguments: &TrainArguments) -> u32 {
     }
 }
 
-/// The processes of both sides.
-struct Groups {
-    own: Vec<(Reproducibility, Group)>,
-    torch: Option<Group>,
-}
-
-impl Groups {
-    async fn start(
-        spawner: &Spawner,
-        python: Option<&Python>,
-        workload: &Workload,
-        arguments: &TrainArguments,
-        workers: u32,
-    ) -> anyhow::Result<Self> {
-        let worker = WorkerProgram::ready()?;
-        let data_shards = arguments.shards.iter().copied().max().unwrap_or(1);
-        let mut own = Vec::new();
-        for mode in arguments.modes() {
-            let config = workload.own_config(mode, data_shards).to_string();
-            let command = || {
-                let mut command = worker.command();
-                command
-                    .args(["bench-train", "--config", &config])
-                    // Only with it cuBLAS computes the same bits each time.
-                    .env("CUBLAS_WORKSPACE_CONFIG", ":4096:8");
-                command
-            };
-            let group = Group::start(spawner, "convoy", workers, command).await?;
-            own.push((mode, group));
-        }
-        let config = workload.torch_config().to_string();
-        let torch = match python {
-            None => None,
-            Some(python) => {
-                let command = || {
-                    let mut command = python.command(SCRIPT);
-                    command.args(["--config", &config]);
-                    command
-                };
-                Some(Group::start(spawner, "pytorch", workers, command).await?)
-            }
-        };
-        Ok(Self { own, torch })
-    }
-
-    async fn turn(&mut self, side: Side, turn: &Value) -> anyhow::Result<Vec<Answer>> {
-        let group = match side {
-            Side::Convoy(mode) => self
-                .own
-                .iter_mut()
-                .find(|(own, _)| *own == mode)
-                .map(|(_, group)| group),
-            Side::Pytorch => self.torch.as_mut(),
-        };
-        let group = group.context("a contender whose group was not started")?;
-        group.turn(turn, TURN_LIMIT).await
-    }
-
-    fn facts(&self) -> Vec<Value> {
-        let own = self.own.iter().map(|(_, group)| group);
-        own.chain(&self.torch).map(Group::facts).collect()
-    }
-
-    async fn end(self) -> anyhow::Result<()> {
-        for (_, group) in self.own {
-            group.end().await?;
-        }
-        match self.torch {
-            Some(torch) => torch.end().await,
-            None => Ok(()),
-        }
-    }
-}
-
 impl Outcome {
     fn new(contender: Contender) -> Self {
         Self {
@@ -268,6 +198,7 @@ impl Outcome {
             round_seconds: Vec::new(),
             loss: f64::NAN,
             parts: Vec::new(),
+            peak_bytes: None,
         }
     }
 

@@ -116,12 +116,12 @@ impl Contender {
 /// One way of PyTorch to compute a step: whether in channels_last, and whether compiled.
 type PytorchStep = (bool, bool);
 
-/// What is worth a try: GPUs compute in channels_last anyway, and processors gain nothing from compiled steps.
-pub(super) fn pytorch_steps(gpu: bool) -> &'static [PytorchStep] {
-    if gpu {
-        &[(true, false), (true, true)]
-    } else {
-        &[(false, false), (true, false)]
+/// What is worth a try: GPUs and compiled steps compute in channels_last anyway.
+pub(super) fn pytorch_steps(gpu: bool, compile: bool) -> &'static [PytorchStep] {
+    match (gpu, compile) {
+        (true, _) => &[(true, false), (true, true)],
+        (false, true) => &[(false, false), (true, false), (true, true)],
+        (false, false) => &[(false, false), (true, false)],
     }
 }
 
@@ -134,7 +134,10 @@ pub(super) fn step_contenders(
 ) -> Vec<Contender> {
     let theirs: BTreeSet<u32> = shards.iter().map(|s| s / workers).chain([1]).collect();
     let pytorch = theirs.into_iter().flat_map(|micro_batches| {
-        let steps = pytorch.iter();
+        // Each size of a batch would be compiled anew.
+        let steps = pytorch
+            .iter()
+            .filter(move |(_, compiled)| !compiled || micro_batches == 1);
         steps.map(move |(channels_last, compiled)| Contender::Pytorch {
             micro_batches,
             channels_last: *channels_last,

@@ -32,14 +32,36 @@ pub(super) fn table(case: &Case) -> String {
     for outcome in &case.outcomes {
         table.add_row(row(case, outcome));
     }
-    match parts(case) {
-        None => format!("{title}\n{table}"),
-        Some(parts) => {
-            format!(
-                "{title}\n{table}\nwhere the time of a step goes: ms, median of all rounds and workers\n{parts}"
-            )
-        }
+    let mut text = format!("{title}\n{table}");
+    if let Some(parts) = parts(case) {
+        text += &format!(
+            "\nwhere the time of a step goes: ms, median of all rounds and workers\n{parts}"
+        );
     }
+    let mut memory = headed([
+        "contender",
+        "micro-batches\nper worker",
+        "peak memory of\na worker, MB",
+    ]);
+    for Outcome {
+        contender,
+        peak_bytes,
+        ..
+    } in &case.outcomes
+    {
+        let row = |bytes: u64| {
+            [
+                contender.label(),
+                contender.micro_batches().to_string(),
+                grouped(bytes / 1_000_000),
+            ]
+        };
+        memory.add_rows(peak_bytes.map(row));
+    }
+    if !memory.is_empty() {
+        text += &format!("\n{memory}");
+    }
+    text
 }
 
 fn headed<const N: usize>(heads: [&str; N]) -> Table {

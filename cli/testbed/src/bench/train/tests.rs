@@ -1,6 +1,6 @@
 //! Who runs, and how ratios are taken.
 
-use Reproducibility::{Bitwise, Fast};
+use convoy_common::spec::Reproducibility::{self, Bitwise, Fast};
 
 use super::table::{over_fast, ratio, table};
 use super::*;
@@ -56,7 +56,7 @@ fn case(end_to_end: bool) -> Case {
 #[test]
 fn plain_pytorch_and_equal_micro_batches_run_in_both_formats() {
     let both = [Fast, Bitwise];
-    let contenders = step_contenders(&both, &[2, 8], 2, pytorch_steps(false));
+    let contenders = step_contenders(&both, &[2, 8], 2, pytorch_steps(false, false));
     let expected = [
         convoy(1, Fast),
         convoy(1, Bitwise),
