@@ -20,6 +20,15 @@ use crate::images::samples::{SampleList, classes};
 const IMAGES_MEASURED: usize = 32;
 /// A table of single labels may list a few images twice, with different ones.
 const MIN_SHARE_WITH_SEVERAL_LABELS: f64 = 0.05;
+const MAY_BE_LISTS: &str = "each label is taken as the name of one class; if some are lists of classes, add --task multi_label";
+
+/// What the labels are that a classifier can read.
+enum LabelForm {
+    Names,
+    Lists,
+    /// A name is part of a longer one, as "red" of "red;green" and "terrier" of "fox terrier".
+    Ambiguous,
+}
 
 /// What a dataset has for a built-in task other than classification.
 #[derive(Clone, Debug)]
@@ -71,17 +80,19 @@ impl Files {
             read.filter(|(_, data)| data.as_ref().is_some_and(|data| data.max_boxes > 0))
         };
         match read_for(TaskName::Classification) {
-            Ok((found, _)) => {
+            Ok((mut found, _)) => {
                 // A cell with the objects of an image can be read as the name of its class.
                 let is_table = found.images.layout == Some(DataLayout::Table);
                 let objects = is_table.then(with_boxes).flatten();
-                match objects.filter(|(objects, _)| have_same_columns(objects, &found)) {
-                    Some(objects) => Ok(objects),
-                    None if self.has_several_labels(path, &found, choices) => {
-                        read_for(TaskName::MultiLabel)
-                    }
-                    None => Ok((found, None)),
+                if let Some(objects) = objects.filter(|(own, _)| have_same_columns(own, &found)) {
+                    return Ok(objects);
                 }
+                match self.label_form(path, &found, choices) {
+                    LabelForm::Lists => return read_for(TaskName::MultiLabel),
+                    LabelForm::Ambiguous => found.notes.push(MAY_BE_LISTS.to_owned()),
+                    LabelForm::Names => {}
+                }
+                Ok((found, None))
             }
             Err(ImagesError::Unrecognised {
                 other: Some(labels),
@@ -99,8 +110,7 @@ impl Files {
         }
     }
 
-    /// Whether what was `found` for a classifier are lists of classes.
-    fn has_several_labels(&self, path: &Path, found: &Recognised, choices: &Choices) -> bool {
+    fn label_form(&self, path: &Path, found: &Recognised, choices: &Choices) -> LabelForm {
         let read = |found: &Recognised, name| {
             let task = with_unknown_classes(name, None);
             self.scope(|| Located::new(&found.images)?.read(Split::Train, &task))
@@ -110,18 +120,18 @@ impl Files {
             Some(
                 DataLayout::Coco | DataLayout::Cvat | DataLayout::LabelStudio | DataLayout::Labelme,
             ) => false,
-            Some(_) | None => return false,
+            Some(_) | None => return LabelForm::Names,
         };
         // A table's list of classes can be read as one long name; other layouts refuse it.
         let is_refused = read(found, TaskName::Classification).is_err();
         if !is_table && !is_refused {
-            return false;
+            return LabelForm::Names;
         }
         let task = with_unknown_classes(TaskName::MultiLabel, None);
         let list = self
             .recognise(path, &task, choices)
             .and_then(|found| read(&found, TaskName::MultiLabel));
-        list.is_ok_and(|list| are_combinations(&list, is_refused))
+        list.map_or(LabelForm::Names, |list| form_of_lists(&list, is_refused))
     }
 }
 
@@ -154,7 +164,7 @@ fn have_same_columns(one: &Recognised, other: &Recognised) -> bool {
 
 /// Names of several words, such as "red apple", are no lists: their words outnumber them, or
 /// all have as many.
-fn are_combinations(list: &SampleList, is_refused: bool) -> bool {
+fn form_of_lists(list: &SampleList, is_refused: bool) -> LabelForm {
     let present = |cell: &Cell| {
         let Cell::Classes(labels) = cell else {
             return None;
@@ -164,13 +174,20 @@ fn are_combinations(list: &SampleList, is_refused: bool) -> bool {
     };
     let samples = Vec::from_iter(list.cells.iter().filter_map(present));
     let several = samples.iter().filter(|labels| labels.len() > 1).count();
-    if is_refused {
-        return several > 0;
-    }
     let lengths = BTreeSet::from_iter(samples.iter().map(BTreeSet::len));
-    several as f64 >= MIN_SHARE_WITH_SEVERAL_LABELS * samples.len() as f64
+    let are_combinations = several as f64 >= MIN_SHARE_WITH_SEVERAL_LABELS * samples.len() as f64
         && lengths.len() > 1
-        && BTreeSet::from_iter(&samples).len() > list.labels.written.len()
+        && BTreeSet::from_iter(&samples).len() > list.labels.written.len();
+    if are_combinations || (is_refused && several > 0) {
+        return LabelForm::Lists;
+    }
+    let (alone, listed): (Vec<_>, Vec<_>) = samples.iter().partition(|labels| labels.len() == 1);
+    let [alone, listed] =
+        [alone, listed].map(|sets| BTreeSet::from_iter(sets.into_iter().flatten()));
+    match alone.is_disjoint(&listed) {
+        true => LabelForm::Names,
+        false => LabelForm::Ambiguous,
+    }
 }
 
 /// With 0 classes, readers take as many as they find.

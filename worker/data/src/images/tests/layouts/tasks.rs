@@ -31,6 +31,21 @@ fn lists_of_classes_are_several_labels_with_any_separator() {
 }
 
 #[test]
+fn labels_that_may_be_lists_get_a_note() {
+    for (last, expected) in [("red;green", true), ("green apple", false)] {
+        with_fruit(|set| {
+            set.images("{s}/{i}.png");
+            set.table_with("{s}.csv", "image,labels", |scene| {
+                format!("{{i}}.png,{}", ["red", "blue", last][scene.class()])
+            });
+            let found = Files::default().recognise_task(set.root, None, None, &Choices::default());
+            let notes = found.unwrap().0.notes.concat();
+            assert_eq!(notes.contains("--task multi_label"), expected, "{last}");
+        });
+    }
+}
+
+#[test]
 fn names_of_several_words_stay_one_class() {
     for names in [
         ["tench, Tinca tinca", "goldfish", "hen"],
