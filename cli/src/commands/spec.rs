@@ -67,8 +67,9 @@ pub(super) fn class_list(names: &[String]) -> String {
         more => format!(" and {} more", grouped(more as u64)),
     };
     format!(
-        "{} classes: {}{more}",
+        "{} {}: {}{more}",
         grouped(names.len() as u64),
+        if names.len() == 1 { "class" } else { "classes" },
         shown.join(", ")
     )
 }

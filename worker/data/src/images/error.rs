@@ -227,7 +227,7 @@ impl Defect {
     pub fn cure(&self) -> String {
         match self {
             Self::Image(_) | Self::Mask(_) | Self::Size(_) => {
-                "replace each such file, or leave it out with data.on_broken = \"skip\"".to_owned()
+                "replace or delete each such file; a job can leave it out with data.on_broken = \"skip\"".to_owned()
             }
             Self::UnknownClass { cure, .. } => cure.clone(),
         }
