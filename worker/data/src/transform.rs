@@ -187,6 +187,9 @@ impl Transform {
                     self.place(from, placement, table, to, Interleaving::PLANAR);
                 }
             }
+            Layout::Nhwc if self.shape.channels == 3 && placement == Placement::default() => {
+                self.interleave_rgb(pixels, image);
+            }
             Layout::Nhwc => {
                 let of = self.shape.channels;
                 for (channel, (from, table)) in planes.enumerate() {
@@ -263,6 +266,18 @@ impl Transform {
             down,
             right,
             mirrored: draws.below(2) == 1 && flip,
+        }
+    }
+
+    /// One pass over `to` instead of one for each channel: a photograph's floats exceed the L2 cache.
+    fn interleave_rgb(&self, from: &[u8], to: &mut [f32]) {
+        let to = to.as_chunks_mut::<3>().0;
+        let [red, green, blue] = [0, 1, 2].map(|channel| {
+            let (plane, table) = (&from[channel * to.len()..], &self.tables[channel]);
+            plane.iter().map(move |byte| table[usize::from(*byte)])
+        });
+        for (((pixel, red), green), blue) in to.iter_mut().zip(red).zip(green).zip(blue) {
+            *pixel = [red, green, blue];
         }
     }
 
