@@ -254,6 +254,14 @@ fn files_of_the_nodes_are_used_and_a_node_with_other_pixels_gets_the_pinned_ones
 #[test]
 fn added_file_is_ignored_and_a_changed_one_is_named_until_it_is_put_back() {
     let site = site(&["a"], ENDLESS);
+    // Or the worker would keep the pinned pixels, and never read the changed file.
+    let spec = site.laptop().join("photos.toml");
+    let text = fs::read_to_string(&spec).unwrap();
+    fs::write(
+        spec,
+        text.replace("[training]", "[training]\nimage_cache_mb = 0"),
+    )
+    .unwrap();
     fs::rename(site.laptop().join("photos"), site.node("a").join("photos")).unwrap();
     site.convoy("submit photos.toml --workers 1").unwrap();
     let job = trains_with(&site, 1, 0);

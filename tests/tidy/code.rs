@@ -4,7 +4,12 @@ use crate::rust_source::{code_only, has_word};
 use crate::tree::{File, Finding};
 
 /// The only crates that talk to foreign code.
-const UNSAFE_CRATES: [&str; 3] = ["worker/collective/", "worker/torch/", "tests/gpu-stand-in/"];
+const UNSAFE_CRATES: [&str; 4] = [
+    "worker/collective/",
+    "worker/jpeg/",
+    "worker/torch/",
+    "tests/gpu-stand-in/",
+];
 
 /// Lines of a file without its inline tests: one that needs more holds two ideas.
 const MAX_LINES: usize = 400;

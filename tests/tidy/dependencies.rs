@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::tree::{self, Finding};
 
 /// Every crate of the workspace and the ones of the workspace it may name in its manifest.
-const ALLOWED: [(&str, &[&str]); 40] = [
+const ALLOWED: [(&str, &[&str]); 41] = [
     ("convoy-common", &[]),
     ("convoy-proto", &[]),
     ("convoy-files", &[]),
@@ -93,9 +93,11 @@ const ALLOWED: [(&str, &[&str]); 40] = [
             "convoy-common",
             "convoy-files",
             "convoy-inputs",
+            "convoy-jpeg",
             "convoy-stores",
         ],
     ),
+    ("convoy-jpeg", &[]),
     ("convoy-checkpoint", &["convoy-common", "convoy-files"]),
     ("convoy-metrics", &["convoy-common"]),
     (

@@ -100,6 +100,22 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 256))]
     pub data_threads: Option<u32>,
+    /// Memory of each worker for decoded images, in MB. The first that are read stay there, and the others are decoded in every epoch. It changes no
+    /// result. Default: 1,000, or a tenth of the worker's memory if that is less.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 0, max = 10_000_000))]
+    pub image_cache_mb: Option<u32>,
+}
+
+/// Holds a few thousand photographs, and leaves room for eight workers on a small node.
+const IMAGE_CACHE_MB: u32 = 1_000;
+
+impl TrainingSpec {
+    /// See [`TrainingSpec::image_cache_mb`].
+    #[must_use]
+    pub fn image_cache_bytes(&self) -> u64 {
+        u64::from(self.image_cache_mb.unwrap_or(IMAGE_CACHE_MB)) * 1_000_000
+    }
 }
 
 pub(super) fn one() -> u32 {

@@ -141,6 +141,10 @@ fn build(workspace: &Workspace) -> Command {
     build
 }
 
+/// The licence of libjpeg asks for this sentence beside programs that contain it.
+const JPEG_CREDIT: &str =
+    "\nThis software is based in part on the work of the Independent JPEG Group.\n";
+
 /// Puts programs, completions, examples and licences in place. Returns the minor version of the oldest glibc 2 that runs them.
 fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
     fs::create_dir_all(bin)?;
@@ -165,7 +169,7 @@ fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
     )?;
     write(
         &share.join("doc").join(NAME).join("copyright"),
-        &(read(workspace, "LICENSE-MIT")? + &read(workspace, "LICENSE-APACHE")?),
+        &(read(workspace, "LICENSE-MIT")? + &read(workspace, "LICENSE-APACHE")? + JPEG_CREDIT),
     )?;
     let headers = commands::capture(
         Command::new("objdump")

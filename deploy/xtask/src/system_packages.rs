@@ -1,4 +1,4 @@
-//! Programs that come from the distribution: a C++ compiler, Python, pip, and those that tests run.
+//! Programs that come from the distribution: a C++ compiler, nasm, Python, pip, and those that tests run.
 
 use std::env;
 use std::process::Command;
@@ -77,6 +77,13 @@ fn programs(needs: &Needs) -> Vec<Program> {
         package: "g++",
         is_there: commands::works(&compiler, &["--version"]),
     }];
+    if cfg!(target_arch = "x86_64") {
+        programs.push(Program {
+            name: "nasm, for the JPEG decoder",
+            package: "nasm",
+            is_there: commands::works("nasm", &["-v"]),
+        });
+    }
     if needs.pip || needs.python {
         let is_there = commands::works("python3", &["--version"]);
         programs.push(Program {

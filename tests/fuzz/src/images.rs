@@ -91,7 +91,7 @@ pub(crate) fn encoded() -> Vec<Vec<u8>> {
     formats.map(encode).to_vec()
 }
 
-/// With a JPEG image of which rows are decoded apart.
+/// With a JPEG image that is large enough to be reduced.
 pub(crate) fn images() -> Vec<Vec<u8>> {
     let mut images = [encoded(), tiffs()].concat();
     let large = RgbImage::from_fn(50, 90, |x, y| Rgb([x as u8 * 5, y as u8 * 2, 90]));

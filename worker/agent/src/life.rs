@@ -13,6 +13,7 @@ use convoy_client::Endpoints;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{ClusterEpoch, WorkerRef};
 use convoy_common::spec::{JobSpec, SpecErrors};
+use convoy_data::MEMORY_VARIABLE;
 use convoy_inputs::Store;
 use convoy_process::{
     Child, ExitDescription, MissingSibling, Signal, SpawnError, Spawner, sibling_binary,
@@ -52,6 +53,8 @@ pub(crate) struct Workplace {
     pub(crate) data_plane: DataPlane,
     pub(crate) worker_binary: Option<PathBuf>,
     pub(crate) memory_limit_mib: Option<u64>,
+    /// What each worker can count on, with or without that limit.
+    pub(crate) memory_share_bytes: u64,
     /// Between SIGTERM and SIGKILL.
     pub(crate) stop_grace: Duration,
     /// One for each slot; none where workers compute on processors.
@@ -291,6 +294,7 @@ async fn launch(
         .envs(environment)
         .envs(staged.environment.iter().cloned())
         .env(TOKEN_VARIABLE, &assignment.token)
+        .env(MEMORY_VARIABLE, workplace.memory_share_bytes.to_string())
         .stdout(log.writer().map_err(no_log)?)
         .stderr(log.writer().map_err(no_log)?);
     let (sender, exited) = oneshot::channel();

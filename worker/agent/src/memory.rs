@@ -8,7 +8,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use procfs::{Current, Meminfo};
 use tokio::time::{MissedTickBehavior, interval};
+
+use crate::oom_kills::cgroup_files;
 
 /// A worker that allocates 1 GB/s is caught within 200 MB above its limit; each look costs some ten microseconds.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
@@ -58,6 +61,16 @@ pub(crate) async fn exceeded(pid: u32, limit_mib: Option<u64>) -> Excess {
     }
 }
 
+/// A slot's part of the memory of the host or of the agent's cgroups, or its limit if that is less.
+pub(crate) fn share_bytes(limit_mib: Option<u64>, slots: u32) -> u64 {
+    let read = |file| std::fs::read_to_string(file).ok()?.trim().parse().ok();
+    let cgroups = cgroup_files(["memory.limit_in_bytes", "memory.max"]);
+    let host = Meminfo::current().map_or(u64::MAX, |memory| memory.mem_total);
+    let all = cgroups.into_iter().filter_map(read).fold(host, u64::min);
+    let limit = limit_mib.map_or(u64::MAX, |mib| mib.saturating_mul(MIB));
+    limit.min(all / u64::from(slots.max(1)))
+}
+
 /// What only this process can give back, in bytes; none once it is gone.
 pub(crate) fn used_bytes(pid: u32) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
@@ -79,6 +92,12 @@ fn used_in(status: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slots_share_the_memory_up_to_their_limit() {
+        assert_eq!(share_bytes(None, 4), share_bytes(None, 1) / 4);
+        assert_eq!(share_bytes(Some(3), 4), 3 * MIB);
+    }
 
     #[test]
     fn mapped_files_do_not_count() {

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+const COUNTERS: [&str; 2] = ["memory.oom_control", "memory.events"];
 /// Between two readings of the count, so that an older kill of another process is known to be old.
 const READ_PERIOD: Duration = Duration::from_secs(1);
 
@@ -27,8 +28,7 @@ pub(crate) struct OomKills {
 impl OomKills {
     /// Counts from now on, in the cgroup of this process, or on the whole host if it has none.
     pub(crate) fn new() -> Self {
-        let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let mut files = counter_files(&cgroups, Path::new("/sys/fs/cgroup")).into_iter();
+        let mut files = cgroup_files(COUNTERS).into_iter();
         let file = files.find(|file| read_count(file).is_some());
         Self::from_file(file.unwrap_or_else(|| "/proc/vmstat".into()))
     }
@@ -66,10 +66,17 @@ impl OomKills {
     }
 }
 
-/// Where the count may be, innermost cgroup first, from the lines of `/proc/PID/cgroup`
+/// A file of the memory controller in all cgroups that this process is in, by its names in cgroup
+/// v1 and v2.
+pub(crate) fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
+    let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    files_in(&cgroups, Path::new("/sys/fs/cgroup"), names)
+}
+
+/// Where such a file may be, innermost cgroup first, from the lines of `/proc/PID/cgroup`
 /// (cgroups(7)). Outer ones count where the controller is not enabled further in, or where a
 /// container has its own cgroup mounted as the root.
-fn counter_files(cgroups: &str, mount: &Path) -> Vec<PathBuf> {
+fn files_in(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
         let Some((controllers, path)) = line
@@ -79,8 +86,8 @@ fn counter_files(cgroups: &str, mount: &Path) -> Vec<PathBuf> {
             continue;
         };
         let (root, name) = match controllers {
-            "" => (mount.to_owned(), "memory.events"),
-            "memory" => (mount.join("memory"), "memory.oom_control"),
+            "" => (mount.to_owned(), v2),
+            "memory" => (mount.join("memory"), v1),
             _ => continue,
         };
         let outwards = Path::new(path.trim_start_matches('/')).ancestors();
@@ -101,7 +108,11 @@ mod tests {
 
     #[test]
     fn count_is_looked_for_in_both_versions_of_cgroups_from_the_inside_out() {
-        let files = counter_files("5:cpu:/x\n4:memory:/job\n0::/a/b\n", Path::new("/c"));
+        let files = files_in(
+            "5:cpu:/x\n4:memory:/job\n0::/a/b\n",
+            Path::new("/c"),
+            COUNTERS,
+        );
         let expected = [
             "/c/memory/job/memory.oom_control",
             "/c/memory/memory.oom_control",

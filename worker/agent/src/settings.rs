@@ -75,7 +75,14 @@ impl Settings {
             tries_workers: true,
             allow_chaos: config.allow_chaos,
             doors: Doors::new(access, &config, SocketAddr::new(listen, config.copy_port)),
-            workplace: workplace(config, gpus, (listen, advertised), endpoints, spawner)?,
+            workplace: workplace(
+                config,
+                slots,
+                gpus,
+                (listen, advertised),
+                endpoints,
+                spawner,
+            )?,
         })
     }
 }
@@ -113,6 +120,7 @@ fn hello(
 
 fn workplace(
     config: AgentConfig,
+    slots: u32,
     gpus: Gpus,
     (listen, advertised): (IpAddr, IpAddr),
     endpoints: Endpoints,
@@ -162,6 +170,7 @@ fn workplace(
         },
         worker_binary: config.worker_binary.as_deref().map(absolute).transpose()?,
         memory_limit_mib: config.worker_memory_limit_mib,
+        memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
         stop_grace: Duration::from_millis(config.stop_grace_ms),
         gpus,
         preflight: Preflight::default(),

@@ -25,6 +25,7 @@ use self::archive::{Archive, Format};
 use self::audit::Audit;
 use self::guard::Guard;
 use crate::error::DataError;
+use crate::images::Budget;
 use crate::splits::{Splits, open_for};
 
 pub use self::guard::PathPolicy;
@@ -43,6 +44,8 @@ pub struct Files {
     guard: Option<Arc<Guard>>,
     /// See [`audit::refuse`].
     is_strict: bool,
+    /// Shared by the datasets that are opened from it; by default nothing.
+    pub(crate) image_budget: Budget,
 }
 
 /// The archives that stand for folders, each indexed when it is first looked into.
@@ -122,6 +125,16 @@ impl Files {
             location.clone_from(&root.path);
         }
         self.scope(|| open_for(&spec, classes, task))
+    }
+
+    /// The same files. Datasets that are opened from them keep so many bytes of decoded images, all
+    /// splits together.
+    #[must_use]
+    pub fn with_image_cache(&self, bytes: u64) -> Self {
+        Self {
+            image_budget: Budget::new(bytes),
+            ..self.clone()
+        }
     }
 
     /// The same files, with archives as folders.

@@ -3,6 +3,7 @@
 //! Images are listed once, when a split is opened, and decoded whenever a sample is wanted. What is done to an image up to the size that
 //! the network gets happens here ([`view`]); the rest is done by [`Transform`](crate::Transform), as for every other dataset.
 
+mod cache;
 mod class_list;
 mod contents;
 mod dataset;
@@ -18,13 +19,13 @@ mod listing;
 mod located;
 mod lookup;
 mod pack;
+mod photo;
 mod probe;
 mod raster;
 mod raw;
 mod reader;
 mod recognition;
 mod remote;
-mod rows;
 mod samples;
 mod sheet;
 mod sources;
@@ -55,6 +56,8 @@ use samples::cells::Cell;
 use sources::Source;
 use view::View;
 
+pub(crate) use cache::Budget;
+pub use cache::MEMORY_VARIABLE;
 pub use drawing::{Drawing, save_mask};
 pub use error::{Defect, ImagesError};
 pub use limits::lower_pixel_limit;
@@ -105,6 +108,7 @@ pub(crate) fn open(
         names: Arc::clone(&names),
         classes,
         view: View::of(spec, data),
+        cache: cache::ImageCache::new(&located.files),
         on_broken: spec.on_broken,
     };
     Ok(splits.into_datasets(dataset))

@@ -46,9 +46,10 @@ pub use files::{Files, PathPolicy};
 pub use idx::MAX_IMAGE_SIDE_PX;
 pub use images::tasks::TaskDataset;
 pub use images::{
-    Choices, Defect, Drawing, Frame, ImageReader, ImagesError, LabelKind, PackedSplit, Packing,
-    Recognised, RemoteFiles, TaskData, decoding_digest, image_files, image_input, labelled_images,
-    lower_pixel_limit, pack, remote_files, remote_files_with, save_mask, spec_lines,
+    Choices, Defect, Drawing, Frame, ImageReader, ImagesError, LabelKind, MEMORY_VARIABLE,
+    PackedSplit, Packing, Recognised, RemoteFiles, TaskData, decoding_digest, image_files,
+    image_input, labelled_images, lower_pixel_limit, pack, remote_files, remote_files_with,
+    save_mask, spec_lines,
 };
 pub use normalisation::mean_and_std;
 pub use pinning::{DataSource, Delivery, ListedData, identity_of};

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use convoy_common::spec::OnBroken;
 
+use super::cache::ImageCache;
 use super::error::{Defect, ImagesError};
 use super::jpeg;
 use super::listing::Listing;
-use super::view::View;
-use crate::dataset::{Dataset, Flaws, ImageShape, Sample};
+use super::view::{Purpose, View};
+use crate::dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
 use crate::files::Files;
@@ -21,6 +22,7 @@ pub(super) struct ImagesDataset {
     pub(super) names: Arc<[String]>,
     pub(super) classes: u32,
     pub(super) view: View,
+    pub(super) cache: ImageCache,
     pub(super) on_broken: OnBroken,
 }
 
@@ -35,6 +37,21 @@ pub(super) fn decoded<T, E: Into<Defect>>(
         source,
     })?;
     decode(&bytes).map_err(|defect| defect.into().at(path))
+}
+
+impl ImagesDataset {
+    fn pixels(&self, index: usize, draws: Option<Draws>) -> Result<Pixels<'static>, ImagesError> {
+        let (path, purpose) = (self.files.path(index), Purpose::new(draws.as_ref()));
+        let image = self.cache.get(index, purpose, |may_keep| {
+            let bytes = self.source.scope(|| self.files.read(index));
+            decoded(&path, bytes, |bytes| match may_keep {
+                true => self.view.decode(bytes, purpose),
+                false => self.view.decode_seen(bytes, draws.as_ref()),
+            })
+        })?;
+        let pixels = self.view.of_decoded(&image, draws);
+        pixels.map_err(|reason| Defect::Image(reason).at(&path))
+    }
 }
 
 impl Dataset for ImagesDataset {
@@ -68,10 +85,7 @@ impl Dataset for ImagesDataset {
             let samples = self.files.len();
             return Err(DataError::NoSuchSample { index, samples });
         }
-        let bytes = self.source.scope(|| self.files.read(index));
-        let see = |bytes: &[u8]| self.view.of_file(bytes, draws);
-        let pixels = decoded(&self.files.path(index), bytes, see);
-        let (pixels, label) = match (pixels, self.on_broken) {
+        let (pixels, label) = match (self.pixels(index, draws), self.on_broken) {
             (Ok(pixels), _) => (pixels, Some(self.files.label(index))),
             (Err(error @ ImagesError::Broken { .. }), OnBroken::Skip) => {
                 tracing::warn!(%error, "left out");

@@ -11,11 +11,13 @@ use std::sync::Once;
 
 use convoy_common::impostor::{Impostor, TELLING_BYTES};
 use convoy_common::spec::{Colour, PixelsSpec};
+use convoy_jpeg::{Reduction, Region};
 use image::metadata::Orientation;
 use image::{
     ColorType, DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits, RgbImage,
 };
 
+use super::photo::Photo;
 use super::raster::Raster;
 use super::{jpeg, limits, tiff};
 
@@ -59,6 +61,14 @@ pub(super) fn decode_on(bytes: &[u8], background: Option<&Colour>) -> Result<Rgb
         let raster = tiff::read(bytes)?.without_palette()?;
         Ok(raster.planes(&spec, 3)?.to_rgb())
     })
+}
+
+/// None for an image of another format.
+pub(super) fn photo(bytes: &[u8]) -> Result<Option<Photo<'_>>, String> {
+    if image::guess_format(bytes).ok() != Some(ImageFormat::Jpeg) {
+        return Ok(None);
+    }
+    guarded(bytes, |_| Photo::open(bytes).map(Some))
 }
 
 /// The image with all its bands and levels. That of a TIFF file keeps its palette.
@@ -130,6 +140,10 @@ fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, Strin
 }
 
 fn upright(bytes: &[u8], format: ImageFormat) -> Result<DynamicImage, String> {
+    if format == ImageFormat::Jpeg {
+        let photo = Photo::open(bytes)?;
+        return photo.read(Reduction::None, Region::whole(photo.size()));
+    }
     let mut decoder = decoder(bytes, format)?;
     // What can't be read of it says nothing about the pixels.
     let turned = decoder.orientation().unwrap_or(Orientation::NoTransforms);

@@ -1,10 +1,11 @@
-//! Whether a JPEG file is whole. Its decoder makes up what is missing.
+//! The segments of a JPEG file, and whether it is whole: its decoder makes up what is missing.
 
 const BASELINE_FRAME: u8 = 0xc0;
 const EXTENDED_FRAME: u8 = 0xc1;
 const HUFFMAN_TABLES: u8 = 0xc4;
 const START_OF_SCAN: u8 = 0xda;
 const RESTART_INTERVAL: u8 = 0xdd;
+const APPLICATION_1: u8 = 0xe1;
 const START_OF_IMAGE: [u8; 2] = [0xff, 0xd8];
 const END_OF_IMAGE: [u8; 2] = [0xff, 0xd9];
 /// Codes of up to so many bits are looked up at once; nearly all are.
@@ -12,6 +13,15 @@ const FAST_BITS: usize = 9;
 
 /// The kind and content of a marker segment.
 type Segment<'b> = (u8, &'b [u8]);
+
+/// The camera's notes, from their TIFF header on.
+pub(super) fn exif(bytes: &[u8]) -> Option<&[u8]> {
+    let (segments, _) = headers(bytes)?;
+    let mut notes = segments
+        .into_iter()
+        .filter(|(kind, _)| *kind == APPLICATION_1);
+    notes.find_map(|(_, content)| content.strip_prefix(b"Exif\0\0"))
+}
 
 /// Whether there is no end mark.
 pub(super) fn is_cut_off(bytes: &[u8]) -> bool {
@@ -30,10 +40,9 @@ pub(super) fn lacks_blocks(bytes: &[u8]) -> bool {
 fn headers(bytes: &[u8]) -> Option<(Vec<Segment<'_>>, &[u8])> {
     let (mut segments, mut at) = (Vec::new(), 2);
     loop {
-        let [0xff, kind, high, low] = *bytes.get(at..)?.first_chunk()? else {
-            return None;
-        };
-        if kind == 0xff {
+        let [mark, kind, high, low] = *bytes.get(at..)?.first_chunk()?;
+        // Decoders skip stray bytes between segments too.
+        if mark != 0xff || kind == 0xff || kind == 0 {
             at += 1;
             continue;
         }

@@ -23,8 +23,6 @@ use crate::files::Files;
 
 /// As FFCV and others advise for training: smaller files, no difference to be seen.
 const JPEG_QUALITY: u8 = 90;
-/// Side of what is encoded together: four blocks for brightness, and one for each colour.
-const BLOCK_PX: u16 = 16;
 /// Images that are in memory at a time, for each thread.
 const AT_A_TIME: usize = 16;
 
@@ -291,15 +289,14 @@ fn reduced(image: &RgbImage, longest: u32) -> Result<Vec<u8>, String> {
     jpeg(&pixels, (width, height))
 }
 
-/// As photographs are: a value for the colours of four pixels. After each row of blocks there is a restart marker, so that crops need not
-/// decode what lies above and below them.
-pub(super) fn jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
+/// With 4:2:0 subsampling, as photographs have. Without restart markers: they would let a crop skip
+/// the rows above it, but libjpeg-turbo decodes all others more slowly with them.
+fn jpeg(pixels: &[u8], (width, height): (u32, u32)) -> Result<Vec<u8>, String> {
     let side = |side: u32| u16::try_from(side).map_err(|_| "it is too long".to_owned());
     let (width, height) = (side(width)?, side(height)?);
     let mut bytes = Vec::new();
     let mut encoder = Encoder::new(&mut bytes, JPEG_QUALITY);
     encoder.set_sampling_factor(SamplingFactor::F_2_2);
-    encoder.set_restart_interval(width.div_ceil(BLOCK_PX));
     let encoded = encoder.encode(pixels, width, height, ColorType::Rgb);
     encoded.map_err(|error| error.to_string())?;
     Ok(bytes)

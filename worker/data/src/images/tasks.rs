@@ -22,6 +22,7 @@ use super::view::View;
 use super::{all_names, class_list, contents, split};
 use crate::batch::Split;
 use crate::error::DataError;
+use crate::images::cache::ImageCache;
 use crate::splits::Splits;
 use crate::transform::Transform;
 pub use dataset::TaskDataset;
@@ -63,6 +64,7 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
         source: located.files.clone().unaudited(),
         names: Arc::clone(&names),
         view: view(),
+        cache: ImageCache::new(&located.files),
         normalisation: normalisation.clone(),
         masks: (*spec.masks).clone(),
         on_broken: spec.on_broken,
@@ -112,6 +114,7 @@ impl TaskDataset {
         .with_letterbox(input.letterbox);
         Ok(Self {
             samples: Samples::read(&located, split, &task, Some(&model.classes))?.0,
+            cache: ImageCache::new(&located.files),
             source: located.files,
             task,
             names: model.classes.as_slice().into(),

@@ -6,10 +6,10 @@ mod layouts;
 mod manifests;
 mod masks;
 mod packed;
+mod photographs;
 mod pixels;
 mod placement;
 mod remote;
-mod rows;
 
 use std::fs;
 use std::io::Cursor;

@@ -2,6 +2,7 @@
 //!
 //! Parts and draws are torchvision's. All of it is computed with operations that give the same bits on every machine.
 
+mod decoded;
 mod part;
 mod placement;
 mod resample;
@@ -9,22 +10,22 @@ mod tile;
 
 use convoy_common::spec::{AugmentSpec, DataSpec, ImagesSpec, Interpolation, PixelsSpec};
 use convoy_common::trained::ImageInput;
-use fast_image_resize::images::{TypedImage, TypedImageRef};
+use convoy_jpeg::Region;
+use fast_image_resize::images::{TypedCroppedImage, TypedImage, TypedImageRef};
 use fast_image_resize::pixels::U8x3;
 use fast_image_resize::{FilterType, ResizeAlg, ResizeOptions, Resizer};
 use image::RgbImage;
 
-use super::decode;
-use super::raster::Planes;
-use super::rows::Rows;
 use crate::augment::{self, Canvas};
 use crate::dataset::{ImageShape, Pixels};
 use crate::draws::Draws;
 
+use decoded::Bitmap;
+pub(super) use decoded::{Decoded, Purpose};
 use part::Part;
 pub(super) use placement::Placement;
 pub use tile::Frame;
-use tile::{Tile, Window};
+use tile::{Tile, paste};
 
 /// How images are seen.
 pub(super) struct View {
@@ -38,12 +39,6 @@ pub(super) struct View {
     interpolation: Interpolation,
     augment: AugmentSpec,
     pixels: PixelsSpec,
-}
-
-/// A whole image, converted as `[data.pixels]` says.
-pub(super) enum Decoded {
-    Bytes(RgbImage),
-    Floats(Planes),
 }
 
 /// A part of an image at the input size.
@@ -126,45 +121,35 @@ impl View {
         self.pixels.has_floats()
     }
 
-    pub(super) fn decode(&self, bytes: &[u8]) -> Result<Decoded, String> {
-        if !self.has_floats() {
-            return decode::decode_on(bytes, self.pixels.background.as_ref()).map(Decoded::Bytes);
-        }
-        let raster = decode::raster(bytes)?.without_palette()?;
-        raster
-            .planes(&self.pixels, self.channels)
-            .map(Decoded::Floats)
-    }
-
     /// Of the bytes of a file, of which no more is decoded than is seen.
     pub(super) fn of_file(
         &self,
         bytes: &[u8],
-        mut draws: Option<Draws>,
+        draws: Option<Draws>,
     ) -> Result<Pixels<'static>, String> {
-        let (image, part) = if let Some(rows) = Rows::of(bytes) {
-            let mut part = self.part(rows.size(), draws.as_mut());
-            let (cut, above) = rows.cut(part.rows(self.size.1));
-            part.top -= f64::from(above);
-            (self.decode(&cut)?, part)
-        } else {
-            let image = self.decode(bytes)?;
-            let part = self.part(image.size(), draws.as_mut());
-            (image, part)
-        };
-        let tile = Tile::filling(part, self.size);
-        let Rendered { canvas, floats } = self.render_tiles(&[(&image, tile)], draws.as_mut())?;
-        Ok(self.finish(&canvas, floats))
+        self.of_decoded(&self.decode_seen(bytes, draws.as_ref())?, draws)
     }
 
     /// The same of an image that is decoded already.
+    pub(super) fn of_decoded(
+        &self,
+        image: &Decoded,
+        mut draws: Option<Draws>,
+    ) -> Result<Pixels<'static>, String> {
+        let tile = Tile::filling(self.part(image.size(), draws.as_mut()), self.size);
+        let Rendered { canvas, floats } = self.render_tiles(&[(image, tile)], draws.as_mut())?;
+        Ok(self.finish(&canvas, floats))
+    }
+
+    /// The same of 8-bit pixels.
     pub(super) fn of_image(
         &self,
         image: &RgbImage,
         mut draws: Option<Draws>,
     ) -> Result<Vec<u8>, String> {
         let part = self.part(image.dimensions(), draws.as_mut());
-        let pixels = self.scaled_part(image, Tile::filling(part, self.size))?;
+        let (region, part) = part.within(image.dimensions(), self.size);
+        let pixels = scaled(image, region, part, self.size, self.interpolation)?;
         Ok(self.planes(&self.augmented(pixels, draws.as_mut())))
     }
 
@@ -216,13 +201,18 @@ impl View {
                 tile.window.width as usize * tile.window.height as usize,
             );
             match image {
-                Decoded::Bytes(image) if window == Window::whole(self.size) => {
+                Decoded::Bytes(image) if window == Region::whole(self.size) => {
                     pixels = self.scaled_part(image, *tile)?
                 }
                 Decoded::Bytes(image) => {
                     pixels.resize(3 * height * width, 0);
                     let part = self.scaled_part(image, *tile)?;
-                    window.paste(part.as_chunks::<3>().0, pixels.as_chunks_mut().0, width);
+                    paste(
+                        part.as_chunks::<3>().0,
+                        window,
+                        pixels.as_chunks_mut().0,
+                        width,
+                    );
                 }
                 Decoded::Floats(planes) => {
                     let part =
@@ -232,7 +222,7 @@ impl View {
                         .chunks_exact_mut(height * width)
                         .zip(part.chunks_exact(area))
                     {
-                        window.paste(own, plane, width);
+                        paste(own, window, plane, width);
                     }
                 }
             }
@@ -242,15 +232,22 @@ impl View {
         Ok(Rendered { canvas, floats })
     }
 
+    /// The resizer gets the same region however much of the image was decoded, and so rounds alike.
     fn scaled_part(
         &self,
-        image: &RgbImage,
+        image: &Bitmap,
         Tile { part, window, .. }: Tile,
     ) -> Result<Vec<u8>, String> {
-        let options = ResizeOptions::new()
-            .resize_alg(ResizeAlg::Convolution(filter(self.interpolation)))
-            .crop(part.left, part.top, part.width, part.height);
-        scaled(image, window.size(), &options)
+        let (mut region, part) = image.sizes.locate(part, window.size());
+        region.left -= image.origin.0;
+        region.top -= image.origin.1;
+        scaled(
+            &image.pixels,
+            region,
+            part,
+            window.size(),
+            self.interpolation,
+        )
     }
 
     /// Images of all formats come through here.
@@ -288,42 +285,44 @@ impl View {
     }
 }
 
-impl Decoded {
-    fn size(&self) -> (u32, u32) {
-        match self {
-            Self::Bytes(image) => image.dimensions(),
-            Self::Floats(planes) => planes.size,
-        }
-    }
-
-    /// To be looked at.
-    pub(super) fn into_rgb(self) -> RgbImage {
-        match self {
-            Self::Bytes(image) => image,
-            Self::Floats(planes) => planes.to_rgb(),
-        }
-    }
-}
-
 /// A whole image at another size, pixel by pixel.
 pub(super) fn resized(
     image: &RgbImage,
     size: (u32, u32),
     interpolation: Interpolation,
 ) -> Result<Vec<u8>, String> {
-    let algorithm = ResizeAlg::Convolution(filter(interpolation));
-    scaled(image, size, &ResizeOptions::new().resize_alg(algorithm))
+    let source = image.dimensions();
+    scaled(
+        image,
+        Region::whole(source),
+        Part::whole(source),
+        size,
+        interpolation,
+    )
 }
 
-fn scaled(image: &RgbImage, size: (u32, u32), options: &ResizeOptions) -> Result<Vec<u8>, String> {
+/// `part` of `region` of an image, at `size`.
+fn scaled(
+    image: &RgbImage,
+    region: Region,
+    part: Part,
+    size: (u32, u32),
+    interpolation: Interpolation,
+) -> Result<Vec<u8>, String> {
+    let options = ResizeOptions::new()
+        .resize_alg(ResizeAlg::Convolution(filter(interpolation)))
+        .crop(part.left, part.top, part.width, part.height);
     let (width, height) = image.dimensions();
     // Of one type of pixels: for any, the resizer would be compiled a dozen times, which takes a minute.
     let source = TypedImageRef::<U8x3>::from_buffer(width, height, image.as_raw());
     let source = source.map_err(|error| error.to_string())?;
+    let source =
+        TypedCroppedImage::new(source, region.left, region.top, region.width, region.height);
+    let source = source.map_err(|error| error.to_string())?;
     let mut pixels = vec![0; 3 * size.0 as usize * size.1 as usize];
     let target = TypedImage::<U8x3>::from_buffer(size.0, size.1, &mut pixels);
     let mut target = target.map_err(|error| error.to_string())?;
-    let scaled = Resizer::new().resize_typed(&source, &mut target, options);
+    let scaled = Resizer::new().resize_typed(&source, &mut target, &options);
     scaled.map_err(|error| error.to_string())?;
     Ok(pixels)
 }

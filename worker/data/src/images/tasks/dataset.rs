@@ -13,13 +13,14 @@ use crate::dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
 use crate::draws::Draws;
 use crate::error::DataError;
 use crate::files::Files;
+use crate::images::cache::ImageCache;
 use crate::images::dataset::decoded;
 use crate::images::decode;
 use crate::images::error::{Defect, ImagesError};
 use crate::images::jpeg;
 use crate::images::samples::boxes;
 use crate::images::samples::cells::Cell;
-use crate::images::view::{Decoded, Frame, Placement, View};
+use crate::images::view::{Decoded, Frame, Placement, Purpose, View};
 use crate::transform::Transform;
 
 /// One split.
@@ -29,6 +30,7 @@ pub struct TaskDataset {
     pub(super) source: Files,
     pub(super) names: Arc<[String]>,
     pub(super) view: View,
+    pub(super) cache: ImageCache,
     /// For images beside the first.
     pub(super) normalisation: Transform,
     pub(super) masks: MasksSpec,
@@ -71,22 +73,31 @@ impl TaskDataset {
     }
 
     pub(crate) fn image(&self, index: usize) -> Result<RgbImage, ImagesError> {
-        self.decoded(index).map(Decoded::into_rgb)
+        self.decode(index, Purpose::Original).map(Decoded::into_rgb)
     }
 
-    pub(super) fn decoded(&self, index: usize) -> Result<Decoded, ImagesError> {
+    pub(super) fn decoded(
+        &self,
+        index: usize,
+        purpose: Purpose,
+    ) -> Result<Arc<Decoded>, ImagesError> {
+        self.cache
+            .get(index, purpose, |_| self.decode(index, purpose))
+    }
+
+    fn decode(&self, index: usize, purpose: Purpose) -> Result<Decoded, ImagesError> {
         match self.task.without_image {
-            true => Ok(Decoded::Bytes(RgbImage::new(1, 1))),
+            true => Ok(RgbImage::new(1, 1).into()),
             false => decoded(
                 &self.file(index),
                 self.source.scope(|| self.samples.files.read(index)),
-                |bytes| self.view.decode(bytes),
+                |bytes| self.view.decode(bytes, purpose),
             ),
         }
     }
 
     fn sample(&self, index: usize, mut draws: Option<Draws>) -> Result<Sample<'_>, ImagesError> {
-        let image = self.decoded(index)?;
+        let image = self.decoded(index, Purpose::new(draws.as_ref()))?;
         if let Some(draws) = &mut draws
             && self.view.wants_mosaic(draws)
             && let Some(sample) = self.mosaic(index, &image, draws)?
@@ -153,7 +164,10 @@ impl TaskDataset {
                 let path = self.samples.folder.join(name);
                 let bytes = decode::read(&path);
                 if *kind == Kind::Image {
-                    let see = |bytes: &[u8]| self.view.beside(&self.view.decode(bytes)?, placement);
+                    let see = |bytes: &[u8]| {
+                        self.view
+                            .beside(&self.view.decode(bytes, Purpose::Original)?, placement)
+                    };
                     self.normalised(&decoded(&path, bytes, see)?)
                 } else {
                     let (size, task) = (placement.source, &self.task);

@@ -8,7 +8,7 @@ use crate::dataset::{Dataset, Flaws, Sample};
 use crate::draws::Draws;
 use crate::images::error::{Defect, ImagesError};
 use crate::images::samples::boxes::PADDING;
-use crate::images::view::Decoded;
+use crate::images::view::{Decoded, Purpose};
 
 impl TaskDataset {
     /// Of sample `index`, whose image is decoded, and three random others. None where the sample
@@ -33,10 +33,11 @@ impl TaskDataset {
     ) -> Result<Option<Sample<'_>>, ImagesError> {
         let mut other = || draws.below(self.len() as u64) as usize;
         let indexes = [index, other(), other(), other()];
-        let [second, third, fourth] = [1, 2, 3].map(|tile| self.decoded(indexes[tile]));
+        let [second, third, fourth] =
+            [1, 2, 3].map(|tile| self.decoded(indexes[tile], Purpose::Training));
         let composed = self
             .view
-            .mosaic([image, &second?, &third?, &fourth?], draws);
+            .mosaic([image, &*second?, &*third?, &*fourth?], draws);
         let (pixels, placements) =
             composed.map_err(|reason| Defect::Image(reason).at(&self.file(index)))?;
         let mut fields = Vec::new();

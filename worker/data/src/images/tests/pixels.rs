@@ -4,7 +4,7 @@ use convoy_common::spec::{Interpolation, PixelsSpec};
 use image::{GrayImage, ImageBuffer, Luma, RgbImage, Rgba, RgbaImage};
 
 use super::*;
-use crate::images::{jpeg, pack, view::View};
+use crate::images::{jpeg, view::View};
 use crate::synthetic::tiff;
 use crate::{ImageReader, Layout, Pixels, Transform};
 
@@ -285,7 +285,7 @@ fn floats_are_scaled_and_moved_as_bytes_are() {
             let transform = transform.in_layout(layout);
             transform.apply_to(&pixels, StepIndex(3), position, &mut values);
             // As a task gets it, with a second image.
-            let image = view.decode(&file).unwrap();
+            let image = view.decode(&file, view::Purpose::Training).unwrap();
             let (first, placement) = view.placed(&image, Some(&mut draws())).unwrap();
             assert_eq!(view.beside(&image, &placement).unwrap(), first);
             let plain = Transform::evaluation(view.shape(), &[], &[]).unwrap();
@@ -308,7 +308,7 @@ fn jpeg_that_is_cut_before_its_end_mark_is_found_and_still_decoded() {
             &DynamicImage::from(image.clone()).grayscale(),
             ImageFormat::Jpeg,
         ),
-        pack::jpeg(image.as_raw(), (70, 50)).unwrap(),
+        photographs::subsampled(&image, |encoder| encoder.set_restart_interval(5)),
     ];
     for whole in files {
         assert!(!jpeg::lacks_blocks(&whole));

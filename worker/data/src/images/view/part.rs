@@ -1,7 +1,8 @@
 //! The part of an image that is seen, as torchvision chooses it.
 
 use std::f64::consts::LN_2;
-use std::ops::Range;
+
+use convoy_jpeg::{Reduction, Region};
 
 use crate::draws::Draws;
 
@@ -49,12 +50,54 @@ impl Part {
         }
     }
 
-    /// The rows of pixels that go into it when it is scaled to `size`.
-    pub(super) fn rows(&self, size: u32) -> Range<u32> {
-        let reach = FILTER_REACH * (self.height / f64::from(size)).max(1.0) + 1.0;
-        // Both at most some ten thousand, and at least 0.
-        let (first, end) = (self.top - reach, self.top + self.height + reach);
-        first.max(0.0) as u32..end.ceil() as u32
+    /// In the image that is padded on the left and top, and then reduced.
+    pub(super) fn reduced(self, padding: (u32, u32), reduction: Reduction) -> Self {
+        let factor = f64::from(reduction as u32);
+        Self {
+            left: (self.left + f64::from(padding.0)) / factor,
+            top: (self.top + f64::from(padding.1)) / factor,
+            width: self.width / factor,
+            height: self.height / factor,
+        }
+    }
+
+    /// The pixels of an image of size `source` that go into it when it is scaled to `size`, and where
+    /// it lies among them. Rounding never takes it past their edge.
+    pub(super) fn within(self, source: (u32, u32), size: (u32, u32)) -> (Region, Self) {
+        let along = |start: f64, length: f64, side: u32, scaled: u32| {
+            let reach = FILTER_REACH * (length / f64::from(scaled)).max(1.0) + 1.0;
+            // Casts saturate.
+            let first = ((start - reach) as u32).min(side.saturating_sub(1));
+            let count = ((start + length + reach).ceil() as u32).min(side) - first;
+            let start = start - f64::from(first);
+            (
+                (first, count),
+                (start, length.min(f64::from(count) - start)),
+            )
+        };
+        let (columns, (left, width)) = along(self.left, self.width, source.0, size.0);
+        let (rows, (top, height)) = along(self.top, self.height, source.1, size.1);
+        let region = Region {
+            left: columns.0,
+            top: rows.0,
+            width: columns.1,
+            height: rows.1,
+        };
+        (
+            region,
+            Self {
+                left,
+                top,
+                width,
+                height,
+            },
+        )
+    }
+
+    /// By how much a part of [`Part::random`] with at least this share of the area is enlarged to `size`, at most.
+    pub(super) fn strongest_zoom(source: (u32, u32), size: (u32, u32), share: f64) -> f64 {
+        let area = |(width, height): (u32, u32)| f64::from(width) * f64::from(height);
+        (RATIOS[1] * area(size) / (share * area(source))).sqrt()
     }
 
     /// As `RandomResizedCrop` draws it.

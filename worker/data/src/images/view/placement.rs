@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use convoy_common::task::MISSING;
 
-use super::tile::{Tile, nearest};
+use super::tile::{Tile, nearest, paste};
 use super::{Decoded, Part, Rendered, View};
 use crate::augment::{Canvas, crop_and_flip};
 use crate::dataset::Pixels;
@@ -112,7 +112,7 @@ impl Placement {
             seen.extend(columns.iter().map(|x| mask[y.min(down - 1) * across + x]));
         }
         let mut values = vec![MISSING; self.canvas.width * self.canvas.height];
-        window.paste(&seen, &mut values, self.canvas.width);
+        paste(&seen, window, &mut values, self.canvas.width);
         self.canvas.repeat(&mut values, MISSING);
         values
     }

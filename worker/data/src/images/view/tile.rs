@@ -1,6 +1,8 @@
 //! Where an image lies in what the network gets: stretched, letterboxed, scaled at random, or as a
 //! quarter of a mosaic (Bochkovskiy et al., "YOLOv4", 2020).
 
+use convoy_jpeg::Region;
+
 use super::{Part, View};
 use crate::draws::Draws;
 
@@ -9,20 +11,11 @@ const MOSAIC_CENTRE: [f64; 2] = [0.25, 0.75];
 /// Of the area of a box that is cut at random. Less is rarely enough to recognise the object.
 const MIN_VISIBLE: f64 = 0.2;
 
-/// A rectangle of whole pixels in the network's image.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Window {
-    pub(super) left: u32,
-    pub(super) top: u32,
-    pub(super) width: u32,
-    pub(super) height: u32,
-}
-
 /// A part of an image, and the window that it is scaled to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tile {
     pub(super) part: Part,
-    pub(super) window: Window,
+    pub(super) window: Region,
     /// A box of which a smaller share is in the part is dropped.
     pub(super) min_visible: f64,
 }
@@ -32,32 +25,9 @@ pub(super) struct Tile {
 pub struct Frame {
     /// Width and height of the image in its file.
     pub size: (u32, u32),
-    window: Window,
+    window: Region,
     /// Of the network's image.
     width: u32,
-}
-
-impl Window {
-    pub(super) fn whole((width, height): (u32, u32)) -> Self {
-        Self {
-            left: 0,
-            top: 0,
-            width,
-            height,
-        }
-    }
-
-    pub(super) fn size(self) -> (u32, u32) {
-        (self.width, self.height)
-    }
-
-    /// Copies `rows` of its own width into an image with rows of `width`.
-    pub(super) fn paste<T: Copy>(self, rows: &[T], image: &mut [T], width: usize) {
-        let targets = image.chunks_exact_mut(width).skip(self.top as usize);
-        for (target, row) in targets.zip(rows.chunks_exact(self.width as usize)) {
-            target[self.left as usize..][..row.len()].copy_from_slice(row);
-        }
-    }
 }
 
 impl Tile {
@@ -65,7 +35,7 @@ impl Tile {
     pub(super) fn filling(part: Part, size: (u32, u32)) -> Self {
         Self {
             part,
-            window: Window::whole(size),
+            window: Region::whole(size),
             min_visible: 0.0,
         }
     }
@@ -74,7 +44,7 @@ impl Tile {
 impl View {
     /// Of one image of this width and height.
     pub(super) fn tile(&self, source: (u32, u32), draws: Option<&mut Draws>) -> Tile {
-        let whole = Window::whole(self.size);
+        let whole = Region::whole(self.size);
         match draws {
             Some(draws) if self.augment.scale_jitter.is_some() => {
                 self.jittered(source, whole, draws)
@@ -86,7 +56,7 @@ impl View {
                 let (width, height) = self.fitted(source, 1.0);
                 let (left, top) = ((whole.width - width) / 2, (whole.height - height) / 2);
                 Tile {
-                    window: Window {
+                    window: Region {
                         left,
                         top,
                         width,
@@ -112,7 +82,7 @@ impl View {
             let ((left, width), (top, height)) = (columns[corner % 2], rows[corner / 2]);
             self.jittered(
                 sources[index],
-                Window {
+                Region {
                     left,
                     top,
                     width,
@@ -133,7 +103,7 @@ impl View {
     }
 
     /// At a random scale and position, and cut where it leaves `area`.
-    fn jittered(&self, source: (u32, u32), area: Window, draws: &mut Draws) -> Tile {
+    fn jittered(&self, source: (u32, u32), area: Region, draws: &mut Draws) -> Tile {
         let [min, max] = self.augment.scale_jitter.unwrap_or([1.0; 2]);
         // Evenly among logarithms, so that halving is as frequent as doubling.
         let scaled = self.fitted(
@@ -161,7 +131,7 @@ impl View {
                 width,
                 height,
             },
-            window: Window {
+            window: Region {
                 left: area.left + across.0,
                 top: area.top + down.0,
                 width: across.1,
@@ -190,7 +160,7 @@ impl Frame {
     /// Left, top, right and bottom of a box, clipped to the image.
     #[must_use]
     pub fn edges(&self, edges: [f64; 4]) -> [f64; 4] {
-        let Window {
+        let Region {
             left,
             top,
             width,
@@ -206,7 +176,7 @@ impl Frame {
     /// A mask at the image's size, by the nearest pixel.
     #[must_use]
     pub fn mask(&self, values: &[f32]) -> Vec<f32> {
-        let Window {
+        let Region {
             left,
             top,
             width,
@@ -220,6 +190,14 @@ impl Frame {
                 .map(move |x| values[y * self.width as usize + x])
         };
         rows.flat_map(row).collect()
+    }
+}
+
+/// Copies `rows` into `window` of an image with rows of `width`.
+pub(super) fn paste<T: Copy>(rows: &[T], window: Region, image: &mut [T], width: usize) {
+    let targets = image.chunks_exact_mut(width).skip(window.top as usize);
+    for (target, row) in targets.zip(rows.chunks_exact(window.width as usize)) {
+        target[window.left as usize..][..row.len()].copy_from_slice(row);
     }
 }
 
