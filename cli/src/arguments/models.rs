@@ -24,7 +24,7 @@ pub(crate) struct NewArguments {
     /// The value of unlabelled pixels in mask files, if it is not 255.
     #[arg(long, value_name = "VALUE", conflicts_with = "network")]
     pub(crate) ignore_index: Option<u16>,
-    /// Train all layers of the pretrained network. It is slower, and on a few hundred photographs may be less accurate.
+    /// Train all layers of the pretrained network. It is slower, and gains most where the images are unlike ImageNet's.
     #[arg(long)]
     pub(crate) all_layers: bool,
     #[command(flatten)]

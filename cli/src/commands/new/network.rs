@@ -9,7 +9,7 @@ use convoy_data::TaskData;
 use convoy_network::{NetworkFile, Preparation, Split};
 
 use super::quoted;
-use super::recipe::Recipe;
+use super::recipe::{FROZEN_EPOCHS, Recipe};
 
 const RESNET: &str = "name = \"resnet18\"
 init = \"hf://timm/resnet18.a1_in1k\"   # pretrained on ImageNet";
@@ -39,7 +39,7 @@ pub(super) struct Lines {
 
 impl Lines {
     pub(super) fn classifier(all_layers: bool) -> Self {
-        let (freeze, recipe) = pretrained(all_layers);
+        let (freeze, recipe) = pretrained(all_layers.then_some(Recipe::AllLayers));
         Self {
             model: format!("{RESNET}{freeze}"),
             data: String::new(),
@@ -130,7 +130,7 @@ impl Lines {
         let can_freeze =
             network.is_trained && has_head(&network.evaluation) && has_head(&network.training);
         let (freeze, recipe) = match can_freeze {
-            true => pretrained(all_layers),
+            true => pretrained(all_layers.then_some(Recipe::AllLayersExported)),
             false => (String::new(), Recipe::Scratch),
         };
         Ok(Self {
@@ -143,15 +143,17 @@ impl Lines {
 }
 
 /// What is frozen of a pretrained classifier, and how the rest is trained.
-fn pretrained(all_layers: bool) -> (String, Recipe) {
-    match all_layers {
-        // Kumar et al., "Fine-Tuning can Distort Pretrained Features", 2022.
-        true => (
-            "\nfreeze = \"backbone\"\nfreeze_epochs = 3                     # the last layer learns first, then all".to_owned(),
-            Recipe::AllLayers,
-        ),
-        false => (FREEZE_BACKBONE.to_owned(), Recipe::LastLayer),
+fn pretrained(all_layers: Option<Recipe>) -> (String, Recipe) {
+    let Some(recipe) = all_layers else {
+        return (FREEZE_BACKBONE.to_owned(), Recipe::LastLayer);
+    };
+    let mut lines = format!(
+        "\nfreeze = \"backbone\"\nfreeze_epochs = {FROZEN_EPOCHS}                     # the last layer learns first, then all"
+    );
+    if recipe == Recipe::AllLayers {
+        lines += "\nfreeze_batch_norm = true              # keeps the statistics of ImageNet";
     }
+    (lines, recipe)
 }
 
 /// Height and width that hold most images without padding, and enlarge none more than twice.

@@ -4,12 +4,16 @@ use crate::shards::{BASE_BATCH, DENSE_BATCH, Load, Workers};
 
 /// Of a classifier or an exported network.
 const EPOCHS: u64 = 10;
-/// Half of them train the last layer alone.
-const ALL_LAYERS_EPOCHS: u64 = 6;
+/// Of these, the last layer trains alone before all layers do (Kumar et al., "Fine-Tuning can
+/// Distort Pretrained Features", 2022).
+pub(super) const FROZEN_EPOCHS: u64 = EPOCHS / 2;
+/// SGD's learning rate at [`BASE_BATCH`], and that of the pretrained ResNet beside it.
+const SGD_RATE: f64 = 0.05;
+const PRETRAINED_SGD_RATE: f64 = 0.01;
 /// The head of a detector or U-Net starts from random weights, and needs about so many steps on
 /// CPUs, however small the dataset is.
-const DETECTION_STEPS: u64 = 500;
-const SEGMENTATION_STEPS: u64 = 600;
+const DETECTION_STEPS: u64 = 650;
+const SEGMENTATION_STEPS: u64 = 850;
 /// The same for the last layer of a multi-label classifier, whose rare classes are learnt late.
 const MULTI_LABEL_STEPS: u64 = 100;
 /// GPUs train so many times as long.
@@ -32,7 +36,10 @@ pub(super) struct Sizing {
 pub(super) enum Recipe {
     /// Of a pretrained classifier.
     LastLayer,
+    /// Of the built-in pretrained ResNet.
     AllLayers,
+    /// Of an exported network. Nobody knows the scale of its gradients, so it gets AdamW.
+    AllLayersExported,
     /// A classifier with random weights.
     Scratch,
     /// An exported network with named inputs or targets, of which nobody knows which changes they bear.
@@ -45,17 +52,19 @@ pub(super) enum Recipe {
 impl Recipe {
     pub(super) fn load(self) -> Load {
         match self {
-            Self::LastLayer | Self::AllLayers | Self::Scratch | Self::MultiLabel => {
-                Load::Classifier
-            }
+            Self::LastLayer
+            | Self::AllLayers
+            | Self::AllLayersExported
+            | Self::Scratch
+            | Self::MultiLabel => Load::Classifier,
             Self::Task => Load::Task,
             Self::Detection | Self::Segmentation => Load::Dense,
         }
     }
 
-    /// Whether it learns badly with the default shards, which are small and many.
+    /// Whether it learns badly or slowly with the default shards, which are small and many.
     pub(super) fn needs_sizing(self) -> bool {
-        self.rates().is_some()
+        self.rates().is_some() || self == Self::AllLayers
     }
 
     /// The colours of images with floats can't be changed.
@@ -72,9 +81,15 @@ impl Recipe {
                     .to_owned();
             }
             Self::Task => return format!("# augment = {{ {CROPS} }}   # masks and boxes follow"),
-            Self::Scratch | Self::AllLayers | Self::MultiLabel if has_floats => CROPS.to_owned(),
+            Self::Scratch | Self::AllLayers | Self::AllLayersExported | Self::MultiLabel
+                if has_floats =>
+            {
+                CROPS.to_owned()
+            }
             Self::Scratch => "preset = \"scratch\"".to_owned(),
-            Self::AllLayers | Self::MultiLabel => "preset = \"fine_tuning\"".to_owned(),
+            Self::AllLayers | Self::AllLayersExported | Self::MultiLabel => {
+                "preset = \"fine_tuning\"".to_owned()
+            }
             Self::Detection => {
                 format!("flip = true, scale_jitter = [0.7, 1.4], mosaic = 0.5{colours}")
             }
@@ -88,8 +103,8 @@ impl Recipe {
     /// AdamW's learning rates for pretrained layers and for the head. The others use SGD.
     fn rates(self) -> Option<[f64; 2]> {
         match self {
-            Self::LastLayer | Self::Scratch | Self::Task => None,
-            Self::AllLayers => Some([1e-4, 5e-3]),
+            Self::LastLayer | Self::AllLayers | Self::Scratch | Self::Task => None,
+            Self::AllLayersExported => Some([1e-4, 5e-3]),
             Self::MultiLabel => Some([5e-4, 5e-3]),
             Self::Detection | Self::Segmentation => Some([1e-3, 1e-2]),
         }
@@ -98,7 +113,11 @@ impl Recipe {
     /// Where the epochs follow from a number of steps.
     fn steps(self) -> Option<u64> {
         match self {
-            Self::LastLayer | Self::AllLayers | Self::Scratch | Self::Task => None,
+            Self::LastLayer
+            | Self::AllLayers
+            | Self::AllLayersExported
+            | Self::Scratch
+            | Self::Task => None,
             Self::MultiLabel => Some(MULTI_LABEL_STEPS),
             Self::Detection => Some(DETECTION_STEPS),
             Self::Segmentation => Some(SEGMENTATION_STEPS),
@@ -107,7 +126,11 @@ impl Recipe {
 
     fn best_by(self) -> Option<&'static str> {
         match self {
-            Self::LastLayer | Self::AllLayers | Self::Scratch | Self::Task => None,
+            Self::LastLayer
+            | Self::AllLayers
+            | Self::AllLayersExported
+            | Self::Scratch
+            | Self::Task => None,
             Self::MultiLabel => Some("f1"),
             Self::Detection => Some("map"),
             Self::Segmentation => Some("miou"),
@@ -116,11 +139,7 @@ impl Recipe {
 
     /// The tables from `[training]` on, for these workers and so many training samples.
     pub(super) fn training(self, sized_for: Option<Sizing>) -> String {
-        let mut epochs = if self == Self::AllLayers {
-            ALL_LAYERS_EPOCHS
-        } else {
-            EPOCHS
-        };
+        let mut epochs = EPOCHS;
         let mut batch = BASE_BATCH;
         let (mut keys, mut elastic) = (String::new(), String::new());
         if let Some(Sizing {
@@ -169,10 +188,14 @@ impl Recipe {
         let factor = (f64::from(batch) / f64::from(base)).sqrt();
         let scaled = |rate: f64, unit: f64| (rate * factor * unit).round() / unit;
         let Some([pretrained, head]) = self.rates() else {
-            return format!(
-                "name = \"sgd\"\nlearning_rate = {:?}\nmomentum = 0.9",
-                scaled(0.05, 1e3)
-            );
+            let mut rates = format!("{:?}", scaled(SGD_RATE, 1e3));
+            if self == Self::AllLayers {
+                rates = format!(
+                    "{:?}   # of the pretrained layers\nhead_learning_rate = {rates}\nclip_norm = 10.0",
+                    scaled(PRETRAINED_SGD_RATE, 1e3)
+                );
+            }
+            return format!("name = \"sgd\"\nlearning_rate = {rates}\nmomentum = 0.9");
         };
         // AdamW's steps don't shrink with the noise of a batch, so its rates grow less far.
         let scaled = |rate: f64| scaled(rate, 1e5).min(2.0 * rate);
