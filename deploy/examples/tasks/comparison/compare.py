@@ -141,13 +141,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("recipe", choices=RECIPES)
     parser.add_argument("data", type=Path)
+    parser.add_argument("--rounds", type=int, default=7, help="each has its own seed; default: 7")
     arguments = parser.parse_args()
     recipe = RECIPES[arguments.recipe]
     torch.set_num_threads(1)
-    for seed in (1, 2, 3):
-        for name, train in (("Convoy", with_convoy), ("PyTorch", with_pytorch)):
+    contenders = [("Convoy", with_convoy), ("PyTorch", with_pytorch)]
+    for seed in range(1, arguments.rounds + 1):
+        for name, train in contenders if seed % 2 else contenders[::-1]:
             value, seconds = train(recipe, arguments.data, seed)
-            print(f"seed {seed}, {name}: {recipe.metric} {value:.4f} in {seconds:.0f} s", flush=True)
+            print(f"seed {seed}, {name}: {recipe.metric} {value:.4f} in {seconds:.1f} s", flush=True)
 
 
 if __name__ == "__main__":
