@@ -1,12 +1,14 @@
 //! From bytes to normalised floats by lookup tables, with `crop_padding` and `flip` in the same
 //! pass. For small images that need no other augmentation, this pass is all the work there is.
 
+mod interleaving;
 #[cfg(test)]
 mod tests;
 
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::AugmentSpec;
 
+use self::interleaving::Interleaving;
 use crate::dataset::{ImageShape, Pixels};
 use crate::draws::Draws;
 use crate::error::DataError;
@@ -187,8 +189,10 @@ impl Transform {
                     self.place(from, placement, table, to, Interleaving::PLANAR);
                 }
             }
-            Layout::Nhwc if self.shape.channels == 3 && placement == Placement::default() => {
-                self.interleave_rgb(pixels, image);
+            Layout::Nhwc
+                if self.shape.channels == 3 && (placement.down, placement.right) == (0, 0) =>
+            {
+                self.interleave_rgb(pixels, placement.mirrored, image);
             }
             Layout::Nhwc => {
                 let of = self.shape.channels;
@@ -270,14 +274,27 @@ impl Transform {
     }
 
     /// One pass over `to` instead of one for each channel: a photograph's floats exceed the L2 cache.
-    fn interleave_rgb(&self, from: &[u8], to: &mut [f32]) {
-        let to = to.as_chunks_mut::<3>().0;
-        let [red, green, blue] = [0, 1, 2].map(|channel| {
-            let (plane, table) = (&from[channel * to.len()..], &self.tables[channel]);
-            plane.iter().map(move |byte| table[usize::from(*byte)])
-        });
-        for (((pixel, red), green), blue) in to.iter_mut().zip(red).zip(green).zip(blue) {
-            *pixel = [red, green, blue];
+    fn interleave_rgb(&self, from: &[u8], mirrored: bool, to: &mut [f32]) {
+        let ImageShape { height, width, .. } = self.shape;
+        for (y, row) in to
+            .as_chunks_mut::<3>()
+            .0
+            .chunks_exact_mut(width)
+            .enumerate()
+        {
+            let [red, green, blue] = [0, 1, 2].map(|channel| {
+                let (bytes, table) = (
+                    &from[(channel * height + y) * width..],
+                    &self.tables[channel],
+                );
+                bytes.iter().map(move |byte| table[usize::from(*byte)])
+            });
+            for (((pixel, red), green), blue) in row.iter_mut().zip(red).zip(green).zip(blue) {
+                *pixel = [red, green, blue];
+            }
+            if mirrored {
+                row.reverse();
+            }
         }
     }
 
@@ -327,45 +344,6 @@ impl Transform {
     }
 }
 
-/// Where one channel lies among values of whole pixels.
-#[derive(Clone, Copy)]
-struct Interleaving {
-    channel: usize,
-    /// Values of a pixel.
-    of: usize,
-}
-
-impl Interleaving {
-    /// A plane of its own.
-    const PLANAR: Self = Self { channel: 0, of: 1 };
-
-    fn values(self, to: &mut [f32]) -> impl DoubleEndedIterator<Item = &mut f32> {
-        to.chunks_exact_mut(self.of)
-            .map(move |pixel| &mut pixel[self.channel])
-    }
-
-    fn fill(self, value: f32, to: &mut [f32]) {
-        match self.of {
-            1 => to.fill(value),
-            _ => self.values(to).for_each(|to| *to = value),
-        }
-    }
-
-    fn look_up(self, table: &[f32; 256], from: &[u8], to: &mut [f32]) {
-        match self.of {
-            1 => look_up(table, from, to.iter_mut()),
-            _ => look_up(table, from, self.values(to)),
-        }
-    }
-
-    fn look_up_reversed(self, table: &[f32; 256], from: &[u8], to: &mut [f32]) {
-        match self.of {
-            1 => look_up(table, from, to.iter_mut().rev()),
-            _ => look_up(table, from, self.values(to).rev()),
-        }
-    }
-}
-
 /// The indexes `i` of `0..length` for which `i + shift` is in `0..length` as well; `shift` is shorter than `length`.
 fn inside(shift: isize, length: usize) -> std::ops::Range<usize> {
     let cut = shift.unsigned_abs();
@@ -373,11 +351,5 @@ fn inside(shift: isize, length: usize) -> std::ops::Range<usize> {
         cut..length
     } else {
         0..length - cut
-    }
-}
-
-fn look_up<'a>(table: &[f32; 256], from: &[u8], to: impl Iterator<Item = &'a mut f32>) {
-    for (value, byte) in to.zip(from) {
-        *value = table[usize::from(*byte)];
     }
 }

@@ -182,6 +182,25 @@ fn cache_keeps_what_fits_and_changes_no_pixel() {
 }
 
 #[test]
+fn pixels_become_planes_whatever_their_number() {
+    for width in 1..=9 {
+        let image = image::RgbImage::from_fn(width, 1, |x, _| {
+            [0, 100, 200].map(|base| base + x as u8).into()
+        });
+        let shape = crate::ImageShape {
+            channels: 3,
+            height: 1,
+            width: width as usize,
+        };
+        let planes = View::raw(shape, AugmentSpec::default())
+            .of_image(&image, None)
+            .unwrap();
+        let expected = [0, 100, 200].map(|base| Vec::from_iter(base..base + width as u8));
+        assert_eq!(planes, expected.concat());
+    }
+}
+
+#[test]
 fn inks_and_grey_become_their_colours() {
     use ColorType::{Cmyk, CmykAsYcck, Luma};
     let orange = [0, 128, 255, 51];
