@@ -184,32 +184,20 @@ mod tests {
 
     #[test]
     fn pip_is_needed_only_to_fetch_libtorch() {
-        let packages = |needs: Needs| {
-            programs(&needs)
-                .iter()
-                .map(|program| program.package)
-                .collect::<Vec<_>>()
+        let packages = |pip: bool, python: bool| {
+            let programs = programs(&Needs { pip, python });
+            Vec::from_iter(programs.iter().map(|program| program.package))
         };
+        let compilers: &[&str] = if cfg!(target_arch = "x86_64") {
+            &["g++", "nasm"]
+        } else {
+            &["g++"]
+        };
+        assert_eq!(packages(false, false), compilers);
+        assert_eq!(packages(false, true), [compilers, &["python3"]].concat());
         assert_eq!(
-            packages(Needs {
-                pip: false,
-                python: false
-            }),
-            ["g++"]
-        );
-        assert_eq!(
-            packages(Needs {
-                pip: false,
-                python: true
-            }),
-            ["g++", "python3"]
-        );
-        assert_eq!(
-            packages(Needs {
-                pip: true,
-                python: false
-            }),
-            ["g++", "python3", "python3-pip"]
+            packages(true, false),
+            [compilers, &["python3", "python3-pip"]].concat()
         );
     }
 }
