@@ -59,8 +59,12 @@ fn jobs_train_where_workers_can_start_and_the_other_node_says_what_it_lacks() {
     assert_eq!(view.state(), v1::JobState::Finished, "{}", view.reason);
     let nodes = view.workers.iter().map(|worker| worker.node_id.as_str());
     assert_eq!(nodes.collect::<Vec<_>>(), ["n2", "n2"]);
-    let withheld = node(&cluster, "n1").unwrap().withheld.unwrap();
-    assert_eq!((withheld.slots, withheld.reason.as_str()), (2, COMPLAINT));
+    // The job may end before the other node's agent has reported its first try.
+    let withheld = cluster.eventually("what the node lacks", || {
+        let withheld = node(&cluster, "n1")?.withheld;
+        withheld.filter(|withheld| withheld.reason == COMPLAINT)
+    });
+    assert_eq!(withheld.slots, 2);
 }
 
 #[test]
