@@ -107,22 +107,23 @@ pub struct TrainingSpec {
     pub image_cache_mb: Option<u32>,
 }
 
-/// Holds a few thousand photographs, and leaves room for eight workers on a small node.
-const IMAGE_CACHE_MB: u32 = 1_000;
-
-impl TrainingSpec {
-    /// See [`TrainingSpec::image_cache_mb`].
-    #[must_use]
-    pub fn image_cache_bytes(&self) -> u64 {
-        u64::from(self.image_cache_mb.unwrap_or(IMAGE_CACHE_MB)) * 1_000_000
-    }
-}
-
 pub(super) fn one() -> u32 {
     1
 }
 
+/// Holds a few thousand photographs, and leaves room for eight workers on a small node.
+const IMAGE_CACHE_MB: u32 = 1_000;
+
 impl TrainingSpec {
+    /// See [`TrainingSpec::image_cache_mb`]; `memory_bytes` is the worker's memory, if it is known.
+    #[must_use]
+    pub fn image_cache_bytes(&self, memory_bytes: Option<u64>) -> u64 {
+        let bytes = |megabytes: u32| u64::from(megabytes) * 1_000_000;
+        let tenth = memory_bytes.map_or(u64::MAX, |memory| memory / 10);
+        self.image_cache_mb
+            .map_or(bytes(IMAGE_CACHE_MB).min(tenth), bytes)
+    }
+
     /// The exponent of `"focal"`.
     #[must_use]
     pub fn focal_gamma(&self) -> f64 {

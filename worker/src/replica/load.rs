@@ -11,7 +11,7 @@ use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
-    Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision, Reproducibility, TrainingSpec,
+    Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision, Reproducibility,
 };
 use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
@@ -136,7 +136,7 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     let task = convoy_network::task_of(&spec.model)?;
     let memory = std::env::var(convoy_data::MEMORY_VARIABLE).ok();
     let memory = memory.and_then(|bytes| bytes.parse().ok());
-    let caching = files.with_image_cache(image_cache_bytes(&spec.training, memory));
+    let caching = files.with_image_cache(spec.training.image_cache_bytes(memory));
     let splits = caching.open(&spec.data, spec.model.classes, task.as_ref())?;
     if let Some(task) = &task {
         task.check_spec(spec)?;
@@ -144,15 +144,6 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
     }
     files.check_skipping(&spec.data, spec.model.classes, task.as_ref(), &splits)?;
     Ok(splits)
-}
-
-/// The default takes at most a tenth of the worker's memory, so that a job that fits without it
-/// still does.
-fn image_cache_bytes(training: &TrainingSpec, memory_bytes: Option<u64>) -> u64 {
-    match (training.image_cache_mb, memory_bytes) {
-        (None, Some(memory)) => training.image_cache_bytes().min(memory / 10),
-        (Some(_), _) | (None, None) => training.image_cache_bytes(),
-    }
 }
 
 /// The replica's model and optimizer.
