@@ -11,6 +11,7 @@
 
 mod agent;
 mod arguments;
+mod cgroups;
 mod chaos;
 mod cleaning;
 mod confinement;

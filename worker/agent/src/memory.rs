@@ -11,7 +11,7 @@ use std::time::Duration;
 use procfs::{Current, Meminfo};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::oom_kills::cgroup_files;
+use crate::cgroups::cgroup_files;
 
 /// A worker that allocates 1 GB/s is caught within 200 MB above its limit; each look costs some ten microseconds.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);

@@ -9,6 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::cgroups::cgroup_files;
+
 const COUNTERS: [&str; 2] = ["memory.oom_control", "memory.events"];
 /// Between two readings of the count, so that an older kill of another process is known to be old.
 const READ_PERIOD: Duration = Duration::from_secs(1);
@@ -66,36 +68,6 @@ impl OomKills {
     }
 }
 
-/// A file of the memory controller in all cgroups that this process is in, by its names in cgroup
-/// v1 and v2.
-pub(crate) fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
-    let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    files_in(&cgroups, Path::new("/sys/fs/cgroup"), names)
-}
-
-/// Where such a file may be, innermost cgroup first, from the lines of `/proc/PID/cgroup`
-/// (cgroups(7)). Outer ones count where the controller is not enabled further in, or where a
-/// container has its own cgroup mounted as the root.
-fn files_in(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for line in cgroups.lines() {
-        let Some((controllers, path)) = line
-            .split_once(':')
-            .and_then(|(_, rest)| rest.split_once(':'))
-        else {
-            continue;
-        };
-        let (root, name) = match controllers {
-            "" => (mount.to_owned(), v2),
-            "memory" => (mount.join("memory"), v1),
-            _ => continue,
-        };
-        let outwards = Path::new(path.trim_start_matches('/')).ancestors();
-        files.extend(outwards.map(|cgroup| root.join(cgroup).join(name)));
-    }
-    files
-}
-
 fn read_count(file: &Path) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let mut lines = text.lines();
@@ -105,23 +77,6 @@ fn read_count(file: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn count_is_looked_for_in_both_versions_of_cgroups_from_the_inside_out() {
-        let files = files_in(
-            "5:cpu:/x\n4:memory:/job\n0::/a/b\n",
-            Path::new("/c"),
-            COUNTERS,
-        );
-        let expected = [
-            "/c/memory/job/memory.oom_control",
-            "/c/memory/memory.oom_control",
-            "/c/a/b/memory.events",
-            "/c/a/memory.events",
-            "/c/memory.events",
-        ];
-        assert_eq!(files, expected.map(PathBuf::from));
-    }
 
     #[test]
     fn only_a_recent_oom_kill_explains_a_sigkill() {

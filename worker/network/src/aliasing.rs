@@ -26,14 +26,6 @@ impl Description {
     }
 }
 
-impl Call {
-    /// Whether it writes to its first argument.
-    #[must_use]
-    pub fn is_in_place(&self) -> bool {
-        self.aten_name().is_some_and(|name| name.ends_with('_'))
-    }
-}
-
 fn writes_through_reshape(computation: &Computation) -> bool {
     let maker = |index: usize| {
         computation

@@ -271,6 +271,12 @@ impl Call {
         self.operator.strip_prefix("aten::")?.split('.').next()
     }
 
+    /// Whether it writes to its first argument.
+    #[must_use]
+    pub fn is_in_place(&self) -> bool {
+        self.aten_name().is_some_and(|name| name.ends_with('_'))
+    }
+
     /// Tells every place that it reads.
     pub fn places(&self, mut tell: impl FnMut(usize)) {
         self.values.iter().for_each(|value| value.places(&mut tell));
