@@ -41,16 +41,16 @@ pub(super) fn decoded<T, E: Into<Defect>>(
 
 impl ImagesDataset {
     fn pixels(&self, index: usize, draws: Option<Draws>) -> Result<Pixels<'static>, ImagesError> {
-        let (path, purpose) = (self.files.path(index), Purpose::new(draws.as_ref()));
+        let purpose = Purpose::new(draws.as_ref());
         let image = self.cache.get(index, purpose, |may_keep| {
             let bytes = self.source.scope(|| self.files.read(index));
-            decoded(&path, bytes, |bytes| match may_keep {
+            decoded(&self.files.path(index), bytes, |bytes| match may_keep {
                 true => self.view.decode(bytes, purpose),
                 false => self.view.decode_seen(bytes, draws.as_ref()),
             })
         })?;
         let pixels = self.view.of_decoded(&image, draws);
-        pixels.map_err(|reason| Defect::Image(reason).at(&path))
+        pixels.map_err(|reason| Defect::Image(reason).at(&self.files.path(index)))
     }
 }
 
