@@ -1,7 +1,7 @@
 //! How large data shards should be: the sizes that `convoy new` writes, and the warning about
 //! shards that are too small.
 
-use convoy_cli::spec_file::{Workload, has_batch_norm};
+use convoy_cli::spec_file::{Workload, uses_batch_statistics};
 use convoy_cli::words::count;
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{Freeze, JobSpec};
@@ -105,14 +105,14 @@ pub(crate) fn min_shard(on_gpus: bool, load: Load) -> u32 {
 pub(crate) struct Known {
     /// Of the training split; None where the data were not opened.
     pub(crate) samples: Option<u64>,
-    pub(crate) has_batch_norm: bool,
+    pub(crate) uses_batch_statistics: bool,
 }
 
 impl Known {
     pub(crate) fn from_workload(workload: &Workload) -> Self {
         Self {
             samples: Some(workload.plan.samples()),
-            has_batch_norm: workload.has_batch_norm,
+            uses_batch_statistics: workload.uses_batch_statistics,
         }
     }
 
@@ -123,7 +123,7 @@ impl Known {
         let file = path.and_then(|path| NetworkFile::open(path).ok());
         Self {
             samples: None,
-            has_batch_norm: has_batch_norm(&spec.model, file.as_ref()),
+            uses_batch_statistics: uses_batch_statistics(&spec.model, file.as_ref()),
         }
     }
 }
@@ -135,7 +135,7 @@ pub(crate) fn warning(spec: &JobSpec, known: Known, wanted: Workers) -> Option<S
     // A frozen backbone normalises with its stored statistics.
     let is_frozen = spec.model.freeze == Freeze::Backbone && spec.model.freeze_epochs.is_none();
     let load = Load::from_spec(spec);
-    let is_noisy = size < min_shard(false, load) && known.has_batch_norm && !is_frozen;
+    let is_noisy = size < min_shard(false, load) && known.uses_batch_statistics && !is_frozen;
     let starves_gpu = wanted.on_gpus && size < min_shard(true, load);
     let why = match (starves_gpu, is_noisy) {
         (false, false) => return None,
@@ -207,7 +207,7 @@ mod tests {
     fn known(samples: Option<u64>) -> Known {
         Known {
             samples,
-            has_batch_norm: true,
+            uses_batch_statistics: true,
         }
     }
 

@@ -21,7 +21,7 @@ use convoy_network::NetworkFile;
 use convoy_proto::v1;
 
 use crate::display::TransferBar;
-use crate::spec_file::{declared_task, has_batch_norm, pin_network};
+use crate::spec_file::{declared_task, pin_network, uses_batch_statistics};
 use crate::words::{count, printable, size};
 use nodes::Nodes;
 
@@ -47,8 +47,8 @@ pub struct Shipping<'a> {
 /// What shipping found out about network and cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Shipped {
-    /// As [`has_batch_norm`].
-    pub has_batch_norm: bool,
+    /// As [`uses_batch_statistics`].
+    pub uses_batch_statistics: bool,
     /// Whether some node reports a GPU.
     pub has_gpus: bool,
 }
@@ -78,7 +78,7 @@ impl Shipping<'_> {
             .as_ref()
             .map(|network| NetworkFile::open(&network.path));
         let opened = opened.transpose().context("model.file can't be used")?;
-        let has_batch_norm = has_batch_norm(&spec.model, opened.as_ref());
+        let uses_batch_statistics = uses_batch_statistics(&spec.model, opened.as_ref());
         let task = declared_task(&spec.model, opened.as_ref());
         let mut shipment = Shipment {
             how: self,
@@ -100,7 +100,7 @@ impl Shipping<'_> {
         }
         shipment.confirm().await?;
         Ok(Shipped {
-            has_batch_norm,
+            uses_batch_statistics,
             has_gpus: shipment.nodes.has_gpus(),
         })
     }

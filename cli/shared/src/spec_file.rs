@@ -28,8 +28,8 @@ pub struct Workload {
     pub images: ImageShape,
     /// The network for as many classes as the data have.
     pub model: ModelSpec,
-    /// As [`has_batch_norm`].
-    pub has_batch_norm: bool,
+    /// As [`uses_batch_statistics`].
+    pub uses_batch_statistics: bool,
     /// Names of the classes, if the data name any.
     pub class_names: Vec<String>,
     /// The same wherever the same samples have the same labels.
@@ -118,7 +118,7 @@ pub fn with_files<T>(read: impl FnOnce(&Files) -> T) -> T {
 
 /// Whether the network is known to normalise by a shard's statistics. `file` is `model.file`, if that is open.
 #[must_use]
-pub fn has_batch_norm(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
+pub fn uses_batch_statistics(model: &ModelSpec, file: Option<&NetworkFile>) -> bool {
     match model.network() {
         _ if model.freeze_batch_norm => false,
         NetworkSource::BuiltIn(_) => true,
@@ -200,7 +200,7 @@ pub fn check_data(spec: &JobSpec, is_new: bool) -> anyhow::Result<Workload> {
         validation_samples: splits.validation.map_or(0, |split| split.len() as u64),
         images: shape,
         model: spec.model_for(splits.train.classes())?,
-        has_batch_norm: has_batch_norm(&spec.model, file.as_ref()),
+        uses_batch_statistics: uses_batch_statistics(&spec.model, file.as_ref()),
         class_names: splits.train.class_names().to_vec(),
     })
 }

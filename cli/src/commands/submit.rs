@@ -57,7 +57,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         };
         let known = Known {
             samples: None,
-            has_batch_norm: shipped.has_batch_norm,
+            uses_batch_statistics: shipped.uses_batch_statistics,
         };
         let warning = shards::warning(&spec, known, workers);
         warning.iter().for_each(notice);

@@ -50,7 +50,7 @@ struct Blocks {
 // Transforms block after block of some images into the same memory.
 class Transformer {
  public:
-  using Kernel = decltype(WinogradKernels::around);
+  using Kernel = decltype(WinogradKernels::transform_input);
 
   Transformer(const at::Tensor& images, const Blocks& blocks, Kernel kernel)
       : images(images),
@@ -81,15 +81,15 @@ void each_panel(size_t channels, TileBlock block, Body body) {
   });
 }
 
-void convolve(const at::Tensor& x, const at::Tensor& weight, bool is_turned, const at::Tensor& bias, at::Tensor& out) {
-  const Filters filters{weight.const_data_ptr<float>(), static_cast<size_t>(weight.size(0)), static_cast<size_t>(weight.size(1)), is_turned};
+void convolve(const at::Tensor& x, const at::Tensor& weight, bool is_flipped, const at::Tensor& bias, at::Tensor& out) {
+  const Filters filters{weight.const_data_ptr<float>(), static_cast<size_t>(weight.size(0)), static_cast<size_t>(weight.size(1)), is_flipped};
   const Results results{out.mutable_data_ptr<float>(), bias.const_data_ptr<float>(), static_cast<size_t>(out.size(1))};
   const Blocks blocks(x);
   at::parallel_for(0, blocks.count, 1, [&](int64_t begin, int64_t end) {
-    const Transformer around(x, blocks, kernels()->around);
+    const Transformer inputs(x, blocks, kernels()->transform_input);
     for (int64_t index = begin; index < end; ++index) {
       const TileBlock block = blocks[index];
-      const Transformed images = around(block);
+      const Transformed images = inputs(block);
       each_panel(results.channels, block,
                  [&](size_t channel, float* scratch) { kernels()->convolve(images, block, filters, channel, scratch, results); });
     }
@@ -114,10 +114,10 @@ void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geomet
 void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry, at::Tensor& out) {
   const Blocks blocks(x);
   sum_parts(blocks.count, out, [&](size_t begin, size_t end, const at::Tensor& sum) {
-    const Transformer around(x, blocks, kernels()->around), within(gradient, blocks, kernels()->within);
+    const Transformer inputs(x, blocks, kernels()->transform_input), gradients(gradient, blocks, kernels()->transform_gradient);
     for (size_t index = begin; index < end; ++index) {
       const TileBlock block = blocks[index];
-      const Transformed images = around(block), given = within(block);
+      const Transformed images = inputs(block), given = gradients(block);
       each_panel(images.channels, block, [&](size_t channel, float* scratch) {
         kernels()->filter_gradient(images, given, block.count, channel, scratch, index > begin, sum.mutable_data_ptr<float>());
       });

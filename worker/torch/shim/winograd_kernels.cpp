@@ -126,7 +126,7 @@ void transform_filters(const Filters& filters, size_t channel, size_t first, siz
   const ptrdiff_t inputs = filters.inputs;
   const float* from = filters.values + (first * 9 + 8) * inputs + channel;
   ptrdiff_t row_stride = 9 * inputs, tap_stride = -inputs;
-  if (!filters.is_turned) {
+  if (!filters.is_flipped) {
     from = spare, row_stride = PANEL, tap_stride = point_stride(CHUNK);
     for (size_t tap = 0; tap < 9; ++tap) {
       pack_transposed(filters.values + (channel * 9 + tap) * inputs + first, 9 * inputs, count, spare + tap * tap_stride);

@@ -35,12 +35,12 @@ struct Transformed {
   size_t channels;
 };
 
-// `[outputs][3][3][inputs]`. If `is_turned` it is read as the input's gradient needs it: with the
-// roles of the channels exchanged, and each filter turned by half a turn.
+// `[outputs][3][3][inputs]`. If `is_flipped` it is read as the input's gradient needs it: with the
+// roles of the channels exchanged, and each filter flipped in both directions.
 struct Filters {
   const float* values;
   size_t outputs, inputs;
-  bool is_turned;
+  bool is_flipped;
 };
 
 // Images to read; `zeros` has a value for each channel.
@@ -60,9 +60,9 @@ struct WinogradKernels {
   // Channels come in multiples of it.
   size_t panel;
   // B' d B of the 6x6 pixels around the tiles from `begin` to `end` of a block.
-  void (*around)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
+  void (*transform_input)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
   // A d A' of their own 4x4 pixels.
-  void (*within)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
+  void (*transform_gradient)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
   // The panel of result channels from `channel` on. `scratch` holds `POINTS * (count + 2 * CHUNK) * panel` values.
   void (*convolve)(Transformed images, TileBlock block, Filters filters, size_t channel, float* scratch, Results out);
   // The gradient of the filters for the panel of inputs from `channel` on, written or added to `out`.

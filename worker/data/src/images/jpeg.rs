@@ -14,7 +14,7 @@ const FAST_BITS: usize = 9;
 /// The kind and content of a marker segment.
 type Segment<'b> = (u8, &'b [u8]);
 
-/// The camera's notes, from their TIFF header on.
+/// The Exif data, from their TIFF header on.
 pub(super) fn exif(bytes: &[u8]) -> Option<&[u8]> {
     let (segments, _) = headers(bytes)?;
     let mut notes = segments

@@ -18,8 +18,8 @@ const SIDES: (u32, u32) = (83, 61);
 /// The digest of the pixels that decoder and resampler give: the same on every machine that trains to the same bits.
 #[must_use]
 pub fn decoding_digest() -> [u8; 16] {
-    let mut hasher = hash_of_sound_files();
-    hasher.update(&overflowing(&fixed_image()).unwrap_or_default());
+    let mut hasher = hash_of_intact_files();
+    hasher.update(&pixels_of_damaged_jpeg(&fixed_image()).unwrap_or_default());
     let mut digest = [0; 16];
     hasher.finalize_xof().fill(&mut digest);
     digest
@@ -37,7 +37,7 @@ fn fixed_image() -> RgbImage {
 }
 
 /// The same on every machine.
-pub(super) fn hash_of_sound_files() -> blake3::Hasher {
+pub(super) fn hash_of_intact_files() -> blake3::Hasher {
     let (image, mut hasher) = (fixed_image(), blake3::Hasher::new());
     for format in [ImageFormat::Jpeg, ImageFormat::WebP] {
         let mut bytes = Cursor::new(Vec::new());
@@ -76,7 +76,7 @@ pub(super) fn hash_of_sound_files() -> blake3::Hasher {
 
 /// The pixels of a damaged JPEG file whose coefficients overflow: libjpeg's SIMD code clamps them,
 /// and its plain C, which a build without nasm has, wraps around.
-fn overflowing(image: &RgbImage) -> Option<Vec<u8>> {
+fn pixels_of_damaged_jpeg(image: &RgbImage) -> Option<Vec<u8>> {
     const QUANTISATION_TABLE: [u8; 2] = [0xff, 0xdb];
     const TABLE_HEADER_BYTES: usize = 5;
     let mut bytes = Cursor::new(Vec::new());

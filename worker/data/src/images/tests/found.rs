@@ -99,7 +99,7 @@ fn trained_model_sees_files_as_it_saw_test_images() {
 
 #[test]
 fn fixed_image_has_the_same_pixels_on_every_machine() {
-    let digest = crate::images::probe::hash_of_sound_files()
+    let digest = crate::images::probe::hash_of_intact_files()
         .finalize()
         .to_hex();
     // Changes only with decoder or resampler: then jobs give other weights than before.
