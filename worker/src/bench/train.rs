@@ -188,7 +188,7 @@ impl Bench<'_> {
         };
         let batches = self.batches.get(source, turn.micro_batches * world)?;
         let mut seconds = Vec::with_capacity(turn.steps as usize);
-        let mut loss = f64::NAN;
+        let (mut loss, mut repeated) = (f64::NAN, 0);
         let mut times = StepTimes::default();
         let mut start = Instant::now();
         for step in 0..turn.warm_up + turn.steps {
@@ -211,11 +211,14 @@ impl Bench<'_> {
             if step >= turn.warm_up {
                 seconds.push((end - start).as_secs_f64());
                 times += self.trainer.times();
+                repeated += u32::from(report.runs > 1);
             }
             start = end;
         }
         let parts = parts(times, turn.steps);
-        line::tell(&json!({ "seconds": seconds, "loss": loss, "parts": parts }))
+        line::tell(
+            &json!({ "seconds": seconds, "loss": loss, "parts": parts, "repeated": repeated }),
+        )
     }
 }
 

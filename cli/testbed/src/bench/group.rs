@@ -44,6 +44,9 @@ pub(super) struct Answer {
     /// Mean seconds of a step by part, of contenders that know.
     #[serde(default)]
     pub(super) parts: Option<Parts>,
+    /// Timed steps that were computed more than once.
+    #[serde(default)]
+    pub(super) repeated: u64,
 }
 
 /// Mean seconds of a step by part; see `convoy_training::StepTimes`.

@@ -47,8 +47,10 @@ struct Outcome {
     contender: Contender,
     /// Every timed step of every round, at the slowest member.
     step_seconds: Vec<Vec<f64>>,
-    /// Each round's figure: the median of its steps, or end to end their mean, because a wait for data counts whenever it comes.
+    /// The mean step of each round, so that a wait for data or a repeated step counts whenever it comes.
     round_seconds: Vec<f64>,
+    /// Timed steps that were computed again because a gradient outgrew its scale.
+    repeated_steps: u64,
     /// After the last step; random data of the same kind for all.
     loss: f64,
     /// Where the time of a step went, of each member in each round.
@@ -163,7 +165,7 @@ async fn measure(
             let outcome = &mut outcomes[place];
             let turn = outcome.contender.turn(steps, warm_up(arguments));
             let answers = groups.turn(place, &turn).await?;
-            outcome.add(answers, arguments.end_to_end);
+            outcome.add(answers);
         }
         notice(format_args!("round {} done", round + 1));
     }
@@ -196,25 +198,24 @@ impl Outcome {
             contender,
             step_seconds: Vec::new(),
             round_seconds: Vec::new(),
+            repeated_steps: 0,
             loss: f64::NAN,
             parts: Vec::new(),
             peak_bytes: None,
         }
     }
 
-    fn add(&mut self, answers: Vec<Answer>, end_to_end: bool) {
+    fn add(&mut self, answers: Vec<Answer>) {
+        // All members repeat the same steps.
+        self.repeated_steps += answers.first().map_or(0, |answer| answer.repeated);
         let losses: Vec<f64> = answers.iter().filter_map(|answer| answer.loss).collect();
         self.loss = losses.iter().sum::<f64>() / losses.len() as f64;
         self.parts
             .extend(answers.iter().filter_map(|answer| answer.parts));
         let times: Vec<_> = answers.into_iter().map(|answer| answer.seconds).collect();
         let steps = slowest(&times);
-        let figure = if end_to_end {
-            Some(steps.iter().sum::<f64>() / steps.len() as f64)
-        } else {
-            Spread::of(&steps).map(|spread| spread.median)
-        };
-        self.round_seconds.extend(figure);
+        self.round_seconds
+            .push(steps.iter().sum::<f64>() / steps.len() as f64);
         self.step_seconds.push(steps);
     }
 

@@ -33,6 +33,7 @@ pub(super) fn table(case: &Case) -> String {
         table.add_row(row(case, outcome));
     }
     let mut text = format!("{title}\n{table}");
+    text.extend(case.outcomes.iter().filter_map(repeats));
     if let Some(parts) = parts(case) {
         text += &format!(
             "\nwhere the time of a step goes: ms, median of all rounds and workers\n{parts}"
@@ -62,6 +63,18 @@ pub(super) fn table(case: &Case) -> String {
         text += &format!("\n{memory}");
     }
     text
+}
+
+fn repeats(outcome: &Outcome) -> Option<String> {
+    let (contender, repeated) = (&outcome.contender, outcome.repeated_steps);
+    (repeated > 0).then(|| {
+        format!(
+            "\n{}, micro-batches per worker {}: {repeated} of {} steps were computed twice",
+            contender.label(),
+            contender.micro_batches(),
+            outcome.step_seconds.iter().flatten().count(),
+        )
+    })
 }
 
 fn headed<const N: usize>(heads: [&str; N]) -> Table {

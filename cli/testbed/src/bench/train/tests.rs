@@ -13,8 +13,9 @@ fn outcome(contender: Contender, rounds: &[f64]) -> Outcome {
             wrong: 0,
             loss: Some(2.0),
             parts: None,
+            repeated: 0,
         };
-        outcome.add(vec![answer], false);
+        outcome.add(vec![answer]);
     }
     outcome
 }
@@ -106,14 +107,12 @@ fn step_of_the_slowest_member_counts() {
         wrong: 0,
         loss: Some(seconds[0]),
         parts: None,
+        repeated: 0,
     };
     let mut outcome = Outcome::new(convoy(1, Fast));
-    outcome.add(
-        vec![answer([1.0, 2.0, 9.0]), answer([3.0, 1.0, 1.0])],
-        false,
-    );
-    assert_eq!(outcome.step_seconds, [[3.0, 2.0, 9.0]]);
-    assert_eq!(outcome.round_seconds, [3.0]);
+    outcome.add(vec![answer([1.0, 3.0, 9.0]), answer([3.0, 1.0, 1.0])]);
+    assert_eq!(outcome.step_seconds, [[3.0, 3.0, 9.0]]);
+    assert_eq!(outcome.round_seconds, [5.0]);
     assert_eq!(outcome.loss, 2.0);
 }
 
@@ -128,4 +127,13 @@ fn table_shows_each_contender() {
     ] {
         assert!(text.contains(part), "{part}:\n{text}");
     }
+}
+
+#[test]
+fn table_says_how_many_steps_were_computed_twice() {
+    let mut case = case(false);
+    assert!(!table(&case).contains("computed twice"));
+    case.outcomes[1].repeated_steps = 2;
+    let text = table(&case);
+    assert!(text.contains("2 of 6 steps were computed twice"), "{text}");
 }
