@@ -2,7 +2,7 @@
 //!
 //! With `"bitwise"` they are added as integers of 32 bits, which gives the same sum in any order and sends no more bytes. A hook takes each gradient
 //! where backward made it, in the place of autograd's own accumulation: one pass adds `round(g * 2^s)` and finds the largest magnitude. `s` follows
-//! from the magnitudes of the step before ([`crate::scales`]), which are part of the state. If one has outgrown its scale, all members compute the step
+//! from the magnitudes of recent steps ([`crate::scales`]), which are part of the state. If one has outgrown its scale, all members compute the step
 //! again with scales that fit; the first step of a job always needs it. With `"fast"` gradients stay floats.
 //!
 //! On a GPU the [`Collector`] takes both kinds from backward, and only those of the last layer while
@@ -20,7 +20,7 @@ use tch::{Kind, Tensor};
 
 use crate::model::NamedTensor;
 use crate::reduce::Reduction;
-use crate::scales::Scales;
+use crate::scales::{Scales, remembered};
 use crate::state::FlatParameters;
 
 pub(crate) use collector::Collector;
@@ -261,7 +261,7 @@ pub(crate) struct FixedGradients {
     exponents: Vec<i32>,
     /// Whether there was a step to take the exponents from.
     has_scales: bool,
-    /// The largest magnitude of each parameter's gradients in the newest applied step, over all shards; infinite before the first.
+    /// The [`remembered`] magnitude of each parameter's gradients, over all shards; infinite before the first step.
     /// Part of the replicated state.
     pub(crate) magnitudes: FlatBuffer,
     /// The bits of those of the running step; at home over the own shards, then reduced.
@@ -354,8 +354,10 @@ impl FixedGradients {
         let (magnitudes, measured) = (&mut self.magnitudes, &self.measured);
         magnitudes.with_f32(|magnitudes| {
             measured.read(0..measured.len(), |measured: &[i32]| {
-                for (known, bits) in magnitudes.iter_mut().zip(measured) {
-                    *known = magnitude(*bits) / factor;
+                let newest = || measured.iter().map(|bits| magnitude(*bits) / factor);
+                let largest = newest().fold(0.0, f32::max);
+                for (known, newest) in magnitudes.iter_mut().zip(newest()) {
+                    *known = remembered(*known, newest, largest);
                 }
             });
         });

@@ -1,11 +1,18 @@
 //! By which powers of two gradients are multiplied to become integers. Pure.
 //!
-//! The scale of a parameter follows from the largest magnitude that its gradients had in the step before, as in training with 8-bit
+//! The scale of a parameter follows from the largest magnitude that its gradients had in recent steps, as in training with 8-bit
 //! floats (Micikevicius et al., "FP8 Formats for Deep Learning", 2022, section 4: delayed scaling). What is no power of two would
 //! round twice.
 
 /// Gradients may grow eightfold from one step to the next.
 const HEADROOM: f64 = 8.0;
+
+/// What is left of a remembered magnitude after a step: it halves in 11 steps.
+const DECAY: f32 = 15.0 / 16.0;
+
+/// A remembered magnitude is at most so many times the newest, unless another parameter's newest is
+/// larger still. So a spike of any size costs few bits afterwards.
+const MAX_EXCESS: f32 = 256.0;
 
 /// Exponents for which 2^exponent and its inverse are normal numbers of f32.
 const EXPONENTS: std::ops::RangeInclusive<i32> = -126..=126;
@@ -64,6 +71,18 @@ impl Scales {
     }
 }
 
+/// The magnitude for a parameter's next scale, from the one `before` (infinite at first), its `newest`,
+/// and the `largest` of all parameters' newest.
+///
+/// The newest alone is not enough. Under stochastic depth, a bias before a BatchNorm has only rounding
+/// noise for a gradient in some steps, and one a million times as large in others.
+pub(crate) fn remembered(before: f32, newest: f32, largest: f32) -> f32 {
+    if !before.is_finite() {
+        return newest;
+    }
+    newest.max((before * DECAY).min(largest.max(newest * MAX_EXCESS)))
+}
+
 /// Exponent and fraction of a positive, finite number that is normal as f64, as every f32 is.
 fn parts(value: f64) -> (i32, u64) {
     let bits = value.to_bits();
@@ -118,6 +137,26 @@ mod tests {
         assert!(!scales.have_a_sum(f32::MAX / 3.0));
         assert!(!scales.have_a_sum(f32::INFINITY));
         assert!(!scales.have_a_sum(f32::NAN));
+    }
+
+    #[test]
+    fn gradient_that_is_noise_for_some_steps_still_fits_when_it_returns() {
+        let scales = Scales::new(8);
+        let known = (0..20).fold(0.01, |known, _| remembered(known, 1e-9, 0.5));
+        assert!(scales.fits(0.01, scales.exponent(known)));
+    }
+
+    #[test]
+    fn spike_is_forgotten_at_once_but_for_eight_bits_and_then_entirely() {
+        assert_eq!(remembered(1e30, 1.0, 1.0), 256.0);
+        assert_eq!(remembered(1e30, 1e-6, 1.0), 1.0);
+        let later = (0..100).fold(1e30, |known, _| remembered(known, 1.0, 1.0));
+        assert_eq!(later, 1.0);
+    }
+
+    #[test]
+    fn first_step_remembers_nothing() {
+        assert_eq!(remembered(f32::INFINITY, 1e-6, 1.0), 1e-6);
     }
 
     proptest! {

@@ -91,7 +91,10 @@ fn scales_of_the_step_before_change_a_gradient_by_rounding_only() {
         steps(&mut trainer, 1, &data);
         misjudge(&mut trainer, factor);
         steps(&mut trainer, 1, &data);
-        trainer.snapshot().unwrap()
+        let mut state = trainer.snapshot().unwrap();
+        // They remember the misjudgement.
+        state.tensors.retain(|t| t.name != "state.magnitudes");
+        state
     };
     let (exact, coarse) = (trained(1.0), trained(64.0));
     let difference = largest_difference(&exact, &coarse);
