@@ -21,6 +21,8 @@ use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_testbed::{BenchCommand, ChaosArguments};
 
+use crate::spec_source::SpecSource;
+
 pub(crate) use access::{
     DEFAULT_PORT, DashboardArguments, LoginArguments, TokenArguments, UserArguments, UserCommand,
 };
@@ -173,8 +175,8 @@ pub(crate) enum Command {
 
 #[derive(Debug, Parser)]
 pub(crate) struct RunArguments {
-    /// The job spec, a TOML file; its relative paths start from its folder.
-    pub(crate) spec: PathBuf,
+    #[command(flatten)]
+    pub(crate) spec: SpecSource,
     /// Number of workers on this machine; required, unless the job runs under srun or with --nnodes.
     #[arg(long, conflicts_with = "RendezvousFlags", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
     pub(crate) workers: Option<u32>,
@@ -220,8 +222,8 @@ impl RunArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct ValidateArguments {
-    /// The job spec, a TOML file.
-    pub(crate) spec: PathBuf,
+    #[command(flatten)]
+    pub(crate) spec: SpecSource,
     /// Also check that it can run with this number of workers.
     #[arg(long)]
     pub(crate) workers: Option<u32>,

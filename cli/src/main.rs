@@ -8,6 +8,7 @@ mod arguments;
 mod commands;
 mod run;
 mod shards;
+mod spec_source;
 mod starting_weights;
 mod top;
 mod version;

@@ -15,6 +15,7 @@ pub mod moment;
 pub mod profile;
 pub mod queue;
 pub mod result_file;
+pub mod settings;
 pub mod spec_file;
 pub mod summary;
 pub mod words;

@@ -1,7 +1,5 @@
 //! What can be typed about the jobs and nodes of a cluster.
 
-use std::path::PathBuf;
-
 use clap::Args;
 use convoy_cli::arguments::{Coordinators, job_id, label};
 use convoy_common::ids::{InvalidId, JobId, NodeId};
@@ -9,12 +7,16 @@ use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::{ListForm, OutputForm};
+use crate::spec_source::SpecSource;
+
+const SUBMITTED_SPEC: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
+                              weights that no node has are uploaded from beside the spec";
 
 #[derive(Debug, Args)]
+#[command(mut_arg("path", |spec| spec.help(SUBMITTED_SPEC)))]
 pub(crate) struct SubmitArguments {
-    /// The job spec, a TOML file. Its relative paths start from the work folder of each node; data and weights that no node has are
-    /// uploaded from beside the spec.
-    pub(crate) spec: PathBuf,
+    #[command(flatten)]
+    pub(crate) spec: SpecSource,
     /// Number of workers, or a range: the job starts with at least MIN, grows into idle slots and
     /// shrinks to make room.
     #[arg(long, value_name = "N|MIN:MAX")]

@@ -14,7 +14,7 @@ use crate::starting_weights;
 
 /// Checks a spec and, unless told otherwise, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
-    let spec: JobSpec = convoy_documents::read(&arguments.spec)?;
+    let spec: JobSpec = arguments.spec.resolved()?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
         check_message(&spec.to_json()?, workers)?;
@@ -41,7 +41,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     let facts = facts(&spec, workload.as_ref());
     answer(format_args!(
         "{} is valid: {facts}",
-        arguments.spec.display()
+        arguments.spec.path.display()
     ));
     if let Some(names) = workload.map(|workload| workload.class_names)
         && names.len() > 1

@@ -29,11 +29,11 @@ use crate::shards::{self, Known, Workers};
 /// Checks the spec, except for what only a node can know, uploads what only this machine has, hands the job over, prints the job's id and, if asked to, follows it.
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    let mut spec: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
+    let mut spec: JobSpec = arguments.spec.as_written()?;
     check_range(&spec, arguments.workers)?;
     let request = request(arguments)?;
     crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
-    let folder = convoy_documents::folder_of(&arguments.spec)?;
+    let folder = arguments.spec.folder()?;
     let caller = arguments.coordinators.caller()?;
     let jobs = JobsClient::of(caller.clone());
     block_on(async {

@@ -126,9 +126,9 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     let cluster_key = arguments.cluster_key.as_deref();
     let access = Access::open(cluster_key, arguments.insecure)?;
     access.check_listen(arguments.listen.ip())?;
-    let mut as_written: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
+    let mut as_written: JobSpec = arguments.spec.as_written()?;
     workers.map_or(Ok(()), |workers| as_written.check_workers(workers))?;
-    let specs_from = convoy_documents::folder_of(&arguments.spec)?;
+    let specs_from = arguments.spec.folder()?;
     let mut spec = as_written.clone();
     spec.resolve_paths(&specs_from);
     let workload = spec_file::check_data(&spec, !arguments.may_resume())?;

@@ -38,10 +38,24 @@ pub fn read<D: Document>(path: &Path) -> anyhow::Result<D> {
 /// # Errors
 /// As [`read`].
 pub fn read_as_written<D: Document>(path: &Path) -> anyhow::Result<D> {
-    let bytes = beginning(path).with_context(|| unreadable::<D>(path))?;
-    let name = path.display().to_string();
-    let mut document: D = document::parse(&bytes, &name)?;
-    expand_home(&mut document, &name)?;
+    Ok(parse(&bytes_of::<D>(path)?, &path.display().to_string())?)
+}
+
+/// The content of a document's file, unchecked.
+///
+/// # Errors
+/// If it can't be read.
+pub fn bytes_of<D: Document>(path: &Path) -> anyhow::Result<Vec<u8>> {
+    beginning(path).with_context(|| unreadable::<D>(path))
+}
+
+/// As [`read_as_written`], from bytes. `file_name` is only for messages.
+///
+/// # Errors
+/// If something in it is wrong.
+pub fn parse<D: Document>(bytes: &[u8], file_name: &str) -> Result<D, DocumentErrors> {
+    let mut document: D = document::parse(bytes, file_name)?;
+    expand_home(&mut document, file_name)?;
     Ok(document)
 }
 

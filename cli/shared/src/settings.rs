@@ -1,0 +1,167 @@
+//! `--set KEY=VALUE`: changes to a job spec from the command line. They are made to its text, so
+//! that the result is checked as a file is.
+
+use std::fmt;
+use std::str::FromStr;
+
+use convoy_common::document::text_of;
+use convoy_common::limits::MAX_SPEC_BYTES;
+use convoy_common::spec::JobSpec;
+use toml_edit::{DocumentMut, Item, Key, TableLike, Value};
+
+use crate::failure::Misuse;
+
+/// A key with its new value.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    tables: Vec<Key>,
+    name: Key,
+    /// As it was typed; empty to remove the key.
+    value: String,
+}
+
+impl Setting {
+    /// With its tables: `optimizer.learning_rate`.
+    #[must_use]
+    pub fn key(&self) -> String {
+        let parts = self.tables.iter().chain([&self.name]);
+        Vec::from_iter(parts.map(|part| part.display_repr())).join(".")
+    }
+
+    /// As it was typed.
+    #[must_use]
+    pub fn value(&self) -> &str {
+        &self.value
+    }
+
+    /// The same key with another value.
+    #[must_use]
+    pub fn with_value(&self, value: &str) -> Self {
+        Self {
+            value: value.trim().to_owned(),
+            ..self.clone()
+        }
+    }
+
+    fn apply(&self, document: &mut DocumentMut) -> Result<(), Misuse> {
+        let mut table: &mut dyn TableLike = document.as_table_mut();
+        for name in &self.tables {
+            let inner = table
+                .entry(name)
+                .or_insert(toml_edit::value(toml_edit::InlineTable::new()));
+            table = inner.as_table_like_mut().ok_or_else(|| {
+                Misuse(format!(
+                    "--set {self}: {name} is no table, so it has no keys"
+                ))
+            })?;
+        }
+        if self.value.is_empty() {
+            let missing = || Misuse(format!("--set {self}: the spec has no such key to remove"));
+            return table.remove(&self.name).map(drop).ok_or_else(missing);
+        }
+        // A shell takes the quotes away, and no key holds a date.
+        let value = self
+            .value
+            .parse()
+            .ok()
+            .filter(|value: &Value| !value.is_datetime());
+        let value = value.unwrap_or_else(|| self.value.as_str().into());
+        table.insert(&self.name, Item::Value(value));
+        Ok(())
+    }
+}
+
+impl FromStr for Setting {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || "write KEY=VALUE, as optimizer.learning_rate=0.01".to_owned();
+        let (key, value) = text.split_once('=').ok_or_else(wrong)?;
+        let mut tables = Key::parse(key.trim()).map_err(|_| wrong())?;
+        Ok(Self {
+            name: tables.pop().ok_or_else(wrong)?,
+            tables,
+            value: value.trim().to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.key(), self.value)
+    }
+}
+
+/// The checked spec that a file with this content and name has after `settings`, in their order.
+///
+/// # Errors
+/// If the result is wrong, or a setting names no key.
+pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow::Result<JobSpec> {
+    let is_edited = !settings.is_empty() && bytes.len() <= MAX_SPEC_BYTES;
+    let text = is_edited.then(|| text_of(bytes, file_name).ok()).flatten();
+    // What is no TOML gets the usual messages.
+    let Some(mut document) = text.and_then(|text| text.parse::<DocumentMut>().ok()) else {
+        return Ok(convoy_documents::parse(bytes, file_name)?);
+    };
+    for setting in settings {
+        setting.apply(&mut document)?;
+    }
+    let name = format!("{file_name} with --set");
+    Ok(convoy_documents::parse(
+        document.to_string().as_bytes(),
+        &name,
+    )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::spec::ScheduleName;
+
+    use super::*;
+
+    const SPEC: &str = include_str!("../../../deploy/examples/fashion-mnist.toml");
+
+    fn changed(settings: &[&str]) -> anyhow::Result<JobSpec> {
+        let settings = Vec::from_iter(settings.iter().map(|text| text.parse().unwrap()));
+        parse_spec(SPEC.as_bytes(), "job.toml", &settings)
+    }
+
+    #[test]
+    fn values_are_toml_or_else_text_and_the_last_one_counts() {
+        let spec = changed(&[
+            "training.epochs=1",
+            "training.epochs = 7",
+            "name=2026-12-27",
+            "schedule.name=constant",
+            "data.mean=[0.5]",
+            "env.MY_VARIABLE=a=b",
+        ]);
+        let spec = spec.unwrap();
+        assert_eq!((spec.training.epochs, &*spec.name), (7, "2026-12-27"));
+        assert_eq!(spec.schedule.name, ScheduleName::Constant);
+        assert_eq!(spec.data.mean, [0.5]);
+        assert_eq!(spec.env["MY_VARIABLE"], "a=b");
+    }
+
+    #[test]
+    fn empty_value_removes_a_key_and_no_other() {
+        let spec = changed(&["optimizer.clip_norm=1", "optimizer.clip_norm="]).unwrap();
+        assert_eq!(spec, changed(&[]).unwrap());
+        for missing in ["optimizer.clip_nrom=", "nothing.name="] {
+            let error = changed(&[missing]).unwrap_err().to_string();
+            assert!(error.contains("no such key"), "{error}");
+        }
+    }
+
+    #[test]
+    fn wrong_key_is_answered_as_in_a_file() {
+        let error = changed(&["optimizer.learning_rat=1"])
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("job.toml with --set"), "{error}");
+        assert!(error.contains("learning_rate"), "{error}");
+        let error = changed(&["name.first=1"]).unwrap_err().to_string();
+        assert!(error.contains("name is no table"), "{error}");
+        assert!("epochs".parse::<Setting>().is_err());
+    }
+}

@@ -1,0 +1,52 @@
+//! The job spec that a command is given: a file, and changes to it.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use clap::Args;
+use convoy_cli::settings::{Setting, parse_spec};
+use convoy_common::spec::JobSpec;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SpecSource {
+    /// The job spec, a TOML file; its relative paths start from its folder.
+    #[arg(value_name = "SPEC")]
+    pub(crate) path: PathBuf,
+    /// Change a key of the spec, as optimizer.learning_rate=0.01; an empty value removes it. May be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub(crate) settings: Vec<Setting>,
+    #[arg(skip)]
+    spec: OnceLock<JobSpec>,
+}
+
+impl SpecSource {
+    pub(crate) fn new(path: PathBuf, settings: Vec<Setting>) -> Self {
+        Self {
+            path,
+            settings,
+            spec: OnceLock::new(),
+        }
+    }
+
+    /// With relative paths as they are written. It is read once.
+    pub(crate) fn as_written(&self) -> anyhow::Result<JobSpec> {
+        if let Some(spec) = self.spec.get() {
+            return Ok(spec.clone());
+        }
+        let bytes = convoy_documents::bytes_of::<JobSpec>(&self.path)?;
+        let spec = parse_spec(&bytes, &self.path.display().to_string(), &self.settings)?;
+        Ok(self.spec.get_or_init(|| spec).clone())
+    }
+
+    /// With absolute paths.
+    pub(crate) fn resolved(&self) -> anyhow::Result<JobSpec> {
+        let mut spec = self.as_written()?;
+        spec.resolve_paths(&self.folder()?);
+        Ok(spec)
+    }
+
+    /// Where its relative paths start; absolute.
+    pub(crate) fn folder(&self) -> anyhow::Result<PathBuf> {
+        Ok(convoy_documents::folder_of(&self.path)?)
+    }
+}
