@@ -11,14 +11,9 @@ mod machine;
 mod models;
 mod queue;
 mod removal;
-
-use std::net::SocketAddr;
-use std::path::PathBuf;
+mod runs;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use convoy_cli::arguments::job_id;
-use convoy_common::ids::JobId;
-use convoy_common::limits::MAX_SLOTS;
 use convoy_testbed::{BenchCommand, ChaosArguments};
 
 use crate::spec_source::SpecSource;
@@ -47,6 +42,7 @@ pub(crate) use models::{
 };
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
+pub(crate) use runs::{RunArguments, RunsArguments};
 
 /// Of runs, unless they are told another.
 pub(crate) const WORK_DIR: &str = ".convoy";
@@ -87,6 +83,8 @@ pub(crate) enum Command {
     New(NewArguments),
     /// Train a job on this machine, or on all nodes that run this command.
     Run(RunArguments),
+    /// List the runs of this machine that have ended.
+    Runs(RunsArguments),
     /// Submit a job to a cluster, and print its id.
     Submit(SubmitArguments),
     /// List the open jobs of a cluster, each with the reason for its state.
@@ -101,7 +99,7 @@ pub(crate) enum Command {
     Events(EventsArguments),
     /// Watch nodes, jobs, workers and events live.
     Top(TopArguments),
-    /// Print the address of the dashboard, and open it in your browser if it needs no token.
+    /// Open the dashboard of a cluster, or of the runs of this machine.
     Dashboard(DashboardArguments),
     /// Change the number of workers of a job, without losing a step.
     Scale(ScaleArguments),
@@ -171,53 +169,6 @@ pub(crate) enum Command {
     /// Run benchmarks on this machine or across nodes.
     #[command(subcommand)]
     Bench(BenchCommand),
-}
-
-#[derive(Debug, Parser)]
-pub(crate) struct RunArguments {
-    #[command(flatten)]
-    pub(crate) spec: SpecSource,
-    /// Number of workers on this machine; required, unless the job runs under srun or with --nnodes.
-    #[arg(long, conflicts_with = "RendezvousFlags", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
-    pub(crate) workers: Option<u32>,
-    /// Use one GPU for each worker, of those in CUDA_VISIBLE_DEVICES.
-    #[arg(long)]
-    pub(crate) gpus: bool,
-    /// Resume the newest run of this spec that was interrupted or killed, or the named one, from its newest checkpoint.
-    #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
-    pub(crate) resume: Option<Option<JobId>>,
-    /// Start a new run, resume an unfinished one, or exit with 0 if the newest one finished: for scripts that run again.
-    #[arg(long, conflicts_with = "resume")]
-    pub(crate) resume_or_start: bool,
-    /// Address that the coordinator listens on; port 0 selects a free one.
-    #[arg(long, default_value = "127.0.0.1:0")]
-    pub(crate) listen: SocketAddr,
-    /// File with the cluster key, which every client needs; required if other machines can reach the address.
-    #[arg(long, value_name = "FILE", conflicts_with = "insecure")]
-    pub(crate) cluster_key: Option<PathBuf>,
-    /// Allow access without a cluster key to everyone who can reach the coordinator.
-    #[arg(long)]
-    pub(crate) insecure: bool,
-    /// Folder for logs and for what --resume needs.
-    #[arg(long, default_value = WORK_DIR)]
-    pub(crate) work_dir: PathBuf,
-    /// Write the result as JSON to this file.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) summary: Option<PathBuf>,
-    /// Open the dashboard in your browser.
-    #[arg(long)]
-    pub(crate) open: bool,
-    /// Print plain lines instead of a live display.
-    #[arg(long)]
-    pub(crate) plain: bool,
-    #[command(flatten)]
-    pub(crate) rendezvous: convoy_cli::arguments::RendezvousFlags,
-}
-
-impl RunArguments {
-    pub(crate) fn may_resume(&self) -> bool {
-        self.resume.is_some() || self.resume_or_start
-    }
 }
 
 #[derive(Debug, Args)]

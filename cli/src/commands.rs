@@ -32,6 +32,7 @@ mod ps;
 mod queue;
 mod remove;
 mod resubmit;
+mod runs;
 mod setup;
 mod show_data;
 mod spec;
@@ -45,6 +46,7 @@ use anyhow::Context;
 
 pub(crate) use access::{dashboard, open_in_browser, token};
 pub(crate) use audit::{audit, closing_verdict};
+pub(crate) use backup::download_backup;
 pub(crate) use bench::bench;
 pub(crate) use cancel::cancel;
 pub(crate) use checkpoint::{export, ls, show};
@@ -72,10 +74,12 @@ pub(crate) use ps::ps;
 pub(crate) use queue::{priority, quota, scale};
 pub(crate) use remove::{prune, rm};
 pub(crate) use resubmit::resubmit;
+pub(crate) use runs::runs;
 pub(crate) use setup::setup;
 pub(crate) use show_data::show_data;
 pub(crate) use spec::{schema, validate};
 pub(crate) use submit::submit;
+pub(crate) use unknown::explained;
 pub(crate) use users::user;
 
 /// Runs what a command asks of a cluster.

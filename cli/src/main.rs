@@ -4,8 +4,11 @@
 //! then on a client like any other: nothing here trains, places or decides.
 
 mod allocation;
+mod archive;
 mod arguments;
 mod commands;
+mod differences;
+mod job_place;
 mod run;
 mod shards;
 mod spec_source;
@@ -31,6 +34,7 @@ fn main() -> ExitCode {
     };
     let outcome = match &arguments.command {
         Command::Run(arguments) => run::run(arguments),
+        Command::Runs(arguments) => commands::runs(arguments),
         Command::Demo(arguments) => commands::demo(arguments),
         Command::Setup(arguments) => commands::setup(arguments),
         Command::Doctor(arguments) => commands::doctor(arguments),

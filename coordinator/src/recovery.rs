@@ -23,7 +23,7 @@ use crate::backup::{Backup, MAX_BACKUP_BYTES};
 use crate::config::{EMBEDDED_CLUSTER, replica_limits};
 use crate::random::random_u64;
 
-pub use run::continue_run;
+pub use run::{archive_runs, continue_run};
 
 /// In a recovered data folder: the name of its cluster, for whoever starts it under the old one.
 const NAME_FILE: &str = "cluster-name";

@@ -78,12 +78,18 @@ fn refused(bench: &Bench, ended: &Ended, words: &[&str]) {
     assert!(left.is_empty(), "{left:?} are left:\n{}", ended.text);
 }
 
-/// The summary, and below `--work-dir` logs, curves, their owner, the spec that workers read and the input store.
+/// The summary, and below `--work-dir` logs, curves, their owner, the spec that workers read, the archived state and the input store.
 fn may_be_left(file: &Path) -> bool {
     let is_log = || file.extension().is_some_and(|extension| extension == "log");
     let name = file.file_name().unwrap_or_default();
     let is_curve = name.to_string_lossy().contains("tfevents");
-    let is_own = name == "spec.json" || name == convoy_checkpoint::OWNER_FILE;
+    let own = [
+        "spec.json",
+        "state.backup",
+        "spec-folder",
+        convoy_checkpoint::OWNER_FILE,
+    ];
+    let is_own = own.iter().any(|own| name == *own);
     file == Path::new("summary.json")
         || file.starts_with("work/.inputs")
         || (file.starts_with("work") && (is_log() || is_curve || is_own))

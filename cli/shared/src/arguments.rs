@@ -12,7 +12,7 @@ use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
 use crate::clusters::{self, Choice};
 
 /// Which cluster: the same flags for every command that speaks with one.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Coordinators {
     /// Addresses of coordinators, http://HOST:PORT, separated by commas; any of them will do.
     ///

@@ -12,6 +12,7 @@ use convoy_common::ids::{InvalidId, UserName};
 use convoy_common::limits::MAX_LIFETIME_S;
 
 use super::OutputForm;
+use crate::job_place::JobPlace;
 
 #[derive(Debug, Args)]
 pub(crate) struct DashboardArguments {
@@ -22,7 +23,7 @@ pub(crate) struct DashboardArguments {
     #[arg(long)]
     pub(crate) read_only: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]

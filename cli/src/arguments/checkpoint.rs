@@ -7,6 +7,7 @@ use convoy_cli::arguments::{Coordinators, job_id};
 use convoy_common::ids::JobId;
 
 use super::OutputForm;
+use crate::job_place::JobPlace;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckpointCommand {
@@ -49,7 +50,7 @@ pub(crate) struct LsArguments {
     #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
     pub(crate) output: OutputForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]

@@ -7,6 +7,7 @@ use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
 use super::{ListForm, OutputForm};
+use crate::job_place::JobPlace;
 use crate::spec_source::SpecSource;
 
 const SUBMITTED_SPEC: &str = "The job spec, a TOML file. Its relative paths start from the work folder of each node; data and \
@@ -97,7 +98,7 @@ pub(crate) struct DescribeArguments {
     #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
     pub(crate) output: ListForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]
@@ -199,7 +200,7 @@ pub(crate) struct AuditArguments {
     #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
     pub(crate) output: OutputForm,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]

@@ -2,10 +2,12 @@
 
 use std::env::var_os;
 use std::io::{IsTerminal, stdout};
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 use convoy_access::tokens::{Scope, Tokens};
 use convoy_access::unix_seconds;
+use convoy_cli::Interrupts;
 use convoy_cli::failure::Misuse;
 use convoy_client::{AccountsClient, Caller, CoordinatorsClient};
 use convoy_output::{answer, notice};
@@ -13,7 +15,9 @@ use convoy_proto::v1;
 
 use super::block_on;
 use super::users::answering;
+use crate::archive::Archive;
 use crate::arguments::{DashboardArguments, TokenArguments};
+use crate::job_place::is_unreachable;
 
 /// A working day.
 const DASHBOARD_HOURS: u32 = 12;
@@ -41,10 +45,26 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
 
 /// Prints the address of the dashboard, and opens it where somebody sits in front of a browser and no token is needed.
 pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
-    let endpoints = arguments.coordinators.endpoints()?;
+    let place = &arguments.place;
+    if let Some(work_dir) = &place.work_dir {
+        return block_on(serve_runs(work_dir, arguments));
+    }
+    // Scripts that ask for a cluster's address must not wait for ever.
+    let runs = place
+        .runs()
+        .filter(|_| !arguments.print && place.has_runs());
+    let mut endpoints = place.coordinators.endpoints()?;
+    if runs.is_some() {
+        endpoints = endpoints.that_should_run();
+    }
     // Every coordinator serves it. The one that leads is there, which is known only by asking.
     let coordinators = CoordinatorsClient::of(Caller::new(endpoints.clone()));
-    block_on(async { Ok(coordinators.status().await?) })?;
+    match (block_on(async { Ok(coordinators.status().await) })?, runs) {
+        (Err(error), Some(work_dir)) if is_unreachable(&error) => {
+            return block_on(serve_runs(work_dir, arguments));
+        }
+        (status, _) => status?,
+    };
     let caller = Caller::new(endpoints);
     let address = match caller.endpoints().credentials().fingerprint() {
         Some(_) => answering(&caller).with_https(),
@@ -55,12 +75,29 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
         answer(format_args!("{address}/?token={token}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let link = format!("{address}/");
-    answer(&link);
-    if !arguments.print && stdout().is_terminal() && open_in_browser(&link) {
+    show_link(&format!("{address}/"), arguments);
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Serves the ended runs of this machine until it is interrupted.
+async fn serve_runs(work_dir: &Path, arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
+    let mut interrupts = Interrupts::listen()?;
+    let archive = Archive::open(work_dir).await?;
+    notice(format_args!(
+        "showing the ended runs in {} until Ctrl-C",
+        work_dir.display()
+    ));
+    show_link(&format!("{}/jobs", archive.address), arguments);
+    interrupts.next().await;
+    archive.close().await;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show_link(link: &str, arguments: &DashboardArguments) {
+    answer(link);
+    if !arguments.print && stdout().is_terminal() && open_in_browser(link) {
         notice("opened in your browser");
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 fn request(read_only: bool, hours: u32) -> v1::IssueTokenRequest {

@@ -13,21 +13,16 @@ use convoy_output::answer;
 use serde::Serialize;
 
 use super::block_on;
-use super::unknown::explained;
 use crate::arguments::{AuditArguments, OutputForm};
+use crate::job_place::FoundJob;
 
 /// Contributions that are named one by one; of a long history, the newest.
 const SHOWN_CONTRIBUTIONS: usize = 12;
 
 /// Proves that each sample entered the job's history exactly once in each epoch, or says what speaks against it.
 pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
-    let (ledger, audit) = block_on(async {
-        match jobs.ledger(&arguments.job).await {
-            Ok(reply) => audited(reply),
-            Err(error) => Err(explained(&jobs, &arguments.job, error).await),
-        }
-    })?;
+    let ledger = async |found: &FoundJob| audited(found.jobs.ledger(&found.id).await?);
+    let (ledger, audit) = block_on(arguments.place.with_job(&arguments.job, ledger))?;
     match arguments.output {
         OutputForm::Table => answer(table(&rows(&arguments.job, &ledger, &audit))),
         OutputForm::Json => answer(serde_json::to_string_pretty(&Shown {

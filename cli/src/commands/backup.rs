@@ -17,15 +17,7 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
         "{} is no regular file: name one for the backup",
         file.display()
     );
-    let mut download = BackupDownload::start(caller, stale).await?;
-    let mut bytes = Vec::new();
-    while let Some(part) = download.next().await? {
-        bytes.extend(part);
-        ensure!(
-            bytes.len() as u64 <= MAX_BACKUP_BYTES,
-            "the coordinator sent more than the {MAX_BACKUP_BYTES} bytes that a backup may have"
-        );
-    }
+    let bytes = download_backup(caller, stale).await?;
     let backup = Backup::decode(&bytes).context("cannot use the backup that was sent")?;
     // Specs may have secrets in `[env]`.
     convoy_files::replace_private(file, |output| output.write_all(&bytes))?;
@@ -41,4 +33,18 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
         grouped(bytes.len() as u64)
     ));
     Ok(())
+}
+
+/// The bytes of a backup file, not verified yet.
+pub(crate) async fn download_backup(caller: &Caller, stale: bool) -> anyhow::Result<Vec<u8>> {
+    let mut download = BackupDownload::start(caller, stale).await?;
+    let mut bytes = Vec::new();
+    while let Some(part) = download.next().await? {
+        bytes.extend(part);
+        ensure!(
+            bytes.len() as u64 <= MAX_BACKUP_BYTES,
+            "the coordinator sent more than the {MAX_BACKUP_BYTES} bytes that a backup may have"
+        );
+    }
+    Ok(bytes)
 }

@@ -9,15 +9,14 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::display::table;
 use convoy_cli::result_file;
 use convoy_cli::words::{count, grouped, size};
-use convoy_client::JobsClient;
 use convoy_output::{answer, notice};
 use convoy_status::{Checkpoint, Job};
 use serde::Serialize;
 
 use super::block_on;
 use super::describe::places;
-use super::unknown::explained;
 use crate::arguments::{ExportArguments, LsArguments, OutputForm, ShowArguments};
+use crate::job_place::FoundJob;
 
 /// A checkpoint, with what its job says about it.
 struct Line {
@@ -47,14 +46,8 @@ struct Checkpoints {
 
 /// Lists the checkpoints of a job, the newest last.
 pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
-    let id = &arguments.job;
-    let job = block_on(async {
-        match jobs.describe(id).await {
-            Ok(view) => Ok(Job::from(view)),
-            Err(error) => Err(explained(&jobs, id, error).await),
-        }
-    })?;
+    let view = async |found: &FoundJob| Ok(Job::from(found.view.clone()));
+    let job = block_on(arguments.place.with_job(&arguments.job, view))?;
     let best = job.best_not_kept.as_ref().map_or("yes", |_| "of-kept");
     let line = |checkpoint: Checkpoint| {
         let evaluation = job

@@ -9,7 +9,6 @@ use convoy_cli::display::{step_results, table};
 use convoy_cli::goodput;
 use convoy_cli::moment::{age, now_unix_ms, utc};
 use convoy_cli::words::{duration_ms, grouped, one_line, printable, skipped_samples};
-use convoy_client::JobsClient;
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability;
 use convoy_common::scheduling::WorkerRange;
@@ -17,8 +16,8 @@ use convoy_output::answer;
 use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
 
 use super::block_on;
-use super::unknown::explained;
 use crate::arguments::{DescribeArguments, ListForm};
+use crate::job_place::FoundJob;
 
 /// Evaluations and checkpoints that the table has room for: the newest. JSON has all.
 const SHOWN: usize = 5;
@@ -50,14 +49,8 @@ const WORKERS: [Column<Worker>; 15] = [
 
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
-    let id = &arguments.job;
-    let job = block_on(async {
-        match jobs.describe(id).await {
-            Ok(view) => Ok(Job::from(view)),
-            Err(error) => Err(explained(&jobs, id, error).await),
-        }
-    })?;
+    let view = async |found: &FoundJob| Ok(Job::from(found.view.clone()));
+    let job = block_on(arguments.place.with_job(&arguments.job, view))?;
     match arguments.output {
         ListForm::Table => show(&job, false),
         ListForm::Wide => show(&job, true),

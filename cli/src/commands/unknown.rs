@@ -6,7 +6,7 @@ use convoy_common::ids::{JobId, NodeId};
 use convoy_common::nearest;
 
 /// The error of a command about `job`; where there is no such job, with the one that may have been meant.
-pub(super) async fn explained(jobs: &JobsClient, job: &JobId, error: ClientError) -> anyhow::Error {
+pub(crate) async fn explained(jobs: &JobsClient, job: &JobId, error: ClientError) -> anyhow::Error {
     if error.is_not_found() {
         unknown(jobs, job).await
     } else {

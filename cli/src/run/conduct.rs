@@ -129,6 +129,7 @@ async fn with_coordinator(
     let jobs = JobsClient::connect(&endpoints, CONNECT_LIMIT).await?;
     let (job, view) = if checked.resumes {
         let view = known_job(&jobs, checked).await?;
+        crate::archive::forget(&checked.setup.work_dir, checked.job());
         // Who interrupted the run had its workers leave this node; where it failed, it goes on as if it had not.
         jobs.drain_node(&LocalAgent::node()?, None).await?;
         jobs.resume(checked.job(), false).await?;
@@ -165,7 +166,7 @@ async fn with_coordinator(
         path_from(&checked.setup.folder, agent.log())
     ));
     let run = Run::new(
-        jobs,
+        jobs.clone(),
         job,
         watch,
         WorkersAt::Agent(&mut agent),
@@ -175,9 +176,22 @@ async fn with_coordinator(
     let ending = run.from(view).follow().await;
     // Fails only where no thread can be started, and the limits below hold anyway.
     let _ = force_end_after(SHUTDOWN_LIMIT);
+    // Before the agent leaves, which would be the last word on an interrupted job.
+    archive(&jobs, checked).await;
     stop(&mut agent, &mut interrupts).await;
     wait_until_gone(&ending.view).await;
     Ok(ending)
+}
+
+/// Lets later commands see the job. A run that is over does not fail for the lack of that.
+pub(super) async fn archive(jobs: &JobsClient, checked: &Checked) {
+    let (job, setup) = (checked.job(), &checked.setup);
+    let kept = crate::archive::keep(jobs, job, &setup.work_dir, &setup.specs_from);
+    if let Err(error) = kept.await {
+        convoy_output::notice(format_args!(
+            "warning: `convoy runs` won't show {job}: {error:#}"
+        ));
+    }
 }
 
 /// The job of the run that was interrupted or killed, or failed; it goes on with the spec that it began with.

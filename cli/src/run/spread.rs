@@ -18,7 +18,7 @@ use convoy_output::notice;
 use convoy_process::force_end_after;
 use tokio::time::sleep;
 
-use super::conduct::{SHUTDOWN_LIMIT, check_same_spec, leaves_word, stop};
+use super::conduct::{SHUTDOWN_LIMIT, archive, check_same_spec, leaves_word, stop};
 use super::ending::Ending;
 use super::follow::Run;
 use super::job_number::{self, Claim, coordinator_data};
@@ -89,6 +89,8 @@ pub(super) async fn run(
     let ends_for_all = ending.as_ref().is_ok_and(|ending| !ending.is_local);
     if !ends_for_all {
         checked.claim.keep();
+    } else if member.has_coordinator() {
+        archive(&member.jobs(), &checked).await;
     }
     stop(&mut member.agent, &mut interrupts).await;
     member.stop(ends_for_all, is_final).await;

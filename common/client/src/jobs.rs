@@ -40,6 +40,12 @@ impl JobsClient {
         Self { caller }
     }
 
+    /// For other calls to the same cluster.
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
     /// Submits a job to run on exactly `workers` workers. `spec_json` is the checked spec; its relative paths
     /// start from the work folders of the nodes that run it.
     ///

@@ -1,4 +1,4 @@
-//! Continues the cluster of a `convoy run` on other hosts, from the logs that its coordinators left.
+//! New logs from what `convoy run` left: to continue its cluster on other hosts, or to show its job.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use convoy_journal::{Identity, JournalError, RealDisk};
 use convoy_state_machine::{Cluster, codec};
 
 use super::{data_files, replay, unix_ms};
+use crate::backup::Backup;
 use crate::config::{ReplicaSettings, replica_limits};
 use crate::random::random_u64;
 
@@ -32,20 +33,40 @@ pub fn continue_run(
     let Some(mut cluster) = found.filter(has_trained) else {
         return Ok(false);
     };
+    let term = cluster.recover(unix_ms()).first_term;
+    create_log(&cluster, term, replica)?;
+    Ok(true)
+}
+
+/// Makes `replica` the only coordinator of a cluster with the jobs of these runs; see
+/// [`Cluster::archive`].
+///
+/// # Errors
+/// If the disk refuses.
+pub fn archive_runs(runs: Vec<Backup>, replica: &ReplicaSettings) -> anyhow::Result<()> {
+    let cluster = Cluster::archive(runs.into_iter().map(|run| run.cluster).collect());
+    let terms = cluster.jobs().map(|job| job.newest_attempt().term);
+    create_log(
+        &cluster,
+        terms.max().unwrap_or(0).saturating_add(1),
+        replica,
+    )
+}
+
+fn create_log(cluster: &Cluster, term: u64, replica: &ReplicaSettings) -> anyhow::Result<()> {
     let founder = Founder {
         identity: Identity {
             cluster: replica.cluster,
             replica: replica.id.0,
         },
-        term: cluster.recover(unix_ms()).first_term,
+        term,
         birth: random_u64(),
     };
     let disk = Arc::new(RealDisk::open(&replica.data_dir)?);
     let written = founder.create(disk, replica.limits.journal, |writer| {
-        anyhow::Ok(codec::write_snapshot(&cluster, writer)?)
+        anyhow::Ok(codec::write_snapshot(cluster, writer)?)
     });
-    written.with_context(|| format!("cannot write to {}", replica.data_dir.display()))?;
-    Ok(true)
+    written.with_context(|| format!("cannot write to {}", replica.data_dir.display()))
 }
 
 /// None if no folder has a log, as when that cluster ended while it started.

@@ -1,6 +1,7 @@
 //! The replicated state: jobs, nodes, generations, checkpoints. Changed by [`Cluster::apply`] alone.
 
 mod accounts;
+mod archive;
 mod clients;
 mod copies;
 mod dispatch;

@@ -6,6 +6,10 @@ pub const SPEC_FILE: &str = "spec.json";
 pub const LOGS_FOLDER: &str = "logs";
 /// In the work folder of a `convoy run` that finished.
 pub const FINISHED_FILE: &str = "finished.json";
+/// In the work folder of a `convoy run` that has ended: a backup of its coordinator's state.
+pub const STATE_FILE: &str = "state.backup";
+/// Beside it: where the relative paths of the spec start, as seen from the `--work-dir`.
+pub const SPEC_FOLDER_FILE: &str = "spec-folder";
 /// In the work folder of a `convoy run` that is running or can be resumed.
 pub const COORDINATOR_FOLDER: &str = "coordinator";
 /// Beside the work folders: the store of inputs, unless the agent has an `input_dir`.
@@ -25,7 +29,7 @@ pub(crate) fn is_curve(name: &str) -> bool {
 }
 
 pub(crate) fn is_record(name: &str) -> bool {
-    name == SPEC_FILE || name == FINISHED_FILE
+    [SPEC_FILE, FINISHED_FILE, STATE_FILE, SPEC_FOLDER_FILE].contains(&name)
 }
 
 /// What a writer that was killed has left of a file.

@@ -1,0 +1,69 @@
+//! Arguments of the commands that train on this machine, and list what did.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Parser};
+use convoy_cli::arguments::job_id;
+use convoy_common::ids::JobId;
+use convoy_common::limits::MAX_SLOTS;
+
+use super::{OutputForm, WORK_DIR};
+use crate::spec_source::SpecSource;
+
+#[derive(Debug, Parser)]
+pub(crate) struct RunArguments {
+    #[command(flatten)]
+    pub(crate) spec: SpecSource,
+    /// Number of workers on this machine; required, unless the job runs under srun or with --nnodes.
+    #[arg(long, conflicts_with = "RendezvousFlags", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SLOTS)))]
+    pub(crate) workers: Option<u32>,
+    /// Use one GPU for each worker, of those in CUDA_VISIBLE_DEVICES.
+    #[arg(long)]
+    pub(crate) gpus: bool,
+    /// Resume the newest run of this spec that was interrupted or killed, or the named one, from its newest checkpoint.
+    #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
+    pub(crate) resume: Option<Option<JobId>>,
+    /// Start a new run, resume an unfinished one, or exit with 0 if the newest one finished: for scripts that run again.
+    #[arg(long, conflicts_with = "resume")]
+    pub(crate) resume_or_start: bool,
+    /// Address that the coordinator listens on; port 0 selects a free one.
+    #[arg(long, default_value = "127.0.0.1:0")]
+    pub(crate) listen: SocketAddr,
+    /// File with the cluster key, which every client needs; required if other machines can reach the address.
+    #[arg(long, value_name = "FILE", conflicts_with = "insecure")]
+    pub(crate) cluster_key: Option<PathBuf>,
+    /// Allow access without a cluster key to everyone who can reach the coordinator.
+    #[arg(long)]
+    pub(crate) insecure: bool,
+    /// Folder for logs and for what --resume needs.
+    #[arg(long, default_value = WORK_DIR)]
+    pub(crate) work_dir: PathBuf,
+    /// Write the result as JSON to this file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) summary: Option<PathBuf>,
+    /// Open the dashboard in your browser.
+    #[arg(long)]
+    pub(crate) open: bool,
+    /// Print plain lines instead of a live display.
+    #[arg(long)]
+    pub(crate) plain: bool,
+    #[command(flatten)]
+    pub(crate) rendezvous: convoy_cli::arguments::RendezvousFlags,
+}
+
+impl RunArguments {
+    pub(crate) fn may_resume(&self) -> bool {
+        self.resume.is_some() || self.resume_or_start
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunsArguments {
+    /// The --work-dir of `convoy run`.
+    #[arg(long, default_value = WORK_DIR)]
+    pub(crate) work_dir: PathBuf,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
+    pub(crate) output: OutputForm,
+}

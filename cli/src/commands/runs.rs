@@ -1,0 +1,98 @@
+//! `convoy runs`.
+
+use std::process::ExitCode;
+
+use comfy_table::Cell;
+use convoy_cli::display::list::{Column, job_state, known, list};
+use convoy_cli::moment::{age, now_unix_ms};
+use convoy_cli::words::{grouped, printable};
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_common::spec::JobSpec;
+use convoy_output::{answer, notice};
+use convoy_status::{JobPage, JobSummary};
+
+use super::block_on;
+use crate::archive::Archive;
+use crate::arguments::{OutputForm, RunsArguments};
+use crate::differences::{Keys, keys};
+
+struct Run {
+    job: JobSummary,
+    spec: Keys,
+    /// What its spec says otherwise than that of the first run of its name.
+    changes: String,
+}
+
+const COLUMNS: [Column<Run>; 6] = [
+    Column::always("RUN", |run| Cell::new(&run.job.job)),
+    Column::always("STATE", |run| job_state(run.job.state)),
+    Column::always("STEPS", |run| known(run.job.step.map(grouped))),
+    Column::always("AGE", |run| {
+        known(
+            run.job
+                .submitted_unix_ms
+                .map(|since| age(since, now_unix_ms())),
+        )
+    }),
+    Column::always("TEST METRICS", |run| {
+        known(
+            run.job
+                .evaluation
+                .as_ref()
+                .map(|last| printable(&last.test_text(2))),
+        )
+    }),
+    Column::always("CHANGES", |run| Cell::new(printable(&run.changes))),
+];
+
+/// Lists the runs of this machine that have ended, the oldest first.
+pub(crate) fn runs(arguments: &RunsArguments) -> anyhow::Result<ExitCode> {
+    let runs = block_on(async {
+        let archive = Archive::open(&arguments.work_dir).await?;
+        let runs = read(&archive.jobs).await;
+        archive.close().await;
+        runs
+    })?;
+    match arguments.output {
+        OutputForm::Table if runs.is_empty() => notice(format_args!(
+            "{} has no run that has ended; --work-dir names another folder",
+            arguments.work_dir.display()
+        )),
+        OutputForm::Table => answer(list(&COLUMNS, false, &runs)),
+        OutputForm::Json => {
+            let jobs = runs.into_iter().map(|run| run.job).collect();
+            answer(serde_json::to_string_pretty(&JobPage { jobs, next: None })?);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn read(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
+    let mut runs: Vec<Run> = Vec::new();
+    for job in jobs.list_jobs(false).await? {
+        let job = JobSummary::from(job);
+        let submitted = jobs.spec(&JobId::try_from(job.job.clone())?).await?;
+        let spec = keys(&JobSpec::from_masked_json(&submitted.spec_json)?)?;
+        let first = runs.iter().find(|run| run.job.name == job.name);
+        let changes = first
+            .map(|first| changes(&first.spec, &spec))
+            .unwrap_or_default();
+        runs.push(Run { job, spec, changes });
+    }
+    Ok(runs)
+}
+
+/// As `--set` takes them; values of `[env]` may be secrets.
+fn changes(first: &Keys, spec: &Keys) -> String {
+    let keys = crate::differences::differing(&[first, spec]).into_iter();
+    let text = |key: &str| match spec.get(key) {
+        _ if key.starts_with("env.") => key.to_owned(),
+        Some(value) => format!(
+            "{key}={}",
+            convoy_common::redaction::redacted(&value.to_string())
+        ),
+        None => format!("{key}="),
+    };
+    Vec::from_iter(keys.map(text)).join(" ")
+}

@@ -1,0 +1,41 @@
+//! The jobs of several `convoy run` commands as one cluster without nodes, to be looked at.
+
+use convoy_common::ids::WorkerRef;
+
+use super::Cluster;
+use crate::job::Job;
+
+impl Cluster {
+    /// The jobs and events of these clusters, in the order of their submission. Jobs that have not
+    /// ended are paused. It is no command: the caller stores the result as the first snapshot of a
+    /// new log.
+    #[must_use]
+    pub fn archive(mut runs: Vec<Self>) -> Self {
+        runs.sort_by_key(|run| run.jobs().next().map(|job| job.times.submitted));
+        let mut archive = Self::of_one_command(1);
+        for mut run in runs {
+            let holders = run.slot_holders().map(|(_, _, worker)| worker.clone());
+            for worker in holders.collect::<Vec<WorkerRef>>() {
+                run.bury(&worker, "ended with its run".to_owned());
+            }
+            for (_, event) in run.events.after(0) {
+                archive.events.add(event.clone());
+            }
+            run.jobs().for_each(|job| archive.add_archived(job.clone()));
+        }
+        archive
+    }
+
+    fn add_archived(&mut self, mut job: Job) {
+        if self.jobs.get(&job.id).is_some() {
+            return;
+        }
+        self.newest_job += 1;
+        job.number = self.newest_job;
+        if !job.phase.is_over() {
+            let reason = format!("its run has ended, and --resume={} continues it", job.id);
+            job.paused = Some(reason);
+        }
+        self.jobs.insert(job);
+    }
+}
