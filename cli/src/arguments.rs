@@ -22,7 +22,8 @@ pub(crate) use access::{
     DEFAULT_PORT, DashboardArguments, LoginArguments, TokenArguments, UserArguments, UserCommand,
 };
 pub(crate) use checkpoint::{
-    CheckpointCommand, ExportArguments, FetchArguments, LsArguments, ShowArguments,
+    CheckpointChoice, CheckpointCommand, ExportArguments, FetchArguments, LsArguments,
+    ShowArguments,
 };
 pub(crate) use cluster::{ClusterArguments, ClusterCommand, ClusterRequest, JOIN_TOKEN_HOURS};
 pub(crate) use data::{

@@ -35,6 +35,22 @@ pub(crate) struct FoundJob {
 }
 
 impl JobPlace {
+    pub(crate) fn cluster(coordinators: &Coordinators) -> Self {
+        Self {
+            work_dir: None,
+            coordinators: coordinators.clone(),
+        }
+    }
+
+    /// For a command that trains with this `--work-dir`.
+    pub(crate) fn beside(work_dir: &Path) -> Self {
+        let work_dir = (work_dir != Path::new(WORK_DIR)).then(|| work_dir.to_owned());
+        Self {
+            work_dir,
+            ..Self::default()
+        }
+    }
+
     /// The folder of runs that counts where no cluster does; none if a flag names a cluster.
     pub(crate) fn runs(&self) -> Option<&Path> {
         let usual = (!self.coordinators.is_named()).then_some(Path::new(WORK_DIR));

@@ -6,6 +6,7 @@
 mod allocation;
 mod archive;
 mod arguments;
+mod checkpoints;
 mod commands;
 mod differences;
 mod job_place;

@@ -7,6 +7,9 @@ use clap::Args;
 use convoy_cli::settings::{Setting, parse_spec};
 use convoy_common::spec::JobSpec;
 
+use crate::checkpoints::resolve_init;
+use crate::job_place::JobPlace;
+
 #[derive(Clone, Debug, Args)]
 pub(crate) struct SpecSource {
     /// The job spec, a TOML file; its relative paths start from its folder.
@@ -30,11 +33,17 @@ impl SpecSource {
 
     /// With relative paths as they are written. It is read once.
     pub(crate) fn as_written(&self) -> anyhow::Result<JobSpec> {
+        self.read(&JobPlace::default())
+    }
+
+    /// The same, where a job in `model.init` is one of `place`.
+    pub(crate) fn read(&self, place: &JobPlace) -> anyhow::Result<JobSpec> {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
         }
         let bytes = convoy_documents::bytes_of::<JobSpec>(&self.path)?;
-        let spec = parse_spec(&bytes, &self.path.display().to_string(), &self.settings)?;
+        let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &self.settings)?;
+        resolve_init(&mut spec, &self.folder()?, place)?;
         Ok(self.spec.get_or_init(|| spec).clone())
     }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use convoy_cli::arguments::{Coordinators, job_id};
+use convoy_cli::arguments::job_id;
 use convoy_common::ids::JobId;
 
 use super::OutputForm;
@@ -22,8 +22,10 @@ pub(crate) enum CheckpointCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArguments {
-    /// A manifest.json, the folder of a checkpoint, or the folder of a job for its newest checkpoint.
+    /// A job, the folder of its checkpoints, the folder of one of them, or its manifest.json.
     pub(crate) checkpoint: PathBuf,
+    #[command(flatten)]
+    pub(crate) choice: CheckpointChoice,
     /// The file to write.
     #[arg(long, value_name = "FILE")]
     pub(crate) out: PathBuf,
@@ -33,12 +35,18 @@ pub(crate) struct ExportArguments {
     /// Write a description of the export as JSON to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArguments {
-    /// A manifest.json, the folder of a checkpoint, or the folder of a job for its newest checkpoint.
+    /// A job, the folder of its checkpoints, the folder of one of them, or its manifest.json.
     pub(crate) checkpoint: PathBuf,
+    #[command(flatten)]
+    pub(crate) choice: CheckpointChoice,
+    #[command(flatten)]
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]
@@ -61,16 +69,23 @@ pub(crate) struct FetchArguments {
     /// File to write, or folder for a file that is named after the job and the step; the current folder by default.
     #[arg(long, value_name = "FILE|FOLDER")]
     pub(crate) out: Option<PathBuf>,
-    /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
-    #[arg(long)]
-    pub(crate) step: Option<u64>,
-    /// Fetch the best checkpoint instead: that with the highest accuracy, unless `training.best_by` names something else.
-    /// If that was not kept (`checkpoints.keep_best`), the best of the kept ones, with a warning.
-    #[arg(long, conflicts_with = "step")]
-    pub(crate) best: bool,
+    #[command(flatten)]
+    pub(crate) choice: CheckpointChoice,
     /// Overwrite an existing file.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) place: JobPlace,
+}
+
+/// Which checkpoint of a job.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct CheckpointChoice {
+    /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
+    #[arg(long)]
+    pub(crate) step: Option<u64>,
+    /// Take the best checkpoint instead: that with the highest accuracy, unless `training.best_by` names something else.
+    /// If that was not kept (`checkpoints.keep_best`), the best of the kept ones, with a warning.
+    #[arg(long, conflicts_with = "step")]
+    pub(crate) best: bool,
 }

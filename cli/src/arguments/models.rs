@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::job_place::JobPlace;
 use clap::{Args, Subcommand, ValueEnum};
-use convoy_cli::arguments::Coordinators;
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::TaskName;
@@ -80,16 +80,15 @@ pub(crate) struct NetworkArguments {
     pub(crate) python: Option<PathBuf>,
 }
 
-/// A model, wherever it is, and what runs it.
+/// A model, wherever it is.
 #[derive(Debug, Args)]
 pub(crate) struct ModelArgument {
-    /// A file of `convoy checkpoint export`, the folder of a job's checkpoints, or the id of a job in a cluster.
+    /// A job, the folder of its checkpoints, or a .safetensors file of `convoy export`.
     pub(crate) model: PathBuf,
-    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
-    #[arg(long)]
-    pub(crate) gpu: bool,
     #[command(flatten)]
-    pub(crate) coordinators: Coordinators,
+    pub(crate) choice: super::CheckpointChoice,
+    #[command(flatten)]
+    pub(crate) place: JobPlace,
 }
 
 #[derive(Debug, Args)]
@@ -111,6 +110,9 @@ pub(crate) struct PredictArguments {
     /// Leave out boxes with a lower score.
     #[arg(long, value_name = "SCORE", default_value_t = 0.3)]
     pub(crate) min_score: f32,
+    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
+    #[arg(long)]
+    pub(crate) gpu: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = PredictionForm::Table)]
     pub(crate) output: PredictionForm,
@@ -123,6 +125,9 @@ pub(crate) struct EvaluateArguments {
     /// A dataset as `convoy new` takes it, or a job spec. Of one with splits, the test split is measured.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
+    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
+    #[arg(long)]
+    pub(crate) gpu: bool,
     /// Output format; csv has a line for each image of a classifier, and else for each metric.
     #[arg(short, long, value_enum, default_value_t = ResultForm::Table)]
     pub(crate) output: ResultForm,

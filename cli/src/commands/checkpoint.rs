@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use comfy_table::Cell;
-use convoy_checkpoint::{ExportReport, Manifest, Overwrite, find_manifest, read_manifest, verify};
+use convoy_checkpoint::{ExportReport, MANIFEST_FILE, Manifest, read_manifest, verify};
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::display::table;
 use convoy_cli::result_file;
@@ -16,7 +16,10 @@ use serde::Serialize;
 use super::block_on;
 use super::describe::places;
 use crate::arguments::{ExportArguments, LsArguments, OutputForm, ShowArguments};
+use crate::checkpoints;
 use crate::job_place::FoundJob;
+
+const VERIFIED: &str = "every slice is there and has the length and BLAKE3 that the manifest says";
 
 /// A checkpoint, with what its job says about it.
 struct Line {
@@ -79,20 +82,43 @@ pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
 
 /// Takes the model out of a checkpoint.
 pub(crate) fn export(arguments: &ExportArguments) -> anyhow::Result<ExitCode> {
-    let overwrite = if arguments.force {
-        Overwrite::Replace
-    } else {
-        Overwrite::Refuse
-    };
     if let Some(file) = &arguments.json {
         result_file::check("--json", file)?;
     }
-    let report = convoy_checkpoint::export(&arguments.checkpoint, &arguments.out, overwrite)?;
+    let checkpoint =
+        checkpoints::Checkpoint::find(&arguments.checkpoint, arguments.choice, &arguments.place)?;
+    let report = checkpoint.export(&arguments.out, arguments.force)?;
     if let Some(file) = &arguments.json {
         result_file::write(file, &report)?;
     }
     answer(exported(&report));
+    warn_about_ending(&arguments.out);
     Ok(ExitCode::SUCCESS)
+}
+
+/// For a safetensors file that is named as another format's.
+pub(super) fn warn_about_ending(file: &Path) {
+    const OTHERS: [&str; 9] = [
+        "onnx",
+        "pt2",
+        "pt",
+        "pth",
+        "ckpt",
+        "torchscript",
+        "tflite",
+        "engine",
+        "h5",
+    ];
+    let ending = file.extension().unwrap_or_default();
+    if OTHERS
+        .iter()
+        .any(|other| ending.eq_ignore_ascii_case(other))
+    {
+        notice(format_args!(
+            "warning: {} is a safetensors file, whatever its name says; `convoy export` writes .onnx and .pt2 files",
+            file.display()
+        ));
+    }
 }
 
 /// What was written, in a sentence.
@@ -112,11 +138,23 @@ pub(super) fn exported(report: &ExportReport) -> String {
 
 /// Shows a checkpoint; what is shown is true only if every hash was.
 pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
-    let path = find_manifest(&arguments.checkpoint)?;
+    let ShowArguments {
+        checkpoint,
+        choice,
+        place,
+    } = arguments;
+    if checkpoints::job_named(checkpoint).is_some() {
+        let found = checkpoints::Checkpoint::find(checkpoint, *choice, place)?;
+        let path = found.stored.folder().join(MANIFEST_FILE);
+        answer(table(&rows(&path, &found.manifest)));
+        answer(VERIFIED);
+        return Ok(ExitCode::SUCCESS);
+    }
+    let path = checkpoints::manifest_in(checkpoint, *choice, place)?;
     let manifest = read_manifest(&path)?;
     answer(table(&rows(&path, &manifest)));
     verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
-    answer("every slice is there and has the length and BLAKE3 that the manifest says");
+    answer(VERIFIED);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -79,7 +79,9 @@ impl ClassResult {
 
 pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode> {
     let data = std::slice::from_ref(&arguments.data);
-    let results = Results::compute(&arguments.model, &["--evaluate".into()], data)?;
+    let mut options = vec!["--evaluate".into()];
+    options.extend(arguments.gpu.then(|| "--gpu".into()));
+    let results = Results::compute(&arguments.model, &options, data)?;
     let code = results.exit_code();
     match results.is_classifier {
         true => print_by_class(&results, arguments.output)?,

@@ -2,7 +2,6 @@
 //! each image, all others one for each target.
 
 mod coco;
-mod model_file;
 pub(super) mod predictor;
 pub(super) mod sheet;
 
@@ -76,6 +75,7 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     let masks = arguments.masks.as_deref();
     options.extend(masks.map(|folder| option("--masks=", folder)));
     options.extend((arguments.output == PredictionForm::Coco).then(|| "--needs-boxes".into()));
+    options.extend(arguments.gpu.then(|| "--gpu".into()));
     let results = Results::compute(&arguments.model, &options, &arguments.images)?;
     let print = |form| match results.is_classifier {
         true => print_by_image(&results.samples, form),

@@ -23,13 +23,16 @@ use convoy_output::{answer, notice};
 use super::block_on;
 use super::queue::{check_range, warn_if_too_large};
 use crate::arguments::SubmitArguments;
+use crate::job_place::JobPlace;
 use crate::run::{Run, WorkersAt, conclude};
 use crate::shards::{self, Known, Workers};
 
 /// Checks the spec, except for what only a node can know, uploads what only this machine has, hands the job over, prints the job's id and, if asked to, follows it.
 pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    let mut spec: JobSpec = arguments.spec.as_written()?;
+    let mut spec = arguments
+        .spec
+        .read(&JobPlace::cluster(&arguments.coordinators))?;
     check_range(&spec, arguments.workers)?;
     let request = request(arguments)?;
     crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;

@@ -13,6 +13,7 @@ use convoy_common::spec::{JobSpec, check_message};
 
 use super::job_number::{self, Claim};
 use crate::arguments::RunArguments;
+use crate::job_place::JobPlace;
 use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
@@ -126,7 +127,9 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     let cluster_key = arguments.cluster_key.as_deref();
     let access = Access::open(cluster_key, arguments.insecure)?;
     access.check_listen(arguments.listen.ip())?;
-    let mut as_written: JobSpec = arguments.spec.as_written()?;
+    let mut as_written: JobSpec = arguments
+        .spec
+        .read(&JobPlace::beside(&arguments.work_dir))?;
     workers.map_or(Ok(()), |workers| as_written.check_workers(workers))?;
     let specs_from = arguments.spec.folder()?;
     let mut spec = as_written.clone();

@@ -63,7 +63,7 @@ pub struct ModelSpec {
     #[serde(default)]
     #[garde(range(min = 0.0, max = 0.95))]
     pub dropout: f64,
-    /// Weights to start from: a `.safetensors` file with torchvision's, those of `convoy checkpoint export`, or a ResNet of Hugging Face; or a model
+    /// Weights to start from: a job or a folder of checkpoints; a `.safetensors` file of `convoy export`, torchvision or a ResNet of Hugging Face; or a model
     /// of the Hugging Face Hub, such as `hf://timm/resnet18.a1_in1k`, which is downloaded once. Layers at the end that it lacks start from random
     /// weights, and so does a last one for other classes. Without it, all weights are random, drawn from `training.seed`.
     #[serde(default)]

@@ -70,23 +70,11 @@ pub fn export(
     export_stored(&stored, manifest, out, overwrite)
 }
 
-/// The same for a checkpoint whose slices came from another machine, in the order of ranks. `folder`, where they lie there, is only for
-/// messages.
+/// The same for a checkpoint that was read already.
 ///
 /// # Errors
 /// As [`export`].
-pub fn export_fetched(
-    folder: &Path,
-    manifest: Manifest,
-    slices: Vec<Vec<u8>>,
-    out: &Path,
-    overwrite: Overwrite,
-) -> Result<ExportReport, CheckpointError> {
-    let stored = StoredCheckpoint::fetched(folder, &manifest, slices)?;
-    export_stored(&stored, manifest, out, overwrite)
-}
-
-fn export_stored(
+pub fn export_stored(
     stored: &StoredCheckpoint,
     manifest: Manifest,
     out: &Path,

@@ -36,7 +36,7 @@ pub use deletion::{Deleted, delete, delete_slices};
 pub use description::{NETWORK_KEY, describe};
 pub use digest::Digest;
 pub use error::CheckpointError;
-pub use export::{ExportReport, Overwrite, export, export_fetched};
+pub use export::{ExportReport, Overwrite, export, export_stored};
 pub use layout::{MANIFEST_FILE, checkpoint_folder, find_manifest, latest};
 pub use manifest::{FORMAT_VERSION, Holder, Manifest, read_manifest, write_manifest};
 pub use owner::{FolderClaim, OWNER_FILE, owner_of, repeated_name, repeated_token, usual_root};

@@ -14,8 +14,8 @@ use convoy_output::notice;
 use convoy_process::Spawner;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
-use super::model_file::ModelFile;
 use crate::arguments::ModelArgument;
+use crate::checkpoints::ModelFile;
 
 /// All that the worker reported; see [`Reply`].
 #[derive(Default)]
@@ -35,12 +35,11 @@ impl Results {
         options: &[OsString],
         data: &[PathBuf],
     ) -> anyhow::Result<Self> {
-        let gpu = model.gpu.then_some("--gpu");
         let model = ModelFile::find(model)?;
         let (output, for_output) = pipe().context("cannot make a pipe")?;
         let mut command = WorkerProgram::ready()?.command();
         command.args(["predict", "--model"]).arg(model.path());
-        command.args(options).args(gpu);
+        command.args(options);
         command.args(data.iter().map(|path| option("--data=", path)));
         command.stdout(Stdio::from(for_output));
         let spawner = Spawner::start()?;

@@ -66,3 +66,14 @@ fn nothing_is_read_that_the_manifest_does_not_name() {
         "nor is a folder of a job one"
     );
 }
+
+fn export_fetched(
+    folder: &std::path::Path,
+    manifest: crate::Manifest,
+    slices: Vec<Vec<u8>>,
+    out: &std::path::Path,
+    overwrite: Overwrite,
+) -> Result<crate::ExportReport, crate::CheckpointError> {
+    let stored = crate::StoredCheckpoint::fetched(folder, &manifest, slices)?;
+    crate::export_stored(&stored, manifest, out, overwrite)
+}
