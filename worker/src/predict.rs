@@ -97,6 +97,9 @@ impl<'a> Predictor<'a> {
         };
         let mut model = model::build(&spec, shape, 0)?;
         model.registry.move_to(processor.device())?;
+        if !processor.is_gpu() {
+            model.prefer_channels_last()?;
+        }
         let is_whole = model.start.iter().all(|start| start.fit.anew.is_none());
         ensure!(
             is_whole,

@@ -1,6 +1,7 @@
 //! In which order the values of images and convolution weights lie in memory.
 
 use convoy_common::spec::MemoryFormat;
+use tch::{TchError, Tensor};
 
 /// The strides, in elements, of a dense tensor of `shape` in this format. Only tensors of four dimensions, images and convolution
 /// weights, differ from row-major order (`torch.channels_last`).
@@ -9,6 +10,14 @@ pub(crate) fn strides(format: MemoryFormat, shape: &[i64]) -> Vec<i64> {
         [n, c, h, w] => image_strides(format, [n, c, h, w]).to_vec(),
         _ => row_major(shape),
     }
+}
+
+/// A tensor of four dimensions with the same values, in [`MemoryFormat::ChannelsLast`].
+pub(crate) fn channels_last(tensor: &Tensor) -> Result<Tensor, TchError> {
+    tensor
+        .f_permute([0, 2, 3, 1])?
+        .f_contiguous()?
+        .f_permute([0, 3, 1, 2])
 }
 
 /// How the values of a dense tensor lie in memory.

@@ -4,6 +4,7 @@ use tch::{Kind, TchError, Tensor};
 
 use super::{Model, Pass};
 use crate::fields::Fields;
+use crate::memory_format::channels_last;
 use crate::metrics::MetricSums;
 
 impl Model {
@@ -19,14 +20,48 @@ impl Model {
         metrics: Option<&mut MetricSums>,
     ) -> Result<Vec<f32>, TchError> {
         let _no_grad = tch::no_grad_guard();
-        let Fields { inputs, targets } = Fields::of(&self.task, fields, images.device())?;
-        let outputs = self.forward(images, &inputs, Pass::Evaluation)?;
+        let (outputs, targets) = self.infer(images, fields)?;
         if let Some(metrics) = metrics
             && let Some(sums) = self.metric_sums(&outputs, &targets)
         {
             metrics.add(&sums?)?;
         }
         Vec::try_from(self.predictions(&outputs)?)
+    }
+
+    /// The outputs that [`Model::predict`] makes its rows of, one sample after the other.
+    ///
+    /// # Errors
+    /// If libtorch refuses the shapes.
+    pub fn outputs(&self, images: &Tensor, fields: &[Vec<f32>]) -> Result<Vec<f32>, TchError> {
+        let _no_grad = tch::no_grad_guard();
+        Vec::try_from(self.infer(images, fields)?.0.f_flatten(0, -1)?)
+    }
+
+    /// From now on it predicts in the memory format that is fastest on CPUs, if that changes no result.
+    ///
+    /// # Errors
+    /// If there is no memory for that.
+    pub fn prefer_channels_last(&mut self) -> Result<(), TchError> {
+        self.predicts_channels_last = self.allows_channels_last;
+        match self.predicts_channels_last {
+            true => self.registry.to_channels_last(),
+            false => Ok(()),
+        }
+    }
+
+    /// Outputs and targets.
+    fn infer(
+        &self,
+        images: &Tensor,
+        fields: &[Vec<f32>],
+    ) -> Result<(Tensor, Vec<Tensor>), TchError> {
+        let Fields { inputs, targets } = Fields::of(&self.task, fields, images.device())?;
+        let images = match self.predicts_channels_last {
+            true => channels_last(images)?,
+            false => images.shallow_clone(),
+        };
+        Ok((self.forward(&images, &inputs, Pass::Evaluation)?, targets))
     }
 
     /// The rows of predictions, one after the other, on the device of `outputs`.

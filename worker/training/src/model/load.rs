@@ -116,6 +116,8 @@ impl Model {
             training,
             evaluation,
             has_auxiliary_outputs: network.training.has_auxiliary_outputs(),
+            allows_channels_last: !network.writes_through_reshape(),
+            predicts_channels_last: false,
             loss,
             prediction,
             metric_sums,

@@ -60,6 +60,10 @@ pub struct Model {
     evaluation: Graph,
     /// Whether more columns follow a classifier's scores in training.
     has_auxiliary_outputs: bool,
+    /// Unless [`convoy_network::Description::writes_through_reshape`].
+    allows_channels_last: bool,
+    /// See [`Model::prefer_channels_last`].
+    predicts_channels_last: bool,
     /// From outputs and targets to the sum of its own loss over the samples.
     loss: Option<Graph>,
     /// From outputs to rows of [`Task::predictions`]; without it the outputs are those rows.

@@ -3,6 +3,8 @@
 use convoy_checkpoint::{Dtype, OwnedTensor};
 use tch::{Device, Kind, TchError, Tensor};
 
+use crate::memory_format::channels_last;
+
 /// A parameter or buffer.
 #[derive(Debug)]
 pub struct NamedTensor {
@@ -115,6 +117,19 @@ impl Registry {
             tensor.f_set_data(&there)?;
         }
         self.move_constants(device)
+    }
+
+    /// Puts the channels of convolution weights side by side, for a model that is not trained.
+    ///
+    /// # Errors
+    /// If there is no memory for that.
+    pub fn to_channels_last(&mut self) -> Result<(), TchError> {
+        let parameters = self.parameters.iter_mut().map(|named| &mut named.tensor);
+        for tensor in parameters.filter(|tensor| tensor.dim() == 4) {
+            let laid_out = channels_last(&tensor.f_detach()?)?;
+            tensor.f_set_data(&laid_out)?;
+        }
+        Ok(())
     }
 
     /// Has constants lie where the network computes.
