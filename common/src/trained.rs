@@ -143,11 +143,35 @@ pub enum Reply {
         /// Other evaluations leave its targets empty.
         predicted: Predicted,
     },
+    /// Before the last line of an evaluation with `--review`.
+    Review(Review),
     /// The last line, with the metrics of an evaluation: the standard ones, the custom ones, then
     /// those of boxes and masks at the images' own size.
     Finished(Vec<Measured>),
     /// The last line after an error.
     Failed(String),
+}
+
+/// The mistakes of an evaluation.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Review {
+    /// What is counted, in the plural: "pixels".
+    pub unit: String,
+    /// True class, predicted class and count. None stands for the background, or for an absent class.
+    pub confusions: Vec<(Option<usize>, Option<usize>, u64)>,
+    /// The worst first.
+    pub worst: Vec<Mistake>,
+}
+
+/// A sample that a model got wrong.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Mistake {
+    /// As [`Predicted::file_name`].
+    pub file_name: String,
+    /// What is wrong, in a few words.
+    pub summary: String,
+    /// PNG files: the image, or the image with the truth and with the prediction.
+    pub pictures: Vec<std::path::PathBuf>,
 }
 
 /// What a model says of a sample.

@@ -3,6 +3,7 @@
 
 mod answers;
 mod pictures;
+mod review;
 mod samples;
 mod spatial;
 
@@ -23,6 +24,7 @@ use tch::Tensor;
 
 use crate::line;
 use pictures::Pictures;
+use review::Reviewer;
 use samples::{Sample, Samples};
 use spatial::OriginalTally;
 
@@ -38,6 +40,9 @@ pub(crate) struct PredictArguments {
     /// Read the targets too, and report metrics.
     #[arg(long)]
     evaluate: bool,
+    /// Report the confusions of an evaluation, and draw its worst mistakes into this folder.
+    #[arg(long, requires = "evaluate")]
+    review: Option<PathBuf>,
     /// Where masks, boxes and Grad-CAM are drawn.
     #[arg(long)]
     draw: Option<PathBuf>,
@@ -71,6 +76,7 @@ struct Predictor<'a> {
     /// The standard metrics; present in an evaluation.
     tally: Option<Tally>,
     original: Option<OriginalTally>,
+    reviewer: Option<Reviewer>,
     /// Present in an evaluation of a network with custom metrics.
     custom: Option<MetricSums>,
 }
@@ -113,6 +119,10 @@ impl<'a> Predictor<'a> {
             tally: arguments.evaluate.then(|| Tally::new(&model.task)),
             masks: arguments.masks.as_deref().map(Pictures::new).transpose()?,
             original: arguments.evaluate.then(|| OriginalTally::new(&model.task)),
+            reviewer: arguments
+                .review
+                .as_ref()
+                .and_then(|_| Reviewer::new(&model.task, &trained)),
             custom,
             arguments,
             processor,
@@ -132,6 +142,10 @@ impl<'a> Predictor<'a> {
             for batch in source.batches() {
                 self.predict(source, &batch)?;
             }
+        }
+        if let Some((reviewer, folder)) = self.reviewer.as_ref().zip(self.arguments.review.as_ref())
+        {
+            line::tell(&Reply::Review(reviewer.finish(folder)?))?;
         }
         let mut metrics = self.tally.map_or(Vec::new(), |tally| tally.results());
         for mut custom in self.custom.iter().flat_map(MetricSums::results) {
@@ -174,6 +188,9 @@ impl<'a> Predictor<'a> {
                 }
                 if let Some((original, table)) = self.original.as_mut().zip(source.table()) {
                     original.add(table, *index, row)?;
+                }
+                if let Some(reviewer) = &mut self.reviewer {
+                    reviewer.add(&predicted.file_name, sample, row);
                 }
                 if self.arguments.explain {
                     self.explain(&sample.image, &file)?;

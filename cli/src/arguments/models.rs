@@ -125,6 +125,9 @@ pub(crate) struct EvaluateArguments {
     /// A dataset as `convoy new` takes it, or a job spec. Of one with splits, the test split is measured.
     #[arg(long, value_name = "FOLDER|FILE")]
     pub(crate) data: PathBuf,
+    /// Also write a page with the confusion matrix, precision and recall by class, and the worst mistakes.
+    #[arg(long, value_name = "FILE.html")]
+    pub(crate) report: Option<PathBuf>,
     /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows.
     #[arg(long)]
     pub(crate) gpu: bool,

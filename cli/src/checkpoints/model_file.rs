@@ -16,6 +16,7 @@ use crate::job_place::JobPlace;
 /// The file, and the folder with which it is gone again if it was written for this.
 pub(crate) struct ModelFile {
     path: PathBuf,
+    name: String,
     _folder: Option<TempDir>,
 }
 
@@ -39,6 +40,7 @@ impl ModelFile {
             let path = model.clone();
             return Ok(Self {
                 path,
+                name: model.display().to_string(),
                 _folder: None,
             });
         }
@@ -49,8 +51,13 @@ impl ModelFile {
         checkpoint.export(&path, false)?;
         Ok(Self {
             path,
+            name: checkpoint.to_string(),
             _folder: Some(folder),
         })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
     }
 
     pub(crate) fn path(&self) -> &Path {

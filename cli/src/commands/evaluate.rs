@@ -1,17 +1,22 @@
 //! `convoy evaluate`: the standard and custom metrics of a model. A classifier's are shown with
 //! what became of each class.
 
+mod report;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
+use convoy_cli::result_file;
 use convoy_cli::words::{count, grouped, percent, printable};
+use convoy_common::redaction::redacted_path;
 use convoy_common::trained::Measured;
-use convoy_output::answer;
+use convoy_output::{answer, notice};
 use serde::Serialize;
 
-use super::predict::predictor::{Results, classes};
+use super::predict::predictor::{Results, classes, option};
 use super::predict::sheet::Sheet;
 use crate::arguments::{EvaluateArguments, ResultForm};
 
@@ -81,7 +86,21 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     let data = std::slice::from_ref(&arguments.data);
     let mut options = vec!["--evaluate".into()];
     options.extend(arguments.gpu.then(|| "--gpu".into()));
+    let pictures = tempfile::tempdir().context("cannot make a temporary folder")?;
+    if let Some(file) = &arguments.report {
+        result_file::check("--report", file)?;
+        options.push(option("--review=", pictures.path()));
+    }
     let results = Results::compute(&arguments.model, &options, data)?;
+    if let Some(file) = &arguments.report {
+        let title = format!(
+            "{} on {}",
+            results.model,
+            redacted_path(&arguments.data).display()
+        );
+        result_file::write_text(file, &report::page(&title, &results)?)?;
+        notice(format_args!("the report is {}", file.display()));
+    }
     let code = results.exit_code();
     match results.is_classifier {
         true => print_by_class(&results, arguments.output)?,

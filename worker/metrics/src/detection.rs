@@ -5,7 +5,7 @@ use convoy_common::task::{BOX_VALUES, Kind, MISSING};
 use crate::{Measure, Subject, class_of, ratio};
 
 /// Of an image, as COCO allows.
-const MOST_DETECTIONS: usize = 100;
+pub const MOST_DETECTIONS: usize = 100;
 /// IoU from 0.5 to 0.95.
 const THRESHOLDS: usize = 10;
 /// Precision is taken at the recalls from 0 to 1 in so many steps.
@@ -47,8 +47,8 @@ pub fn detections(predicted: &[f32], classes: usize, nms_iou: f64) -> Vec<Detect
     kept
 }
 
-/// Of true boxes, `score` is 1 for a crowd.
-fn rows(values: &[f32], classes: usize) -> impl Iterator<Item = Detection> {
+/// The boxes in rows of a target or a prediction. Of true boxes, `score` is 1 for a crowd.
+pub fn rows(values: &[f32], classes: usize) -> impl Iterator<Item = Detection> {
     let rows = values
         .as_chunks::<BOX_VALUES>()
         .0
@@ -64,7 +64,7 @@ fn rows(values: &[f32], classes: usize) -> impl Iterator<Item = Detection> {
 }
 
 /// Of a crowd only the part that the first box covers counts.
-fn iou(one: [f64; 4], other: [f64; 4], is_crowd: bool) -> f64 {
+pub(crate) fn iou(one: [f64; 4], other: [f64; 4], is_crowd: bool) -> f64 {
     let area =
         |[left, top, right, bottom]: [f64; 4]| (right - left).max(0.0) * (bottom - top).max(0.0);
     let both = area([

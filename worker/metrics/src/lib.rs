@@ -4,6 +4,7 @@
 //! for any number of workers. What can't be summed, as the ranked boxes of mAP, is a row for each sample, which is zeros at all workers but one.
 
 mod classes;
+mod confusion;
 mod detection;
 mod differences;
 mod retrieval;
@@ -16,7 +17,8 @@ use convoy_common::task::{Kind, Task};
 use convoy_common::trained::Measured;
 
 pub use classes::THRESHOLD;
-pub use detection::{Detection, detections};
+pub use confusion::{Confusions, MIN_SCORE, confusions, sure_detections};
+pub use detection::{Detection, MOST_DETECTIONS, detections, rows as boxes};
 
 /// In the rows of all samples: 128 MiB, which every worker receives and ranks after each epoch.
 const MOST_NUMBERS: usize = 1 << 24;

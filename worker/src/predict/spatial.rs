@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use convoy_common::task::{BOX_VALUES, Kind, Task};
 use convoy_common::trained::{Answer, Found, Measured};
 use convoy_data::{Drawing, Frame, TaskDataset};
-use convoy_metrics::{Tally, detections};
+use convoy_metrics::{Detection, Tally, detections};
 
 use super::Predictor;
 use super::answers::ranked;
@@ -87,14 +87,9 @@ impl Predictor<'_> {
         let has_area = |[left, top, right, bottom]: [f64; 4]| left < right && top < bottom;
         found.retain(|one| one.score >= self.arguments.min_score && has_area(one.edges));
         if self.pictures.is_some() {
-            for one in &found {
-                drawing.outline(one.edges, one.class);
-            }
-            // The surest on top.
-            for one in found.iter().rev() {
-                let label = format!("{} {:.2}", writable(names, one.class), one.score);
-                drawing.label_box(&label, one.edges, one.class);
-            }
+            let label =
+                |one: &Detection| format!("{} {:.2}", writable(names, one.class), one.score);
+            draw_boxes(&found, drawing, label);
         }
         let found = found.into_iter().map(|one| Found {
             name: names[one.class].clone(),
@@ -121,8 +116,22 @@ impl Predictor<'_> {
     }
 }
 
+/// The label of the first is on top.
+pub(super) fn draw_boxes(
+    found: &[Detection],
+    drawing: &mut Drawing,
+    label: impl Fn(&Detection) -> String,
+) {
+    for one in found {
+        drawing.outline(one.edges, one.class);
+    }
+    for one in found.iter().rev() {
+        drawing.label_box(&label(one), one.edges, one.class);
+    }
+}
+
 /// The name of a class, or its number where the font lacks its letters.
-fn writable(names: &[String], class: usize) -> String {
+pub(super) fn writable(names: &[String], class: usize) -> String {
     let name = names.get(class).filter(|name| Drawing::can_write(name));
     name.cloned().unwrap_or_else(|| format!("class {class}"))
 }

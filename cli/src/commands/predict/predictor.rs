@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use convoy_cli::words::printable;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::task::LABEL;
-use convoy_common::trained::{Answer, Found, Measured, Predicted, Reply};
+use convoy_common::trained::{Answer, Found, Measured, Predicted, Reply, Review};
 use convoy_output::notice;
 use convoy_process::Spawner;
 use indicatif::{ProgressBar, ProgressDrawTarget};
@@ -20,12 +20,15 @@ use crate::checkpoints::ModelFile;
 /// All that the worker reported; see [`Reply`].
 #[derive(Default)]
 pub(in crate::commands) struct Results {
+    /// Which one it was, in a few words.
+    pub(in crate::commands) model: String,
     pub(in crate::commands) is_classifier: bool,
     pub(in crate::commands) class_names: Vec<String>,
     pub(in crate::commands) samples: Vec<Predicted>,
     /// One for each sample in the evaluation of a classifier.
     pub(in crate::commands) labels: Vec<u32>,
     pub(in crate::commands) metrics: Vec<Measured>,
+    pub(in crate::commands) review: Option<Review>,
 }
 
 impl Results {
@@ -46,7 +49,10 @@ impl Results {
         let child = spawner.spawn(command, |_| {})?;
         // It draws nothing where there is no terminal.
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-        let mut results = Self::default();
+        let mut results = Self {
+            model: model.name().to_owned(),
+            ..Self::default()
+        };
         for line in BufReader::new(output).lines() {
             match serde_json::from_str(&line?)? {
                 Reply::Started {
@@ -62,6 +68,7 @@ impl Results {
                     results.labels.extend(label);
                     results.samples.push(predicted);
                 }
+                Reply::Review(review) => results.review = Some(review),
                 Reply::Finished(metrics) => {
                     bar.finish_and_clear();
                     let _ = child.wait();
@@ -89,7 +96,7 @@ impl Results {
 }
 
 /// One argument, so that a path may begin with a dash.
-pub(super) fn option(flag: &str, path: &Path) -> OsString {
+pub(in crate::commands) fn option(flag: &str, path: &Path) -> OsString {
     [flag.as_ref(), path.as_os_str()].into_iter().collect()
 }
 

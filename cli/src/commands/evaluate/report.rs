@@ -1,0 +1,250 @@
+//! The page of `convoy evaluate --report`: one file without scripts.
+//!
+//! **Invariant:** all text from data passes through [`text`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use convoy_cli::words::{count, grouped, percent, printable};
+use convoy_common::trained::Review;
+use convoy_data::Drawing;
+use convoy_files::FileError;
+
+use super::decimal;
+use crate::commands::predict::predictor::Results;
+
+const POLICY: &str = "default-src 'none'; img-src data:; style-src 'unsafe-inline'";
+const STYLE: &str = include_str!("report.css");
+/// A larger matrix can't be read.
+const MAX_MATRIX_CLASSES: usize = 40;
+
+/// None stands for the background, or for an absent class.
+type Class = Option<usize>;
+
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    truths: u64,
+    predictions: u64,
+    right: u64,
+}
+
+pub(super) fn page(title: &str, results: &Results) -> anyhow::Result<String> {
+    let (title, mut html) = (text(title), String::new());
+    write!(
+        html,
+        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
+         <meta http-equiv=\"Content-Security-Policy\" content=\"{POLICY}\"><title>{title}</title><style>{STYLE}</style>\n<main><h1>{title}</h1>"
+    )?;
+    let unreadable = results
+        .samples
+        .iter()
+        .filter(|one| one.error.is_some())
+        .count();
+    write!(
+        html,
+        "<p>{}",
+        count((results.samples.len() - unreadable) as u64, "sample")
+    )?;
+    if unreadable > 0 {
+        write!(
+            html,
+            "; {} more could not be read",
+            grouped(unreadable as u64)
+        )?;
+    }
+    html += ".</p><h2>Metrics</h2><table id=\"metrics\">";
+    for metric in &results.metrics {
+        let value = metric.value.map_or_else(|| "–".to_owned(), decimal);
+        write!(
+            html,
+            "<tr><th scope=\"row\">{}<td>{value}",
+            text(&metric.name)
+        )?;
+    }
+    html += "</table>\n";
+    match &results.review {
+        Some(review) => {
+            let totals = totals(review);
+            by_class(&mut html, review, &totals, &results.class_names)?;
+            matrix(&mut html, review, &totals, &results.class_names)?;
+            mistakes(&mut html, review)?;
+        }
+        None => html += "<p>This network predicts no classes, so it has no confusion matrix.</p>",
+    }
+    Ok(html + "</main></html>\n")
+}
+
+fn totals(review: &Review) -> BTreeMap<Class, Totals> {
+    let mut totals = BTreeMap::<Class, Totals>::new();
+    for &(truth, said, count) in &review.confusions {
+        totals.entry(truth).or_default().truths += count;
+        let predicted = totals.entry(said).or_default();
+        predicted.predictions += count;
+        predicted.right += if truth == said { count } else { 0 };
+    }
+    totals
+}
+
+fn by_class(
+    html: &mut String,
+    review: &Review,
+    totals: &BTreeMap<Class, Totals>,
+    names: &[String],
+) -> std::fmt::Result {
+    let unit = &review.unit;
+    *html += "<h2>Precision and recall</h2>";
+    if unit == "boxes" {
+        write!(
+            html,
+            "<p>Of boxes with a score of {} or more, at an IoU of 0.5.</p>",
+            convoy_metrics::MIN_SCORE
+        )?;
+    }
+    write!(
+        html,
+        "<div class=\"scrolls\" tabindex=\"0\"><table id=\"classes\"><thead><tr><th>Class<th>True {unit}<th>Predicted<th>Precision<th>Recall<tbody>"
+    )?;
+    for (class, one) in totals
+        .iter()
+        .filter_map(|(class, one)| class.zip(Some(one)))
+    {
+        let share = |all: u64| {
+            if all == 0 {
+                "–".to_owned()
+            } else {
+                percent(one.right as f64 / all as f64)
+            }
+        };
+        *html += "<tr><th scope=\"row\">";
+        // Masks leave class 0 as it is.
+        if unit == "boxes" || unit == "pixels" && class > 0 {
+            let [red, green, blue] = Drawing::colour(class);
+            write!(
+                html,
+                "<span class=\"swatch\" style=\"background: rgb({red} {green} {blue})\"></span>"
+            )?;
+        }
+        let cells = [
+            grouped(one.truths),
+            grouped(one.predictions),
+            share(one.predictions),
+            share(one.truths),
+        ];
+        write!(
+            html,
+            "{}<td>{}",
+            name(Some(class), names),
+            cells.join("<td>")
+        )?;
+    }
+    html.write_str("</table></div>\n")
+}
+
+fn matrix(
+    html: &mut String,
+    review: &Review,
+    totals: &BTreeMap<Class, Totals>,
+    names: &[String],
+) -> std::fmt::Result {
+    let mut worst = Vec::from_iter(totals.iter());
+    worst.sort_by_key(|(_, one)| std::cmp::Reverse(one.truths + one.predictions - 2 * one.right));
+    let shown = BTreeSet::from_iter(
+        worst
+            .iter()
+            .take(MAX_MATRIX_CLASSES)
+            .map(|(class, _)| (class.is_none(), **class)),
+    );
+    write!(
+        html,
+        "<h2>Confusion matrix</h2><p>Counts of {}, with a row for each true class and a column for each predicted one.",
+        review.unit
+    )?;
+    if shown.len() < totals.len() {
+        write!(
+            html,
+            " It has the {} classes with the most mistakes, of {}.",
+            shown.len(),
+            totals.len()
+        )?;
+    }
+    *html += "</p><div class=\"scrolls\" tabindex=\"0\"><table class=\"matrix\"><thead><tr><th>True class";
+    for (_, class) in &shown {
+        write!(html, "<th>{}", name(*class, names))?;
+    }
+    *html += "<tbody>";
+    let cells = BTreeMap::from_iter(
+        review
+            .confusions
+            .iter()
+            .map(|&(truth, said, count)| ((truth, said), count)),
+    );
+    for &(_, truth) in &shown {
+        write!(html, "<tr><th scope=\"row\">{}", name(truth, names))?;
+        for &(_, said) in &shown {
+            let Some(&count) = cells.get(&(truth, said)) else {
+                *html += "<td>";
+                continue;
+            };
+            let (kind, share) = (
+                if truth == said { "right" } else { "wrong" },
+                count as f64 / totals[&truth].truths as f64,
+            );
+            write!(
+                html,
+                "<td class=\"{kind}\" style=\"--share: {share:.2}\">{}",
+                grouped(count)
+            )?;
+        }
+    }
+    html.write_str("</table></div>\n")
+}
+
+fn mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
+    let introduction = match review.worst.first().map(|first| first.pictures.len()) {
+        None => "There are none.",
+        Some(1) => "As the network saw them, the worst first.",
+        Some(_) => "As the network saw them, the worst first: the truth, then the prediction.",
+    };
+    write!(
+        html,
+        "<h2>Worst mistakes</h2><p>{introduction}</p><div class=\"mistakes\">"
+    )?;
+    for mistake in &review.worst {
+        let roles: &[&str] = if mistake.pictures.len() == 1 {
+            &["Image"]
+        } else {
+            &["Truth", "Prediction"]
+        };
+        *html += "\n<figure>";
+        for (path, role) in mistake.pictures.iter().zip(roles) {
+            let bytes = std::fs::read(path).map_err(|error| FileError::new("read", path, error))?;
+            write!(
+                html,
+                "<img alt=\"{role}\" src=\"data:image/png;base64,{}\">",
+                BASE64_STANDARD.encode(bytes)
+            )?;
+        }
+        write!(
+            html,
+            "<figcaption>{}<small>{}</small></figcaption></figure>",
+            text(&mistake.summary),
+            text(&mistake.file_name)
+        )?;
+    }
+    Ok(html.write_str("</div>")?)
+}
+
+fn name(class: Class, names: &[String]) -> String {
+    class
+        .and_then(|class| names.get(class))
+        .map_or_else(|| "<i>nothing</i>".to_owned(), |name| text(name))
+}
+
+/// Safe as the content of an element; it is put into no attribute.
+fn text(raw: &str) -> String {
+    printable(raw)
+        .replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+}

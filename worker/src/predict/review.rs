@@ -1,0 +1,186 @@
+//! Counts the confusions of an evaluation, and draws its worst mistakes.
+
+use std::ops::Range;
+use std::path::Path;
+
+use convoy_common::task::{Kind, Task};
+use convoy_common::trained::{Mistake, Review, TrainedModel};
+use convoy_data::Drawing;
+use convoy_metrics::{Confusions, boxes, confusions, sure_detections};
+
+use super::samples::Sample;
+use super::spatial::{draw_boxes, writable};
+
+/// Fills a few screens, and keeps a report within some megabytes.
+const MAX_MISTAKES: usize = 24;
+/// Pictures are scaled to this longer side.
+const SIDE_PX: u32 = 320;
+
+/// Reviews the first prediction that has classes.
+pub(super) struct Reviewer {
+    kind: Kind,
+    /// Of the prediction in a row, and of its target among the fields.
+    range: Range<usize>,
+    field: usize,
+    shape: [usize; 3],
+    model: TrainedModel,
+    cells: Confusions,
+    /// The worst first.
+    worst: Vec<Candidate>,
+}
+
+struct Candidate {
+    severity: f64,
+    file_name: String,
+    summary: String,
+    image: Vec<f32>,
+    target: Vec<f32>,
+    predicted: Vec<f32>,
+}
+
+impl Reviewer {
+    /// None if no prediction has classes.
+    pub(super) fn new(task: &Task, model: &TrainedModel) -> Option<Self> {
+        task.predicted().find_map(|(prediction, range)| {
+            let kind = task.kind_of(prediction)?.clone();
+            confusions(&kind, &[], &[], 0)?;
+            Some(Self {
+                kind,
+                range,
+                field: task.inputs.len() + task.target_of(prediction)?,
+                shape: task.images,
+                model: model.clone(),
+                cells: Confusions::new(),
+                worst: Vec::new(),
+            })
+        })
+    }
+
+    /// `row` has all predictions of the sample.
+    pub(super) fn add(&mut self, file_name: &str, sample: &Sample, row: &[f32]) {
+        let (predicted, target) = (&row[self.range.clone()], &sample.fields[self.field]);
+        let cells =
+            confusions(&self.kind, predicted, target, self.model.classes.len()).unwrap_or_default();
+        for (cell, count) in &cells {
+            *self.cells.entry(*cell).or_default() += count;
+        }
+        let Some((severity, summary)) = self.judge(&cells, predicted) else {
+            return;
+        };
+        let rank = self
+            .worst
+            .partition_point(|other| other.severity >= severity);
+        if rank < MAX_MISTAKES {
+            let candidate = Candidate {
+                severity,
+                file_name: file_name.to_owned(),
+                summary,
+                image: sample.image.clone(),
+                target: target.clone(),
+                predicted: predicted.to_vec(),
+            };
+            self.worst.insert(rank, candidate);
+            self.worst.truncate(MAX_MISTAKES);
+        }
+    }
+
+    /// How bad a sample's mistakes are, and what they are; none without any.
+    fn judge(&self, cells: &Confusions, predicted: &[f32]) -> Option<(f64, String)> {
+        let wrong = || cells.iter().filter(|((truth, said), _)| truth != said);
+        let (&(truth, said), _) = wrong().max_by_key(|(_, count)| **count)?;
+        let errors = wrong().map(|(_, count)| count).sum::<u64>() as f64;
+        let name =
+            |class: Option<usize>| class.map_or("nothing", |class| &self.model.classes[class]);
+        let commonest = format!("{} taken for {}", name(truth), name(said));
+        if self.kind == Kind::Class {
+            let top = f64::from(predicted[said?]);
+            let sum: f64 = predicted
+                .iter()
+                .map(|score| (f64::from(*score) - top).exp())
+                .sum();
+            let cross_entropy = top + sum.ln() - f64::from(predicted[truth?]);
+            return Some((cross_entropy, format!("{commonest} ({:.1} %)", 100.0 / sum)));
+        }
+        if matches!(self.kind, Kind::Mask { .. }) {
+            let share = errors / cells.values().sum::<u64>() as f64;
+            return Some((
+                share,
+                format!(
+                    "{:.1} % of pixels wrong, most often {commonest}",
+                    100.0 * share
+                ),
+            ));
+        }
+        Some((errors, format!("{errors} wrong, most often {commonest}")))
+    }
+
+    /// Saves the pictures into `folder`.
+    pub(super) fn finish(&self, folder: &Path) -> anyhow::Result<Review> {
+        let mut worst = Vec::new();
+        for (one, rank) in self.worst.iter().zip(1..) {
+            let mut pictures = Vec::new();
+            for (drawing, index) in self.drawings(one).iter().zip(1..) {
+                let path = folder.join(format!("{rank}-{index}.png"));
+                drawing.save(&path)?;
+                pictures.push(path);
+            }
+            let (file_name, summary) = (one.file_name.clone(), one.summary.clone());
+            worst.push(Mistake {
+                file_name,
+                summary,
+                pictures,
+            });
+        }
+        let units = [
+            ("boxes", matches!(self.kind, Kind::Boxes { .. })),
+            ("pixels", matches!(self.kind, Kind::Mask { .. })),
+            ("labels", self.kind == Kind::Classes),
+        ];
+        let unit = units
+            .iter()
+            .find(|(_, is)| *is)
+            .map_or("images", |(unit, _)| unit);
+        let confusions = self
+            .cells
+            .iter()
+            .map(|(&(truth, said), &count)| (truth, said, count));
+        Ok(Review {
+            unit: unit.to_owned(),
+            confusions: confusions.collect(),
+            worst,
+        })
+    }
+
+    /// What the network saw; with masks or boxes, once with the true and once with the predicted ones.
+    fn drawings(&self, one: &Candidate) -> Vec<Drawing> {
+        let ([_, height, width], input, names) =
+            (self.shape, &self.model.images, &self.model.classes);
+        let scale = f64::from(SIDE_PX) / height.max(width) as f64;
+        let size = [width, height].map(|side| ((side as f64 * scale).round() as u32).max(1));
+        let image = || {
+            Drawing::of_values(&one.image, self.shape, &input.mean, &input.std).resized(size.into())
+        };
+        if let Kind::Boxes { nms_iou, .. } = self.kind {
+            let sides = [
+                boxes(&one.target, names.len()).collect(),
+                sure_detections(&one.predicted, names.len(), nms_iou),
+            ];
+            return Vec::from(sides.map(|mut found: Vec<_>| {
+                let mut drawing = image();
+                found
+                    .iter_mut()
+                    .for_each(|one| one.edges = one.edges.map(|edge| edge * scale));
+                draw_boxes(&found, &mut drawing, |one| writable(names, one.class));
+                drawing
+            }));
+        }
+        if !matches!(self.kind, Kind::Mask { .. }) {
+            return vec![image()];
+        }
+        Vec::from([&one.target, &one.predicted].map(|mask| {
+            let mut drawing = image();
+            drawing.mask(mask, width);
+            drawing
+        }))
+    }
+}
