@@ -38,8 +38,8 @@ pub(crate) use jobs::{
 pub(crate) use kubernetes::{AgentPod, CoordinatorPod, KubernetesCommand};
 pub(crate) use machine::{DemoArguments, DoctorArguments, SetupArguments};
 pub(crate) use models::{
-    EvaluateArguments, ModelArgument, ModelCommand, NetworkArguments, NewArguments,
-    PredictArguments, PredictionForm, ResultForm,
+    EvaluateArguments, ExportModelArguments, ModelArgument, ModelCommand, NetworkArguments,
+    NewArguments, PredictArguments, PredictionForm, ResultForm,
 };
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
@@ -126,6 +126,8 @@ pub(crate) enum Command {
     Predict(PredictArguments),
     /// Measure a trained model, class by class.
     Evaluate(EvaluateArguments),
+    /// Write a trained model as ONNX, .pt2 or safetensors.
+    Export(ExportModelArguments),
     /// Export PyTorch networks for training.
     #[command(subcommand)]
     Model(ModelCommand),

@@ -33,9 +33,14 @@ fn main() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(failure::USAGE));
         }
     };
-    let outcome = match &arguments.command {
+    perform(&arguments.command).unwrap_or_else(|error| failure::report(&error))
+}
+
+fn perform(command: &Command) -> anyhow::Result<ExitCode> {
+    match command {
         Command::Run(arguments) => run::run(arguments),
         Command::Runs(arguments) => commands::runs(arguments),
+        Command::Export(arguments) => commands::export_model(arguments),
         Command::Demo(arguments) => commands::demo(arguments),
         Command::Setup(arguments) => commands::setup(arguments),
         Command::Doctor(arguments) => commands::doctor(arguments),
@@ -81,6 +86,5 @@ fn main() -> ExitCode {
         Command::Bench(command) => commands::bench(command),
         Command::Kubernetes(command) => commands::kubernetes(command),
         Command::Completions(arguments) => commands::completions(arguments),
-    };
-    outcome.unwrap_or_else(|error| failure::report(&error))
+    }
 }

@@ -2,6 +2,7 @@
 //! and reports a line of JSON for each.
 
 mod answers;
+mod exchange;
 mod pictures;
 mod review;
 mod samples;
@@ -23,6 +24,7 @@ use convoy_training::model::{self, Model};
 use tch::Tensor;
 
 use crate::line;
+use exchange::Exchange;
 use pictures::Pictures;
 use review::Reviewer;
 use samples::{Sample, Samples};
@@ -43,6 +45,9 @@ pub(crate) struct PredictArguments {
     /// Report the confusions of an evaluation, and draw its worst mistakes into this folder.
     #[arg(long, requires = "evaluate")]
     review: Option<PathBuf>,
+    /// What `convoy export` needs.
+    #[arg(long)]
+    exchange: Option<Exchange>,
     /// Where masks, boxes and Grad-CAM are drawn.
     #[arg(long)]
     draw: Option<PathBuf>,
@@ -112,7 +117,8 @@ impl<'a> Predictor<'a> {
             "{} lacks weights of its last layer",
             file.display()
         );
-        let custom = MetricSums::of(&model, processor).filter(|_| arguments.evaluate);
+        let custom = MetricSums::of(&model, processor)
+            .filter(|_| arguments.evaluate && arguments.exchange.is_none());
         check(arguments, &model, custom.is_some())?;
         Ok(Self {
             pictures: arguments.draw.as_deref().map(Pictures::new).transpose()?,
@@ -132,7 +138,17 @@ impl<'a> Predictor<'a> {
     }
 
     fn run(mut self) -> anyhow::Result<()> {
+        if self.arguments.exchange == Some(Exchange::Noise) {
+            self.send_noise()?;
+            return line::tell(&Reply::Finished(Vec::new()));
+        }
         let sources = Samples::open(self.arguments, &self.model.task, &self.trained)?;
+        if self.arguments.exchange == Some(Exchange::Calibration) {
+            sources
+                .iter()
+                .try_for_each(|source| self.send_calibration(source))?;
+            return line::tell(&Reply::Finished(Vec::new()));
+        }
         line::tell(&Reply::Started {
             samples: sources.iter().map(Samples::len).sum(),
             is_classifier: self.model.task.is_classifier,
@@ -213,8 +229,12 @@ impl<'a> Predictor<'a> {
                 all.extend(own);
             }
         }
-        let images = self.tensor(&images)?;
-        let rows = self.model.predict(&images, &fields, self.custom.as_mut())?;
+        let rows = match self.arguments.exchange {
+            Some(_) => self.ask_for_rows(samples.len(), &images, &fields)?,
+            None => self
+                .model
+                .predict(&self.tensor(&images)?, &fields, self.custom.as_mut())?,
+        };
         if let Some(tally) = &mut self.tally {
             let indexes: Vec<u64> = samples.iter().map(|(index, _)| *index as u64).collect();
             tally.add(&indexes, &rows, &fields);
@@ -257,7 +277,7 @@ fn prepare_processor(gpu: bool) -> anyhow::Result<Processor> {
 fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyhow::Result<()> {
     let task = &model.task;
     ensure!(
-        has_metrics || !task.predictions.is_empty(),
+        has_metrics || !task.predictions.is_empty() || arguments.exchange == Some(Exchange::Noise),
         "the network predicts nothing: give its module a method predict(outputs) before it is exported"
     );
     ensure!(

@@ -136,6 +136,30 @@ pub(crate) struct EvaluateArguments {
     pub(crate) output: ResultForm,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct ExportModelArguments {
+    #[command(flatten)]
+    pub(crate) model: ModelArgument,
+    /// The file to write: .onnx, .pt2 or .safetensors.
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) out: PathBuf,
+    /// Overwrite an existing file.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// For a detector, add an output with the boxes that non-maximum suppression keeps.
+    #[arg(long)]
+    pub(crate) nms: bool,
+    /// Quantise an ONNX file to 8 bits, and report its size, speed and metrics.
+    #[arg(long)]
+    pub(crate) int8: bool,
+    /// The dataset or job spec whose training split calibrates --int8; by default that of the run.
+    #[arg(long, value_name = "FOLDER|FILE", requires = "int8")]
+    pub(crate) data: Option<PathBuf>,
+    /// A Python with PyTorch 2.11.0; by default that of the active environment.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) python: Option<PathBuf>,
+}
+
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ResultForm {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::Context;
@@ -30,7 +30,6 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
         return write_python(name, out);
     }
     let folder = tempfile::tempdir().context("there is no room for the exporter")?;
-    write_exporter(folder.path()).context("there is no room for the exporter")?;
     let written = folder.path().join("net.graph");
     if !run_exporter(folder.path(), arguments, &written)? {
         return Ok(ExitCode::FAILURE);
@@ -53,15 +52,8 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
 
 /// Whether it wrote the file; if not, it has said why.
 fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> anyhow::Result<bool> {
-    // Of the active environment, if there is one.
-    let usual = || PathBuf::from("python3");
-    let python = arguments.python.clone().unwrap_or_else(usual);
-    let mut command = Command::new(&python);
-    command
-        .arg("-B")
-        .arg(exporter)
-        .args([&arguments.source, "--out"]);
-    command.arg(out);
+    let mut command = exporter_command(arguments.python.as_deref(), exporter)?;
+    command.args([&arguments.source, "--out"]).arg(out);
     command.args(["--seed", &arguments.seed.to_string()]);
     let numbers = [
         ("--classes", arguments.classes),
@@ -74,13 +66,23 @@ fn run_exporter(exporter: &Path, arguments: &NetworkArguments, out: &Path) -> an
     if arguments.untrained {
         command.arg("--untrained");
     }
-    let ended = command.status().with_context(|| {
-        format!(
-            "cannot start {}: name a Python with PyTorch with --python",
-            python.display()
-        )
-    })?;
+    let ended = command.status().with_context(|| missing_python(&command))?;
     Ok(ended.success())
+}
+
+/// Writes the exporter into `folder`, and returns what starts it; by default with the Python of the active environment.
+pub(super) fn exporter_command(python: Option<&Path>, folder: &Path) -> anyhow::Result<Command> {
+    write_exporter(folder).context("there is no room for the exporter")?;
+    let mut command = Command::new(python.unwrap_or(Path::new("python3")));
+    command.arg("-B").arg(folder);
+    Ok(command)
+}
+
+pub(super) fn missing_python(command: &Command) -> String {
+    format!(
+        "cannot start {}: name a Python with PyTorch with --python",
+        command.get_program().display()
+    )
 }
 
 fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {

@@ -31,8 +31,11 @@ pub(crate) const TORCHVISION: Packages = Packages {
         "timm",
         "safetensors",
         "numpy",
+        "onnx",
+        "onnxscript",
+        "onnxruntime",
     ],
-    proof: "import importlib.util as u; assert all(map(u.find_spec, ['safetensors', 'timm', 'torchvision', 'PIL']))\n\
+    proof: "import importlib.util as u; assert all(map(u.find_spec, ['safetensors', 'timm', 'torchvision', 'PIL', 'onnxscript', 'onnxruntime']))\n\
             import importlib.metadata as m; assert m.version('torch').startswith('2.11.0')",
 };
 

@@ -10,6 +10,10 @@ except ImportError as error:
     sys.exit(f"error: {sys.executable} has no PyTorch ({error}): {CURE}")
 if torch.__version__.partition("+")[0] != TORCH:
     sys.exit(f"error: {sys.executable} has PyTorch {torch.__version__}, workers compute with {TORCH}: {CURE}")
+elif sys.argv[1] == "--deploy":
+    from convoy_deploy.main import deploy
+
+    deploy(sys.argv[2])
 else:
     from convoy_export.main import main
 

@@ -1,4 +1,4 @@
-//! The Python program that writes network files.
+//! The Python program that writes network files, and exports trained models.
 
 use std::path::Path;
 use std::{fs, io};
@@ -28,13 +28,26 @@ pub const EXPORTER: [(&str, &str); 17] = files!(
     "convoy_export/main.py"
 );
 
+/// The modules of `convoy export`.
+const DEPLOYMENT: [(&str, &str); 7] = files!(
+    "convoy_deploy/__init__.py",
+    "convoy_deploy/replay.py",
+    "convoy_deploy/model.py",
+    "convoy_deploy/worker.py",
+    "convoy_deploy/formats.py",
+    "convoy_deploy/int8.py",
+    "convoy_deploy/main.py"
+);
+
 /// Writes it into an empty folder, which Python then runs as a program.
 ///
 /// # Errors
 /// If the disk does not take it.
 pub fn write_exporter(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder.join("convoy_export"))?;
+    fs::create_dir_all(folder.join("convoy_deploy"))?;
     EXPORTER
         .iter()
+        .chain(&DEPLOYMENT)
         .try_for_each(|(name, text)| fs::write(folder.join(name), text))
 }

@@ -25,6 +25,7 @@
 mod aliasing;
 mod built_in;
 mod check;
+mod deployment;
 mod description;
 pub mod example;
 mod exporter;

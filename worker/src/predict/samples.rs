@@ -10,12 +10,12 @@ use convoy_common::spec::{DataFiles, ImagesSpec, JobSpec, MasksSpec};
 use convoy_common::task::Task;
 use convoy_common::trained::TrainedModel;
 use convoy_data::{
-    Choices, DataError, Dataset, Files, ImageReader, ImagesError, Split, TaskDataset, image_files,
-    labelled_images,
+    Choices, DataError, Dataset, Files, ImageReader, ImagesError, Recognised, Split, TaskDataset,
+    image_files, labelled_images,
 };
 use convoy_output::notice;
 
-use super::PredictArguments;
+use super::{Exchange, PredictArguments};
 
 /// Larger batches are no faster on CPUs.
 const BATCH: usize = 32;
@@ -41,14 +41,19 @@ impl Samples {
         model: &TrainedModel,
     ) -> anyhow::Result<Vec<Self>> {
         let PredictArguments { data, evaluate, .. } = arguments;
+        let split = match arguments.exchange == Some(Exchange::Calibration) {
+            true => Split::Train,
+            false => Split::Test,
+        };
         if !task.is_classifier {
-            let table = |path: &PathBuf| table(path, *evaluate, task.clone(), model);
+            let table =
+                |path: &PathBuf| table(path, evaluate.then_some(split), task.clone(), model);
             return data.iter().map(table).collect();
         }
         let mut files = Vec::new();
         for path in data {
             if *evaluate {
-                let labelled = labelled(path, task, model)?.into_iter();
+                let labelled = labelled(path, split, task, model)?.into_iter();
                 files.extend(labelled.map(|(file, label)| (file, Some(label))));
             } else {
                 files.extend(image_files(path)?.into_iter().map(|file| (file, None)));
@@ -118,7 +123,7 @@ impl Samples {
         })
     }
 
-    fn read(&self, index: usize) -> Result<Sample, String> {
+    pub(super) fn read(&self, index: usize) -> Result<Sample, String> {
         match self {
             Self::Images(reader, files) => {
                 let (file, label) = &files[index];
@@ -146,13 +151,14 @@ fn reason(error: DataError) -> String {
     error.to_string()
 }
 
+/// With the targets of `wanted`, or without any.
 fn table(
     path: &Path,
-    evaluate: bool,
+    wanted: Option<Split>,
     mut task: Task,
     model: &TrainedModel,
 ) -> anyhow::Result<Samples> {
-    if !evaluate {
+    let Some(wanted) = wanted else {
         task.targets.clear();
         let table = TaskDataset::for_model(
             &ImagesSpec::new(path.into(), None),
@@ -161,8 +167,8 @@ fn table(
             model,
         )?;
         return Ok(Samples::Table(table.into()));
-    }
-    let (spec, split) = measured(path, &task, model)?;
+    };
+    let (spec, split) = measured(path, wanted, &task, model)?;
     if ![&MasksSpec::default(), &model.images.masks].contains(&&*spec.masks) {
         notice(
             "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
@@ -176,8 +182,13 @@ fn table(
 }
 
 /// Of a job spec or a dataset with splits, an evaluation takes the test split, so that no training
-/// sample counts.
-fn measured(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<(ImagesSpec, Split)> {
+/// sample counts; a calibration wants the training split.
+fn measured(
+    path: &Path,
+    wanted: Split,
+    task: &Task,
+    model: &TrainedModel,
+) -> anyhow::Result<(ImagesSpec, Split)> {
     let shown = redacted_path(path);
     let shown = shown.display();
     if path.extension().is_some_and(|own| own == "toml") {
@@ -185,7 +196,7 @@ fn measured(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<(I
         let DataFiles::Images(images) = spec.data.files else {
             bail!("{shown} has no data.format = \"images\": name a folder of images in --data");
         };
-        return Ok((images, Split::Test));
+        return Ok((images, wanted));
     }
     let choices = Choices {
         is_exact: true,
@@ -203,10 +214,19 @@ fn measured(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<(I
     if !is_named {
         *found.images.masks = MasksSpec::default();
     }
+    if wanted == Split::Train {
+        return Ok((found.images, wanted));
+    }
     let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
     for note in found.notes.iter().filter(|note| !is_unused(note)) {
         notice(format_args!("note: {note}"));
     }
+    test_split(path, found)
+}
+
+fn test_split(path: &Path, found: Recognised) -> anyhow::Result<(ImagesSpec, Split)> {
+    let shown = redacted_path(path);
+    let shown = shown.display();
     let within =
         |split: &Path| redacted_path(found.images.root.as_deref().unwrap_or(path)).join(split);
     let Some(test) = &found.images.test else {
@@ -234,8 +254,13 @@ fn measured(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<(I
 }
 
 /// Where the layout is not clear, folders that are named as the model's classes decide.
-fn labelled(path: &Path, task: &Task, model: &TrainedModel) -> anyhow::Result<Vec<(PathBuf, u32)>> {
-    match measured(path, task, model) {
+fn labelled(
+    path: &Path,
+    wanted: Split,
+    task: &Task,
+    model: &TrainedModel,
+) -> anyhow::Result<Vec<(PathBuf, u32)>> {
+    match measured(path, wanted, task, model) {
         Ok((spec, split)) => Ok(labelled_images(&spec, split, &model.classes)?),
         Err(error) => {
             let implied = ImagesSpec::new(path.into(), None);

@@ -1,0 +1,1 @@
+"""`convoy export`: a trained model becomes an ONNX or .pt2 file."""

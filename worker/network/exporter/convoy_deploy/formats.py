@@ -1,0 +1,64 @@
+"""Writes a module as ONNX or .pt2, and runs such files."""
+from __future__ import annotations
+
+import importlib.util
+import json
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from convoy_export.problems import refuse
+from torch import Tensor
+
+from .model import Deployed
+
+Runner = Callable[[Sequence[Tensor]], list[Tensor]]
+
+# Under this name a file says how images are prepared for it, and what its classes are.
+METADATA_KEY = "convoy"
+# Protocol Buffers end at 2 GiB.
+MAX_ONNX_BYTES = 2_000_000_000
+
+
+def require_onnx() -> None:
+    missing = [name for name in ("onnx", "onnxscript", "onnxruntime") if importlib.util.find_spec(name) is None]
+    if missing:
+        refuse(f"ONNX files need {', '.join(missing)}: run {sys.executable} -m pip install {' '.join(missing)}")
+
+
+def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path) -> None:
+    if path.suffix == ".onnx" and (size := sum(one.nbytes for one in model.buffers())) > MAX_ONNX_BYTES:
+        refuse(f"the model has {size:,} bytes, and an ONNX file holds {MAX_ONNX_BYTES:,}: write a .pt2 file")
+    shapes = (tuple({0: torch.export.Dim.DYNAMIC} for _ in example),)
+    program = torch.export.export(model, tuple(example), dynamic_shapes=shapes, strict=False)
+    if path.suffix == ".pt2":
+        program.example_inputs = None
+        torch.export.save(program, path, extra_files={METADATA_KEY: json.dumps(metadata)})
+        return
+    exported = torch.onnx.export(program, input_names=model.input_names, output_names=model.output_names, verbose=False)
+    for value in (*exported.model.graph.inputs, *exported.model.graph.outputs):
+        value.shape = type(value.shape)(["batch", *value.shape[1:]])
+    # They hold the paths of this machine.
+    for node in exported.model.graph:
+        node.metadata_props.clear()
+    exported.model.metadata_props[METADATA_KEY] = json.dumps(metadata)
+    exported.save(path, external_data=False)
+
+
+def load(path: Path) -> Runner:
+    if path.suffix == ".pt2":
+        module = torch.export.load(path).module()
+        return lambda given: list(module(*given))
+    import onnxruntime
+
+    options = onnxruntime.SessionOptions()
+    # Workers decode images on the same CPUs.
+    options.add_session_config_entry("session.intra_op.allow_spinning", "0")
+    session = onnxruntime.InferenceSession(path, options, providers=["CPUExecutionProvider"])
+    return lambda given: [torch.from_numpy(one) for one in session.run(None, feed(session.get_inputs(), given))]
+
+
+def feed(inputs: Sequence[Any], given: Sequence[Tensor]) -> dict[str, Any]:
+    return {one.name: values.numpy() for one, values in zip(inputs, given, strict=True)}

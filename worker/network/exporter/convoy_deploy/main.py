@@ -1,0 +1,78 @@
+"""Exports a model by the plan that `convoy export` wrote, and compares the file with a worker."""
+from __future__ import annotations
+
+import json
+import logging
+import sys
+import warnings
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+from convoy_export.problems import Refused, explaining, refuse
+from torch import Tensor
+
+from . import formats
+from .int8 import quantise
+from .model import Deployed
+from .worker import exchange
+
+# Of the largest value. Rounding in float32 stays far below it, and a wrong operator far above.
+TOLERANCE = 1e-3
+# Rounding may tip the choice between two classes, as at the borders in a mask.
+MAX_TIPPED_SHARE = 0.01
+
+
+def deploy(plan_file: str) -> None:
+    """Writes the plan's `out`, and prints what there is to say of it."""
+    warnings.simplefilter("ignore")
+    logging.disable(logging.WARNING)
+    try:
+        with torch.no_grad():
+            print("\n".join(export(json.loads(Path(plan_file).read_text()))))
+    except Refused as refusal:
+        sys.exit(f"error: {refusal}")
+    except KeyboardInterrupt:
+        sys.exit(130)
+
+
+def export(plan: Any) -> list[str]:
+    out = Path(plan["out"])
+    if out.suffix == ".onnx":
+        formats.require_onnx()
+    model, path = Deployed(plan).eval(), out.with_stem("float") if plan["data"] else out
+    batches: list[list[Tensor]] = []
+    exchange(plan, "noise", batches.append)
+    example = [one[:2].clone() for one in model.inputs(batches[-1])]
+    names = {"inputs": model.input_names, "outputs": model.output_names}
+    alphabets = {one["name"]: one["alphabet"] for one in model.network["predictions"] if one.get("alphabet")}
+    with explaining("PyTorch can't export the network", None, "; a .safetensors file has its weights"):
+        formats.write(model, example, plan["metadata"] | names | ({"alphabets": alphabets} if alphabets else {}), path)
+    with explaining("the exported file does not run, and is not kept", None):
+        runner = formats.load(path)
+        difference = max(compare(model, batch, runner(model.inputs(batch))) for batch in batches)
+    lines = [
+        f"inputs: {', '.join(model.input_names)}; outputs: {', '.join(model.output_names)}",
+        f"in float32, its outputs differ from Convoy's by {difference:.1e} of their largest value",
+    ]
+    if plan["data"]:
+        with explaining("onnxruntime can't quantise the network", None, "; leave --int8 out"):
+            lines += quantise(plan, model, path, out)
+    return lines
+
+
+def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor]) -> float:
+    """Refuses answers that are not the worker's, which end the batch. Returns the difference of the outputs."""
+    outputs, samples = batch[-2], len(answers[-1])
+    if not outputs.isfinite().all():
+        refuse("the model's outputs are not finite, so its training diverged: export an earlier checkpoint with --step or --best")
+    difference = float((answers[-1].flatten() - outputs).abs().max() / outputs.abs().max().clamp_min(1e-30))
+    if not difference <= TOLERANCE:
+        refuse(f"the exported file is not kept: its outputs differ from Convoy's by {difference:.1e} of their largest value, and {TOLERANCE} is allowed")
+    expected = model.predictions(batch[-1].reshape(samples, -1)) if len(batch[-1]) else {}
+    for (name, theirs), ours in zip(expected.items(), answers, strict=False):
+        share = float((~torch.isclose(ours.float(), theirs.float(), rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True)).float().mean())
+        if share > MAX_TIPPED_SHARE:
+            refuse(f"the exported file is not kept: {share:.1%} of its {name} differ from Convoy's")
+    return difference

@@ -1,0 +1,83 @@
+"""The module that is exported: from pixels to predictions."""
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from .replay import read_tensors, run
+
+# Boxes that take part in non-maximum suppression: it compares each with each.
+NMS_CANDIDATES = 1000
+# A round settles one more link of the chains in which a suppressed box frees the next one.
+NMS_ROUNDS = 16
+
+
+class Deployed(nn.Module):
+    """Takes images from 0 to 1 and the named inputs. Returns the predictions, their kept boxes, and the network's own outputs."""
+
+    def __init__(self, plan: Any) -> None:
+        super().__init__()
+        self.network, self.max_detections = plan["network"], plan["max_detections"]
+        computations = [self.network["evaluation"], self.network["prediction"] or {"inputs": []}]
+        tensors = read_tensors(plan["model"])
+        # Names of buffers have no dots.
+        used = dict.fromkeys(name for one in computations for name in one["inputs"] if name is not None)
+        self.stored = {name: f"{name.replace('.', '_')}_{index}" for index, name in enumerate(used)}
+        for name, own in self.stored.items():
+            self.register_buffer(own, tensors[name])
+        for name in ("mean", "std"):
+            self.register_buffer(name, torch.tensor(plan[name]).reshape(1, -1, 1, 1))
+        self.suppressed = [one for one in self.network["predictions"] if "nms_iou" in one and plan["nms"]]
+        self.input_names = ["images"] * (not self.network["without_image"]) + [one["name"] for one in self.network["inputs"]]
+        self.output_names = [one["name"] for one in self.network["predictions"]] + [f"kept_{one['name']}" for one in self.suppressed] + ["outputs"]
+
+    def forward(self, *given: Tensor) -> tuple[Tensor, ...]:
+        if self.network["without_image"]:
+            given = (self.mean.new_zeros(given[0].shape[0], *self.network["images"]), *given)
+        tensors = {name: getattr(self, own) for name, own in self.stored.items()}
+        outputs = run(self.network["evaluation"], tensors, [(given[0] - self.mean) / self.std, *given[1:]])
+        rows = run(self.network["prediction"], tensors, [outputs]) if self.network["prediction"] else outputs
+        predicted = self.predictions(rows)
+        kept = [suppress(predicted[one["name"]], one["nms_iou"], self.max_detections) for one in self.suppressed]
+        return (*predicted.values(), *kept, outputs)
+
+    def predictions(self, rows: Tensor) -> dict[str, Tensor]:
+        """From the rows that workers compute."""
+        predicted, start = {}, 0
+        for one in self.network["predictions"]:
+            part = rows.flatten(1)[:, start : start + one["values"]].reshape(-1, *one["shape"])
+            predicted[one["name"]] = part.softmax(1) if one.get("is_scores") else part.long() if one["is_integer"] else part
+            start += one["values"]
+        return predicted
+
+    def inputs(self, batch: Sequence[Tensor]) -> list[Tensor]:
+        """From the flat tensors of a worker, whose images are normalised."""
+        images = batch[0].reshape(-1, *self.network["images"]) * self.std + self.mean
+        named = [values.reshape(-1, *one["shape"]).to(torch.int64 if one["is_integer"] else torch.float32)
+                 for one, values in zip(self.network["inputs"], batch[1:], strict=False)]
+        return named if self.network["without_image"] else [images, *named]
+
+    def rows(self, answers: Sequence[Tensor]) -> Tensor:
+        """From what `forward` returns to the rows that workers measure."""
+        return torch.cat([one.flatten(1).float() for one in answers[: len(self.network["predictions"])]], 1)
+
+
+def suppress(boxes: Tensor, max_iou: float, count: int) -> Tensor:
+    """Greedy non-maximum suppression within each class, with fixed shapes (Zheng et al., Cluster-NMS, 2021). Unused rows have the score 0."""
+
+    def best(rows: Tensor, scores: Tensor, most: int) -> Tensor:
+        scores, order = scores.topk(min(most, scores.shape[1]), 1)
+        return torch.cat([rows[..., :5].gather(1, order[..., None].expand(-1, -1, 5)), scores[..., None]], 2)
+
+    boxes = best(boxes, boxes[..., 5], NMS_CANDIDATES)
+    (left, top, right, bottom, label, _), (left2, top2, right2, bottom2, label2, _) = boxes[:, :, None].unbind(3), boxes[:, None].unbind(3)
+    both = (right.minimum(right2) - left.maximum(left2)).relu() * (bottom.minimum(bottom2) - top.maximum(top2)).relu()
+    area = (right - left).relu() * (bottom - top).relu()
+    beats = ((both > max_iou * (area + area.transpose(1, 2) - both)) & (label == label2)).float().triu(1)
+    kept = torch.ones_like(left2)
+    for _ in range(NMS_ROUNDS):
+        kept = (kept @ beats == 0).float()
+    return best(boxes, boxes[..., 5] * kept[:, 0], count)

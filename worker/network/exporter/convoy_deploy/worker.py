@@ -1,0 +1,33 @@
+"""Asks `convoy-worker predict --exchange` for tensors and metrics."""
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from convoy_export.problems import refuse
+from torch import Tensor
+
+
+def exchange(plan: Any, kind: str, answer: Callable[[list[Tensor]], Tensor | None]) -> dict[str, float]:
+    """Calls `answer` with each batch, sends back the rows that it returns, and returns the metrics."""
+    command = [*plan["worker"], f"--exchange={kind}", *([] if kind == "noise" else ["--evaluate", f"--data={plan['data']}"])]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | plan["environment"]) as worker:
+        assert worker.stdin and worker.stdout
+        while line := worker.stdout.readline():
+            reply = json.loads(line)
+            if "Failed" in reply:
+                refuse(reply["Failed"])
+            if "Finished" in reply:
+                return {one["name"]: one["value"] for one in reply["Finished"] if one["value"] is not None}
+            if "Batch" in reply:
+                contents = [bytearray(worker.stdout.read(4 * length)) for length in reply["Batch"]]
+                rows = answer([torch.frombuffer(one, dtype=torch.float32) if one else torch.empty(0) for one in contents])
+                if rows is not None:
+                    worker.stdin.write(rows.numpy().tobytes())
+                    worker.stdin.flush()
+    refuse(f"the worker that computes ended with the code {worker.returncode}")
+    raise AssertionError
