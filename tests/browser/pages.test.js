@@ -43,11 +43,25 @@ test('two detectors are compared by their own metrics and test loss', async () =
   await page.goto('/compare?a=detector-114&b=detector-116');
   await page.getByRole('row', { name: /Test map 0\.4\d\d 0\.2\d\d/ }).waitFor();
   const charts = await page.locator('.chart-field').evaluateAll((all) => all.map((one) => one.ariaLabel.split(':')[0]));
-  assert.deepEqual(charts, ['Test map', 'Test loss', 'Test map50', 'Training loss', 'Images/s']);
+  assert.deepEqual(charts, ['Test map', 'Test loss', 'Test map50', 'Training loss', 'Learning rate', 'Images/s']);
   await page.goto('/jobs/detector-116');
   await page.locator('#checkpoints').getByText('best kept', { exact: true }).waitFor();
   await page.locator('#checkpoints').getByText('checkpoints.keep_best').waitFor();
   assert.equal(await page.locator('#curves, .figures').getByText(/accuracy/i).count(), 0);
+  assert.deepEqual(troubles, []);
+  await close();
+});
+
+test('any number of jobs is compared, with the keys in which their specs differ', async () => {
+  const { page, troubles, close } = await openPage(shared.browser, shared.fixture.address);
+  const ids = ['fashion-mnist-118', 'fashion-mnist-119', 'cifar10-resnet18-120'];
+  await page.goto(`/compare?job=${ids[0]}&job=${ids[1]}`);
+  await page.getByRole('combobox', { name: 'Job 3' }).selectOption(ids[2]);
+  await page.locator('#specs').getByRole('columnheader', { name: ids[2] }).waitFor();
+  assert.equal(await page.locator('#specs').getByRole('row', { name: /^name / }).getByRole('cell').count(), 3);
+  assert.equal(await page.locator('.chart', { hasText: 'Learning rate' }).locator('.chart-value').count(), 3);
+  await page.getByRole('combobox', { name: 'Job 1' }).selectOption('');
+  await page.waitForURL(`/compare?job=${ids[1]}&job=${ids[2]}`);
   assert.deepEqual(troubles, []);
   await close();
 });

@@ -7,7 +7,7 @@ import { differences, sameKeys } from '../../coordinator/dashboard/pages/compare
 import { contributions } from '../../coordinator/dashboard/pages/job/ledger.js';
 import { outages } from '../../coordinator/dashboard/pages/job/outages.js';
 import { timeParts } from '../../coordinator/dashboard/pages/job/time.js';
-import { age, bytes, duration, loss, ranges } from '../../coordinator/dashboard/view/words.js';
+import { age, axisLabels, bytes, duration, loss, percentTick, ranges, short } from '../../coordinator/dashboard/view/words.js';
 
 const event = (unix_ms, kind, about = {}) => ({ number: unix_ms, unix_ms, kind, text: kind, worker: null, generation: null, ...about });
 const told = (events) => outages(events).map(({ beganMs, endedMs, generation, causes, parts }) => [beganMs, endedMs, generation, causes.length, parts.map(({ ms }) => ms)]);
@@ -75,6 +75,13 @@ test('specs differ in keys, also in those that one of them lacks', () => {
   const [one, other] = [{ name: 'a', optimizer: { name: 'sgd', momentum: 0.9 }, data: { mean: [1, 2] } }, { name: 'a', optimizer: { name: 'adam' }, data: { mean: [1, 2] } }];
   assert.deepEqual(differences(one, other), [['optimizer.name', '"sgd"', '"adam"'], ['optimizer.momentum', '0.9', undefined]]);
   assert.equal(sameKeys(one, other), 2);
+});
+
+test('labels of an axis never repeat', () => {
+  assert.deepEqual(axisLabels([0.7, 0.65, 0.6], (value) => value.toFixed(1)), ['0.7', '0.65', '0.6']);
+  assert.deepEqual(axisLabels([1_210, 1_220], short), ['1210', '1220']);
+  assert.deepEqual(axisLabels([1_000, 2_000], short), ['1k', '2k']);
+  assert.deepEqual(axisLabels([0.99991, 0.99992], percentTick), ['99.991 %', '99.992 %']);
 });
 
 test('numbers are written as people read them', () => {

@@ -24,6 +24,9 @@ pub struct CurvePoint {
     pub accuracy: Option<f32>,
     /// Over all workers, without evaluations and checkpoints.
     pub images_per_second: f32,
+    /// Of this step, by the job's schedule; null where a coordinator of an older build leads.
+    #[serde(default)]
+    pub learning_rate: Option<f64>,
 }
 
 impl From<v1::CurveReply> for Curve {
@@ -39,6 +42,7 @@ impl From<v1::CurveReply> for Curve {
             loss: Some(point.loss).filter(|loss| loss.is_finite()),
             accuracy: Some(point.accuracy).filter(|share| *share >= 0.0),
             images_per_second: point.images_per_second,
+            learning_rate: None,
         });
         Self {
             points: points.collect(),

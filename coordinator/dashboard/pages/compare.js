@@ -1,4 +1,4 @@
-// Two jobs beside each other: their curves, what their specs say differently, and what came of it.
+// Jobs beside each other: their curves, what their specs say differently, and what came of it.
 
 import { Refused, insist } from '../api/ask.js';
 import { bestEvaluation, metricNames, metricOf, metricPoints, resultsOf, shownState } from '../api/jobs.js';
@@ -9,12 +9,19 @@ import { empty, loading, panel, problem, title } from '../parts/panel.js';
 import { isOver, state } from '../parts/state.js';
 import { table } from '../parts/table.js';
 import { h } from '../view/draw.js';
-import { UNKNOWN, duration, loss, metric, number, percent, short } from '../view/words.js';
+import { UNKNOWN, duration, learningRate, loss, metric, number, percent, short } from '../view/words.js';
 import { differences, sameKeys } from './compare/difference.js';
 
 const EVERY_MS = 3_000;
 const SUGGESTED = 50;
-const SIDES = ['a', 'b'];
+/** Those of the stylesheet; further curves take them again. */
+const COLOURS = 8;
+
+/** `a` and `b` are the names in links to two jobs. */
+const chosenIds = (query) => ['a', 'b', 'job'].flatMap((name) => query.getAll(name)).filter(Boolean);
+
+/** The first of two curves is solid, and each colour is dashed on every other turn. */
+const styleOf = (index) => ({ color: `series-${(index % COLOURS) + 1}`, dash: (index + Math.floor(index / COLOURS)) % 2 === 1 });
 
 export function comparePage({ query, signal, refresh, go }) {
   let asked = query;
@@ -27,7 +34,7 @@ export function comparePage({ query, signal, refresh, go }) {
     asking.abort();
     asking = new AbortController();
     const own = AbortSignal.any([signal, asking.signal]);
-    sides = SIDES.map((side) => ({ id: asked.get(side) })).filter(({ id }) => id);
+    sides = chosenIds(asked).map((id) => ({ id }));
     for (const side of sides) learn(side, own);
   }
   async function learn(side, own) {
@@ -59,10 +66,9 @@ export function comparePage({ query, signal, refresh, go }) {
     return false;
   };
   watch(`/v1/jobs?order=newest&limit=${SUGGESTED}`, { signal, everyMs: EVERY_MS, take: suggest });
-  const choose = (side) => (event) => {
-    const next = new URLSearchParams(asked);
-    next.set(side, event.target.value);
-    go(`/compare?${next}`, { replace: true });
+  const choose = (index) => (event) => {
+    const ids = chosenIds(asked).toSpliced(index, 1, event.target.value).filter(Boolean);
+    go(`/compare?${new URLSearchParams(ids.map((id) => ['job', id]))}`, { replace: true });
   };
 
   return {
@@ -74,48 +80,50 @@ export function comparePage({ query, signal, refresh, go }) {
     view() {
       const refused = sides.find((side) => side.refused)?.refused;
       return [
-        title('Compare two jobs'),
-        h('form', { class: 'filters', on: { submit: (event) => event.preventDefault() } }, SIDES.map((side, index) => chooser(side, index, asked.get(side), jobs, choose(side)))),
+        title('Compare jobs'),
+        h('form', { class: 'filters', on: { submit: (event) => event.preventDefault() } }, [...chosenIds(asked), ''].map((id, index) => chooser(index, id, jobs, choose(index)))),
         refused ? problem(refused) : comparison(sides),
       ];
     },
   };
 }
 
-function chooser(side, index, chosen, jobs, change) {
+function chooser(index, chosen, jobs, change) {
   const known = jobs.map(({ job }) => job);
   const ids = chosen && !known.includes(chosen) ? [chosen, ...known] : known;
-  return h('label', { key: side, class: 'grows' },
-    h('span', { class: `line-sign${index === 1 ? ' is-dashed' : ''} text-series-${index + 1}`, 'aria-hidden': 'true' }),
-    h('span', { class: 'unseen' }, index === 0 ? 'First job' : 'Second job'),
-    h('select', { value: chosen ?? '', on: { change } }, h('option', { value: '', disabled: true }, 'Choose a job'), ids.map((id) => h('option', { key: id, value: id }, id))));
+  const { color, dash } = styleOf(index);
+  return h('label', { key: `${index} ${chosen === ''}`, class: 'grows' },
+    chosen !== '' && h('span', { class: `line-sign${dash ? ' is-dashed' : ''}`, style: { color: `var(--${color})` }, 'aria-hidden': 'true' }),
+    h('span', { class: 'unseen' }, `Job ${index + 1}`),
+    h('select', { value: chosen, on: { change } }, h('option', { value: '' }, chosen ? 'Remove' : 'Add a job'), ids.map((id) => h('option', { key: id, value: id }, id))));
 }
 
 function comparison(sides) {
-  if (sides.length < 2) return empty('Choose two jobs.', 'Their curves, results and specs are shown side by side.');
+  if (sides.length < 2) return empty('Choose two jobs or more.', 'Their curves, results and specs are shown side by side.');
   if (sides.some((side) => !side.job || !side.curve || !side.spec)) return loading();
   return [
     h('section', { class: 'panel', 'aria-label': 'Curves' }, curves(sides)),
-    h('div', { class: 'columns' }, outcomes(sides), specs(sides)),
+    h('div', { class: `columns${sides.length > 2 ? ' is-stacked' : ''}` }, outcomes(sides), specs(sides)),
   ];
 }
 
 /** The same job twice would be one curve above the other, and one name for both. */
-const nameOf = ({ id }, index, sides) => (sides[0].id === sides[1].id ? `${id} (${index + 1})` : id);
+const nameOf = ({ id }, index, sides) => (sides.some((other, at) => other.id === id && at !== index) ? `${id} (${index + 1})` : id);
 
 function curves(sides) {
   const all = (name, points, dots = false) => sides.map((side, index) => {
     side.series ??= {};
     side.series[name] ??= points(side);
-    return { name: nameOf(side, index, sides), color: `series-${index + 1}`, dash: index === 1, dots, points: side.series[name] };
+    return { name: nameOf(side, index, sides), ...styleOf(index), dots, points: side.series[name] };
   });
-  const ofCurve = (value) => ({ curve }) => curve.points.map((point) => [point.step, point[value]]);
+  const ofCurve = (value) => ({ curve }) => curve.points.map((point) => [point.step, point[value] ?? null]);
   const common = { group: 'compare', wordsOfX: (step) => `step ${number(step)}` };
-  const metricChart = (title, name, series) => series.some(({ points }) => points.some(([, value]) => value !== null))
-    && chart({ ...common, name: title, series, words: (value, isTick) => metric(name, value, isTick) });
+  const metricChart = (title, name, series, words = (value, isTick) => metric(name, value, isTick)) => series.some(({ points }) => points.some(([, value]) => value !== null))
+    && chart({ ...common, name: title, series, words });
   return h('div', { class: 'charts is-two' },
     metricNames(sides.map(({ job }) => job)).map((name) => metricChart(`Test ${name}`, name, all(`test ${name}`, ({ job }) => metricPoints(job.evaluations, name), true))),
     ['loss', 'accuracy'].map((name) => metricChart(`Training ${name}`, name, all(name, ofCurve(name)))),
+    metricChart('Learning rate', 'rate', all('rate', ofCurve('learning_rate')), learningRate),
     chart({ ...common, name: 'Images/s', fromZero: true, series: all('speed', ofCurve('images_per_second')), words: (value, isTick) => (isTick ? short(value) : number(value)) }));
 }
 
@@ -135,15 +143,17 @@ function outcomes(sides) {
     ['Final weights', (job) => (weights(job) ? h('code', { class: 'whole', title: `SHA-256 ${weights(job)}` }, weights(job).slice(0, 12)) : UNKNOWN)],
   ].map(([name, value]) => ({ name, value }));
   const hashes = sides.map(({ job }) => weights(job));
-  const areSame = hashes[0] !== undefined && hashes[0] === hashes[1];
+  const areSame = hashes[0] !== undefined && hashes.every((hash) => hash === hashes[0]);
   const columns = [
     { name: 'Result', class: 'cell-main', cell: ({ name }) => name },
     ...sides.map((side) => ({ name: jobLink(side.id), label: side.id, class: 'cell-value', cell: ({ value }) => value(side.job) })),
   ];
   return panel({ name: 'Results', id: 'results' },
-    areSame && h('p', { class: 'notice is-good' }, 'Both jobs ended with the same weights, bit for bit.'),
-    table({ caption: 'Results of both jobs', rows, identity: ({ name }) => name, columns }));
+    areSame && h('p', { class: 'notice is-good' }, `${sides.length > 2 ? 'All' : 'Both'} jobs ended with the same weights, bit for bit.`),
+    scrolling('Results', table({ caption: 'Results of the jobs', rows, identity: ({ name }) => name, columns })));
 }
+
+const scrolling = (name, content) => h('div', { class: 'scrolls-sideways', tabindex: 0, role: 'group', 'aria-label': `Table: ${name}` }, content);
 
 function best(evaluation) {
   if (!evaluation) return UNKNOWN;
@@ -151,15 +161,14 @@ function best(evaluation) {
   return [`${name} ${metric(name, test)}`, h('small', null, ` after step ${number(evaluation.step)}`)];
 }
 
-function specs([one, other]) {
-  const rows = differences(one.spec, other.spec);
-  const same = number(sameKeys(one.spec, other.spec));
+function specs(sides) {
+  const all = sides.map(({ spec }) => spec);
+  const [rows, same] = [differences(...all), number(sameKeys(...all))];
   const value = (text) => (text === undefined ? h('span', { class: 'soft' }, 'not set') : h('code', null, text));
   const columns = [
     { name: 'Key', class: 'cell-main', cell: ([key]) => h('code', null, key) },
-    { name: jobLink(one.id), label: one.id, class: 'cell-value', cell: ([, first]) => value(first) },
-    { name: jobLink(other.id), label: other.id, class: 'cell-value', cell: ([, , second]) => value(second) },
+    ...sides.map(({ id }, index) => ({ name: jobLink(id), label: id, class: 'cell-value', cell: (row) => value(row[index + 1]) })),
   ];
   return panel({ name: 'Specs', id: 'specs', beside: `${same} keys are equal` },
-    rows.length === 0 ? empty('Both specs are the same.') : table({ caption: 'Differences between the specs', rows, identity: ([key]) => key, columns }));
+    rows.length === 0 ? empty('The specs are the same.') : scrolling('Specs', table({ caption: 'Differences between the specs', rows, identity: ([key]) => key, columns })));
 }

@@ -1,4 +1,4 @@
-// All jobs: to find one, and to choose two that are to be compared.
+// All jobs: to find one, and to choose those that are to be compared.
 
 import { Refused } from '../api/ask.js';
 import { findJobs } from '../api/jobs.js';
@@ -26,7 +26,7 @@ export function jobsPage({ query, signal, refresh, go }) {
   let answer = null;
   let refused = null;
   let asking = new AbortController();
-  /** The jobs to compare, at most two. */
+  /** The jobs to compare. */
   const picked = new Set();
 
   async function keepAsking(firstPauseMs) {
@@ -104,7 +104,7 @@ function found({ jobs, next, looked }, { asked, picked, pick }) {
     name: 'Compare',
     class: 'cell-pick',
     cell: ({ job: id }) => h('input', {
-      type: 'checkbox', 'aria-label': `Compare ${id}`, checked: picked.has(id), disabled: picked.size === 2 && !picked.has(id), on: { change: () => pick(id) },
+      type: 'checkbox', 'aria-label': `Compare ${id}`, checked: picked.has(id), on: { change: () => pick(id) },
     }),
   };
   const columns = [job, jobState, ...jobRow.ownerColumns(jobs), done, workers, speed, lossNow, tested, ran, submitted, reason, choice];
@@ -122,9 +122,9 @@ function pager({ jobs, next, looked }, asked, search) {
 
 function comparison(jobs, clear) {
   const [one, other] = jobs;
-  const address = `/compare?${new URLSearchParams({ a: one, b: other ?? '' })}`;
+  const address = `/compare?${new URLSearchParams(jobs.map((id) => ['job', id]))}`;
   return h('div', { class: 'tray', role: 'region', 'aria-label': 'Comparison' },
-    h('span', null, other ? `${one} and ${other}` : `${one} and …`),
+    h('span', null, jobs.length > 2 ? `${number(jobs.length)} jobs` : `${one} and ${other ?? '…'}`),
     other ? h('a', { class: 'button is-main', href: address }, 'Compare') : h('span', { class: 'soft' }, 'Choose another one'),
     h('button', { type: 'button', class: 'button', on: { click: clear } }, 'Clear'));
 }

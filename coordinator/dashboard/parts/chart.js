@@ -2,9 +2,11 @@
 
 import { onThemeChange } from '../theme.js';
 import { h, draw, widget } from '../view/draw.js';
-import { short } from '../view/words.js';
+import { axisLabels, short } from '../view/words.js';
 
 const HEIGHT_PX = 190;
+/** The width of a digit beside an axis. */
+const DIGIT_PX = 6;
 /** More of them get smaller, or they hide their curve. */
 const MANY_DOTS = 24;
 /** Steps of the arrow keys through the points of a chart. */
@@ -131,8 +133,8 @@ function options(props, field, cursorMoved) {
       points: one.dots ? { show: true, size: one.points.length > MANY_DOTS ? 4 : 6, fill: colour('surface') } : { show: false },
     }))],
     axes: [
-      { ...axis, size: 26, space: 64, grid: { show: false }, values: (_, ticks) => ticks.map(wordsOfTick) },
-      { ...axis, size: 48, values: (_, ticks) => ticks.map((value) => words(value, true)) },
+      { ...axis, size: 26, space: 64, grid: { show: false }, values: (_, ticks) => axisLabels(ticks, wordsOfTick) },
+      { ...axis, size: (_, labels) => Math.max(48, ...(labels ?? []).map((label) => 12 + DIGIT_PX * label.length)), values: (_, ticks) => axisLabels(ticks, (value) => words(value, true)) },
     ],
     hooks: { setCursor: [cursorMoved], drawClear: [(plot) => drawMarks(plot, props().marks ?? [], markColour)] },
   };

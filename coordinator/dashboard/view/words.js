@@ -46,6 +46,33 @@ export function metric(name, value, isTick = false) {
   return Math.abs(value) < 10 ? String(Number(value.toPrecision(3))) : short(value);
 }
 
+/**
+ * The labels of an axis: by `words`, unless two would be the same; then with as many digits as tell all apart.
+ * @param {number[]} ticks
+ * @param {(value: number) => string} words
+ * @returns {string[]}
+ */
+export function axisLabels(ticks, words) {
+  const areDistinct = (labels) => new Set(labels).size === labels.length;
+  let labels = ticks.map((value) => words(value));
+  const [factor, unit] = labels.some((label) => label.endsWith(' %')) ? [100, ' %'] : [1, ''];
+  for (let digits = 3; digits <= 15 && !areDistinct(labels); digits += 1) {
+    labels = ticks.map((value) => `${Number((factor * value).toPrecision(digits))}${unit}`);
+  }
+  return labels;
+}
+
+/**
+ * A learning rate: 0.05, 1.25e-4.
+ * @param {?number} value
+ * @returns {string}
+ */
+export function learningRate(value) {
+  if (!isKnown(value)) return UNKNOWN;
+  const rounded = Number(value.toPrecision(3));
+  return rounded !== 0 && rounded < 0.001 ? rounded.toExponential() : String(rounded);
+}
+
 /** 1 worker, 2 workers. */
 export function count(amount, one, several = `${one}s`) {
   return `${number(amount)} ${amount === 1 ? one : several}`;

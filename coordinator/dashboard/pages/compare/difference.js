@@ -1,16 +1,21 @@
-// What two specs say differently. Pure.
+// What specs say differently. Pure.
 
-/** `[key, one, other]` for each key with different values, like `optimizer.learning_rate`; undefined where a spec lacks it. */
-export function differences(one, other) {
-  const [ones, others] = [flat(one), flat(other)];
-  const keys = [...new Set([...ones.keys(), ...others.keys()])];
-  return keys.filter((key) => ones.get(key) !== others.get(key)).map((key) => [key, ones.get(key), others.get(key)]);
+/** `[key, ...values]` for each key with different values, like `optimizer.learning_rate`; undefined where a spec lacks it. */
+export function differences(...specs) {
+  return rows(specs).filter((row) => !isSame(row));
 }
 
 /** How many keys say the same. */
-export function sameKeys(one, other) {
-  const others = flat(other);
-  return [...flat(one)].filter(([key, value]) => others.get(key) === value).length;
+export function sameKeys(...specs) {
+  return rows(specs).filter(isSame).length;
+}
+
+const isSame = ([, first, ...others]) => others.every((value) => value === first);
+
+function rows(specs) {
+  const all = specs.map((spec) => flat(spec));
+  const keys = new Set(all.flatMap((values) => [...values.keys()]));
+  return [...keys].map((key) => [key, ...all.map((values) => values.get(key))]);
 }
 
 function flat(spec, prefix = '', into = new Map()) {

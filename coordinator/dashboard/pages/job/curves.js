@@ -1,11 +1,11 @@
-// How a job's loss, accuracy and speed go, with what is told between two answers of the coordinators.
+// How a job's loss, accuracy, learning rate and speed go, with what is told between two answers of the coordinators.
 
 import { now } from '../../api/clock.js';
 import { metricNames, metricPoints } from '../../api/jobs.js';
 import { chart } from '../../parts/chart.js';
 import { empty, loading } from '../../parts/panel.js';
 import { h } from '../../view/draw.js';
-import { metric, number, short } from '../../view/words.js';
+import { learningRate, metric, number, short } from '../../view/words.js';
 
 /** Points since the last whole curve; about as many as come until the next. */
 const MOST_NEW = 500;
@@ -33,6 +33,7 @@ export function makeCurves() {
     const names = new Set([...trained.keys(), ...metricNames([{ evaluations }])]);
     series = {
       metrics: [...names].map((name) => ({ name, splits: splits(name) })).filter((one) => one.splits.length > 0),
+      rate: [{ name: 'learning rate', color: 'series-1', points: of('learning_rate').filter(([, value]) => Number.isFinite(value)) }],
       speed: [{ name: 'images/s', color: 'series-3', points: of('images_per_second') }],
     };
     return series;
@@ -62,12 +63,13 @@ export function makeCurves() {
     },
 
     view(generations) {
-      const { metrics, speed } = drawn();
+      const { metrics, rate, speed } = drawn();
       if (speed[0].points.length === 0) return curve ? empty('No steps yet.') : loading();
       const marks = generations.filter((one) => one.start_step > 0).map((one) => ({ x: one.start_step }));
       const common = { group: 'job', marks, wordsOfX: (step) => `step ${number(step)}` };
       return [h('div', { class: 'charts' },
         metrics.map(({ name, splits }) => chart({ ...common, name: TITLES.get(name) ?? name, series: splits, words: (value, isTick) => metric(name, value, isTick) })),
+        rate[0].points.length > 0 && chart({ ...common, name: 'Learning rate', fromZero: true, series: rate, words: learningRate }),
         chart({ ...common, name: 'Throughput', fromZero: true, series: speed, words: (value, isTick) => (isTick ? short(value) : number(value)) })),
       marks.length > 0 && h('p', { class: 'soft' }, 'Dotted lines: a new generation takes over.')];
     },

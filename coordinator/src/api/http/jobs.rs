@@ -6,7 +6,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::Extensions;
+use convoy_common::schedule::Schedule;
 use convoy_common::scheduling::Priority;
+use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_server::Jobs;
 use convoy_status::{Checkpoint, Curve, History, Job, JobPage, LogPart};
@@ -147,18 +149,38 @@ async fn view(api: &Api, job: &str, stale: Option<Stale>) -> Result<Job, Refusal
     Ok(convert::job_view(&view).into())
 }
 
-/// How loss, accuracy and speed went
+/// How loss, accuracy, learning rate and speed went
 #[utoipa::path(get, path = "/v1/jobs/{job}/curve", tag = "jobs", params(("job" = String, Path, description = "Its id"), Freshness), responses((status = 200, body = Curve), Refusals))]
 pub(super) async fn curve(
     State(api): State<Api>,
     Checked(Path(job)): Checked<Path<String>>,
     Checked(Query(Freshness { stale })): Checked<Query<Freshness>>,
 ) -> Result<Json<Curve>, Refusal> {
+    let schedule = schedule(&api, &job, stale).await?;
     let job = convert::job_id(&job)?;
     let points = api
         .ask(|reply| source(stale).event(ClientRequest::Curve { job, reply }))
         .await?;
-    Ok(Json(convert::curve(&points).into()))
+    let mut curve = Curve::from(convert::curve(&points));
+    for point in &mut curve.points {
+        point.learning_rate = schedule
+            .as_ref()
+            .map(|schedule| schedule.at(point.step.saturating_sub(1)));
+    }
+    Ok(Json(curve))
+}
+
+/// None until the job's workers have reported the length of an epoch.
+async fn schedule(api: &Api, job: &str, stale: Option<Stale>) -> Result<Option<Schedule>, Refusal> {
+    let progress = view(api, job, stale).await?.progress;
+    let job = convert::job_id(job)?;
+    let submitted = api
+        .ask(|reply| source(stale).event(ClientRequest::Spec { job, reply }))
+        .await?;
+    let known = JobSpec::from_json(&submitted.json).ok().zip(progress);
+    Ok(known.map(|(spec, progress)| {
+        Schedule::of_job(&spec, progress.steps / u64::from(spec.training.epochs))
+    }))
 }
 
 /// Which generation contributed which steps, and what each epoch took
