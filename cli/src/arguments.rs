@@ -43,7 +43,7 @@ pub(crate) use models::{
 };
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
-pub(crate) use runs::{RunArguments, RunsArguments};
+pub(crate) use runs::{ForkArguments, RunArguments, RunsArguments};
 
 /// Of runs, unless they are told another.
 pub(crate) const WORK_DIR: &str = ".convoy";
@@ -86,6 +86,8 @@ pub(crate) enum Command {
     Run(RunArguments),
     /// List the runs of this machine that have ended.
     Runs(RunsArguments),
+    /// Continue from a checkpoint of a job as a new job, with more epochs or other settings.
+    Fork(ForkArguments),
     /// Submit a job to a cluster, and print its id.
     Submit(SubmitArguments),
     /// List the open jobs of a cluster, each with the reason for its state.

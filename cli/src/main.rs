@@ -41,6 +41,7 @@ fn perform(command: &Command) -> anyhow::Result<ExitCode> {
         Command::Run(arguments) => run::run(arguments),
         Command::Runs(arguments) => commands::runs(arguments),
         Command::Export(arguments) => commands::export_model(arguments),
+        Command::Fork(arguments) => commands::fork(arguments),
         Command::Demo(arguments) => commands::demo(arguments),
         Command::Setup(arguments) => commands::setup(arguments),
         Command::Doctor(arguments) => commands::doctor(arguments),

@@ -6,9 +6,11 @@ use anyhow::Context;
 use convoy_checkpoint::WeightsFile;
 use convoy_cli::failure::Misuse;
 use convoy_cli::spec_file::Workload;
+use convoy_cli::words::printable;
 use convoy_common::best::{Best, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
+use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
     BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility,
 };
@@ -25,7 +27,7 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     let path = match model.network() {
         NetworkSource::BuiltIn(_) => {
             check_built_in_metric(spec, model)?;
-            return start(model, shape);
+            return start(spec, data, shape);
         }
         NetworkSource::File(path) => path,
     };
@@ -54,7 +56,7 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     if !is_reserved(&metric) {
         told += &format!("; the epoch with the {} {metric} is the best", is.name());
     }
-    if let Some(weights) = start(model, shape)? {
+    if let Some(weights) = start(spec, data, shape)? {
         told += &format!("; {weights}");
     }
     Ok(Some(told))
@@ -110,7 +112,17 @@ fn own_network(
 }
 
 /// What is taken from the weights of `model.init`, if it is said.
-fn start(model: &ModelSpec, images: [usize; 3]) -> anyhow::Result<Option<String>> {
+fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<Option<String>> {
+    let Workload { model, plan, .. } = data;
+    if let Some(fork) = &spec.fork {
+        spec.check_fork(plan.samples(), plan.steps())
+            .map_err(|error| Misuse(error.to_string()))?;
+        let rate = Schedule::of_job(spec, plan.steps()).at(fork.step);
+        let (parent, step) = (printable(&fork.job), fork.step);
+        return Ok(Some(format!(
+            "fork: continues job {parent} after step {step}, at a learning rate of {rate:.3e}"
+        )));
+    }
     let Some(source) = &model.init else {
         return Ok(None);
     };

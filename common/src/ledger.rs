@@ -11,6 +11,7 @@ use crate::ids::{EpochIndex, Generation, StepIndex};
 use crate::order::dataset_hash_sum;
 use crate::partition::{EpochPlan, PlanError};
 use crate::skipped::SkippedSamples;
+use crate::spec::ForkSpec;
 
 /// One committed generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +69,9 @@ pub struct Ledger {
     pub epochs: u32,
     /// Whether it may be finished at the end of an earlier one (`training.patience`).
     pub may_end_early: bool,
+    /// The job whose first steps are also this one's, if it is a fork.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork: Option<ForkSpec>,
     /// All generations, oldest first.
     pub generations: Vec<LedgerGeneration>,
     /// So many epochs were complete and alike before the oldest of `ends`, and are not listed any more.
@@ -149,6 +153,16 @@ impl Ledger {
             restores: 0,
             findings: Vec::new(),
         };
+        if let Some(fork) = self
+            .fork
+            .as_ref()
+            .filter(|fork| fork.samples != self.samples)
+        {
+            audit.findings.push(format!(
+                "its epochs have {} samples, and those of job {} had {}",
+                self.samples, fork.job, fork.samples
+            ));
+        }
         self.check_chain(&chain, &mut audit);
         self.check_epochs(plan.steps(), &mut audit);
         for point in self
@@ -158,9 +172,22 @@ impl Ledger {
         {
             audit.restores += 1;
             let reached = point.reached.unwrap_or(point.start);
-            audit.rework_steps += reached.0.saturating_sub(point.start.0);
+            audit.rework_steps += reached.0.saturating_sub(self.start_of(point).0);
         }
         Ok(audit)
+    }
+
+    /// Completed steps at the job's beginning.
+    fn first_step(&self) -> StepIndex {
+        StepIndex(self.fork.as_ref().map_or(0, |fork| fork.step))
+    }
+
+    /// A return to the job's beginning is recorded as one to step 0.
+    fn start_of(&self, generation: &LedgerGeneration) -> StepIndex {
+        match generation.restored {
+            Some(_) => generation.start.max(self.first_step()),
+            None => generation.start,
+        }
     }
 
     /// From the newest generation back to the beginning.
@@ -179,24 +206,25 @@ impl Ledger {
         others.map(|known| known.number).collect()
     }
 
-    /// The contributions follow on each other from step 0 to where the job is.
+    /// The contributions follow on each other from its first step to where the job is.
     fn check_chain(&self, chain: &[&LedgerGeneration], audit: &mut Audit) {
-        let mut end = self.reached;
+        let mut end = self.reached.max(self.first_step());
         for part in chain {
-            if part.start > end {
+            let start = self.start_of(part);
+            if start > end {
                 audit.findings.push(format!(
-                    "generation {} begins after {} steps, and what continues it after {end}: the history has no such order",
-                    part.number, part.start
+                    "generation {} begins after {start} steps, and what continues it after {end}: the history has no such order",
+                    part.number
                 ));
             }
-            if part.start < end {
+            if start < end {
                 audit.history.push(Contribution {
                     generation: part.number,
-                    start: part.start,
+                    start,
                     end,
                 });
             }
-            end = part.start;
+            end = start;
         }
         audit.history.reverse();
         let oldest = chain.last();
@@ -214,7 +242,7 @@ impl Ledger {
                 "generation {} continues generation {}, of which nothing is known",
                 oldest.number, oldest.parent
             ));
-        } else if oldest.start > StepIndex(0) {
+        } else if self.start_of(oldest) != self.first_step() {
             audit.findings.push(format!(
                 "the history begins with generation {} after {} steps, not with the first step",
                 oldest.number, oldest.start

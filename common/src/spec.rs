@@ -7,6 +7,7 @@ mod augment;
 mod benchmark;
 mod checks;
 mod data;
+mod fork;
 mod images;
 mod json;
 mod layout;
@@ -40,6 +41,7 @@ pub use augment::{AugmentPreset, AugmentSpec};
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checks::ChecksSpec;
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
+pub use fork::{ForkMisfit, ForkSpec};
 pub use images::{
     HeldOut, ImagesSpec, Interpolation, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, OnBroken, SplitFolders,
     is_remote,
@@ -103,6 +105,10 @@ pub struct JobSpec {
     #[serde(default, skip_serializing_if = "LoggingSpec::is_default")]
     #[garde(dive)]
     pub logging: LoggingSpec,
+    /// Written by `convoy fork`: the job begins after a step of another job, and `model.init` is that job's whole state there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(dive)]
+    pub fork: Option<ForkSpec>,
     /// Environment variables of the workers.
     #[serde(default)]
     #[garde(skip)]

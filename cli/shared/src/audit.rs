@@ -10,7 +10,7 @@ use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
 use convoy_wire::metrics::parse_skipped_samples;
 
-use crate::words::{count, grouped};
+use crate::words::{count, grouped, printable};
 
 /// Whether every epoch of the job is proven, and the verdict in one sentence.
 pub async fn judged(jobs: &JobsClient, job: &JobId) -> anyhow::Result<(bool, String)> {
@@ -58,6 +58,7 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         data_shards: spec.data_shards(),
         epochs: spec.training.epochs,
         may_end_early: spec.training.patience.is_some(),
+        fork: spec.fork,
         generations: reply.generations.into_iter().map(generation).collect(),
         forgotten_epochs: reply.forgotten_epochs,
         ends: reply.epochs.into_iter().map(end).collect(),
@@ -73,7 +74,11 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
 /// The result in one sentence.
 #[must_use]
 pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
-    let samples = verdict_on_samples(ledger, audit);
+    let mut samples = verdict_on_samples(ledger, audit);
+    if let Some(fork) = &ledger.fork {
+        let (steps, parent) = (count(fork.step, "step"), printable(&fork.job));
+        samples += &format!("; it shares its first {steps} with job {parent}");
+    }
     match ledger.comparable_until {
         Some(step) => format!("{samples}; {}", comparability(step)),
         None => samples,

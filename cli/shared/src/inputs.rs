@@ -92,7 +92,10 @@ impl Shipping<'_> {
         if let Some(network) = network {
             shipment.network(&network.path, &network.sha256).await?;
         }
-        shipment.data().await?;
+        // A fork has its parent's.
+        if !shipment.spec.inputs.contains_key(&InputKind::Data) {
+            shipment.data().await?;
+        }
         match shipment.spec.model.init.clone() {
             Some(WeightsSource::File(path)) => shipment.weights(&self.folder.join(path)).await?,
             Some(WeightsSource::Hub(address)) => shipment.hub_weights(address).await?,
@@ -141,9 +144,10 @@ impl Shipment<'_> {
     async fn weights(&mut self, path: &Path) -> anyhow::Result<()> {
         let kind = InputKind::Weights;
         let missing_here = (!path.is_file()).then(|| path.to_path_buf());
-        if self
-            .must_upload(kind, missing_here, &identity_of(path))
-            .await?
+        if self.spec.fork.is_some()
+            || self
+                .must_upload(kind, missing_here, &identity_of(path))
+                .await?
         {
             let name = path.file_name().unwrap_or_default().into();
             self.upload_file(kind, path, name).await?;

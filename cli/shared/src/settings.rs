@@ -113,6 +113,16 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
     )?)
 }
 
+/// The file of a spec, without what was uploaded for it.
+///
+/// # Errors
+/// If a path is no UTF-8, or a number is beyond TOML's.
+pub fn spec_text(spec: &JobSpec) -> anyhow::Result<String> {
+    let mut spec = spec.clone();
+    spec.inputs.clear();
+    Ok(toml::to_string(&spec)?)
+}
+
 #[cfg(test)]
 mod tests {
     use convoy_common::spec::ScheduleName;
@@ -151,6 +161,13 @@ mod tests {
             let error = changed(&[missing]).unwrap_err().to_string();
             assert!(error.contains("no such key"), "{error}");
         }
+    }
+
+    #[test]
+    fn spec_is_read_from_its_text_as_it_was() {
+        let spec = changed(&["data.mean=[0.1]", "env.A=b"]).unwrap();
+        let text = spec_text(&spec).unwrap();
+        assert_eq!(parse_spec(text.as_bytes(), "fork.toml", &[]).unwrap(), spec);
     }
 
     #[test]

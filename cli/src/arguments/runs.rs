@@ -1,14 +1,17 @@
-//! Arguments of the commands that train on this machine, and list what did.
+//! Arguments of `convoy run`, `runs` and `fork`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser};
 use convoy_cli::arguments::job_id;
+use convoy_cli::settings::Setting;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
+use convoy_common::scheduling::WorkerRange;
 
-use super::{OutputForm, WORK_DIR};
+use super::{CheckpointChoice, OutputForm, WORK_DIR};
+use crate::job_place::JobPlace;
 use crate::spec_source::SpecSource;
 
 #[derive(Debug, Parser)]
@@ -66,4 +69,36 @@ pub(crate) struct RunsArguments {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
     pub(crate) output: OutputForm,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ForkArguments {
+    /// A job of a cluster, or a run of this machine; the fork trains in the same place.
+    #[arg(value_parser = job_id)]
+    pub(crate) job: JobId,
+    #[command(flatten)]
+    pub(crate) choice: CheckpointChoice,
+    /// Change a key of its spec, as training.epochs=20; an empty value removes it. May be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub(crate) settings: Vec<Setting>,
+    /// Number of workers, or in a cluster a range; by default as for the job.
+    #[arg(long, value_name = "N|MIN:MAX")]
+    pub(crate) workers: Option<WorkerRange>,
+    /// On this machine, use one GPU for each worker.
+    #[arg(long)]
+    pub(crate) gpus: bool,
+    /// On this machine, resume the fork that the same command began.
+    #[arg(long)]
+    pub(crate) resume: bool,
+    /// In a cluster, follow the fork to its end; Ctrl-C cancels it.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// In a cluster, fork the job of another user although it would run with your rights as an admin.
+    #[arg(long)]
+    pub(crate) as_admin: bool,
+    /// Print plain lines instead of a live display.
+    #[arg(long)]
+    pub(crate) plain: bool,
+    #[command(flatten)]
+    pub(crate) place: JobPlace,
 }

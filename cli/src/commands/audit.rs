@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use convoy_cli::audit::{audited, judged, verdict};
 use convoy_cli::display::table;
 use convoy_cli::failure::FAILED;
-use convoy_cli::words::{count, grouped, skipped_samples};
+use convoy_cli::words::{count, grouped, printable, skipped_samples};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::ledger::{Audit, Contribution, Ledger};
+use convoy_common::spec::ForkSpec;
 use convoy_output::answer;
 use serde::Serialize;
 
@@ -69,7 +70,7 @@ fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, Strin
             "steps",
             format!("{} of {}", grouped(ledger.reached.0), grouped(total)),
         ),
-        ("history", history(&audit.history)),
+        ("history", history(ledger, &audit.history)),
         ("rework", rework(audit)),
         ("skipped", skipped(ledger)),
     ];
@@ -81,9 +82,16 @@ fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, Strin
     rows
 }
 
-fn history(parts: &[Contribution]) -> String {
+fn history(ledger: &Ledger, parts: &[Contribution]) -> String {
     let left_out = parts.len().saturating_sub(SHOWN_CONTRIBUTIONS);
-    let mut lines = Vec::new();
+    let parent = |fork: &ForkSpec| {
+        format!(
+            "job {}: steps 0 to {}, audited when it was forked",
+            printable(&fork.job),
+            fork.step
+        )
+    };
+    let mut lines = Vec::from_iter(ledger.fork.iter().map(parent));
     if left_out > 0 {
         lines.push(format!("{left_out} older ones, which `-o json` lists"));
     }

@@ -63,7 +63,11 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
 }
 
 /// Fails if the spec of another user would run with the rights of an admin.
-async fn check_rights(jobs: &JobsClient, caller: Caller, old: &JobId) -> anyhow::Result<()> {
+pub(super) async fn check_rights(
+    jobs: &JobsClient,
+    caller: Caller,
+    old: &JobId,
+) -> anyhow::Result<()> {
     let Some(owner) = convoy_status::Job::from(jobs.describe(old).await?).owner else {
         return Ok(());
     };
@@ -78,7 +82,7 @@ async fn check_rights(jobs: &JobsClient, caller: Caller, old: &JobId) -> anyhow:
 }
 
 /// Fails if masking may have taken something from `spec`.
-fn check_complete(old: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
+pub(super) fn check_complete(old: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
     let is_web = |path: &PathBuf| is_remote(path) && path.to_string_lossy().starts_with("http");
     let masked = if !spec.env.is_empty() {
         let names = Vec::from_iter(spec.env.keys().map(|name| printable(name)));
@@ -95,7 +99,11 @@ fn check_complete(old: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
 
 /// Fails if an upload of the old job is on no live node. Passes while that is unknown, because a
 /// node has not reported on its store yet.
-async fn check_uploads(jobs: &JobsClient, old: &JobId, spec: &JobSpec) -> anyhow::Result<()> {
+pub(super) async fn check_uploads(
+    jobs: &JobsClient,
+    old: &JobId,
+    spec: &JobSpec,
+) -> anyhow::Result<()> {
     let mut nodes = jobs.list_nodes().await?;
     nodes.retain(|node| node.lost.is_none());
     if nodes.is_empty() || !nodes.iter().all(|node| node.takes_uploads) {

@@ -119,7 +119,7 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> any
     Ok(())
 }
 
-async fn follow(
+pub(super) async fn follow(
     jobs: JobsClient,
     job: JobId,
     mut interrupts: Interrupts,

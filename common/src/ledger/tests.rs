@@ -27,6 +27,7 @@ fn end(epoch: u32, step: u64) -> LedgerEpoch {
 /// Two epochs of ten steps, with a loss after 4 steps, and one step of which only the newest generation's doing counts.
 fn ledger() -> Ledger {
     Ledger {
+        fork: None,
         comparable_until: None,
         samples: SAMPLES,
         is_of_entries: false,

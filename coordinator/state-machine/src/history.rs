@@ -126,7 +126,8 @@ impl Job {
     /// The job goes back to `start`: epochs that end later are to come again.
     pub(crate) fn forget_epochs_after(&mut self, start: StepIndex) {
         if start == StepIndex(0) {
-            self.forgotten_epochs = 0;
+            self.forgotten_epochs = self.spec.inherited_epochs().unwrap_or(0);
+            return;
         }
         let oldest = self.evaluations.first();
         let steps = oldest.and_then(|oldest| {

@@ -115,7 +115,7 @@ pub struct Job {
     /// Of the newest evaluation, class by class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub classes: Option<Box<ClassResults>>,
-    /// Epochs whose evaluations are not kept any more. They followed on each other, and each took the same as the one after it.
+    /// Epochs whose evaluations are not kept any more, or are those of a fork's parent. They followed on each other, and each took the same as the one after it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub forgotten_epochs: u32,
     /// Newest last; at most [`crate::limits::MAX_CHECKPOINTS`].

@@ -29,6 +29,9 @@ pub struct StoredSpec {
     same_hardware: bool,
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     uploads: Pins,
+    /// Present for a fork.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inherited_epochs: Option<u32>,
 }
 
 impl StoredSpec {
@@ -49,6 +52,7 @@ impl StoredSpec {
             step_timeout_s: Some(spec.elastic.step_timeout_s),
             same_hardware: spec.elastic.same_hardware,
             uploads: spec.inputs.clone(),
+            inherited_epochs: spec.fork.as_ref().map(|fork| fork.proven_epochs),
         })
     }
 
@@ -93,6 +97,12 @@ impl StoredSpec {
     #[must_use]
     pub fn uploads(&self) -> &Pins {
         &self.uploads
+    }
+
+    /// Of a fork, the epochs that its parent has proven.
+    #[must_use]
+    pub fn inherited_epochs(&self) -> Option<u32> {
+        self.inherited_epochs
     }
 
     /// Passes over the training split.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use convoy_common::best::{Best, UnknownMetric};
 use convoy_common::course::Course;
-use convoy_common::ids::{StepIndex, WorkerRef};
+use convoy_common::ids::{Generation, StepIndex, WorkerRef};
 use convoy_common::metrics;
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
@@ -15,6 +15,7 @@ use convoy_common::spec::{
 };
 use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
+use convoy_membership::Agenda;
 use convoy_torch::Processor;
 use convoy_training::{Accounting, LossFunction, Trainer, TrainerSpec, TrainingError};
 
@@ -23,6 +24,8 @@ use convoy_training::{Accounting, LossFunction, Trainer, TrainerSpec, TrainingEr
 pub(crate) enum LoadError {
     #[error(transparent)]
     Data(#[from] DataError),
+    #[error(transparent)]
+    Fork(#[from] convoy_common::spec::ForkMisfit),
     #[error(transparent)]
     Plan(#[from] PlanError),
     #[error(transparent)]
@@ -58,6 +61,16 @@ pub(crate) struct Loaded {
 }
 
 impl Loaded {
+    /// At the job's beginning, which for a fork is where its parent was.
+    pub(super) fn agenda(&self) -> Agenda {
+        let (mut agenda, trainer) = (Agenda::new(self.course), &self.trainer);
+        if let Some(fork) = &self.spec.fork {
+            let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
+            agenda.restore(Generation(0), StepIndex(fork.step), samples, best);
+        }
+        agenda
+    }
+
     /// What checkpoints say about the model, so that it can be used later.
     pub(crate) fn trained_model(&self) -> Option<TrainedModel> {
         let (model, train) = (&self.spec.model, &self.splits.train);
@@ -104,7 +117,9 @@ pub(crate) fn load(
         spec.data_shards(),
     )?;
     let course = course(&spec, plan.steps());
+    spec.check_fork(samples, plan.steps())?;
     let mut trainer = trainer(&spec, &splits, course, processor)?;
+    super::restore::inherit(&spec, course, &mut trainer)?;
     trainer.cache_features(usize::try_from(plan.largest_shard()).unwrap_or(usize::MAX))?;
     let whole_epoch = Accounting {
         samples,
@@ -156,7 +171,9 @@ pub(super) fn trainer(
     if processor.is_gpu() && spec.training.precision == Precision::Tf32 {
         convoy_torch::allow_tf32(true).map_err(TrainingError::from)?;
     }
-    let model = spec.model_for(splits.train.classes())?;
+    let mut model = spec.model_for(splits.train.classes())?;
+    // That of a fork is a whole state.
+    model.init = model.init.filter(|_| spec.fork.is_none());
     let mut trainer = Trainer::new(TrainerSpec {
         processor,
         augment: spec.data.augment.clone(),

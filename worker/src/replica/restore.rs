@@ -1,8 +1,11 @@
-//! Reads the state of a checkpoint back.
+//! Reads the state of a checkpoint back, or that which a fork begins with.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use convoy_checkpoint::{CheckpointError, Manifest, StoredCheckpoint, TensorView};
+use convoy_checkpoint::{CheckpointError, Manifest, StoredCheckpoint, TensorView, WeightsFile};
+use convoy_common::course::Course;
+use convoy_common::ids::{Phase, StepIndex};
+use convoy_common::spec::{ForkMisfit, ForkSpec, JobSpec, WeightsSource};
 use convoy_training::{HostTensor, RestoreError, Snapshot, Trainer, TrainingError};
 
 /// A committed checkpoint and where it lies.
@@ -51,4 +54,50 @@ fn read(Checkpoint { manifest, folder }: &Checkpoint) -> Result<Snapshot, Checkp
     Ok(Snapshot {
         tensors: stored.tensors("").map(tensor).collect(),
     })
+}
+
+/// Gives the trainer of a fork the state of its parent. Does nothing for other jobs.
+pub(super) fn inherit(
+    spec: &JobSpec,
+    course: Course,
+    trainer: &mut Trainer,
+) -> Result<(), ForkMisfit> {
+    let Some(fork) = &spec.fork else {
+        return Ok(());
+    };
+    let misfit = |error: anyhow::Error| fork.misfit(format!("{error:#}"));
+    let Some(WeightsSource::File(path)) = &spec.model.init else {
+        return Err(fork.misfit("model.init must be the file that `convoy fork` wrote".to_owned()));
+    };
+    let snapshot = read_state(path, fork).map_err(misfit)?;
+    trainer
+        .restore(&snapshot)
+        .map_err(|error| misfit(error.into()))?;
+    let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
+    if course.phase_restored(StepIndex(fork.step), samples, best) == Phase::Finish {
+        let reason = "nothing is left to train: raise training.epochs or training.patience";
+        return Err(fork.misfit(reason.to_owned()));
+    }
+    Ok(())
+}
+
+fn read_state(path: &Path, fork: &ForkSpec) -> anyhow::Result<Snapshot> {
+    let mut file = WeightsFile::open(path)?;
+    anyhow::ensure!(
+        file.metadata("job") == Some(&fork.job)
+            && file.metadata("step") == Some(&fork.step.to_string()),
+        "model.init is not its state after step {}",
+        fork.step
+    );
+    let mut tensors = Vec::new();
+    for name in Vec::from_iter(file.tensors().map(|tensor| tensor.name.to_owned())) {
+        let tensor = file.read(&name)?;
+        tensors.push(HostTensor {
+            name,
+            dtype: tensor.dtype,
+            shape: tensor.shape,
+            bytes: tensor.bytes,
+        });
+    }
+    Ok(Snapshot { tensors })
 }

@@ -88,7 +88,7 @@ impl Training {
         let saving = Saving::new(&loaded);
         let comparisons = Comparisons::new(&loaded.spec);
         let curves = Curves::of(&loaded);
-        let agenda = Agenda::new(loaded.course);
+        let agenda = loaded.agenda();
         let progress = Progress::new(loaded.course.epochs, loaded.course.total_steps());
         Self {
             loaded,

@@ -14,6 +14,9 @@ impl Command {
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
+            Self::SubmitJob { spec, .. } if spec.inherited_epochs().is_some() => {
+                ClusterVersion::PORTABLE
+            }
             Self::SubmitJob { request, .. } if !request.is_default() => ClusterVersion::PORTABLE,
             Self::ChangeJob { .. } | Self::ResizeJob { .. } | Self::SetQuota { .. } => {
                 ClusterVersion::PORTABLE

@@ -265,6 +265,7 @@ impl Checks {
         }
         let told = job.ledger();
         let ledger = Ledger {
+            fork: None,
             samples: told.samples,
             is_of_entries: false,
             may_end_early: plan.patience.is_some(),
