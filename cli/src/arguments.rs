@@ -12,6 +12,7 @@ mod models;
 mod queue;
 mod removal;
 mod runs;
+mod sweep;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use convoy_testbed::{BenchCommand, ChaosArguments};
@@ -44,6 +45,7 @@ pub(crate) use models::{
 pub(crate) use queue::{PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments};
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
 pub(crate) use runs::{ForkArguments, RunArguments, RunsArguments};
+pub(crate) use sweep::SweepArguments;
 
 /// Of runs, unless they are told another.
 pub(crate) const WORK_DIR: &str = ".convoy";
@@ -88,6 +90,8 @@ pub(crate) enum Command {
     Runs(RunsArguments),
     /// Continue from a checkpoint of a job as a new job, with more epochs or other settings.
     Fork(ForkArguments),
+    /// Train variants of a spec, and rank them.
+    Sweep(SweepArguments),
     /// Submit a job to a cluster, and print its id.
     Submit(SubmitArguments),
     /// List the open jobs of a cluster, each with the reason for its state.

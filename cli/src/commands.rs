@@ -39,6 +39,7 @@ mod setup;
 mod show_data;
 mod spec;
 mod submit;
+mod sweep;
 mod unknown;
 mod users;
 
@@ -83,6 +84,7 @@ pub(crate) use setup::setup;
 pub(crate) use show_data::show_data;
 pub(crate) use spec::{schema, validate};
 pub(crate) use submit::submit;
+pub(crate) use sweep::{Axis, MAX_TRIALS, sweep};
 pub(crate) use unknown::explained;
 pub(crate) use users::user;
 

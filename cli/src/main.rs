@@ -42,6 +42,7 @@ fn perform(command: &Command) -> anyhow::Result<ExitCode> {
         Command::Runs(arguments) => commands::runs(arguments),
         Command::Export(arguments) => commands::export_model(arguments),
         Command::Fork(arguments) => commands::fork(arguments),
+        Command::Sweep(arguments) => commands::sweep(arguments),
         Command::Demo(arguments) => commands::demo(arguments),
         Command::Setup(arguments) => commands::setup(arguments),
         Command::Doctor(arguments) => commands::doctor(arguments),

@@ -15,6 +15,8 @@ pub enum Interrupt {
     Terminate,
     /// The terminal is gone.
     HangUp,
+    /// The run has reached `--pause-after-epoch`.
+    Planned,
 }
 
 impl Interrupt {
@@ -24,15 +26,17 @@ impl Interrupt {
             Self::Keyboard => "interrupted from the keyboard (Ctrl-C)",
             Self::Terminate => "asked to terminate (SIGTERM)",
             Self::HangUp => "the terminal was closed (SIGHUP)",
+            Self::Planned => "paused as --pause-after-epoch asked",
         }
     }
 
-    /// 128 and the number of the signal, as shells have it.
+    /// For a signal, 128 and its number, as shells have it.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Keyboard => 130,
             Self::Terminate => 143,
             Self::HangUp => 129,
+            Self::Planned => 0,
         }
     }
 }

@@ -30,6 +30,9 @@ pub(crate) struct RunArguments {
     /// Start a new run, resume an unfinished one, or exit with 0 if the newest one finished: for scripts that run again.
     #[arg(long, conflicts_with = "resume")]
     pub(crate) resume_or_start: bool,
+    /// Save and exit with 0 once this epoch is evaluated; --resume continues the run.
+    #[arg(long, value_name = "N", requires = "workers", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) pause_after_epoch: Option<u32>,
     /// Address that the coordinator listens on; port 0 selects a free one.
     #[arg(long, default_value = "127.0.0.1:0")]
     pub(crate) listen: SocketAddr,

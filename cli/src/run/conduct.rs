@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -147,7 +147,36 @@ async fn with_coordinator(
     let logs = checked.setup.work_dir.join(job.as_str()).join(LOGS_FOLDER);
     convoy_files::ensure_folder(&logs)?;
     show_dashboard(&coordinator.to_string(), checked, screen);
-    let mut agent = LocalAgent::start(AgentCommand {
+    let mut agent = start_agent(checked, coordinator, &logs, screen)?;
+    let run = Run::new(
+        jobs.clone(),
+        job,
+        watch,
+        WorkersAt::Agent(&mut agent),
+        &mut interrupts,
+        screen,
+    );
+    let ending = run
+        .from(view)
+        .until(checked.setup.pause_step)
+        .follow()
+        .await;
+    // Fails only where no thread can be started, and the limits below hold anyway.
+    let _ = force_end_after(SHUTDOWN_LIMIT);
+    // Before the agent leaves, which would be the last word on an interrupted job.
+    archive(&jobs, checked).await;
+    stop(&mut agent, &mut interrupts).await;
+    wait_until_gone(&ending.view).await;
+    Ok(ending)
+}
+
+fn start_agent(
+    checked: &Checked,
+    coordinator: String,
+    logs: &Path,
+    screen: &mut Screen,
+) -> anyhow::Result<LocalAgent> {
+    let agent = LocalAgent::start(AgentCommand {
         binary: &checked.setup.agent_binary,
         coordinator,
         cluster_key: checked.setup.cluster_key.as_deref(),
@@ -165,22 +194,7 @@ async fn with_coordinator(
         agent.pid(),
         path_from(&checked.setup.folder, agent.log())
     ));
-    let run = Run::new(
-        jobs.clone(),
-        job,
-        watch,
-        WorkersAt::Agent(&mut agent),
-        &mut interrupts,
-        screen,
-    );
-    let ending = run.from(view).follow().await;
-    // Fails only where no thread can be started, and the limits below hold anyway.
-    let _ = force_end_after(SHUTDOWN_LIMIT);
-    // Before the agent leaves, which would be the last word on an interrupted job.
-    archive(&jobs, checked).await;
-    stop(&mut agent, &mut interrupts).await;
-    wait_until_gone(&ending.view).await;
-    Ok(ending)
+    Ok(agent)
 }
 
 /// Lets later commands see the job. A run that is over does not fail for the lack of that.

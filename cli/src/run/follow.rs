@@ -63,6 +63,8 @@ pub(crate) struct Run<'a> {
     screen: &'a mut Screen,
     /// Since the first interrupt.
     stop: Option<Stop>,
+    /// It stops once this step is evaluated.
+    pause_step: Option<u64>,
     view: v1::JobView,
     waiting_since: Option<Instant>,
     polls: Interval,
@@ -90,6 +92,7 @@ impl<'a> Run<'a> {
             interrupts,
             screen,
             stop: None,
+            pause_step: None,
             view: v1::JobView::default(),
         }
     }
@@ -97,6 +100,11 @@ impl<'a> Run<'a> {
     /// The same of a job that was there before, and was in this state.
     pub(crate) fn from(self, view: v1::JobView) -> Self {
         Self { view, ..self }
+    }
+
+    /// The same that stops as if it were interrupted once this step is evaluated.
+    pub(crate) fn until(self, pause_step: Option<u64>) -> Self {
+        Self { pause_step, ..self }
     }
 
     /// Shows what happens until the job is over, or until nothing more can come of it.
@@ -125,6 +133,7 @@ impl<'a> Run<'a> {
                     if let Some((outcome, reason)) = self.settled() {
                         return self.end(outcome, reason);
                     }
+                    self.pause_if_due().await;
                 }
                 Event::Poll => {
                     if let (true, Some(stop)) = (self.poll().await, self.stop) {
@@ -148,6 +157,13 @@ impl<'a> Run<'a> {
                     }
                 }
             }
+        }
+    }
+
+    async fn pause_if_due(&mut self) {
+        let evaluated = self.view.evaluations.last().map(|last| last.step);
+        if self.stop.is_none() && self.pause_step.is_some() && evaluated >= self.pause_step {
+            self.begin_stop(Interrupt::Planned).await;
         }
     }
 
@@ -241,13 +257,19 @@ impl<'a> Run<'a> {
         } else {
             (Outcome::Cancelled, "cancelling the job")
         };
+        let once_more = if interrupt == Interrupt::Planned {
+            ""
+        } else {
+            " again"
+        };
         let again = if is_ours {
             "to kill it at once"
         } else {
             "to wait no longer"
         };
-        self.screen
-            .say(&format!("{reason}: {what}; press Ctrl-C again {again}"));
+        self.screen.say(&format!(
+            "{reason}: {what}; press Ctrl-C{once_more} {again}"
+        ));
         let begun = if outcome == Outcome::Interrupted {
             self.workers.save(&self.jobs, &self.job, reason).await
         } else {

@@ -32,6 +32,8 @@ pub(crate) struct Setup {
     /// Set if the job has a network of the user's own.
     pub(crate) network: Option<NetworkToSend>,
     pub(crate) opens_dashboard: bool,
+    /// From `--pause-after-epoch`.
+    pub(crate) pause_step: Option<u64>,
     pub(crate) listen: SocketAddr,
     /// Whom the coordinator lets in.
     pub(crate) access: Access,
@@ -146,7 +148,11 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     convoy_files::probe_writable(&work_dir).context("--work-dir can't be written to")?;
     let agent_binary = convoy_process::sibling_binary("convoy-agent")?;
     convoy_cli::worker_program::WorkerProgram::ready()?;
+    let pause_epoch = arguments
+        .pause_after_epoch
+        .filter(|epoch| *epoch < spec.training.epochs);
     Ok(Setup {
+        pause_step: pause_epoch.map(|epoch| u64::from(epoch) * workload.plan.steps()),
         spec,
         spec_json,
         specs_from,

@@ -1,0 +1,49 @@
+//! Arguments of `convoy sweep`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use convoy_cli::arguments::Coordinators;
+use convoy_common::scheduling::WorkerRange;
+
+use super::{OutputForm, WORK_DIR};
+use crate::commands::{Axis, MAX_TRIALS};
+use crate::spec_source::SpecSource;
+
+#[derive(Debug, Args)]
+pub(crate) struct SweepArguments {
+    #[command(flatten)]
+    pub(crate) spec: SpecSource,
+    /// A key and its values, or a range to draw from: KEY=0.1,0.03,0.01, KEY=0..0.5 or KEY=log:1e-4..0.1. May be repeated.
+    #[arg(long, value_name = "KEY=VALUES", required = true)]
+    pub(crate) over: Vec<Axis>,
+    /// Draw this many trials at random, instead of trying every combination.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_TRIALS)))]
+    pub(crate) trials: Option<u32>,
+    /// Determines the draws.
+    #[arg(long, default_value_t = 0, requires = "trials")]
+    pub(crate) seed: u64,
+    /// Train in rounds, after each of which the best third continues, or the best of every N.
+    #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "3", value_parser = clap::value_parser!(u32).range(2..=10))]
+    pub(crate) halving: Option<u32>,
+    /// Workers of each trial; with --submit also a range.
+    #[arg(long, value_name = "N|MIN:MAX", default_value = "1")]
+    pub(crate) workers: WorkerRange,
+    /// Submit the trials to a cluster, instead of running them on this machine.
+    #[arg(long, conflicts_with_all = ["parallel", "gpus"])]
+    pub(crate) submit: bool,
+    /// Trials that run at the same time on this machine.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub(crate) parallel: u32,
+    /// Use one GPU for each worker.
+    #[arg(long, conflicts_with = "parallel")]
+    pub(crate) gpus: bool,
+    /// Folder for the logs of the trials, and for what they need to continue.
+    #[arg(long, default_value = WORK_DIR)]
+    pub(crate) work_dir: PathBuf,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
+    pub(crate) output: OutputForm,
+    #[command(flatten)]
+    pub(crate) coordinators: Coordinators,
+}

@@ -1,0 +1,226 @@
+//! `convoy sweep`: variants of a spec, trained and ranked; optionally by successive halving
+//! (Jamieson and Talwalkar, 2016).
+//!
+//! **Invariant:** a sweep has no state of its own. Its trials are jobs whose names follow from their
+//! specs, and each decision follows from their evaluations, so that the same command continues it.
+
+mod cluster;
+mod machine;
+mod ranking;
+mod space;
+mod trial;
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use convoy_cli::Interrupts;
+use convoy_cli::failure::Misuse;
+use convoy_cli::settings::Setting;
+use convoy_cli::words::count;
+use convoy_client::JobsClient;
+use convoy_common::spec::DataFiles;
+use convoy_output::notice;
+use futures::{StreamExt, stream};
+use tokio::sync::watch;
+
+use super::block_on;
+use crate::arguments::SweepArguments;
+use crate::job_place::JobPlace;
+use crate::spec_source::SpecSource;
+use cluster::Queue;
+pub(crate) use space::{Axis, MAX_TRIALS};
+use trial::Trial;
+
+/// For images without a validation split.
+const HOLD_OUT: &str = "data.validation_share=0.1";
+
+struct Sweep<'a> {
+    arguments: &'a SweepArguments,
+    /// The settings of all trials.
+    common: Vec<Setting>,
+    /// None on this machine.
+    queue: Option<Queue>,
+}
+
+pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
+    if arguments.coordinators.is_named() && !arguments.submit {
+        return Err(Misuse("add --submit to train the trials in that cluster".to_owned()).into());
+    }
+    let variants = space::trials(&arguments.over, arguments.trials, arguments.seed)?;
+    block_on(async {
+        let sweep = Sweep::new(arguments).await?;
+        let mut trials = sweep.prepare(variants).await?;
+        let (mut interrupts, (stopper, stop)) = (Interrupts::listen()?, watch::channel(false));
+        {
+            let mut training = std::pin::pin!(sweep.train(&mut trials, stop));
+            tokio::select! {
+                trained = &mut training => trained?,
+                interrupt = interrupts.next() => {
+                    let trials = if arguments.submit { "submitted trials train on" } else { "saving the trials" };
+                    notice(format_args!("{}: {trials}; the same command continues the sweep", interrupt.reason()));
+                    stopper.send_replace(true);
+                    training.await?;
+                    return Ok(interrupt.exit_code().into());
+                }
+            }
+        }
+        ranking::print(&trials, arguments.output)?;
+        let has_result = trials.iter().any(|trial| trial.failure.is_none());
+        Ok(if has_result {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        })
+    })
+}
+
+impl<'a> Sweep<'a> {
+    async fn new(arguments: &'a SweepArguments) -> anyhow::Result<Self> {
+        let mut sweep = Self {
+            arguments,
+            common: arguments.spec.settings.clone(),
+            queue: None,
+        };
+        match arguments.spec.read(&sweep.place())?.data.files {
+            DataFiles::Images(images) if images.validation_split().is_some() => {}
+            DataFiles::Images(_) => {
+                notice(format_args!(
+                    "note: the spec has no validation split to rank by, so all trials get {HOLD_OUT}"
+                ));
+                sweep
+                    .common
+                    .push(HOLD_OUT.parse().map_err(anyhow::Error::msg)?);
+            }
+            DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => notice(
+                "warning: this data.format has no validation split: the test split ranks the trials, so the best one's result is optimistic",
+            ),
+        }
+        if arguments.submit {
+            let jobs = JobsClient::of(arguments.coordinators.caller()?);
+            sweep.queue = Some(Queue::connect(jobs, arguments.workers).await?);
+        }
+        Ok(sweep)
+    }
+
+    fn place(&self) -> JobPlace {
+        match self.arguments.submit {
+            true => JobPlace::cluster(&self.arguments.coordinators),
+            false => JobPlace::beside(&self.arguments.work_dir),
+        }
+    }
+
+    /// Checks all variants before any trains. Those that come to the same spec are one trial.
+    async fn prepare(&self, variants: Vec<Vec<Setting>>) -> anyhow::Result<Vec<Trial>> {
+        notice(format_args!(
+            "checking {}",
+            count(variants.len() as u64, "trial")
+        ));
+        let mut trials: Vec<Trial> = Vec::new();
+        for settings in variants {
+            let named = Vec::from_iter(settings.iter().map(Setting::to_string)).join(" ");
+            let source = SpecSource::new(
+                self.arguments.spec.path.clone(),
+                [&self.common[..], &settings].concat(),
+            );
+            let trial = match (source.read(&self.place()), &self.queue) {
+                (Err(error), _) => Err(error),
+                (Ok(_), Some(queue)) => queue.prepare(&source, settings).await,
+                (Ok(_), None) => machine::prepare(&source, settings, self.arguments.workers.max),
+            };
+            let trial = trial.with_context(|| format!("the trial {named} can't be trained"))?;
+            if trials
+                .iter()
+                .all(|other| other.spec.name != trial.spec.name)
+            {
+                trials.push(trial);
+            }
+        }
+        Ok(trials)
+    }
+
+    /// Leaves them ranked.
+    async fn train(&self, trials: &mut [Trial], stop: watch::Receiver<bool>) -> anyhow::Result<()> {
+        let rounds = rounds(trials.len(), self.arguments.halving);
+        for (&(size, divisor), round) in rounds.iter().zip(1..) {
+            let mut taking_part = Vec::from_iter(
+                trials
+                    .iter_mut()
+                    .take(size)
+                    .filter(|trial| trial.failure.is_none()),
+            );
+            for trial in &mut taking_part {
+                (trial.rounds, trial.epochs) =
+                    (round, trial.spec.training.epochs.div_ceil(divisor));
+            }
+            let epochs = taking_part
+                .iter()
+                .map(|trial| trial.epochs)
+                .max()
+                .unwrap_or(0);
+            let (size, all) = (count(taking_part.len() as u64, "trial"), rounds.len());
+            notice(format_args!(
+                "round {round} of {all}: {size} up to epoch {epochs}"
+            ));
+            self.train_round(taking_part, &stop).await?;
+            if *stop.borrow() {
+                break;
+            }
+            trials.sort_by(Trial::rank);
+        }
+        Ok(())
+    }
+
+    async fn train_round(
+        &self,
+        trials: Vec<&mut Trial>,
+        stop: &watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let at_once = self
+            .queue
+            .as_ref()
+            .map_or(self.arguments.parallel, |_| MAX_TRIALS);
+        // Also after an error each is waited for, so that no run is left behind.
+        let advancing = stream::iter(trials).map(|trial| self.advance(trial, stop));
+        let outcomes: Vec<_> = advancing.buffer_unordered(at_once as usize).collect().await;
+        outcomes.into_iter().collect()
+    }
+
+    async fn advance(&self, trial: &mut Trial, stop: &watch::Receiver<bool>) -> anyhow::Result<()> {
+        match &self.queue {
+            Some(queue) => queue.advance(trial, stop.clone()).await?,
+            None => machine::advance(self.arguments, &self.common, trial, stop.clone()).await?,
+        }
+        if !*stop.borrow() {
+            notice(format_args!("  {}", ranking::progress(trial)));
+        }
+        Ok(())
+    }
+}
+
+/// For each round, how many trials take part and by what their epochs are divided.
+fn rounds(trials: usize, halving: Option<u32>) -> Vec<(usize, u32)> {
+    let Some(factor) = halving else {
+        return vec![(trials, 1)];
+    };
+    let last = trials.max(1).ilog(factor as usize);
+    let round = |round| {
+        (
+            trials.div_ceil(factor.pow(round) as usize),
+            factor.pow(last - round),
+        )
+    };
+    (0..=last).map(round).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_round_has_fewer_trials_and_more_epochs_and_the_last_has_all_epochs() {
+        assert_eq!(rounds(16, Some(3)), [(16, 9), (6, 3), (2, 1)]);
+        assert_eq!(rounds(4, Some(2)), [(4, 4), (2, 2), (1, 1)]);
+        assert_eq!(rounds(2, Some(3)), [(2, 1)]);
+        assert_eq!(rounds(16, None), [(16, 1)]);
+    }
+}

@@ -1,0 +1,165 @@
+//! Trials as jobs of a cluster, whose queue decides how many train at once.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use convoy_cli::inputs::Shipping;
+use convoy_cli::settings::Setting;
+use convoy_client::{AccountsClient, ClientError, JobsClient};
+use convoy_common::ids::JobId;
+use convoy_common::limits::MAX_SLOTS;
+use convoy_common::scheduling::{JobRequest, WorkerRange};
+use convoy_common::spec::check_message;
+use convoy_output::notice;
+use convoy_status::{Job, JobState, JobSummary};
+use tokio::sync::watch;
+
+use super::trial::Trial;
+use crate::commands::queue::check_range;
+use crate::spec_source::SpecSource;
+
+const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
+/// Before a job whose watch has ended is watched again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct Queue {
+    jobs: JobsClient,
+    workers: WorkerRange,
+    /// Those of this user that were there before.
+    earlier: Vec<JobSummary>,
+    /// Lines about inputs, which most trials repeat.
+    printed: RefCell<BTreeSet<String>>,
+}
+
+impl Queue {
+    pub(super) async fn connect(jobs: JobsClient, workers: WorkerRange) -> anyhow::Result<Self> {
+        let mut earlier = Vec::from_iter(
+            jobs.list_jobs(false)
+                .await?
+                .into_iter()
+                .map(JobSummary::from),
+        );
+        if earlier.iter().any(|job| job.owner.is_some()) {
+            let me = AccountsClient::new(jobs.caller().clone())
+                .identify()
+                .await?;
+            earlier.retain(|job| job.owner.as_ref().is_none_or(|owner| *owner == me.user));
+        }
+        Ok(Self {
+            jobs,
+            workers,
+            earlier,
+            printed: RefCell::default(),
+        })
+    }
+
+    /// Checks a variant and uploads its inputs, as `convoy submit` would.
+    pub(super) async fn prepare(
+        &self,
+        source: &SpecSource,
+        settings: Vec<Setting>,
+    ) -> anyhow::Result<Trial> {
+        let mut spec = source.as_written()?;
+        check_range(&spec, self.workers)?;
+        let shipping = Shipping {
+            caller: self.jobs.caller(),
+            folder: &source.folder()?,
+            always_uploads: false,
+            plain: true,
+            say: &|line| {
+                if self.printed.borrow_mut().insert(line.to_owned()) {
+                    notice(line);
+                }
+            },
+        };
+        shipping.ship(&mut spec).await?;
+        check_message(&spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
+        // It names what was uploaded by its content.
+        Trial::new(settings, spec, &[])
+    }
+
+    /// Has it trained to the end of its round. If `stop` changes before, it trains on.
+    pub(super) async fn advance(
+        &self,
+        trial: &mut Trial,
+        mut stop: watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        if *stop.borrow_and_update() {
+            return Ok(());
+        }
+        let id = self.job_of(trial).await?;
+        trial.job = Some(self.jobs.describe(&id).await?.into());
+        let state = |trial: &Trial| {
+            trial
+                .job
+                .as_ref()
+                .map_or(JobState::Unknown, |job| job.state)
+        };
+        // Also one that still saves its state, and so does not count as paused yet.
+        if !trial.has_arrived() {
+            let resumed = self.jobs.resume(&id, false).await;
+            self.unless_ended(resumed, &id, trial).await?;
+        }
+        tokio::select! {
+            followed = self.follow(&id, trial) => followed?,
+            _ = stop.changed() => return Ok(()),
+        }
+        if !state(trial).is_over() && state(trial) != JobState::Paused {
+            let paused = self.jobs.pause(&id, PAUSE_REASON).await;
+            self.unless_ended(paused, &id, trial).await?;
+        }
+        Ok(())
+    }
+
+    /// Looks at the job again, and passes on an error unless the job has ended meanwhile.
+    async fn unless_ended(
+        &self,
+        answer: Result<(), ClientError>,
+        id: &JobId,
+        trial: &mut Trial,
+    ) -> anyhow::Result<()> {
+        let job = trial.job.insert(self.jobs.describe(id).await?.into());
+        Ok(if job.state.is_over() { Ok(()) } else { answer }?)
+    }
+
+    async fn job_of(&self, trial: &Trial) -> anyhow::Result<JobId> {
+        let earlier = self.earlier.iter().rfind(|job| job.name == trial.spec.name);
+        let known = trial
+            .job
+            .as_ref()
+            .map(|job| &job.job)
+            .or(earlier.map(|job| &job.job));
+        if let Some(id) = known {
+            return Ok(JobId::try_from(id.clone())?);
+        }
+        let request = JobRequest {
+            min_workers: self.workers.min,
+            ..JobRequest::default()
+        };
+        Ok(self
+            .jobs
+            .submit_with(trial.spec.to_json()?, self.workers.max, &request)
+            .await?)
+    }
+
+    async fn follow(&self, id: &JobId, trial: &mut Trial) -> anyhow::Result<()> {
+        while !trial.has_arrived() {
+            let mut watch = self.jobs.watch(id).await?;
+            while let Some(view) = watch.next().await? {
+                let job = Job::from(view);
+                let failure = job.state.is_over().then(|| job.reason.clone());
+                trial.job = Some(job);
+                if trial.has_arrived() {
+                    return Ok(());
+                }
+                if failure.is_some() {
+                    trial.failure = failure;
+                    return Ok(());
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! Trials as runs of this machine: each is a `convoy run` of its own.
+
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use convoy_cli::settings::Setting;
+use convoy_cli::spec_file;
+use convoy_common::ids::JobId;
+use convoy_common::spec::WeightsSource;
+use convoy_process::{Signal, signal_process};
+use convoy_status::Job;
+use tokio::sync::watch;
+
+use super::trial::Trial;
+use crate::arguments::SweepArguments;
+use crate::job_place::{FoundJob, with_run};
+use crate::spec_source::SpecSource;
+use crate::{archive, starting_weights};
+
+/// Checks a variant as `convoy run` would.
+pub(super) fn prepare(
+    source: &SpecSource,
+    settings: Vec<Setting>,
+    workers: u32,
+) -> anyhow::Result<Trial> {
+    let (mut spec, resolved) = (source.as_written()?, source.resolved()?);
+    spec.check_workers(workers)?;
+    let workload = spec_file::check_data(&resolved, true)?;
+    starting_weights::check(&resolved, &workload)?;
+    spec_file::pin_network(&mut spec, &source.folder()?)?;
+    let mut inputs = workload.fingerprint.index_hash.to_vec();
+    if let Some(WeightsSource::File(weights)) = &resolved.model.init {
+        inputs.extend(convoy_files::sha256_of(weights)?.bytes());
+    }
+    Trial::new(settings, spec, &inputs)
+}
+
+/// Trains it to the end of its round, or until `stop` changes. `common` are the settings of all trials.
+pub(super) async fn advance(
+    arguments: &SweepArguments,
+    common: &[Setting],
+    trial: &mut Trial,
+    mut stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    if trial.job.is_none() && !*stop.borrow() {
+        trial.job = newest_run(arguments, &trial.spec.name).await?;
+    }
+    if trial.has_arrived() || *stop.borrow_and_update() {
+        return Ok(());
+    }
+    let mut command = tokio::process::Command::from(command(arguments, common, trial)?);
+    let child = command.spawn().context("cannot start `convoy run`")?;
+    let pid = child.id();
+    let mut ended = std::pin::pin!(child.wait_with_output());
+    let output = tokio::select! {
+        output = &mut ended => output,
+        _ = stop.changed() => {
+            // It may just have ended.
+            let _ = pid.map(|pid| signal_process(pid, Signal::TERM));
+            ended.await
+        }
+    }?;
+    trial.job = newest_run(arguments, &trial.spec.name).await?;
+    if !trial.has_arrived() && !*stop.borrow() {
+        let text = String::from_utf8_lossy(&output.stderr);
+        let error = text.lines().find_map(|line| line.strip_prefix("error: "));
+        trial.failure = Some(error.map_or_else(
+            || format!("its run ended with {}", output.status),
+            str::to_owned,
+        ));
+    }
+    Ok(())
+}
+
+fn command(
+    arguments: &SweepArguments,
+    common: &[Setting],
+    trial: &Trial,
+) -> anyhow::Result<Command> {
+    let mut command = Command::new(std::env::current_exe().context("this program is gone")?);
+    let settings = common.iter().chain(&trial.settings);
+    command
+        .args(["run", "--plain", "--resume-or-start", "--work-dir"])
+        .arg(&arguments.work_dir)
+        .arg(format!("--workers={}", arguments.workers.max))
+        .arg(format!("--pause-after-epoch={}", trial.epochs))
+        .args(arguments.gpus.then_some("--gpus"))
+        .args(settings.map(|setting| format!("--set={setting}")))
+        .arg(format!("--set=name={:?}", trial.spec.name))
+        .arg("--")
+        .arg(&arguments.spec.path)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        // A second signal would make it kill its workers, so Ctrl-C reaches it only through us.
+        .process_group(0);
+    Ok(command)
+}
+
+async fn newest_run(arguments: &SweepArguments, name: &str) -> anyhow::Result<Option<Job>> {
+    let number = |job: &JobId| {
+        job.as_str()
+            .strip_prefix(name)?
+            .strip_prefix('-')?
+            .parse::<u64>()
+            .ok()
+    };
+    let runs = archive::list(&arguments.work_dir)?.into_iter();
+    let Some(job) = runs.filter(|job| number(job).is_some()).max_by_key(number) else {
+        return Ok(None);
+    };
+    let view = async |found: &FoundJob| Ok(Some(Job::from(found.view.clone())));
+    with_run(&arguments.work_dir, &job, view).await
+}

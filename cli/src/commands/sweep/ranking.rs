@@ -1,0 +1,118 @@
+//! What a sweep prints of its trials.
+
+use std::collections::BTreeMap;
+
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use convoy_cli::settings::Setting;
+use convoy_cli::words::{count, grouped, one_line, printable};
+use convoy_common::metrics;
+use convoy_output::answer;
+use convoy_status::Metric;
+use serde::Serialize;
+
+use super::trial::Trial;
+use crate::arguments::OutputForm;
+
+#[derive(Serialize)]
+struct Row<'a> {
+    job: Option<&'a str>,
+    settings: BTreeMap<String, &'a str>,
+    epochs: u32,
+    steps: u64,
+    metric: Option<&'a Metric>,
+    failure: Option<&'a str>,
+}
+
+impl<'a> Row<'a> {
+    fn new(trial: &'a Trial) -> Self {
+        Self {
+            job: trial.job.as_ref().map(|job| job.job.as_str()),
+            settings: trial
+                .settings
+                .iter()
+                .map(|one| (one.key(), one.value()))
+                .collect(),
+            epochs: trial.epochs,
+            steps: trial.steps(),
+            metric: trial.evaluation().and_then(|one| one.results.first()),
+            failure: trial.failure.as_deref(),
+        }
+    }
+
+    /// On the validation split, and on the test split.
+    fn results(&self) -> [String; 2] {
+        let text = |value: fn(&Metric) -> Option<f64>| {
+            let known = self
+                .metric
+                .and_then(|metric| Some((metric.name.as_str(), value(metric)?)));
+            known.map_or_else(
+                || "-".to_owned(),
+                |known| printable(&metrics::text([known])),
+            )
+        };
+        [text(|metric| metric.validation), text(|metric| metric.test)]
+    }
+}
+
+/// Of a trial that has ended its round.
+pub(super) fn progress(trial: &Trial) -> String {
+    let (row, settings) = (
+        Row::new(trial),
+        trial.settings.iter().map(Setting::to_string),
+    );
+    let outcome = match (row.failure, row.results()) {
+        (Some(failure), _) => format!("failed: {}", one_line(failure)),
+        (None, [_, test]) if row.metric.is_some_and(|metric| metric.validation.is_none()) => {
+            format!("test {test}")
+        }
+        (None, [validation, _]) => format!("validation {validation}"),
+    };
+    format!(
+        "{}: {outcome}",
+        printable(&Vec::from_iter(settings).join(" "))
+    )
+}
+
+/// `trials` are ranked.
+pub(super) fn print(trials: &[Trial], form: OutputForm) -> anyhow::Result<()> {
+    let rows = Vec::from_iter(trials.iter().map(Row::new));
+    if form == OutputForm::Json {
+        answer(serde_json::to_string_pretty(&BTreeMap::from([(
+            "trials", rows,
+        )]))?);
+        return Ok(());
+    }
+    let keys = trials
+        .iter()
+        .take(1)
+        .flat_map(|trial| &trial.settings)
+        .map(Setting::key);
+    let titles = ["EPOCHS", "VALIDATION", "TEST", "JOB"].map(str::to_owned);
+    let mut table = Table::new();
+    table
+        .load_style(NOTHING)
+        .set_header(["RANK".to_owned()].into_iter().chain(keys).chain(titles));
+    for ((trial, row), rank) in trials.iter().zip(&rows).zip(1..) {
+        let mut cells = vec![
+            row.failure
+                .map_or_else(|| format!("{rank}"), |_| "failed".to_owned()),
+        ];
+        cells.extend(trial.settings.iter().map(|one| printable(one.value())));
+        cells.push(row.epochs.to_string());
+        cells.extend(row.results());
+        cells.push(row.job.unwrap_or("-").to_owned());
+        table.add_row(cells);
+    }
+    answer(table);
+    let whole = trials
+        .iter()
+        .filter_map(|trial| trial.job.as_ref()?.progress.as_ref());
+    answer(format_args!(
+        "{} trained {} of their {} steps",
+        count(rows.len() as u64, "trial"),
+        grouped(rows.iter().map(|row| row.steps).sum()),
+        grouped(whole.map(|progress| progress.steps).sum())
+    ));
+    Ok(())
+}

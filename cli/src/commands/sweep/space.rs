@@ -1,0 +1,222 @@
+//! The values that a sweep tries. Pure.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use convoy_cli::failure::Misuse;
+use convoy_cli::settings::Setting;
+use convoy_common::order::SplitMix64;
+
+/// As many jobs as a cluster has open at once.
+pub(crate) const MAX_TRIALS: u32 = 1_000;
+
+/// Draws for each wanted trial, after which a small space counts as exhausted.
+const DRAWS_PER_TRIAL: u32 = 100;
+
+/// One `--over`.
+#[derive(Clone, Debug)]
+pub(crate) struct Axis {
+    key: Setting,
+    values: Values,
+}
+
+#[derive(Clone, Debug)]
+enum Values {
+    List(Vec<String>),
+    Range {
+        low: f64,
+        high: f64,
+        is_logarithmic: bool,
+        is_whole: bool,
+    },
+}
+
+impl FromStr for Axis {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let key: Setting = text.parse()?;
+        let values = match range(key.value())? {
+            Some(range) => range,
+            None => Values::List(items(key.value())),
+        };
+        Ok(Self { key, values })
+    }
+}
+
+fn range(text: &str) -> Result<Option<Values>, String> {
+    let plain = text.strip_prefix("log:");
+    let is_logarithmic = plain.is_some();
+    let ends = plain.unwrap_or(text).split_once("..");
+    let numbers =
+        ends.and_then(|(low, high)| low.parse::<f64>().ok().zip(high.parse::<f64>().ok()));
+    match numbers {
+        None if !is_logarithmic => Ok(None),
+        Some((low, high))
+            if low < high && (high - low).is_finite() && (low > 0.0 || !is_logarithmic) =>
+        {
+            let is_whole = ends.is_some_and(|(low, high)| {
+                low.parse::<i64>().is_ok() && high.parse::<i64>().is_ok()
+            });
+            Ok(Some(Values::Range {
+                low,
+                high,
+                is_logarithmic,
+                is_whole,
+            }))
+        }
+        None | Some(_) => {
+            Err("write a range as LOW..HIGH, or as log:LOW..HIGH with both above 0".to_owned())
+        }
+    }
+}
+
+/// Splits at the commas outside brackets and quotes.
+fn items(text: &str) -> Vec<String> {
+    let (mut depth, mut is_quoted) = (0, false);
+    let separates = |character| {
+        match character {
+            '"' => is_quoted = !is_quoted,
+            '[' | '{' if !is_quoted => depth += 1,
+            ']' | '}' if !is_quoted => depth -= 1,
+            _ => {}
+        }
+        character == ',' && depth == 0 && !is_quoted
+    };
+    text.split(separates).map(str::to_owned).collect()
+}
+
+impl Axis {
+    fn key(&self) -> String {
+        self.key.key()
+    }
+
+    fn draw(&self, random: &mut SplitMix64) -> Setting {
+        let share = (random.draw() >> 11) as f64 / (1_u64 << 53) as f64;
+        self.key.with_value(&match self.values {
+            Values::List(ref values) => values[(share * values.len() as f64) as usize].clone(),
+            Values::Range {
+                low,
+                high,
+                is_logarithmic,
+                is_whole,
+            } => {
+                let end = if is_whole { high + 1.0 } else { high };
+                let value = match is_logarithmic {
+                    true => low * (end / low).powf(share),
+                    false => low + (end - low) * share,
+                };
+                // Three digits, so that people can type it.
+                let rounded: f64 = format!("{value:.2e}").parse().unwrap_or(value);
+                match is_whole {
+                    true => format!("{}", value.floor()),
+                    false => format!("{:?}", rounded.clamp(low, high)),
+                }
+            }
+        })
+    }
+}
+
+/// The settings of each trial: all combinations, or `draws` different ones.
+pub(super) fn trials(
+    axes: &[Axis],
+    draws: Option<u32>,
+    seed: u64,
+) -> Result<Vec<Vec<Setting>>, Misuse> {
+    let mut keys = BTreeSet::new();
+    if let Some(key) = axes
+        .iter()
+        .map(Axis::key)
+        .find(|key| !keys.insert(key.clone()))
+    {
+        return Err(Misuse(format!(
+            "--over names {key} twice: list all its values in one"
+        )));
+    }
+    let mut seen = BTreeSet::new();
+    let is_new =
+        |trial: &Vec<Setting>| seen.insert(Vec::from_iter(trial.iter().map(Setting::to_string)));
+    let Some(draws) = draws else {
+        return Ok(grid(axes)?.into_iter().filter(is_new).collect());
+    };
+    let mut random = SplitMix64::new(seed);
+    let drawn = (0..draws * DRAWS_PER_TRIAL)
+        .map(|_| axes.iter().map(|axis| axis.draw(&mut random)).collect());
+    Ok(drawn.filter(is_new).take(draws as usize).collect())
+}
+
+fn grid(axes: &[Axis]) -> Result<Vec<Vec<Setting>>, Misuse> {
+    let mut trials = vec![Vec::new()];
+    for axis in axes {
+        let Values::List(values) = &axis.values else {
+            return Err(Misuse(format!(
+                "--over {} is a range: say how many to draw with --trials N",
+                axis.key
+            )));
+        };
+        if trials.len() * values.len() > MAX_TRIALS as usize {
+            return Err(Misuse(format!(
+                "the grid has more than {MAX_TRIALS} trials: draw some of them with --trials N"
+            )));
+        }
+        let longer = |trial: Vec<Setting>| {
+            values
+                .iter()
+                .map(move |value| [&trial[..], &[axis.key.with_value(value)]].concat())
+        };
+        trials = trials.into_iter().flat_map(longer).collect();
+    }
+    Ok(trials)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn values(axes: &[&str], draws: Option<u32>) -> Result<Vec<String>, Misuse> {
+        let axes = Vec::from_iter(axes.iter().map(|text| text.parse().unwrap()));
+        let text =
+            |trial: &Vec<Setting>| Vec::from_iter(trial.iter().map(Setting::value)).join(" ");
+        Ok(trials(&axes, draws, 7)?.iter().map(text).collect())
+    }
+
+    #[test]
+    fn grid_has_each_combination_once_and_lists_stay_whole() {
+        let found = values(&["a=1, 2,1", "b=[0.5,1],../x"], None).unwrap();
+        assert_eq!(found, ["1 [0.5,1]", "1 ../x", "2 [0.5,1]", "2 ../x"]);
+    }
+
+    #[test]
+    fn draws_differ_lie_in_their_range_and_repeat_with_the_seed() {
+        let found = values(&["a=log:1e-4..0.1"], Some(300)).unwrap();
+        assert_eq!(found[..5], values(&["a=log:1e-4..0.1"], Some(5)).unwrap());
+        let numbers = Vec::from_iter(found.iter().map(|text| text.parse::<f64>().unwrap()));
+        assert!(numbers.iter().all(|number| (1e-4..=0.1).contains(number)));
+        let small = numbers.iter().filter(|number| **number < 1e-3).count();
+        assert!((70..130).contains(&small), "a third of 300: {small}");
+        let mut whole = values(&["a=1..3"], Some(10)).unwrap();
+        whole.sort();
+        assert_eq!(whole, ["1", "2", "3"]);
+    }
+
+    #[test]
+    fn range_without_a_count_a_key_twice_and_a_huge_grid_are_refused() {
+        assert!(
+            values(&["a=0..0.5"], None)
+                .unwrap_err()
+                .0
+                .contains("--trials")
+        );
+        assert!(
+            values(&["a=1", "a=2"], None)
+                .unwrap_err()
+                .0
+                .contains("twice")
+        );
+        let axes = ["a", "b", "c", "d"].map(|key| format!("{key}=1,2,3,4,5,6"));
+        assert!(values(&axes.each_ref().map(String::as_str), None).is_err());
+        for wrong in ["a=log:0..1", "a=2..1", "a=0..inf"] {
+            assert!(wrong.parse::<Axis>().is_err(), "{wrong}");
+        }
+    }
+}
