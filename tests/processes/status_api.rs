@@ -13,11 +13,11 @@ use harness::eventually;
 use crate::leaders::Training;
 
 /// The root of the tree, where `cargo xtask test` puts tools.
-fn root() -> &'static Path {
+pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-fn assert_passes(command: &mut Command) {
+pub(crate) fn assert_passes(command: &mut Command) {
     let output = command.output().unwrap();
     let (told, complaints) = (output.stdout, output.stderr);
     assert!(
@@ -26,6 +26,14 @@ fn assert_passes(command: &mut Command) {
         String::from_utf8_lossy(&told),
         String::from_utf8_lossy(&complaints)
     );
+}
+
+pub(crate) fn browser_test(file: &str) -> Command {
+    let node = env::var_os("CONVOY_NODE").map_or_else(|| PathBuf::from("node"), PathBuf::from);
+    let mut test = Command::new(node);
+    test.args(["--test", file])
+        .current_dir(root().join("tests/browser"));
+    test
 }
 
 #[test]
@@ -37,11 +45,8 @@ fn dashboard_follows_a_job_also_when_the_leader_is_killed() {
     let follower = ids.iter().find(|id| **id != leader).unwrap();
     let coordinators = &mut training.cluster.coordinators;
     let kill = format!("kill -9 {}", coordinators.pid(leader));
-    let node = env::var_os("CONVOY_NODE").map_or_else(|| PathBuf::from("node"), PathBuf::from);
-    let mut test = Command::new(node);
-    test.args(["--test", "coordinator.js"])
-        .current_dir(root().join("tests/browser"))
-        .env("CONVOY_DASHBOARD_URL", coordinators.endpoint(*follower))
+    let mut test = browser_test("coordinator.js");
+    test.env("CONVOY_DASHBOARD_URL", coordinators.endpoint(*follower))
         .env("CONVOY_DASHBOARD_JOB", training.job.as_str())
         .env("CONVOY_DASHBOARD_DISTURB", kill);
     assert_passes(&mut test);
@@ -69,6 +74,17 @@ fn without_waiting(description: &str) -> String {
 
 #[test]
 fn every_answer_of_the_status_api_is_as_its_description_says() {
+    check_against_description("5");
+}
+
+#[test]
+#[ignore = "a minute and more"]
+fn long_answers_to_many_random_requests_are_as_the_description_says() {
+    check_against_description("100");
+}
+
+/// With so many random requests for each route, beside those that cover its description.
+fn check_against_description(examples: &str) {
     let training = Training::start();
     let endpoint = training.cluster.coordinators.endpoint(1);
     // It leaves a cache where it runs.
@@ -83,7 +99,7 @@ fn every_answer_of_the_status_api_is_as_its_description_says() {
         .args(["--exclude-path", "/v1/jobs/{job}/live"])
         .args(["--phases", "examples,coverage,fuzzing"])
         .args(["--checks", "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"])
-        .args(["--max-examples", "25", "--seed", "7", "--no-color"])
+        .args(["--max-examples", examples, "--seed", "7", "--no-color"])
         .env("PYTHONPATH", root().join(".tools/schemathesis"));
     assert_passes(&mut schemathesis);
 }
