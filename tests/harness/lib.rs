@@ -2,7 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod built_in;
-pub mod coordinators;
+pub mod commands;
+mod coordinators;
 mod daemon;
 mod hosted;
 pub mod linearizability;
@@ -225,9 +226,10 @@ impl Run {
         self.child.id()
     }
 
-    /// Waits for a line that begins like this.
-    pub fn wait_for_line(&mut self, beginning: &str) {
+    /// Waits for a line that begins like this, and returns it.
+    pub fn wait_for_line(&mut self, beginning: &str) -> &str {
         self.wait_for(beginning, |line| line.starts_with(beginning));
+        &self.seen[self.seen.len() - 1]
     }
 
     /// Waits for a line that has these words.

@@ -1,0 +1,58 @@
+//! `convoy export`, which keeps a file only if it computes what a worker does.
+
+use convoy_common::spec::TaskName;
+use convoy_skip::say_skipped;
+use harness::Bench;
+
+const COMPARED: &str = "its outputs differ from Convoy's by";
+
+fn python() -> Option<String> {
+    let python = std::env::var("CONVOY_PYTHON").ok();
+    if python.is_none() {
+        say_skipped(
+            "set CONVOY_PYTHON to a Python with torch 2.11.0, onnx, onnxscript and onnxruntime",
+        );
+    }
+    python
+}
+
+#[test]
+fn classifier_becomes_an_onnx_file_and_flags_that_do_not_suit_are_refused() {
+    let Some(python) = python() else { return };
+    let bench = Bench::new();
+    let _ = bench.spec(1, |spec| spec);
+    bench.expect("run tiny.toml --workers 1", 0, "finished");
+    bench.expect("export tiny-1 -o a.pt", 2, ".onnx, .pt2 or .safetensors");
+    bench.expect("export tiny-1 -o a.onnx --nms", 2, "predicts no boxes");
+    bench.expect("export tiny-1 -o a.pt2 --int8", 2, "ends in .onnx");
+    bench.expect(
+        "export tiny-1 -o a.onnx --python /nowhere",
+        1,
+        "cannot start /nowhere",
+    );
+    assert!(!bench.folder.path().join("a.onnx").exists());
+    bench.expect(
+        &format!("export tiny-1 -o a.onnx --python {python}"),
+        0,
+        COMPARED,
+    );
+    bench.expect("export tiny-1 -o a.onnx", 1, "exists already");
+}
+
+#[test]
+#[ignore = "some minutes"]
+fn long_built_in_tasks_are_exported_in_every_format_and_quantised() {
+    let Some(python) = python() else { return };
+    for (task, flags, output, metric) in [
+        (TaskName::Detection, " --nms", "kept_objects", "map50:"),
+        (TaskName::Segmentation, "", "mask", "miou:"),
+        (TaskName::MultiLabel, "", "labels", "f1:"),
+    ] {
+        let bench = Bench::new();
+        let _ = bench.built_in_spec(task, [16, 24], 1);
+        bench.expect("run shapes.toml --workers 1", 0, "finished");
+        let export = format!("export shapes-1 --python {python}{flags}");
+        bench.expect(&format!("{export} -o a.pt2"), 0, output);
+        bench.expect(&format!("{export} -o a.onnx --int8"), 0, metric);
+    }
+}

@@ -1,0 +1,107 @@
+//! `convoy fork`, on this machine and in a cluster.
+
+use std::fs;
+
+use harness::{Bench, signal};
+
+use crate::cluster::Cluster;
+use crate::leaders::start_node;
+
+/// Ten steps an epoch, with all checkpoints kept, also within epochs.
+fn keeping(spec: String) -> String {
+    spec + "every_steps = 7\nkeep_last = 20\n"
+}
+
+#[test]
+fn fork_without_a_change_ends_with_its_parents_bytes_and_shares_its_audit() {
+    let bench = Bench::new();
+    let _ = bench.spec(3, keeping);
+    // A checkpoint is left out while the one before is written, so the test forks at the first.
+    bench.expect(
+        "run tiny.toml --workers 2 --set optimizer.ema_decay=0.9",
+        0,
+        "finished",
+    );
+    bench.expect(
+        "fork tiny-1 --step 7 --workers 1",
+        0,
+        "shares its first 7 steps with job tiny-1",
+    );
+    assert_eq!(bench.weights("tiny-2"), bench.weights("tiny-1"));
+    bench.expect("audit tiny-2", 0, "3 of 3 proven");
+    bench.expect(
+        "fork tiny-1 --step 7 --set optimizer.learning_rate=0.01",
+        0,
+        "finished",
+    );
+    assert_ne!(bench.weights("tiny-3"), bench.weights("tiny-1"));
+    bench.expect(
+        "fork tiny-1 --set training.epochs=2",
+        2,
+        "set training.epochs to at least",
+    );
+    bench.expect(
+        "fork tiny-1 --set training.seed=2",
+        2,
+        "can't change training.seed",
+    );
+}
+
+#[test]
+fn longer_fork_that_loses_its_only_worker_ends_as_a_job_that_was_so_long_from_the_start() {
+    let bench = Bench::new();
+    let _ = bench.spec(2, |spec| {
+        spec + "every_epochs = 100\n[schedule]\nname = 'constant'\n"
+    });
+    bench.expect("run tiny.toml --workers 1", 0, "finished");
+    bench.expect(
+        "run tiny.toml --workers 1 --set training.epochs=30",
+        0,
+        "finished",
+    );
+    let mut fork = bench.start("fork tiny-1 --plain --set training.epochs=30");
+    fork.wait_for_line_with("evaluation after step");
+    signal(fork.processes("convoy-worker")[0], "KILL");
+    let ended = fork.wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    assert!(ended.text.contains("SIGKILL"), "{}", ended.text);
+    assert_eq!(bench.weights("tiny-3"), bench.weights("tiny-2"));
+    bench.expect("audit tiny-3", 0, "30 of 30 proven");
+}
+
+#[test]
+fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
+    let (cluster, bench) = (Cluster::start(), Bench::new());
+    let (root, side) = (bench.folder.path(), harness::SIDE as usize);
+    convoy_network::example::write(&root.join("net.graph"), [1, side, side], 4).unwrap();
+    let _ = bench.spec(6, |spec| {
+        spec.replace("name = \"small_cnn\"", "file = \"net.graph\"")
+    });
+    fs::create_dir(root.join("n1")).unwrap();
+    let _node = start_node("n1", &cluster, &root.join("n1"), 3);
+    let there = format!("--coordinators {}", cluster.coordinators.endpoints());
+    let sweep = format!(
+        "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving --submit {there}"
+    );
+    let trials = bench.json(&sweep)["trials"].take();
+    assert_eq!(
+        trials[0]["settings"]["optimizer.learning_rate"], "0.05",
+        "{trials:#}"
+    );
+    assert_eq!([&trials[0]["epochs"], &trials[1]["epochs"]], [6, 2]);
+    assert_eq!(bench.json(&sweep)["trials"][0], trials[0]);
+    assert_eq!(
+        cluster.jobs_after(0).len(),
+        3,
+        "run again, it submits nothing"
+    );
+    let best = trials[0]["job"].as_str().unwrap();
+    let step = bench.json(&format!("describe {best} {there}"))["checkpoints"][0]["step"].take();
+    bench.expect(
+        &format!("fork {best} --step {step} --set name=fork --wait --plain {there}"),
+        0,
+        "shares its first",
+    );
+    let weights = ["fork-4", best].map(|job| bench.weights(&format!("{job} {there}")));
+    assert_eq!(weights[0], weights[1]);
+}

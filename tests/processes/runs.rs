@@ -1,0 +1,91 @@
+//! Runs of `convoy run` after their end: listed, audited, compared, and used as models.
+
+use std::fs;
+
+use harness::{Bench, signal};
+use image::{GrayImage, Luma};
+
+use crate::status_api::{assert_passes, browser_test};
+
+/// The name of a class, which must stay text.
+const MARKUP: &str = "<img src=x onerror=alert(1)>&amp;";
+
+#[test]
+fn ended_runs_are_listed_audited_and_found_as_models_also_after_their_folder_was_moved() {
+    let (first, bench) = (Bench::new(), Bench::new());
+    let _ = first.spec(2, |text| text);
+    first.expect("run tiny.toml --workers 1", 0, "finished");
+    fs::remove_dir_all(bench.folder.path()).unwrap();
+    fs::rename(first.folder.path(), bench.folder.path()).unwrap();
+    let onward = "run tiny.toml --workers 1 --set model.init=tiny-1 --set training.epochs=1";
+    bench.expect(onward, 0, "model.init: job tiny-1 after 20 steps");
+    bench.expect("runs", 0, "training.epochs=1");
+    assert_eq!(bench.json("runs")["jobs"][1]["job"], "tiny-2");
+    bench.expect(
+        "audit tiny-1",
+        0,
+        "exactly once: each of 240 samples in each of 2 epochs",
+    );
+    bench.expect("describe tiny-3", 1, "no run tiny-3");
+    bench.expect(
+        "checkpoint export tiny-1 --step 10 --out a.onnx",
+        0,
+        "a.onnx is a safetensors file",
+    );
+    let job = bench.json("describe tiny-1");
+    let checkpoints = job["checkpoints"].as_array().unwrap();
+    let best = &checkpoints
+        .iter()
+        .find(|one| one["is_best"] == true)
+        .unwrap()["step"];
+    for model in ["tiny-1", "checkpoints/tiny-1"] {
+        let words = format!("export {model} --best --force -o b.safetensors");
+        bench.expect(&words, 0, &format!("model: job tiny-1 after {best} steps"));
+    }
+    bench.expect(
+        "export b.safetensors --best -o c.safetensors",
+        2,
+        "holds one model",
+    );
+    bench.expect("rm tiny-2 --work-dir .convoy --models", 0, "tiny-2");
+    assert_eq!(bench.json("runs")["jobs"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn browser_shows_ended_runs_side_by_side_and_a_report_whose_names_stay_text() {
+    let bench = Bench::new();
+    let folder = bench.folder.path();
+    // All look the same, so half of them are mistakes.
+    for (class, index) in ["plain", MARKUP]
+        .into_iter()
+        .flat_map(|class| (0..12).map(move |index| (class, index)))
+    {
+        fs::create_dir_all(folder.join("photos").join(class)).unwrap();
+        let path = folder.join(format!("photos/{class}/{index}.png"));
+        GrayImage::from_pixel(8, 8, Luma([9])).save(path).unwrap();
+    }
+    let spec = "name = 'tiny'\nmodel.name = 'small_cnn'\ndata = { format = 'images', train = 'photos', image_size = 8 }\n\
+                training = { epochs = 1, global_batch = 8 }\noptimizer = { name = 'sgd', learning_rate = 0.1 }\ncheckpoints.folder = 'checkpoints'";
+    fs::write(folder.join("tiny.toml"), spec).unwrap();
+    for rate in ["0.1", "0.02", "0.003"] {
+        bench.expect(
+            &format!("run tiny.toml --workers 1 --set optimizer.learning_rate={rate}"),
+            0,
+            "finished",
+        );
+    }
+    bench.expect(
+        "evaluate tiny-3 --data photos --report report.html",
+        0,
+        "model: job tiny-3",
+    );
+    let mut dashboard = bench.start("dashboard");
+    let address = dashboard.wait_for_line("http://");
+    let mut test = browser_test("runs.js");
+    test.env("CONVOY_DASHBOARD_URL", address)
+        .env("CONVOY_REPORT", folder.join("report.html"))
+        .env("CONVOY_CLASS", MARKUP);
+    assert_passes(&mut test);
+    signal(dashboard.pid(), "INT");
+    assert_eq!(dashboard.wait().code, Some(0));
+}

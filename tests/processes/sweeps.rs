@@ -1,0 +1,47 @@
+//! `convoy sweep` on this machine; `forks` has one in a cluster.
+
+use harness::{Bench, signal};
+
+const SWEEP: &str = "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving";
+
+#[test]
+fn interrupted_sweep_continues_and_its_best_trial_ends_as_a_plain_run_does() {
+    let bench = Bench::new();
+    let _ = bench.spec(30, |spec| spec + "every_epochs = 100\n");
+    let mut sweep = bench.start(SWEEP);
+    sweep.wait_for_line_with("optimizer.learning_rate=1e-9: test");
+    signal(sweep.pid(), "INT");
+    assert_eq!(sweep.wait().code, Some(130));
+    let trials = bench.json(SWEEP)["trials"].take();
+    assert_eq!(
+        trials[0]["settings"]["optimizer.learning_rate"], "0.05",
+        "{trials:#}"
+    );
+    assert_eq!(
+        [
+            &trials[0]["epochs"],
+            &trials[1]["epochs"],
+            &trials[0]["steps"]
+        ],
+        [30, 10, 300]
+    );
+    assert_eq!(
+        bench.json(SWEEP)["trials"],
+        trials,
+        "run again, it trains nothing"
+    );
+    bench.expect("run tiny.toml --workers 1", 0, "finished");
+    assert_eq!(
+        bench.weights(trials[0]["job"].as_str().unwrap()),
+        bench.weights("tiny-1")
+    );
+}
+
+#[test]
+fn wrong_value_is_refused_before_any_trial_trains() {
+    let bench = Bench::new();
+    let _ = bench.spec(1, |spec| spec);
+    let sweep = "sweep tiny.toml --over optimizer.momentum=0.5,7";
+    bench.expect(sweep, 2, "the trial optimizer.momentum=7 can't be trained");
+    assert!(!bench.folder.path().join(".convoy").exists());
+}
