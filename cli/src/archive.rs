@@ -2,12 +2,15 @@
 //! coordinator inside this process answers for them as a cluster does for its jobs.
 
 use std::ffi::OsString;
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::{Access, ClusterKey};
 use convoy_cleanup::names::{SPEC_FOLDER_FILE, STATE_FILE};
 use convoy_client::{CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
@@ -26,7 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A coordinator with a copy of runs. Nothing that it is asked changes their files.
 pub(crate) struct Archive {
     pub(crate) jobs: JobsClient,
-    pub(crate) address: CoordinatorAddress,
+    address: CoordinatorAddress,
+    /// Of its own, since specs may have secrets and other users reach loopback too.
+    key: ClusterKey,
     coordinator: Coordinator,
     _data: TempDir,
 }
@@ -53,16 +58,36 @@ impl Archive {
 
     async fn start(runs: Vec<Backup>) -> anyhow::Result<Self> {
         let data = tempfile::tempdir().context("cannot make a temporary folder")?;
-        let settings = CoordinatorSettings::embedded_again(data.path().to_owned());
+        let mut settings = CoordinatorSettings::embedded_again(data.path().join("log"));
+        let (key_file, mut secret) = (data.path().join("key"), [0; blake3::KEY_LEN]);
+        File::open("/dev/urandom")
+            .and_then(|mut random| random.read_exact(&mut secret))
+            .context("there is no randomness")?;
+        convoy_files::replace_private(&key_file, |file| {
+            write!(file, "{}", blake3::Hash::from(secret))
+        })?;
+        settings.access = Access::open(Some(&key_file), false)?;
+        let key = settings.access.key().cloned().context("a key was given")?;
         archive_runs(runs, &settings.replica)?;
         let coordinator = Coordinator::start(settings).await?;
         let address = CoordinatorAddress::from(coordinator.address());
         Ok(Self {
-            jobs: JobsClient::connect(&Endpoints::from(address.clone()), TIMEOUT).await?,
+            jobs: JobsClient::connect(
+                &Endpoints::from(address.clone()).with_key(Some(key.clone())),
+                TIMEOUT,
+            )
+            .await?,
             address,
+            key,
             coordinator,
             _data: data,
         })
+    }
+
+    /// To its dashboard, for reading until this Unix time.
+    pub(crate) fn link(&self, expires_s: u64) -> String {
+        let token = Tokens::of(&self.key).issue(Scope::Read, expires_s);
+        format!("{}/jobs?token={token}", self.address)
     }
 
     pub(crate) async fn close(self) {

@@ -25,6 +25,7 @@ pub(crate) use agent::{AgentCommand, AgentPeers, LocalAgent, VISIBLE_GPUS};
 pub(crate) use closing::conclude;
 pub(crate) use finished::best_step;
 pub(crate) use follow::Run;
+pub(crate) use job_number::running;
 pub(crate) use workers_at::WorkersAt;
 
 use std::process::ExitCode;

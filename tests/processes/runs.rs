@@ -79,7 +79,7 @@ fn browser_shows_ended_runs_side_by_side_and_a_report_whose_names_stay_text() {
         0,
         "model: job tiny-3",
     );
-    let mut dashboard = bench.start("dashboard");
+    let mut dashboard = bench.start("dashboard --work-dir .convoy");
     let address = dashboard.wait_for_line("http://");
     let mut test = browser_test("runs.js");
     test.env("CONVOY_DASHBOARD_URL", address)

@@ -59,12 +59,13 @@ impl Setting {
             let missing = || Misuse(format!("--set {self}: the spec has no such key to remove"));
             return table.remove(&self.name).map(drop).ok_or_else(missing);
         }
-        // A shell takes the quotes away, and no key holds a date.
+        // A shell takes the quotes away. These keys hold text alone, and no key holds a date.
+        let is_text = self.key() == "name" || self.key().starts_with("env.");
         let value = self
             .value
             .parse()
             .ok()
-            .filter(|value: &Value| !value.is_datetime());
+            .filter(|value: &Value| value.is_str() || !(is_text || value.is_datetime()));
         let value = value.unwrap_or_else(|| self.value.as_str().into());
         table.insert(&self.name, Item::Value(value));
         Ok(())
@@ -145,12 +146,13 @@ mod tests {
             "schedule.name=constant",
             "data.mean=[0.5]",
             "env.MY_VARIABLE=a=b",
+            "env.LEVEL=4",
         ]);
         let spec = spec.unwrap();
         assert_eq!((spec.training.epochs, &*spec.name), (7, "2026-12-27"));
         assert_eq!(spec.schedule.name, ScheduleName::Constant);
         assert_eq!(spec.data.mean, [0.5]);
-        assert_eq!(spec.env["MY_VARIABLE"], "a=b");
+        assert_eq!([&spec.env["MY_VARIABLE"], &spec.env["LEVEL"]], ["a=b", "4"]);
     }
 
     #[test]

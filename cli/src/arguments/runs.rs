@@ -90,9 +90,9 @@ pub(crate) struct ForkArguments {
     /// On this machine, use one GPU for each worker.
     #[arg(long)]
     pub(crate) gpus: bool,
-    /// On this machine, resume the fork that the same command began.
-    #[arg(long)]
-    pub(crate) resume: bool,
+    /// On this machine, resume the fork that the same command began: the newest one, or the named one.
+    #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
+    pub(crate) resume: Option<Option<JobId>>,
     /// In a cluster, follow the fork to its end; Ctrl-C cancels it.
     #[arg(long)]
     pub(crate) wait: bool,

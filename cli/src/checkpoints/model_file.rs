@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_checkpoint::{MANIFEST_FILE, WeightsFile};
+use convoy_cli::failure::sentence;
 use convoy_cli::words::printable;
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::notice;
@@ -90,7 +91,17 @@ pub(crate) fn resolve_init(
     let find = || Checkpoint::find(source, CheckpointChoice::default(), place);
     let found = std::thread::scope(|scope| scope.spawn(find).join());
     let found = found.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-    let checkpoint = found.context("model.init can't be used")?;
+    let checkpoint = match found {
+        Err(error) if !path.exists() => {
+            // It may be a file on the nodes, and whoever needs that says if it is missing.
+            notice(format_args!(
+                "note: model.init is taken for a file: {}",
+                sentence(&error)
+            ));
+            return Ok(());
+        }
+        found => found.context("model.init can't be used")?,
+    };
     let models = convoy_setup::data_folder()?.join("models");
     convoy_files::ensure_folder(&models)?;
     let (job, digest) = (
@@ -100,10 +111,15 @@ pub(crate) fn resolve_init(
     *named = models.join(format!("{job}-{:.12}.safetensors", digest.to_string()));
     if !named.exists() {
         checkpoint.export(named, true)?;
-        notice(format_args!(
-            "model.init: {checkpoint} is kept as {}",
-            named.display()
-        ));
+    }
+    notice(format_args!(
+        "model.init: {checkpoint}, kept as {}",
+        named.display()
+    ));
+    if !checkpoint.manifest.is_final {
+        notice(
+            "warning: that job may train on; to resume this one or its sweep after that, put this file into model.init",
+        );
     }
     Ok(())
 }

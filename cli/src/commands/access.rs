@@ -47,12 +47,11 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
 pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
     let place = &arguments.place;
     if let Some(work_dir) = &place.work_dir {
-        return block_on(serve_runs(work_dir, arguments));
+        return block_on(serve_runs(work_dir));
     }
     // Scripts that ask for a cluster's address must not wait for ever.
-    let runs = place
-        .runs()
-        .filter(|_| !arguments.print && place.has_runs());
+    let runs = place.runs().filter(|_| place.has_runs());
+    let is_watched = !arguments.print && stdout().is_terminal();
     let mut endpoints = place.coordinators.endpoints()?;
     if runs.is_some() {
         endpoints = endpoints.that_should_run();
@@ -61,7 +60,14 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     let coordinators = CoordinatorsClient::of(Caller::new(endpoints.clone()));
     match (block_on(async { Ok(coordinators.status().await) })?, runs) {
         (Err(error), Some(work_dir)) if is_unreachable(&error) => {
-            return block_on(serve_runs(work_dir, arguments));
+            if is_watched {
+                return block_on(serve_runs(work_dir));
+            }
+            let hint = format!(
+                "no cluster answers; --work-dir {} shows the runs of this machine",
+                work_dir.display()
+            );
+            return Err(anyhow::Error::from(error).context(hint));
         }
         (status, _) => status?,
     };
@@ -75,29 +81,26 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
         answer(format_args!("{address}/?token={token}"));
         return Ok(ExitCode::SUCCESS);
     }
-    show_link(&format!("{address}/"), arguments);
+    let link = format!("{address}/");
+    answer(&link);
+    if is_watched && open_in_browser(&link) {
+        notice("opened in your browser");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Serves the ended runs of this machine until it is interrupted.
-async fn serve_runs(work_dir: &Path, arguments: &DashboardArguments) -> anyhow::Result<ExitCode> {
+async fn serve_runs(work_dir: &Path) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::listen()?;
     let archive = Archive::open(work_dir).await?;
     notice(format_args!(
         "showing the ended runs in {} until Ctrl-C",
         work_dir.display()
     ));
-    show_link(&format!("{}/jobs", archive.address), arguments);
+    answer(archive.link(unix_seconds() + u64::from(DASHBOARD_HOURS) * 3_600));
     interrupts.next().await;
     archive.close().await;
     Ok(ExitCode::SUCCESS)
-}
-
-fn show_link(link: &str, arguments: &DashboardArguments) {
-    answer(link);
-    if !arguments.print && stdout().is_terminal() && open_in_browser(link) {
-        notice("opened in your browser");
-    }
 }
 
 fn request(read_only: bool, hours: u32) -> v1::IssueTokenRequest {

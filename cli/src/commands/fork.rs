@@ -19,9 +19,10 @@ use convoy_cli::audit::{audited, verdict};
 use convoy_cli::failure::Misuse;
 use convoy_cli::inputs::Shipping;
 use convoy_cli::settings::{parse_spec, spec_text};
+use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
-use convoy_common::scheduling::WorkerRange;
+use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource, check_message};
 use convoy_output::{answer, notice};
 
@@ -80,23 +81,26 @@ async fn prepare_run(
             .iter()
             .map(|one| format!("--set={one}").into()),
     );
-    let flags = [
-        ("--gpus", arguments.gpus),
-        ("--resume", arguments.resume),
-        ("--plain", arguments.plain),
-    ];
+    let flags = [("--gpus", arguments.gpus), ("--plain", arguments.plain)];
     words.extend(
         flags
             .iter()
             .filter(|(_, is_set)| *is_set)
             .map(|(flag, _)| flag.into()),
     );
-    Ok(Next::Run(RunArguments::try_parse_from(words)?.into()))
+    let resume = arguments.resume.clone();
+    Ok(Next::Run(
+        RunArguments {
+            resume,
+            ..RunArguments::try_parse_from(words)?
+        }
+        .into(),
+    ))
 }
 
 async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<ExitCode> {
-    let (started, FoundJob { id, jobs, .. }) = (Instant::now(), parent);
-    if arguments.gpus || arguments.resume {
+    let FoundJob { id, jobs, .. } = parent;
+    if arguments.gpus || arguments.resume.is_some() {
         let why = format!(
             "job {id} is one of a cluster, and --gpus and --resume are for runs of this machine"
         );
@@ -104,14 +108,19 @@ async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<
     }
     let submitted = jobs.spec(id).await?;
     let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
+    let as_resubmit = || format!("job {id} can be forked by those who can resubmit it");
     if submitted.is_masked {
-        check_complete(id, &spec)?;
+        check_complete(id, &spec).with_context(as_resubmit)?;
     }
     if !arguments.as_admin {
-        check_rights(jobs, jobs.caller().clone(), id).await?;
+        check_rights(jobs, jobs.caller().clone(), id)
+            .await
+            .with_context(as_resubmit)?;
     }
     spec.inputs.retain(|kind, _| *kind == InputKind::Data);
-    check_uploads(jobs, id, &spec).await?;
+    check_uploads(jobs, id, &spec)
+        .await
+        .context("a fork needs its parent's data: upload them again, and then fork")?;
     let checkpoint = begin(arguments, parent, &mut spec).await?;
     let folder = tempfile::tempdir().context("there is no room for the checkpoint")?;
     write_start(&checkpoint, folder.path(), &mut spec)?;
@@ -138,9 +147,20 @@ async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<
     drop(folder);
     let spec_json = fork.to_json()?;
     check_message(&spec_json, workers.max.min(MAX_SLOTS))?;
-    let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
-    let job = jobs.submit_with(spec_json, workers.max, &request).await?;
     notice(format_args!("fork: continues {checkpoint}"));
+    hand_over(arguments, jobs, spec_json, workers.max, &request).await
+}
+
+async fn hand_over(
+    arguments: &ForkArguments,
+    jobs: &JobsClient,
+    spec_json: String,
+    workers: u32,
+    request: &JobRequest,
+) -> anyhow::Result<ExitCode> {
+    let started = Instant::now();
+    let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
+    let job = jobs.submit_with(spec_json, workers, request).await?;
     answer(&job);
     warn_if_too_large(jobs, &job).await;
     let Some(interrupts) = interrupts else {
@@ -165,6 +185,18 @@ async fn begin(
         parent.id,
         verdict(&ledger, &audit)
     );
+    let begun = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
+    changes::check_thaw(spec, &fork, begun)?;
+    let (before, after) = (&spec.training, &fork.training);
+    let ended_early = begun < before.epochs.into();
+    let goes_on = begun < after.epochs.into() && (!ended_early || after.patience > before.patience);
+    if checkpoint.manifest.is_final && before.patience.is_some() && !goes_on {
+        let key = if ended_early { "patience" } else { "epochs" };
+        return Err(Misuse(format!(
+            "{checkpoint} has nothing left to train: raise training.{key} with --set"
+        ))
+        .into());
+    }
     spec.fork = Some(ForkSpec {
         job: parent.id.to_string(),
         step: checkpoint.manifest.step.0,

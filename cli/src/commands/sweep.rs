@@ -47,6 +47,15 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
         return Err(Misuse("add --submit to train the trials in that cluster".to_owned()).into());
     }
     let variants = space::trials(&arguments.over, arguments.trials, arguments.seed)?;
+    if arguments
+        .trials
+        .is_some_and(|wanted| variants.len() < wanted as usize)
+    {
+        notice(format_args!(
+            "warning: these values give only {}; a range between whole numbers has no fractions, and 0.0..1.0 has",
+            count(variants.len() as u64, "trial")
+        ));
+    }
     block_on(async {
         let sweep = Sweep::new(arguments).await?;
         let mut trials = sweep.prepare(variants).await?;

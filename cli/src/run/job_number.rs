@@ -3,7 +3,7 @@
 //! A coordinator counts its jobs. The one that `convoy run` brings along knows nothing of earlier runs, and checkpoints
 //! are never replaced, so that it has to start counting after them.
 
-use std::fs::{create_dir, remove_dir};
+use std::fs::{File, TryLockError, create_dir, remove_dir};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -126,6 +126,18 @@ pub(crate) fn all_unfinished(
         number,
         folders: Vec::new(),
     }))
+}
+
+/// A run of this name whose coordinator holds its lock.
+pub(crate) fn running(name: &str, work_dir: &Path) -> anyhow::Result<Option<JobId>> {
+    if !work_dir.is_dir() {
+        return Ok(None);
+    }
+    let is_locked = |job: &JobId| {
+        let lock = File::open(coordinator_data(work_dir, job).join(convoy_coordinator::LOCK_FILE));
+        lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+    };
+    Ok(newest_first(name, work_dir)?.find(is_locked))
 }
 
 /// All runs of this name that left something, the newest first.

@@ -20,7 +20,7 @@ const FIXED: [&str; 8] = [
 /// Exceptions to [`FIXED`].
 const FREE: [&str; 4] = [
     "model.dropout",
-    "model.freeze",
+    "model.freeze_",
     "data.augment.",
     "data.on_broken",
 ];
@@ -39,6 +39,9 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         .find(|(before, after)| before != after)
         .map(|((key, _), _)| key);
     let what = match (fixed, switched) {
+        (Some("model.freeze"), _) => {
+            "change model.freeze (model.freeze_epochs thaws a backbone)".to_owned()
+        }
         (Some(key), _) => format!("change {key}"),
         (None, Some(key)) => format!("switch {key} on or off"),
         (None, None) => return Ok(()),
@@ -47,6 +50,19 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         "a fork can't {what}, since it continues with its parent's state: to start a new job from the weights alone, add --set model.init=JOB to `convoy run` or `convoy submit`"
     ))
     .into())
+}
+
+/// Refuses a thaw that is moved from or to before the fork: the optimizer counts the backbone's
+/// updates from it. `epochs` have begun there.
+pub(super) fn check_thaw(parent: &JobSpec, fork: &JobSpec, epochs: u64) -> Result<(), Misuse> {
+    let thaws = [parent, fork].map(|spec| spec.model.freeze_epochs.map_or(u64::MAX, u64::from));
+    if thaws[0] == thaws[1] || thaws[0].min(thaws[1]) >= epochs {
+        return Ok(());
+    }
+    Err(Misuse(match thaws[0] < epochs {
+        true => "a fork can't change model.freeze_epochs after the thaw: fork an earlier checkpoint with --step".to_owned(),
+        false => format!("a fork can't thaw before its own start: set model.freeze_epochs to {epochs} or more"),
+    }))
 }
 
 /// What adds tensors to the state, and whether the job has it.
@@ -73,6 +89,19 @@ mod tests {
         let parent = parse_spec(text, "job.toml", &[]).unwrap();
         let fork = parse_spec(text, "job.toml", &[setting.parse().unwrap()]).unwrap();
         check(&parent, &fork).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn thaw_may_move_only_while_it_is_ahead() {
+        let spec = |epochs| {
+            let text = include_bytes!("../../../../deploy/examples/fashion-mnist.toml");
+            let mut spec = parse_spec(text, "job.toml", &[]).unwrap();
+            spec.model.freeze_epochs = epochs;
+            spec
+        };
+        let is_allowed = |parent, fork| check_thaw(&spec(parent), &spec(fork), 3).is_ok();
+        assert!(is_allowed(None, Some(3)) && is_allowed(Some(1), Some(1)));
+        assert!(!is_allowed(None, Some(2)) && !is_allowed(Some(2), None));
     }
 
     #[test]

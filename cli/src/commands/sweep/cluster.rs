@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use convoy_cli::inputs::Shipping;
 use convoy_cli::settings::Setting;
+use convoy_cli::words::printable;
 use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
@@ -16,7 +17,7 @@ use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
 
 use super::trial::Trial;
-use crate::commands::queue::check_range;
+use crate::commands::queue::{check_range, warn_if_too_large};
 use crate::spec_source::SpecSource;
 
 const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
@@ -137,10 +138,12 @@ impl Queue {
             min_workers: self.workers.min,
             ..JobRequest::default()
         };
-        Ok(self
+        let id = self
             .jobs
             .submit_with(trial.spec.to_json()?, self.workers.max, &request)
-            .await?)
+            .await?;
+        warn_if_too_large(&self.jobs, &id).await;
+        Ok(id)
     }
 
     async fn follow(&self, id: &JobId, trial: &mut Trial) -> anyhow::Result<()> {
@@ -149,6 +152,13 @@ impl Queue {
             while let Some(view) = watch.next().await? {
                 let job = Job::from(view);
                 let failure = job.state.is_over().then(|| job.reason.clone());
+                let was_paused = trial
+                    .job
+                    .as_ref()
+                    .is_some_and(|known| known.state == JobState::Paused);
+                if job.state == JobState::Paused && !was_paused {
+                    notice(printable(&format!("  waiting for {id}: {}", job.reason)));
+                }
                 trial.job = Some(job);
                 if trial.has_arrived() {
                     return Ok(());

@@ -49,6 +49,11 @@ pub(super) async fn advance(
     if trial.has_arrived() || *stop.borrow_and_update() {
         return Ok(());
     }
+    if let Some(job) = crate::run::running(&trial.spec.name, &arguments.work_dir)? {
+        anyhow::bail!(
+            "the trial {job} is running already: wait for its end, and run the sweep again"
+        );
+    }
     let mut command = tokio::process::Command::from(command(arguments, common, trial)?);
     let child = command.spawn().context("cannot start `convoy run`")?;
     let pid = child.id();

@@ -7,7 +7,7 @@ use convoy_cli::failure::Misuse;
 use convoy_cli::settings::Setting;
 use convoy_common::order::SplitMix64;
 
-/// As many jobs as a cluster has open at once.
+/// A larger grid is more likely a mistake than a plan.
 pub(crate) const MAX_TRIALS: u32 = 1_000;
 
 /// Draws for each wanted trial, after which a small space counts as exhausted.

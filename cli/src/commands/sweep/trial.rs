@@ -64,13 +64,20 @@ impl Trial {
             .filter(|step| *step > 0)
     }
 
-    /// At the end of its last round, however far the job went beyond that.
+    /// At the end of its last round, however far the job went beyond that. With `training.patience`
+    /// it is the best one until then, which such a job keeps.
     pub(super) fn evaluation(&self) -> Option<&Evaluation> {
         let (job, goal) = (self.job.as_ref()?, self.goal_step()?);
-        let mut newest_first = job.evaluations.iter().rev();
-        newest_first
-            .find(|one| one.step <= goal)
-            .or(job.evaluations.first())
+        let mut counted = job.evaluations.iter().filter(|one| one.step <= goal);
+        let chosen = match self.spec.training.patience {
+            Some(_) => counted.max_by(|one, other| {
+                score(one)
+                    .partial_cmp(&score(other))
+                    .unwrap_or(Ordering::Equal)
+            }),
+            None => counted.next_back(),
+        };
+        chosen.or(job.evaluations.first())
     }
 
     /// The steps that its job has trained.
@@ -84,24 +91,16 @@ impl Trial {
             .unwrap_or(0)
     }
 
-    /// The higher, the better.
-    fn score(&self) -> Option<f64> {
-        let evaluation = self.evaluation().filter(|_| self.failure.is_none())?;
-        let metric = evaluation.results.first()?;
-        let value = metric
-            .validation
-            .or(metric.test.filter(|_| evaluation.validation_loss.is_none()))?;
-        let is_error = evaluation.best_is.as_deref() == Some(BestIs::Lowest.name());
-        Some(if is_error { -value } else { value })
-    }
-
     /// The better one first: by rounds, by score, and by loss where scores are equal.
     pub(super) fn rank(&self, other: &Self) -> Ordering {
         let key = |trial: &Self| {
             let loss = trial
                 .evaluation()
                 .map(|one| -one.validation_loss.unwrap_or(one.loss));
-            let score = trial.score().filter(|score| !score.is_nan());
+            let score = trial
+                .evaluation()
+                .and_then(score)
+                .filter(|score| !score.is_nan() && trial.failure.is_none());
             (
                 score.is_some(),
                 trial.rounds,
@@ -113,4 +112,14 @@ impl Trial {
             .partial_cmp(&key(self))
             .unwrap_or(Ordering::Equal)
     }
+}
+
+/// The higher, the better.
+fn score(evaluation: &Evaluation) -> Option<f64> {
+    let metric = evaluation.results.first()?;
+    let value = metric
+        .validation
+        .or(metric.test.filter(|_| evaluation.validation_loss.is_none()))?;
+    let is_error = evaluation.best_is.as_deref() == Some(BestIs::Lowest.name());
+    Some(if is_error { -value } else { value })
 }
