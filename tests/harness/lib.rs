@@ -2,8 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod built_in;
-pub mod commands;
-mod coordinators;
+mod commands;
+pub mod coordinators;
 mod daemon;
 mod hosted;
 pub mod linearizability;

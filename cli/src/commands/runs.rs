@@ -11,6 +11,7 @@ use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_output::{answer, notice};
 use convoy_status::{JobPage, JobSummary};
+use serde_json::Value;
 
 use super::block_on;
 use crate::archive::Archive;
@@ -94,5 +95,27 @@ fn changes(first: &Keys, spec: &Keys) -> String {
         ),
         None => format!("{key}="),
     };
-    Vec::from_iter(keys.map(text)).join(" ")
+    let Some((parent, step)) = spec
+        .get("fork.job")
+        .and_then(Value::as_str)
+        .zip(spec.get("fork.step"))
+    else {
+        return Vec::from_iter(keys.map(text)).join(" ");
+    };
+    // A fork has starting files of its own, and absolute paths.
+    let is_path = |key: &str| {
+        spec.get(key)
+            .and_then(Value::as_str)
+            .is_some_and(|text| text.starts_with('/'))
+    };
+    let is_own = |key: &&str| {
+        key.starts_with("fork.") || ["model.init", "model.file"].contains(key) || is_path(key)
+    };
+    let set = keys.filter(|key| !is_own(key)).map(text);
+    Vec::from_iter(
+        [format!("fork of {parent} at step {step}")]
+            .into_iter()
+            .chain(set),
+    )
+    .join(" ")
 }

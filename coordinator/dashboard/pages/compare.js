@@ -135,7 +135,7 @@ function outcomes(sides) {
     ...metricNames(sides.map(({ job }) => job)).map((name) => [`Test ${name}`, (job) => metric(name, metricOf(job.evaluations.at(-1), name))]),
     ['Best evaluation', (job) => best(bestEvaluation(job))],
     ['Training loss, last batch', ({ progress }) => loss(progress?.loss)],
-    ['Average images/s', ({ progress }) => number(progress && progress.step_seconds > 0 ? progress.samples / progress.step_seconds : null)],
+    ['Average images/s', ({ progress }, { fork }) => number(progress?.step_seconds > 0 ? (progress.samples * (1 - (fork?.step ?? 0) / progress.step)) / progress.step_seconds : null)],
     ['Wall time', ({ goodput }) => duration(goodput && 1_000 * goodput.wall_seconds)],
     ['Goodput', ({ goodput }) => percent(goodput?.share)],
     ['Workers', ({ workers_wanted: wanted }) => number(wanted)],
@@ -146,7 +146,7 @@ function outcomes(sides) {
   const areSame = hashes[0] !== undefined && hashes.every((hash) => hash === hashes[0]);
   const columns = [
     { name: 'Result', class: 'cell-main', cell: ({ name }) => name },
-    ...sides.map((side) => ({ name: jobLink(side.id), label: side.id, class: 'cell-value', cell: ({ value }) => value(side.job) })),
+    ...sides.map((side) => ({ name: jobLink(side.id), label: side.id, class: 'cell-value', cell: ({ value }) => value(side.job, side.spec) })),
   ];
   return panel({ name: 'Results', id: 'results' },
     areSame && h('p', { class: 'notice is-good' }, `${sides.length > 2 ? 'All' : 'Both'} jobs ended with the same weights, bit for bit.`),
