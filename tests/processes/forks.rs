@@ -9,7 +9,7 @@ use crate::leaders::start_node;
 
 /// Ten steps an epoch, with all checkpoints kept, also within epochs.
 fn keeping(spec: String) -> String {
-    spec + "every_steps = 7\nkeep_last = 20\n"
+    spec + "every_steps = 7\nkeep_last = 16\n"
 }
 
 #[test]
@@ -79,6 +79,13 @@ fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
     });
     fs::create_dir(root.join("n1")).unwrap();
     let _node = start_node("n1", &cluster, &root.join("n1"), 3);
+    cluster.eventually("the node", || {
+        cluster
+            .wait_on(cluster.client().list_nodes())
+            .ok()?
+            .pop()
+            .filter(|node| node.takes_uploads)
+    });
     let there = format!("--coordinators {}", cluster.coordinators.endpoints());
     let sweep = format!(
         "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving --submit {there}"

@@ -64,7 +64,7 @@ fn browser_shows_ended_runs_side_by_side_and_a_report_whose_names_stay_text() {
         let path = folder.join(format!("photos/{class}/{index}.png"));
         GrayImage::from_pixel(8, 8, Luma([9])).save(path).unwrap();
     }
-    let spec = "name = 'tiny'\nmodel.name = 'small_cnn'\ndata = { format = 'images', train = 'photos', image_size = 8 }\n\
+    let spec = "name = 'tiny'\nmodel.name = 'small_cnn'\ndata = { format = 'images', train = 'photos', test = 'photos', image_size = 8 }\n\
                 training = { epochs = 1, global_batch = 8 }\noptimizer = { name = 'sgd', learning_rate = 0.1 }\ncheckpoints.folder = 'checkpoints'";
     fs::write(folder.join("tiny.toml"), spec).unwrap();
     for rate in ["0.1", "0.02", "0.003"] {

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use convoy_cli::inputs::Shipping;
 use convoy_cli::settings::Setting;
+use convoy_cli::spec_file::check_data;
 use convoy_cli::words::printable;
 use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::check_message;
+use convoy_data::DataSource;
 use convoy_output::notice;
 use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
@@ -61,7 +63,15 @@ impl Queue {
         source: &SpecSource,
         settings: Vec<Setting>,
     ) -> anyhow::Result<Trial> {
-        let mut spec = source.as_written()?;
+        let spec = source.as_written()?;
+        let data = DataSource::new(&spec, &source.folder()?);
+        let is_here = data.local_paths().count() == spec.data.files.locations().len()
+            && data.missing_path().is_none();
+        let workload = is_here
+            .then(|| check_data(&source.resolved()?, true))
+            .transpose()?;
+        // Named first: what is uploaded depends on the nodes of the moment.
+        let mut trial = Trial::new(settings, source, workload.as_ref())?;
         check_range(&spec, self.workers)?;
         let shipping = Shipping {
             caller: self.jobs.caller(),
@@ -74,10 +84,9 @@ impl Queue {
                 }
             },
         };
-        shipping.ship(&mut spec).await?;
-        check_message(&spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
-        // It names what was uploaded by its content.
-        Trial::new(settings, spec, &[])
+        shipping.ship(&mut trial.spec).await?;
+        check_message(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
+        Ok(trial)
     }
 
     /// Has it trained to the end of its round. If `stop` changes before, it trains on.

@@ -7,7 +7,6 @@ use anyhow::Context;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file;
 use convoy_common::ids::JobId;
-use convoy_common::spec::WeightsSource;
 use convoy_process::{Signal, signal_process};
 use convoy_status::Job;
 use tokio::sync::watch;
@@ -24,16 +23,11 @@ pub(super) fn prepare(
     settings: Vec<Setting>,
     workers: u32,
 ) -> anyhow::Result<Trial> {
-    let (mut spec, resolved) = (source.as_written()?, source.resolved()?);
-    spec.check_workers(workers)?;
+    let resolved = source.resolved()?;
+    resolved.check_workers(workers)?;
     let workload = spec_file::check_data(&resolved, true)?;
     starting_weights::check(&resolved, &workload)?;
-    spec_file::pin_network(&mut spec, &source.folder()?)?;
-    let mut inputs = workload.fingerprint.index_hash.to_vec();
-    if let Some(WeightsSource::File(weights)) = &resolved.model.init {
-        inputs.extend(convoy_files::sha256_of(weights)?.bytes());
-    }
-    Trial::new(settings, spec, &inputs)
+    Trial::new(settings, source, Some(&workload))
 }
 
 /// Trains it to the end of its round, or until `stop` changes. `common` are the settings of all trials.

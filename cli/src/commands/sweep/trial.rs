@@ -3,8 +3,11 @@
 use std::cmp::Ordering;
 
 use convoy_cli::settings::Setting;
-use convoy_common::spec::{BestIs, JobSpec};
+use convoy_cli::spec_file::{Workload, pin_network};
+use convoy_common::spec::{BestIs, JobSpec, WeightsSource};
 use convoy_status::{Evaluation, Job, JobState};
+
+use crate::spec_source::SpecSource;
 
 /// What the longest name of a job leaves beside the digest.
 const MAX_STEM_BYTES: usize = 55;
@@ -25,14 +28,23 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Names its job after all that decides its result, by which the sweep finds it again. `inputs`
-    /// stands for what the spec does not say.
+    /// Names its job after all that decides its result, by which the sweep finds it again. `data` is
+    /// absent where only the nodes have them.
     pub(super) fn new(
         settings: Vec<Setting>,
-        mut spec: JobSpec,
-        inputs: &[u8],
+        source: &SpecSource,
+        data: Option<&Workload>,
     ) -> anyhow::Result<Self> {
-        let digest = blake3::hash(&[spec.to_json()?.as_bytes(), inputs].concat());
+        let mut spec = source.as_written()?;
+        let mut pinned = spec.clone();
+        pin_network(&mut pinned, &source.folder()?)?;
+        let mut inputs = Vec::from_iter(data.iter().flat_map(|data| data.fingerprint.index_hash));
+        if let Some(WeightsSource::File(weights)) = &source.resolved()?.model.init
+            && weights.is_file()
+        {
+            inputs.extend(convoy_files::sha256_of(weights)?.bytes());
+        }
+        let digest = blake3::hash(&[pinned.to_json()?.as_bytes(), &inputs].concat());
         spec.name = format!(
             "{:.MAX_STEM_BYTES$}-{:.8}",
             spec.name,
