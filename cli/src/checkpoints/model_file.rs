@@ -34,8 +34,10 @@ impl ModelFile {
             if choice.best || choice.step.is_some() {
                 return Err(single(model).into());
             }
-            let file = WeightsFile::open(model)?;
-            if let Some((job, step)) = file.metadata("job").zip(file.metadata("step")) {
+            // Whoever uses the file reports what is wrong with it.
+            if let Ok(file) = WeightsFile::open(model)
+                && let Some((job, step)) = file.metadata("job").zip(file.metadata("step"))
+            {
                 notice(printable(&format!("model: job {job} after step {step}")));
             }
             let path = model.clone();

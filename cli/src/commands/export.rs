@@ -40,12 +40,13 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     );
     result_file::check("--out", out)?;
     let model = ModelFile::find(&arguments.model)?;
+    let file = WeightsFile::open(model.path())?;
     let folder = tempfile::tempdir().context("there is no room for the exporter")?;
     let (mut written, mut report) = (model.path().to_owned(), String::new());
     if ending != SAFETENSORS {
         written = folder.path().join(format!("model.{ending}"));
         let plan = folder.path().join("plan.json");
-        result_file::write(&plan, &self::plan(arguments, model.path(), &written)?)?;
+        result_file::write(&plan, &self::plan(arguments, &file, &written)?)?;
         notice(format_args!(
             "exporting with PyTorch{}",
             if arguments.int8 {
@@ -103,9 +104,8 @@ fn ending(arguments: &ExportModelArguments) -> Result<String, Misuse> {
 }
 
 /// All that the Python program is told. It writes `out`, in a temporary folder.
-fn plan(arguments: &ExportModelArguments, model: &Path, out: &Path) -> anyhow::Result<Value> {
-    let file = WeightsFile::open(model)?;
-    let trained = file.trained_model()?;
+fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> anyhow::Result<Value> {
+    let (model, trained) = (file.path(), file.trained_model()?);
     let network = network(&trained, model)?;
     let task = network.task();
     let has_boxes = task
@@ -118,7 +118,7 @@ fn plan(arguments: &ExportModelArguments, model: &Path, out: &Path) -> anyhow::R
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(data_of_run(
             arguments,
-            &file,
+            file,
             &out.with_file_name("job.toml"),
         )?),
         (data, _) => data.clone(),
@@ -135,7 +135,7 @@ fn plan(arguments: &ExportModelArguments, model: &Path, out: &Path) -> anyhow::R
         "std": trained.images.std,
         "nms": arguments.nms,
         "max_detections": convoy_metrics::MOST_DETECTIONS,
-        "metadata": metadata(&trained, &network, &file),
+        "metadata": metadata(&trained, &network, file),
         "data": data.as_deref().map(Path::to_string_lossy),
         "worker": [worker.get_program().to_string_lossy(), "predict", "--model", model.to_string_lossy()],
         "environment": BTreeMap::from_iter(variables),
