@@ -87,7 +87,7 @@ fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers()
     assert!(!printed.contains("accuracy"), "{printed}");
     let evaluate = "convoy evaluate checkpoints/detection-1 --data data";
     let whole = shell(&folder, evaluate);
-    let test = shell(&folder, &format!("{evaluate}/test"));
+    let test = shell(&folder, &format!("{evaluate}/test 2>/dev/null"));
     assert!(whole.contains("measuring data/test;"), "{whole}");
     assert!(whole.contains(test.trim()), "{whole}\n{test}");
     let results = |text: &str| -> Vec<String> {
