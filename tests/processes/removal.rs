@@ -172,7 +172,7 @@ fn pruned_run_keeps_its_model_and_is_not_trained_again() {
     let expected = BTreeSet::from_iter(
         MODEL_ONLY
             .into_iter()
-            .chain(["finished"])
+            .chain(["finished", "state"])
             .map(str::to_owned),
     );
     assert_eq!(BTreeSet::from_iter(left(here)), expected);
