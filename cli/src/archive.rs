@@ -2,8 +2,7 @@
 //! coordinator inside this process answers for them as a cluster does for its jobs.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use convoy_access::{Access, ClusterKey};
 use convoy_cleanup::names::{SPEC_FOLDER_FILE, STATE_FILE};
 use convoy_client::{CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
-use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES};
+use convoy_coordinator::backup::Backup;
 use convoy_coordinator::recovery::archive_runs;
 use convoy_coordinator::{Coordinator, CoordinatorSettings};
 use convoy_files::FileError;
@@ -59,15 +58,8 @@ impl Archive {
     async fn start(runs: Vec<Backup>) -> anyhow::Result<Self> {
         let data = tempfile::tempdir().context("cannot make a temporary folder")?;
         let mut settings = CoordinatorSettings::embedded_again(data.path().join("log"));
-        let (key_file, mut secret) = (data.path().join("key"), [0; blake3::KEY_LEN]);
-        File::open("/dev/urandom")
-            .and_then(|mut random| random.read_exact(&mut secret))
-            .context("there is no randomness")?;
-        convoy_files::replace_private(&key_file, |file| {
-            write!(file, "{}", blake3::Hash::from(secret))
-        })?;
-        settings.access = Access::open(Some(&key_file), false)?;
-        let key = settings.access.key().cloned().context("a key was given")?;
+        let key = ClusterKey::generate().context("cannot generate a key")?;
+        settings.access = Access::Keyed(key.clone());
         archive_runs(runs, &settings.replica)?;
         let coordinator = Coordinator::start(settings).await?;
         let address = CoordinatorAddress::from(coordinator.address());
@@ -105,9 +97,9 @@ pub(crate) async fn keep(
     let download = tokio::time::timeout(TIMEOUT, download_backup(jobs.caller(), true));
     let bytes = download.await.context("no coordinator answers")??;
     let folder = work_dir.join(job.as_str());
-    let way = relative(&work_dir.canonicalize()?, spec_folder);
+    let path = relative(&work_dir.canonicalize()?, spec_folder);
     convoy_files::replace(&folder.join(SPEC_FOLDER_FILE), |file| {
-        file.write_all(way.as_os_str().as_bytes())
+        file.write_all(path.as_os_str().as_bytes())
     })?;
     // The spec may have secrets in `[env]`.
     convoy_files::replace_private(&folder.join(STATE_FILE), |file| file.write_all(&bytes))?;
@@ -140,26 +132,18 @@ pub(crate) fn list(work_dir: &Path) -> Result<Vec<JobId>, FileError> {
 /// Where the relative paths of a run's spec start now, also if that was moved with `work_dir`.
 pub(crate) fn spec_folder(work_dir: &Path, job: &JobId) -> Result<PathBuf, FileError> {
     let file = work_dir.join(job.as_str()).join(SPEC_FOLDER_FILE);
-    let way = fs::read(&file).map_err(|error| FileError::new("read", &file, error))?;
-    let folder = work_dir.join(OsString::from_vec(way));
+    let path = fs::read(&file).map_err(|error| FileError::new("read", &file, error))?;
+    let folder = work_dir.join(OsString::from_vec(path));
     let found = folder.canonicalize();
     found.map_err(|error| FileError::new("find the spec's folder", &folder, error))
 }
 
 fn read(work_dir: &Path, job: &JobId) -> anyhow::Result<Backup> {
     let file = work_dir.join(job.as_str()).join(STATE_FILE);
-    let decoded = || {
-        let bytes = fs::metadata(&file)?.len();
-        anyhow::ensure!(
-            bytes <= MAX_BACKUP_BYTES,
-            "it has {bytes} bytes, of at most {MAX_BACKUP_BYTES}"
-        );
-        Ok(Backup::decode(&fs::read(&file)?)?)
-    };
-    decoded().with_context(|| format!("run {job} can't be shown from {}", file.display()))
+    Backup::read(&file).with_context(|| format!("run {job} can't be shown from {}", file.display()))
 }
 
-/// The way between two absolute folders without links.
+/// The relative path between two absolute folders without links.
 fn relative(from: &Path, to: &Path) -> PathBuf {
     let pairs = from.components().zip(to.components());
     let shared = pairs.take_while(|(one, other)| one == other).count();

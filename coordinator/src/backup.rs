@@ -8,6 +8,10 @@
 //! In format 1 the content is the state, as in a snapshot. In format 2 the certificate authority stands
 //! before it: its length (u32) and its PEM. Numbers are little-endian. A backup holds no data, networks or checkpoints: those lie on nodes.
 
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
 use convoy_access::tls::Authority;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::codec::{self, CodecError};
@@ -128,6 +132,22 @@ impl Backup {
             cluster,
             authority,
         })
+    }
+
+    /// Reads and decodes a file.
+    ///
+    /// # Errors
+    /// If it can't be read, or is no whole backup.
+    pub fn read(path: &Path) -> anyhow::Result<Self> {
+        let file = File::open(path)?;
+        let length = file.metadata()?.len();
+        anyhow::ensure!(
+            length <= MAX_BACKUP_BYTES,
+            "it is no backup: it has {length} bytes, and none has more than {MAX_BACKUP_BYTES}"
+        );
+        let mut bytes = Vec::new();
+        file.take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
+        Ok(Self::decode(&bytes)?)
     }
 }
 

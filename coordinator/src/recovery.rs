@@ -8,18 +8,18 @@
 mod run;
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use convoy_access::tls::{Authority, fingerprint_in};
 use convoy_common::config::CoordinatorConfig;
 use convoy_consensus::{Founder, Survivor};
 use convoy_journal::{Identity, JournalLimits, RealDisk, Snapshots};
 use convoy_state_machine::{Cluster, codec};
 
-use crate::backup::{Backup, MAX_BACKUP_BYTES};
+use crate::backup::Backup;
 use crate::config::{EMBEDDED_CLUSTER, replica_limits};
 use crate::random::random_u64;
 
@@ -56,7 +56,7 @@ pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Reco
     check_empty(target)?;
     let read = match source.is_dir() {
         true => read_survivor(source, limits).map(|cluster| (cluster, None)),
-        false => read_backup(source),
+        false => Backup::read(source).map(|backup| (backup.cluster, backup.authority)),
     };
     let (mut cluster, authority) =
         read.with_context(|| format!("cannot recover from {}", source.display()))?;
@@ -159,18 +159,6 @@ fn restore_authority(config: &CoordinatorConfig, authority: &Authority) -> anyho
         folder.display()
     );
     Ok(authority.write(folder)?)
-}
-
-fn read_backup(path: &Path) -> anyhow::Result<(Cluster, Option<Authority>)> {
-    let file = File::open(path)?;
-    let length = file.metadata()?.len();
-    if length > MAX_BACKUP_BYTES {
-        bail!("it is no backup: it has {length} bytes, and none has more than {MAX_BACKUP_BYTES}");
-    }
-    let mut bytes = Vec::new();
-    file.take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
-    let backup = Backup::decode(&bytes)?;
-    Ok((backup.cluster, backup.authority))
 }
 
 fn read_survivor(folder: &Path, limits: JournalLimits) -> anyhow::Result<Cluster> {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
+use crate::proof::Nonce;
+
 /// Shorter secrets can be guessed.
 pub(crate) const MIN_SECRET_BYTES: usize = 32;
 
@@ -69,6 +71,14 @@ impl ClusterKey {
             return Err(WeakKey::NotRandom { different, bytes });
         }
         Ok(Self::derive(secret))
+    }
+
+    /// A key that no other process has.
+    ///
+    /// # Errors
+    /// As [`Nonce::fresh`].
+    pub fn generate() -> std::io::Result<Self> {
+        Ok(Self::derive(&Nonce::fresh()?.0))
     }
 
     /// A key from bytes that a program has drawn or derived.
