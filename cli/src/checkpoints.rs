@@ -98,7 +98,7 @@ pub(crate) fn manifest_in(
         return Ok(newest);
     }
     if !folder.is_dir() || folder.join(MANIFEST_FILE).exists() {
-        return Err(single(folder).into());
+        return Err(no_choice(folder).into());
     }
     let job = read_manifest(&newest)?.job;
     let best = async |found: &FoundJob| of_job::best(&found.view);
@@ -130,7 +130,7 @@ pub(crate) fn manifest_in(
     Ok(path)
 }
 
-fn single(named: &Path) -> Misuse {
+fn no_choice(named: &Path) -> Misuse {
     Misuse(format!(
         "{} holds one model, so --best and --step have nothing to choose from: name its job instead",
         named.display()

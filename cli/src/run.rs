@@ -43,7 +43,6 @@ use self::conduct::NeverBegan;
 use self::preflight::Checked;
 use crate::allocation::{Launch, LaunchFlags, Step};
 use crate::arguments::RunArguments;
-use crate::job_place::JobPlace;
 
 /// Where the coordinator of a run logs to; its agent and workers log beside their job.
 const COORDINATOR_LOG: &str = "coordinator.log";
@@ -56,8 +55,6 @@ enum Mode {
 /// Runs the job to its end, whatever that is.
 pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
     let started = Instant::now();
-    // What is wrong with it is reported later, with a summary.
-    let _ = arguments.spec.read(&JobPlace::beside(&arguments.work_dir));
     let summary = arguments.summary.as_deref();
     let mode = mode(arguments)?;
     let is_secondary = matches!(&mode, Mode::Allocation(launch) if launch.is_secondary_task());

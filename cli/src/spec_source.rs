@@ -31,12 +31,8 @@ impl SpecSource {
         }
     }
 
-    /// With relative paths as they are written. It is read once.
-    pub(crate) fn as_written(&self) -> anyhow::Result<JobSpec> {
-        self.read(&JobPlace::default())
-    }
-
-    /// The same, where a job in `model.init` is one of `place`.
+    /// With relative paths as they are written. A job in `model.init` is looked for in `place`. The
+    /// file is read once, so all calls must name the same place.
     pub(crate) fn read(&self, place: &JobPlace) -> anyhow::Result<JobSpec> {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
@@ -47,9 +43,9 @@ impl SpecSource {
         Ok(self.spec.get_or_init(|| spec).clone())
     }
 
-    /// With absolute paths.
-    pub(crate) fn resolved(&self) -> anyhow::Result<JobSpec> {
-        let mut spec = self.as_written()?;
+    /// The same with absolute paths.
+    pub(crate) fn resolved(&self, place: &JobPlace) -> anyhow::Result<JobSpec> {
+        let mut spec = self.read(place)?;
         spec.resolve_paths(&self.folder()?);
         Ok(spec)
     }

@@ -59,6 +59,11 @@ pub(crate) struct RunArguments {
 }
 
 impl RunArguments {
+    /// Where a job in `model.init` is looked for.
+    pub(crate) fn place(&self) -> JobPlace {
+        JobPlace::beside(&self.work_dir)
+    }
+
     pub(crate) fn may_resume(&self) -> bool {
         self.resume.is_some() || self.resume_or_start
     }

@@ -10,7 +10,7 @@ use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_output::notice;
 use tempfile::TempDir;
 
-use super::{Checkpoint, job_named, single};
+use super::{Checkpoint, job_named, no_choice};
 use crate::arguments::{CheckpointChoice, ModelArgument};
 use crate::job_place::JobPlace;
 
@@ -32,7 +32,7 @@ impl ModelFile {
     ) -> anyhow::Result<Self> {
         if is_model_file(model) {
             if choice.best || choice.step.is_some() {
-                return Err(single(model).into());
+                return Err(no_choice(model).into());
             }
             // Whoever uses the file reports what is wrong with it.
             if let Ok(file) = WeightsFile::open(model)

@@ -9,12 +9,13 @@ use convoy_output::{answer, notice};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
+use crate::job_place::JobPlace;
 use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
 /// Checks a spec and, unless told otherwise, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
-    let spec: JobSpec = arguments.spec.resolved()?;
+    let spec: JobSpec = arguments.spec.resolved(&JobPlace::default())?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
         check_message(&spec.to_json()?, workers)?;

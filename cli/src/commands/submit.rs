@@ -98,13 +98,21 @@ fn request(arguments: &SubmitArguments) -> Result<JobRequest, Misuse> {
     Ok(request)
 }
 
+/// Whether all data are files of this machine. Unless `trusts_folders`, a folder that every machine
+/// has, such as `.`, does not count without the data in it.
+pub(super) fn has_data(spec: &JobSpec, folder: &Path, trusts_folders: bool) -> bool {
+    let source = DataSource::new(spec, folder);
+    let missing = match trusts_folders {
+        true => source.missing_path(),
+        false => source.missing_on_node(),
+    };
+    missing.is_none() && source.local_paths().count() == spec.data.files.locations().len()
+}
+
 /// Says what would be misread or left out, if this machine has the data. Unless they were
 /// uploaded, the nodes may have other files.
 fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> anyhow::Result<()> {
-    let source = DataSource::new(&spec, folder);
-    let is_local = source.local_paths().count() == spec.data.files.locations().len();
-    let is_here = are_uploaded || source.missing_on_node().is_none();
-    if !(is_local && is_here && matches!(spec.data.files, DataFiles::Images(_))) {
+    if !(has_data(&spec, folder, are_uploaded) && matches!(spec.data.files, DataFiles::Images(_))) {
         return Ok(());
     }
     spec.resolve_paths(folder);

@@ -131,11 +131,7 @@ impl<'a> Sweep<'a> {
                 self.arguments.spec.path.clone(),
                 [&self.common[..], &settings].concat(),
             );
-            let trial = match (source.read(&self.place()), &self.queue) {
-                (Err(error), _) => Err(error),
-                (Ok(_), Some(queue)) => queue.prepare(&source, settings).await,
-                (Ok(_), None) => machine::prepare(&source, settings, self.arguments.workers.max),
-            };
+            let trial = self.prepare_trial(&source, settings).await;
             let trial = trial.with_context(|| format!("the trial {named} can't be trained"))?;
             if trials
                 .iter()
@@ -145,6 +141,18 @@ impl<'a> Sweep<'a> {
             }
         }
         Ok(trials)
+    }
+
+    async fn prepare_trial(
+        &self,
+        source: &SpecSource,
+        settings: Vec<Setting>,
+    ) -> anyhow::Result<Trial> {
+        let (spec, folder) = (source.read(&self.place())?, source.folder()?);
+        match &self.queue {
+            Some(queue) => queue.prepare(spec, &folder, settings).await,
+            None => machine::prepare(spec, &folder, settings, self.arguments.workers.max),
+        }
     }
 
     /// Leaves them ranked.

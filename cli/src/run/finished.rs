@@ -46,7 +46,7 @@ pub(crate) fn leave(checked: &Checked, summary: RunSummary) -> anyhow::Result<()
 
 /// How the newest run of this spec ended, if it finished.
 pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSummary>> {
-    let mut spec: JobSpec = arguments.spec.resolved()?;
+    let mut spec: JobSpec = arguments.spec.resolved(&arguments.place())?;
     let folder = arguments.spec.folder()?;
     spec_file::pin_network(&mut spec, &folder)?;
     let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;
@@ -76,7 +76,7 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
 /// with the spec is reported later.
 pub(crate) fn before_requeue(arguments: &RunArguments) -> Option<RunSummary> {
     let step = Step::from_env().filter(|step| step.restarts > 0)?;
-    let mut spec: JobSpec = arguments.spec.resolved().ok()?;
+    let mut spec: JobSpec = arguments.spec.resolved(&arguments.place()).ok()?;
     let folder = arguments.spec.folder().ok()?;
     spec_file::pin_network(&mut spec, &folder).ok()?;
     let jobs = newest_first(&spec.name, &arguments.work_dir).ok()?;

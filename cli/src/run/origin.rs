@@ -79,7 +79,7 @@ pub(super) fn past(
 /// an allocation can continue. What is wrong with the spec is reported later.
 pub(super) fn resumes_allocation(arguments: &RunArguments) -> bool {
     let find = || {
-        let spec: convoy_common::spec::JobSpec = arguments.spec.as_written().ok()?;
+        let spec = arguments.spec.read(&arguments.place()).ok()?;
         let named = arguments.resume.as_ref().and_then(Option::as_ref);
         job_number::unfinished(&spec.name, &arguments.work_dir, named).ok()?
     };

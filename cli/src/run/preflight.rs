@@ -13,7 +13,6 @@ use convoy_common::spec::{JobSpec, check_message};
 
 use super::job_number::{self, Claim};
 use crate::arguments::RunArguments;
-use crate::job_place::JobPlace;
 use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
@@ -129,9 +128,7 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     let cluster_key = arguments.cluster_key.as_deref();
     let access = Access::open(cluster_key, arguments.insecure)?;
     access.check_listen(arguments.listen.ip())?;
-    let mut as_written: JobSpec = arguments
-        .spec
-        .read(&JobPlace::beside(&arguments.work_dir))?;
+    let mut as_written: JobSpec = arguments.spec.read(&arguments.place())?;
     workers.map_or(Ok(()), |workers| as_written.check_workers(workers))?;
     let specs_from = arguments.spec.folder()?;
     let mut spec = as_written.clone();

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use convoy_cli::inputs::Shipping;
@@ -12,15 +13,14 @@ use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::check_message;
-use convoy_data::DataSource;
+use convoy_common::spec::{JobSpec, check_message};
 use convoy_output::notice;
 use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
 
 use super::trial::Trial;
 use crate::commands::queue::{check_range, warn_if_too_large};
-use crate::spec_source::SpecSource;
+use crate::commands::submit::has_data;
 
 const PAUSE_REASON: &str = "its sweep continues it if it is among the best";
 /// Before a job whose watch has ended is watched again.
@@ -60,22 +60,21 @@ impl Queue {
     /// Checks a variant and uploads its inputs, as `convoy submit` would.
     pub(super) async fn prepare(
         &self,
-        source: &SpecSource,
+        spec: JobSpec,
+        folder: &Path,
         settings: Vec<Setting>,
     ) -> anyhow::Result<Trial> {
-        let spec = source.as_written()?;
-        let data = DataSource::new(&spec, &source.folder()?);
-        let is_here = data.local_paths().count() == spec.data.files.locations().len()
-            && data.missing_path().is_none();
-        let workload = is_here
-            .then(|| check_data(&source.resolved()?, true))
+        check_range(&spec, self.workers)?;
+        let mut resolved = spec.clone();
+        resolved.resolve_paths(folder);
+        let workload = has_data(&spec, folder, true)
+            .then(|| check_data(&resolved, true))
             .transpose()?;
         // Named first: what is uploaded depends on the nodes of the moment.
-        let mut trial = Trial::new(settings, source, workload.as_ref())?;
-        check_range(&spec, self.workers)?;
+        let mut trial = Trial::new(settings, spec, folder, workload.as_ref())?;
         let shipping = Shipping {
             caller: self.jobs.caller(),
-            folder: &source.folder()?,
+            folder,
             always_uploads: false,
             plain: true,
             say: &|line| {
@@ -107,7 +106,7 @@ impl Queue {
                 .map_or(JobState::Unknown, |job| job.state)
         };
         // Also one that still saves its state, and so does not count as paused yet.
-        if !trial.has_arrived() {
+        if !trial.has_finished_round() {
             let resumed = self.jobs.resume(&id, false).await;
             self.unless_ended(resumed, &id, trial).await?;
         }
@@ -156,7 +155,7 @@ impl Queue {
     }
 
     async fn follow(&self, id: &JobId, trial: &mut Trial) -> anyhow::Result<()> {
-        while !trial.has_arrived() {
+        while !trial.has_finished_round() {
             let mut watch = self.jobs.watch(id).await?;
             while let Some(view) = watch.next().await? {
                 let job = Job::from(view);
@@ -169,7 +168,7 @@ impl Queue {
                     notice(printable(&format!("  waiting for {id}: {}", job.reason)));
                 }
                 trial.job = Some(job);
-                if trial.has_arrived() {
+                if trial.has_finished_round() {
                     return Ok(());
                 }
                 if failure.is_some() {

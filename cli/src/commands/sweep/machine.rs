@@ -1,12 +1,14 @@
 //! Trials as runs of this machine: each is a `convoy run` of its own.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file;
 use convoy_common::ids::JobId;
+use convoy_common::spec::JobSpec;
 use convoy_process::{Signal, signal_process};
 use convoy_status::Job;
 use tokio::sync::watch;
@@ -14,20 +16,21 @@ use tokio::sync::watch;
 use super::trial::Trial;
 use crate::arguments::SweepArguments;
 use crate::job_place::{FoundJob, with_run};
-use crate::spec_source::SpecSource;
 use crate::{archive, starting_weights};
 
 /// Checks a variant as `convoy run` would.
 pub(super) fn prepare(
-    source: &SpecSource,
+    spec: JobSpec,
+    folder: &Path,
     settings: Vec<Setting>,
     workers: u32,
 ) -> anyhow::Result<Trial> {
-    let resolved = source.resolved()?;
+    let mut resolved = spec.clone();
+    resolved.resolve_paths(folder);
     resolved.check_workers(workers)?;
     let workload = spec_file::check_data(&resolved, true)?;
     starting_weights::check(&resolved, &workload)?;
-    Trial::new(settings, source, Some(&workload))
+    Trial::new(settings, spec, folder, Some(&workload))
 }
 
 /// Trains it to the end of its round, or until `stop` changes. `common` are the settings of all trials.
@@ -40,7 +43,7 @@ pub(super) async fn advance(
     if trial.job.is_none() && !*stop.borrow() {
         trial.job = newest_run(arguments, &trial.spec.name).await?;
     }
-    if trial.has_arrived() || *stop.borrow_and_update() {
+    if trial.has_finished_round() || *stop.borrow_and_update() {
         return Ok(());
     }
     if let Some(job) = crate::run::running(&trial.spec.name, &arguments.work_dir)? {
@@ -61,7 +64,7 @@ pub(super) async fn advance(
         }
     }?;
     trial.job = newest_run(arguments, &trial.spec.name).await?;
-    if !trial.has_arrived() && !*stop.borrow() {
+    if !trial.has_finished_round() && !*stop.borrow() {
         let text = String::from_utf8_lossy(&output.stderr);
         let error = text.lines().find_map(|line| line.strip_prefix("error: "));
         trial.failure = Some(error.map_or_else(

@@ -1,13 +1,12 @@
 //! One variant of a spec, and how far it got.
 
 use std::cmp::Ordering;
+use std::path::Path;
 
 use convoy_cli::settings::Setting;
 use convoy_cli::spec_file::{Workload, pin_network};
 use convoy_common::spec::{BestIs, JobSpec, WeightsSource};
 use convoy_status::{Evaluation, Job, JobState};
-
-use crate::spec_source::SpecSource;
 
 /// What the longest name of a job leaves beside the digest.
 const MAX_STEM_BYTES: usize = 55;
@@ -32,17 +31,18 @@ impl Trial {
     /// absent where only the nodes have them.
     pub(super) fn new(
         settings: Vec<Setting>,
-        source: &SpecSource,
+        mut spec: JobSpec,
+        folder: &Path,
         data: Option<&Workload>,
     ) -> anyhow::Result<Self> {
-        let mut spec = source.as_written()?;
         let mut pinned = spec.clone();
-        pin_network(&mut pinned, &source.folder()?)?;
+        pin_network(&mut pinned, folder)?;
         let mut inputs = Vec::from_iter(data.iter().flat_map(|data| data.fingerprint.index_hash));
-        if let Some(WeightsSource::File(weights)) = &source.resolved()?.model.init
+        if let Some(WeightsSource::File(weights)) = &spec.model.init
+            && let weights = folder.join(weights)
             && weights.is_file()
         {
-            inputs.extend(convoy_files::sha256_of(weights)?.bytes());
+            inputs.extend(convoy_files::sha256_of(&weights)?.bytes());
         }
         let digest = blake3::hash(&[pinned.to_json()?.as_bytes(), &inputs].concat());
         spec.name = format!(
@@ -61,7 +61,7 @@ impl Trial {
     }
 
     /// Whether it has trained and evaluated the epochs of its round.
-    pub(super) fn has_arrived(&self) -> bool {
+    pub(super) fn has_finished_round(&self) -> bool {
         let Some(job) = &self.job else {
             return false;
         };
