@@ -36,6 +36,11 @@ fn fork_without_a_change_ends_with_its_parents_bytes_and_shares_its_audit() {
     );
     assert_ne!(bench.weights("tiny-3"), bench.weights("tiny-1"));
     bench.expect(
+        "run tiny.toml --workers 2 --set optimizer.ema_decay=0.9 --resume-or-start",
+        0,
+        "tiny-1",
+    );
+    bench.expect(
         "fork tiny-1 --set training.epochs=2",
         2,
         "set training.epochs to at least",

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf, absolute};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 use convoy_cleanup::names::FINISHED_FILE;
 use convoy_cli::spec_file;
 use convoy_common::ids::{JobId, StepIndex};
@@ -53,23 +53,25 @@ pub(crate) fn newest(arguments: &RunArguments) -> anyhow::Result<Option<RunSumma
     if !work_dir.is_dir() {
         return Ok(None);
     }
+    // Forks and variants by `--set` have the same name.
+    let mut variant = None;
     for job in newest_first(&spec.name, &work_dir)? {
-        if let Some(Finished {
-            spec_json, summary, ..
-        }) = read(&file(&work_dir, &job))?
-        {
-            ensure!(
-                spec_file::is_same(&spec_json, &spec, &folder),
-                "job {job} finished, and began with another spec than this one: undo the changes, or leave out --resume-or-start to \
-                 begin anew"
-            );
-            return Ok(Some(summary));
-        }
-        if coordinator_data(&work_dir, &job).is_dir() {
-            return Ok(None);
+        match read(&file(&work_dir, &job))? {
+            Some(run) if spec_file::is_same(&run.spec_json, &spec, &folder) => {
+                return Ok(Some(run.summary));
+            }
+            Some(_) => variant = variant.or(Some(job)),
+            None if coordinator_data(&work_dir, &job).is_dir() => break,
+            None => {}
         }
     }
-    Ok(None)
+    match variant {
+        Some(job) => bail!(
+            "job {job} finished, and began with another spec than this one: undo the changes, or leave out --resume-or-start to \
+             begin anew"
+        ),
+        None => Ok(None),
+    }
 }
 
 /// How a run of this spec ended that this Slurm job finished before it was requeued. What is wrong
