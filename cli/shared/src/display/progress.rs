@@ -92,9 +92,16 @@ fn time_left(progress: &v1::Progress) -> Option<Duration> {
     if steps == 0 || of < steps {
         return None;
     }
-    let seconds =
-        (progress.step_seconds + progress.other_seconds) * (of - steps) as f64 / steps as f64;
-    Duration::try_from_secs_f64(seconds).ok()
+    let spent = progress.step_seconds + progress.other_seconds;
+    let timed = timed_steps(progress, steps).unwrap_or(steps as f64);
+    Duration::try_from_secs_f64(spent * (of - steps) as f64 / timed).ok()
+}
+
+/// How many of the `steps` its seconds are for: not those before a fork or a restored checkpoint.
+fn timed_steps(progress: &v1::Progress, steps: u64) -> Option<f64> {
+    let time = progress.time.as_ref()?;
+    let samples = time.steps_us as f64 * time.pace_samples as f64 / time.pace_steps_us as f64;
+    Some(samples * steps as f64 / progress.samples as f64).filter(|timed| timed.is_normal())
 }
 
 #[cfg(test)]
@@ -161,6 +168,24 @@ mod tests {
             ..progress(600)
         };
         assert_eq!(line(&restored), "epoch 2/5  step 600/2345  1 min 09 s left");
+    }
+
+    #[test]
+    fn rest_of_a_fork_follows_from_its_own_steps() {
+        let fork = v1::Progress {
+            samples: 20_000,
+            step_seconds: 10.0,
+            other_seconds: 0.0,
+            time: Some(v1::TimeAccount {
+                steps_us: 10_000_000,
+                pace_steps_us: 10_000_000,
+                pace_samples: 1_000,
+                ..Default::default()
+            }),
+            steps: 2_500,
+            ..progress(2_000)
+        };
+        assert_eq!(time_left(&fork), Some(Duration::from_secs(50)));
     }
 
     #[test]
