@@ -155,12 +155,37 @@ pub enum Reply {
 /// The mistakes of an evaluation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Review {
-    /// What is counted, in the plural: "pixels".
-    pub unit: String,
+    /// What the confusions count.
+    pub unit: Counted,
     /// True class, predicted class and count. None stands for the background, or for an absent class.
     pub confusions: Vec<(Option<usize>, Option<usize>, u64)>,
     /// The worst first.
     pub worst: Vec<Mistake>,
+}
+
+/// The unit of a [`Review`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the names say it")]
+pub enum Counted {
+    #[default]
+    Images,
+    Labels,
+    Pixels,
+    Boxes,
+}
+
+impl Counted {
+    /// In the plural.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Images => "images",
+            Self::Labels => "labels",
+            Self::Pixels => "pixels",
+            Self::Boxes => "boxes",
+        }
+    }
 }
 
 /// A sample that a model got wrong.

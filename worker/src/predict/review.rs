@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use convoy_common::task::{Kind, Task};
-use convoy_common::trained::{Mistake, Review, TrainedModel};
+use convoy_common::trained::{Counted, Mistake, Review, TrainedModel};
 use convoy_data::Drawing;
 use convoy_metrics::{Confusions, boxes, confusions, sure_detections};
 
@@ -132,20 +132,20 @@ impl Reviewer {
             });
         }
         let units = [
-            ("boxes", matches!(self.kind, Kind::Boxes { .. })),
-            ("pixels", matches!(self.kind, Kind::Mask { .. })),
-            ("labels", self.kind == Kind::Classes),
+            (Counted::Boxes, matches!(self.kind, Kind::Boxes { .. })),
+            (Counted::Pixels, matches!(self.kind, Kind::Mask { .. })),
+            (Counted::Labels, self.kind == Kind::Classes),
         ];
         let unit = units
             .iter()
             .find(|(_, is)| *is)
-            .map_or("images", |(unit, _)| unit);
+            .map_or(Counted::Images, |(unit, _)| *unit);
         let confusions = self
             .cells
             .iter()
             .map(|(&(truth, said), &count)| (truth, said, count));
         Ok(Review {
-            unit: unit.to_owned(),
+            unit,
             confusions: confusions.collect(),
             worst,
         })

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use convoy_cli::words::{count, grouped, percent, printable};
-use convoy_common::trained::Review;
+use convoy_common::trained::{Counted, Review};
 use convoy_data::Drawing;
 use convoy_files::FileError;
 
@@ -92,9 +92,9 @@ fn by_class(
     totals: &BTreeMap<Class, Totals>,
     names: &[String],
 ) -> std::fmt::Result {
-    let unit = &review.unit;
+    let unit = review.unit;
     *html += "<h2>Precision and recall</h2>";
-    if unit == "boxes" {
+    if unit == Counted::Boxes {
         write!(
             html,
             "<p>Of boxes with a score of {} or more, at an IoU of 0.5.</p>",
@@ -103,7 +103,8 @@ fn by_class(
     }
     write!(
         html,
-        "<div class=\"scrolls\" tabindex=\"0\"><table id=\"classes\"><thead><tr><th>Class<th>True {unit}<th>Predicted<th>Precision<th>Recall<tbody>"
+        "<div class=\"scrolls\" tabindex=\"0\"><table id=\"classes\"><thead><tr><th>Class<th>True {}<th>Predicted<th>Precision<th>Recall<tbody>",
+        unit.name()
     )?;
     for (class, one) in totals
         .iter()
@@ -118,7 +119,7 @@ fn by_class(
         };
         *html += "<tr><th scope=\"row\">";
         // Masks leave class 0 as it is.
-        if unit == "boxes" || unit == "pixels" && class > 0 {
+        if unit == Counted::Boxes || unit == Counted::Pixels && class > 0 {
             let [red, green, blue] = Drawing::colour(class);
             write!(
                 html,
@@ -158,7 +159,7 @@ fn matrix(
     write!(
         html,
         "<h2>Confusion matrix</h2><p>Counts of {}, with a row for each true class and a column for each predicted one.",
-        review.unit
+        review.unit.name()
     )?;
     if shown.len() < totals.len() {
         write!(
