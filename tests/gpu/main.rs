@@ -7,6 +7,7 @@ mod built_in_tasks;
 mod checks;
 mod counts;
 mod faults;
+mod forks;
 mod gallery;
 mod gpus;
 mod inference;

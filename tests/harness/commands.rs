@@ -36,7 +36,9 @@ impl Bench {
         newest["weights_sha256"].as_str().unwrap().to_owned()
     }
 
-    fn command(&self, words: &str) -> Command {
+    /// `convoy` with these words, not started yet.
+    #[must_use]
+    pub fn command(&self, words: &str) -> Command {
         let (mut command, folder) = (convoy(), self.folder.path());
         command.args(words.split(' ')).current_dir(folder);
         command.env("XDG_DATA_HOME", folder.join("home"));

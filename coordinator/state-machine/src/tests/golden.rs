@@ -248,6 +248,7 @@ fn golden_snapshots() {
         ("moved", portable::moved_state()),
         ("idle", portable::idle_state()),
         ("pinned", inputs::pinned_state()),
+        ("forked", inputs::forked_state()),
         ("with users", super::accounts::state()),
         ("scheduled", queue::state()),
         ("removed", super::removals::state()),

@@ -39,3 +39,23 @@ pub(super) fn pinned_state() -> Cluster {
     }
     story.cluster
 }
+
+/// A fork after three epochs, which version 4 refuses.
+pub(super) fn forked_state() -> Cluster {
+    let mut story = Story::submitted();
+    let mut fork = serde_json::to_value(spec()).unwrap();
+    fork["inherited_epochs"] = 3.into();
+    let submit = Command::SubmitJob {
+        request: Default::default(),
+        spec: serde_json::from_value(fork).unwrap(),
+        workers: 1,
+    };
+    for version in [ClusterVersion::RESUMABLE, ClusterVersion::PORTABLE] {
+        story.ok(Command::SetClusterVersion { version });
+        assert_eq!(
+            story.cluster.apply(submit.clone()).is_ok(),
+            version == ClusterVersion::PORTABLE
+        );
+    }
+    story.cluster
+}
