@@ -71,8 +71,12 @@ def compare(model: Deployed, batch: Sequence[Tensor], answers: Sequence[Tensor])
     if not difference <= TOLERANCE:
         refuse(f"the exported file is not kept: its outputs differ from Convoy's by {difference:.1e} of their largest value, and {TOLERANCE} is allowed")
     expected = model.predictions(batch[-1].reshape(samples, -1)) if len(batch[-1]) else {}
-    for (name, theirs), ours in zip(expected.items(), answers, strict=False):
-        share = float((~torch.isclose(ours.float(), theirs.float(), rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True)).float().mean())
+    found = dict(zip(model.output_names, answers, strict=True))
+    # From the file's own candidates, and by score alone: rounding may reorder boxes of equal scores.
+    for name, kept in model.kept(found).items():
+        expected[name], found[name] = kept[..., 5], found[name][..., 5]
+    for name, theirs in expected.items():
+        share = float((~torch.isclose(found[name].float(), theirs.float(), rtol=TOLERANCE, atol=TOLERANCE, equal_nan=True)).float().mean())
         if share > MAX_TIPPED_SHARE:
             refuse(f"the exported file is not kept: {share:.1%} of its {name} differ from Convoy's")
     return difference

@@ -1,7 +1,7 @@
 """The module that is exported: from pixels to predictions."""
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import torch
@@ -41,8 +41,11 @@ class Deployed(nn.Module):
         outputs = run(self.network["evaluation"], tensors, [(given[0] - self.mean) / self.std, *given[1:]])
         rows = run(self.network["prediction"], tensors, [outputs]) if self.network["prediction"] else outputs
         predicted = self.predictions(rows)
-        kept = [suppress(predicted[one["name"]], one["nms_iou"], self.max_detections) for one in self.suppressed]
-        return (*predicted.values(), *kept, outputs)
+        return (*predicted.values(), *self.kept(predicted).values(), outputs)
+
+    def kept(self, predicted: Mapping[str, Tensor]) -> dict[str, Tensor]:
+        """The boxes that non-maximum suppression leaves."""
+        return {f"kept_{one['name']}": suppress(predicted[one["name"]], one["nms_iou"], self.max_detections) for one in self.suppressed}
 
     def predictions(self, rows: Tensor) -> dict[str, Tensor]:
         """From the rows that workers compute."""
