@@ -18,6 +18,9 @@ using convoy::Geometry;
 using torch::autograd::AutogradContext;
 using torch::autograd::variable_list;
 
+// Far beyond any network's, and far from overflowing.
+constexpr int64_t MAX_DILATION = 1024;
+
 // The first that suits is used.
 const convoy::ConvolutionMethod* const METHODS[] = {&convoy::WINOGRAD, &convoy::DEPTHWISE, &convoy::DIRECT};
 
@@ -32,8 +35,8 @@ struct Convolution : torch::autograd::Function<Convolution> {
   static Tensor forward(AutogradContext* context, const Tensor& x, const Tensor& weight, const std::optional<Tensor>& bias,
                         Geometry geometry) {
     context->save_for_backward({x, weight});
-    context->saved_data["kind"] = std::tuple(geometry.stride, geometry.padding, geometry.groups, bias.has_value());
-    const auto side = [&](int axis) { return (x.size(axis) + 2 * geometry.padding - weight.size(axis)) / geometry.stride + 1; };
+    context->saved_data["kind"] = std::tuple(geometry.stride, geometry.padding, geometry.dilation, geometry.groups, bias.has_value());
+    const auto side = [&](int axis) { return (x.size(axis) + 2 * geometry.padding - geometry.reach(weight.size(axis))) / geometry.stride + 1; };
     Tensor out = empty_channels_last({x.size(0), weight.size(0), side(2), side(3)});
     const Tensor added = bias ? bias->contiguous() : at::zeros({weight.size(0)}, at::kFloat);
     method_for(x, weight, geometry)->forward(x, weight.contiguous(at::MemoryFormat::ChannelsLast), added, geometry, out);
@@ -43,8 +46,9 @@ struct Convolution : torch::autograd::Function<Convolution> {
   static variable_list backward(AutogradContext* context, const variable_list& gradients) {
     const variable_list saved = context->get_saved_variables();
     const Tensor &x = saved[0], &weight = saved[1], gradient = convoy::arriving(gradients[0]);
-    const auto [stride, padding, groups, has_bias] = context->saved_data["kind"].to<std::tuple<int64_t, int64_t, int64_t, bool>>();
-    const Geometry geometry{stride, padding, groups};
+    const auto [stride, padding, dilation, groups, has_bias] =
+        context->saved_data["kind"].to<std::tuple<int64_t, int64_t, int64_t, int64_t, bool>>();
+    const Geometry geometry{stride, padding, dilation, groups};
     const auto* method = method_for(x, weight, geometry);
     variable_list found(4);
     if (context->needs_input_grad(0)) {
@@ -70,19 +74,20 @@ bool fit_together(const Tensor& x, const Tensor& weight, const Tensor* bias, Geo
     return false;
   }
   if (bias != nullptr && (!is_cpu_f32(*bias) || bias->dim() != 1 || bias->size(0) != weight.size(0))) return false;
-  const auto [stride, padding, groups] = geometry;
-  const int64_t side = weight.size(2), shorter = std::min(x.size(2), x.size(3));
-  return side == weight.size(3) && stride > 0 && padding >= 0 && padding < side && side <= shorter + 2 * padding &&
+  const auto [stride, padding, dilation, groups] = geometry;
+  if (dilation < 1 || dilation > MAX_DILATION) return false;
+  const int64_t reach = geometry.reach(weight.size(2)), shorter = std::min(x.size(2), x.size(3));
+  return weight.size(2) == weight.size(3) && stride > 0 && padding >= 0 && padding < reach && reach <= shorter + 2 * padding &&
          groups > 0 && x.size(1) % groups == 0 && x.size(1) / groups == weight.size(1);
 }
 
 }  // namespace
 
-extern "C" char* convoy_convolve(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, int64_t stride, int64_t padding, int64_t groups,
-                                 at::Tensor** out) {
+extern "C" char* convoy_convolve(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, int64_t stride, int64_t padding, int64_t dilation,
+                                 int64_t groups, at::Tensor** out) {
   return convoy::guarded([&] {
     *out = nullptr;
-    const Geometry geometry{stride, padding, groups};
+    const Geometry geometry{stride, padding, dilation, groups};
     if (at::autocast::is_autocast_enabled(at::kCPU) || !fit_together(*x, *weight, bias, geometry)) return;
     if (method_for(*x, *weight, geometry) == nullptr) return;
     *out = new Tensor(Convolution::apply(*x, *weight, bias == nullptr ? std::nullopt : std::optional<Tensor>(*bias), geometry));

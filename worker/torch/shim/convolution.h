@@ -8,9 +8,12 @@
 
 namespace convoy {
 
-// As for aten::conv2d, the same in both directions and without dilation.
+// As for aten::conv2d, the same in both directions.
 struct Geometry {
-  int64_t stride, padding, groups;
+  int64_t stride, padding, dilation, groups;
+
+  // Pixels from the first tap of a filter to its last.
+  int64_t reach(int64_t side) const { return dilation * (side - 1) + 1; }
 };
 
 // One way to convolve x `[n, inputs, height, width]` by a weight `[outputs, inputs / groups, k, k]`.

@@ -3,6 +3,7 @@
 #include <ATen/Parallel.h>
 
 #include <algorithm>
+#include <vector>
 
 #include "capability.h"
 #include "convolution.h"
@@ -19,8 +20,27 @@ const DepthwiseKernels* kernels() {
   return nullptr;
 }
 
-DepthwiseShape shape_of(const at::Tensor& x, const at::Tensor& out, const at::Tensor& weight, Geometry geometry) {
-  return {x.size(1), x.size(2), x.size(3), out.size(2), out.size(3), weight.size(2), geometry.stride, geometry.padding};
+// Every `dilation`th pixel of an image in both directions. A dilated convolution is a plain one of
+// each such grid.
+struct Grid {
+  DepthwiseShape shape;
+  // Of its first value, in the image and in the result: with dilation both have one size.
+  int64_t offset;
+};
+
+std::vector<Grid> grids_of(const at::Tensor& x, const at::Tensor& out, const at::Tensor& weight, Geometry geometry) {
+  const int64_t step = geometry.dilation, channels = x.size(1);
+  const auto count = [&](int64_t size, int64_t first) { return (size - first + step - 1) / step; };
+  std::vector<Grid> grids;
+  for (int64_t top = 0; top < std::min(step, x.size(2)); ++top) {
+    for (int64_t left = 0; left < std::min(step, x.size(3)); ++left) {
+      const DepthwiseShape shape{channels, count(x.size(2), top), count(x.size(3), left), count(out.size(2), top), count(out.size(3), left),
+                                 weight.size(2), geometry.stride, geometry.padding / step,
+                                 step * channels, step * x.size(3) * channels, step * out.size(3) * channels};
+      grids.push_back({shape, (top * x.size(3) + left) * channels});
+    }
+  }
+  return grids;
 }
 
 // The weight's own memory, as `[side, side, channels]`.
@@ -41,32 +61,39 @@ void each_image(const at::Tensor& from, at::Tensor& to, Body body) {
 
 bool suits(const at::Tensor& x, const at::Tensor& weight, Geometry geometry) {
   const int64_t channels = x.size(1);
+  const bool keeps_size = geometry.stride == 1 && weight.size(2) % 2 == 1 && geometry.reach(weight.size(2)) == 2 * geometry.padding + 1;
+  if (geometry.dilation > 1 && !keeps_size) return false;
   return kernels() != nullptr && channels > 1 && geometry.groups == channels && weight.size(0) == channels && geometry.stride <= 2;
 }
 
 void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry geometry, at::Tensor& out) {
-  const DepthwiseShape shape = shape_of(x, out, weight, geometry);
+  const std::vector<Grid> grids = grids_of(x, out, weight, geometry);
   const at::Tensor filters = by_taps(weight).contiguous();
   each_image(x, out, [&](const float* image, float* result) {
-    kernels()->forward(image, filters.const_data_ptr<float>(), bias.const_data_ptr<float>(), shape, result);
+    for (const auto& [shape, offset] : grids) {
+      kernels()->forward(image + offset, filters.const_data_ptr<float>(), bias.const_data_ptr<float>(), shape, result + offset);
+    }
   });
 }
 
 void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geometry geometry, at::Tensor& out) {
-  const DepthwiseShape shape = shape_of(out, gradient, weight, geometry);
+  const std::vector<Grid> grids = grids_of(out, gradient, weight, geometry);
   const at::Tensor filters = by_taps(weight).contiguous();
-  each_image(gradient, out,
-             [&](const float* image, float* result) { kernels()->input_gradient(image, filters.const_data_ptr<float>(), shape, result); });
+  each_image(gradient, out, [&](const float* image, float* result) {
+    for (const auto& [shape, offset] : grids) kernels()->input_gradient(image + offset, filters.const_data_ptr<float>(), shape, result + offset);
+  });
 }
 
 void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry geometry, at::Tensor& out) {
-  const DepthwiseShape shape = shape_of(x, gradient, out, geometry);
-  at::Tensor sums = at::empty({shape.side, shape.side, shape.channels}, at::kFloat);
+  const std::vector<Grid> grids = grids_of(x, gradient, out, geometry);
+  at::Tensor sums = at::empty({out.size(2), out.size(2), x.size(1)}, at::kFloat);
   sum_parts(x.size(0), sums, [&](size_t begin, size_t end, const at::Tensor& sum) {
     std::fill_n(sum.mutable_data_ptr<float>(), sum.numel(), 0.0f);
     for (size_t image = begin; image < end; ++image) {
-      kernels()->filter_gradient(gradient.const_data_ptr<float>() + image * image_size(gradient),
-                                 x.const_data_ptr<float>() + image * image_size(x), shape, sum.mutable_data_ptr<float>());
+      for (const auto& [shape, offset] : grids) {
+        kernels()->filter_gradient(gradient.const_data_ptr<float>() + image * image_size(gradient) + offset,
+                                   x.const_data_ptr<float>() + image * image_size(x) + offset, shape, sum.mutable_data_ptr<float>());
+      }
     }
   });
   by_taps(out).copy_(sums);

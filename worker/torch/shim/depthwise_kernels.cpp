@@ -67,16 +67,16 @@ INLINED Run reach(const DepthwiseShape& shape, ptrdiff_t tap, ptrdiff_t begin, p
 
 void forward(const float* image, const float* filters, const float* bias, const DepthwiseShape& given, float* out) {
   const DepthwiseShape shape = given;
-  const ptrdiff_t channels = shape.channels;
+  const ptrdiff_t channels = shape.channels, pixel = shape.pixel_step;
   for (ptrdiff_t y = 0; y < shape.out_height; ++y) {
     const Run rows = window(shape, y, shape.height);
     by_channels<WIDEST>(channels, [&](auto width, size_t c) {
       for (ptrdiff_t x = 0; x < shape.out_width; ++x) {
         const Run columns = window(shape, x, shape.width);
-        sum_products<decltype(width)>(image + (rows.first * shape.width + columns.first) * channels + c,
+        sum_products<decltype(width)>(image + rows.first * shape.row_step + columns.first * pixel + c,
                                       filters + (rows.second * shape.side + columns.second) * channels + c, rows.count, columns.count,
-                                      {shape.width * channels, shape.side * channels}, {channels, channels}, bias + c,
-                                      out + (y * shape.out_width + x) * channels + c);
+                                      {shape.row_step, shape.side * channels}, {pixel, channels}, bias + c,
+                                      out + y * shape.out_row_step + x * pixel + c);
       }
     });
   }
@@ -84,16 +84,16 @@ void forward(const float* image, const float* filters, const float* bias, const 
 
 template <ptrdiff_t STRIDE>
 void input_gradient_with(const float* gradient, const float* filters, const DepthwiseShape shape, float* out) {
-  const ptrdiff_t channels = shape.channels;
+  const ptrdiff_t channels = shape.channels, pixel = shape.pixel_step;
   for (ptrdiff_t y = 0; y < shape.height; ++y) {
     const Run rows = readers<STRIDE>(shape, y, shape.out_height);
     by_channels<WIDEST>(channels, [&](auto width, size_t c) {
       for (ptrdiff_t x = 0; x < shape.width; ++x) {
         const Run columns = readers<STRIDE>(shape, x, shape.out_width);
-        sum_products<decltype(width)>(gradient + (rows.first * shape.out_width + columns.first) * channels + c,
+        sum_products<decltype(width)>(gradient + rows.first * shape.out_row_step + columns.first * pixel + c,
                                       filters + (rows.second * shape.side + columns.second) * channels + c, rows.count, columns.count,
-                                      {-shape.out_width * channels, STRIDE * shape.side * channels}, {-channels, STRIDE * channels},
-                                      nullptr, out + (y * shape.width + x) * channels + c);
+                                      {-shape.out_row_step, STRIDE * shape.side * channels}, {-pixel, STRIDE * channels},
+                                      nullptr, out + y * shape.row_step + x * pixel + c);
       }
     });
   }
@@ -101,7 +101,7 @@ void input_gradient_with(const float* gradient, const float* filters, const Dept
 
 template <ptrdiff_t STRIDE>
 void filter_gradient_with(const float* gradient, const float* image, const DepthwiseShape shape, float* sums) {
-  const ptrdiff_t channels = shape.channels, band = at_least(BAND_PIXELS / shape.out_width, 1);
+  const ptrdiff_t channels = shape.channels, pixel = shape.pixel_step, band = at_least(BAND_PIXELS / shape.out_width, 1);
   for (ptrdiff_t y = 0; y < shape.out_height; y += band) {
     by_channels<WIDEST>(channels, [&](auto width, size_t c) {
       for (ptrdiff_t down = 0; down < shape.side; ++down) {
@@ -109,10 +109,9 @@ void filter_gradient_with(const float* gradient, const float* image, const Depth
         for (ptrdiff_t right = 0; right < shape.side && rows.count > 0; ++right) {
           const Run columns = reach<STRIDE>(shape, right, 0, shape.out_width, shape.width);
           float* const sum = sums + (down * shape.side + right) * channels + c;
-          sum_products<decltype(width)>(gradient + (rows.first * shape.out_width + columns.first) * channels + c,
-                                        image + (rows.second * shape.width + columns.second) * channels + c, rows.count, columns.count,
-                                        {shape.out_width * channels, STRIDE * shape.width * channels}, {channels, STRIDE * channels}, sum,
-                                        sum);
+          sum_products<decltype(width)>(gradient + rows.first * shape.out_row_step + columns.first * pixel + c,
+                                        image + rows.second * shape.row_step + columns.second * pixel + c, rows.count, columns.count,
+                                        {shape.out_row_step, STRIDE * shape.row_step}, {pixel, STRIDE * pixel}, sum, sum);
         }
       }
     });

@@ -7,6 +7,8 @@ namespace convoy {
 // Of one image, and of the result of convolving it by filters of `side` by `side` taps.
 struct DepthwiseShape {
   ptrdiff_t channels, height, width, out_height, out_width, side, stride, padding;
+  // Values from one pixel to the next, and from one row to the next in the image and in the result.
+  ptrdiff_t pixel_step, row_step, out_row_step;
 };
 
 // Filters and their gradients are `[side][side][channels]`.

@@ -79,7 +79,7 @@ class Patches {
 
 Matrix filters_of(const at::Tensor& weight) { return matrix(weight, weight.numel() / weight.size(0)); }
 
-bool suits(const at::Tensor&, const at::Tensor&, Geometry geometry) { return kernels() != nullptr && geometry.groups == 1; }
+bool suits(const at::Tensor&, const at::Tensor&, Geometry geometry) { return kernels() != nullptr && geometry.groups == 1 && geometry.dilation == 1; }
 
 void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry geometry, at::Tensor& out) {
   const Matrix filters = filters_of(weight), results = matrix(out, out.size(1));

@@ -74,10 +74,10 @@ at::Tensor fused_norm_pool_relu(const std::vector<c10::IValue>& taken) {
 
 at::Tensor fused_convolve(const std::vector<c10::IValue>& taken) {
   at::Tensor x = taken.at(0).toTensor(), weight = taken.at(1).toTensor(), bias = tensor_or_undefined(taken.at(2));
-  const int64_t stride = taken.at(3).toInt(), padding = taken.at(4).toInt(), groups = taken.at(5).toInt();
-  const at::Tensor y =
-      made_by([&](at::Tensor** out) { return convoy_convolve(&x, &weight, bias.defined() ? &bias : nullptr, stride, padding, groups, out); });
-  return y.defined() ? y : at::conv2d(x, weight, bias, {stride, stride}, {padding, padding}, {1, 1}, groups);
+  const int64_t stride = taken.at(3).toInt(), padding = taken.at(4).toInt(), dilation = taken.at(5).toInt(), groups = taken.at(6).toInt();
+  const at::Tensor y = made_by(
+      [&](at::Tensor** out) { return convoy_convolve(&x, &weight, bias.defined() ? &bias : nullptr, stride, padding, dilation, groups, out); });
+  return y.defined() ? y : at::conv2d(x, weight, bias, {stride, stride}, {padding, padding}, {dilation, dilation}, groups);
 }
 
 }  // namespace convoy

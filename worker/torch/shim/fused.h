@@ -11,7 +11,7 @@ namespace convoy {
 at::Tensor fused_norm(const std::vector<c10::IValue>& taken);
 // Takes what aten::batch_norm takes; a max-pool of 2x2 and a ReLU follow.
 at::Tensor fused_norm_pool_relu(const std::vector<c10::IValue>& taken);
-// Takes images, weight, bias or None, and one number each for stride, padding and groups.
+// Takes images, weight, bias or None, and one number each for stride, padding, dilation and groups.
 at::Tensor fused_convolve(const std::vector<c10::IValue>& taken);
 
 }  // namespace convoy

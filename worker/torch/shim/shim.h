@@ -112,9 +112,9 @@ char* convoy_norm(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, i
 // max(0, max_pool2d(norm(x), 2)), sides rounded down.
 char* convoy_norm_pool_relu(at::Tensor* x, convoy_batch_norm norm, at::Tensor** out);
 
-// As aten::conv2d without dilation; `bias` may be null, and autograd knows the function. `out` as above.
-char* convoy_convolve(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, int64_t stride, int64_t padding, int64_t groups,
-                      at::Tensor** out);
+// As aten::conv2d; `bias` may be null, and autograd knows the function. `out` as above.
+char* convoy_convolve(at::Tensor* x, at::Tensor* weight, at::Tensor* bias, int64_t stride, int64_t padding, int64_t dilation,
+                      int64_t groups, at::Tensor** out);
 
 // A network as a list of ATen calls. Places are numbered: first those of the inputs, then one for what each call makes.
 enum convoy_kind : int64_t {

@@ -98,6 +98,7 @@ void convolve(const at::Tensor& x, const at::Tensor& weight, bool is_flipped, co
 
 bool suits(const at::Tensor& x, const at::Tensor& weight, Geometry geometry) {
   if (kernels() == nullptr || weight.size(2) != 3 || geometry.stride != 1 || geometry.padding != 1 || geometry.groups != 1) return false;
+  if (geometry.dilation != 1) return false;
   const size_t pixels = x.size(2) * x.size(3);
   const bool fills_tiles = pixels >= MIN_TILE_PIXELS * tiles_along(x.size(2)) * tiles_along(x.size(3));
   return fills_tiles && weight.size(0) % kernels()->panel == 0 && weight.size(1) % kernels()->panel == 0;

@@ -19,6 +19,7 @@ struct Layer {
     bias: Option<Tensor>,
     stride: i64,
     padding: i64,
+    dilation: i64,
     groups: i64,
 }
 
@@ -38,6 +39,7 @@ fn convolve(images: &Tensor, layer: &Layer) -> Result<Option<Tensor>, TorchError
             bias,
             layer.stride,
             layer.padding,
+            layer.dilation,
             layer.groups,
             &raw mut out,
         )

@@ -148,6 +148,7 @@ unsafe extern "C" {
         bias: *mut C_tensor,
         stride: i64,
         padding: i64,
+        dilation: i64,
         groups: i64,
         out: *mut *mut C_tensor,
     ) -> *mut c_char;

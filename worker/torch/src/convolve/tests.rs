@@ -13,34 +13,37 @@ enum Method {
     Direct,
 }
 
-/// Images, inputs, outputs, height and width; side of the filter, stride and padding.
-type Case = (Method, [i64; 5], [i64; 3]);
+/// Images, inputs, outputs, height and width; side of the filter, stride, padding and dilation.
+type Case = (Method, [i64; 5], [i64; 4]);
 
 /// Sides that fill tiles and don't; one block and many; channels around panels, chunks and registers;
 /// filters that are larger than the image, and strides that skip pixels.
-const CASES: [Case; 22] = [
-    (Winograd, [8, 32, 64, 14, 14], [3, 1, 1]),
-    (Winograd, [24, 64, 32, 7, 9], [3, 1, 1]),
-    (Winograd, [1, 96, 32, 13, 6], [3, 1, 1]),
-    (Winograd, [1, 160, 96, 3, 3], [3, 1, 1]),
-    (Winograd, [97, 32, 64, 2, 8], [3, 1, 1]),
-    (Winograd, [13, 32, 32, 32, 31], [3, 1, 1]),
-    (Depthwise, [9, 75, 75, 9, 12], [5, 2, 2]),
-    (Depthwise, [2, 32, 32, 8, 7], [3, 2, 1]),
-    (Depthwise, [3, 3, 3, 40, 37], [3, 1, 1]),
-    (Depthwise, [2, 136, 136, 2, 3], [7, 1, 3]),
-    (Depthwise, [2, 24, 24, 10, 9], [3, 2, 0]),
-    (Depthwise, [1, 17, 17, 7, 6], [4, 1, 1]),
-    (Depthwise, [2, 8, 8, 5, 6], [1, 2, 0]),
-    (Direct, [6, 3, 64, 34, 31], [7, 2, 3]),
-    (Direct, [17, 75, 40, 9, 12], [1, 1, 0]),
-    (Direct, [5, 300, 35, 8, 7], [3, 2, 1]),
-    (Direct, [7, 32, 24, 9, 9], [1, 2, 0]),
-    (Direct, [3, 9, 5, 42, 41], [4, 4, 0]),
-    (Direct, [40, 32, 32, 1, 1], [3, 1, 1]),
-    (Direct, [3, 270, 290, 1, 1], [1, 1, 0]),
-    (Direct, [2, 5, 1, 3, 30], [5, 1, 4]),
-    (Direct, [2, 7, 17, 11, 10], [2, 3, 1]),
+const CASES: [Case; 25] = [
+    (Winograd, [8, 32, 64, 14, 14], [3, 1, 1, 1]),
+    (Winograd, [24, 64, 32, 7, 9], [3, 1, 1, 1]),
+    (Winograd, [1, 96, 32, 13, 6], [3, 1, 1, 1]),
+    (Winograd, [1, 160, 96, 3, 3], [3, 1, 1, 1]),
+    (Winograd, [97, 32, 64, 2, 8], [3, 1, 1, 1]),
+    (Winograd, [13, 32, 32, 32, 31], [3, 1, 1, 1]),
+    (Depthwise, [9, 75, 75, 9, 12], [5, 2, 2, 1]),
+    (Depthwise, [2, 32, 32, 8, 7], [3, 2, 1, 1]),
+    (Depthwise, [3, 3, 3, 40, 37], [3, 1, 1, 1]),
+    (Depthwise, [2, 136, 136, 2, 3], [7, 1, 3, 1]),
+    (Depthwise, [2, 24, 24, 10, 9], [3, 2, 0, 1]),
+    (Depthwise, [1, 17, 17, 7, 6], [4, 1, 1, 1]),
+    (Depthwise, [2, 8, 8, 5, 6], [1, 2, 0, 1]),
+    (Depthwise, [9, 40, 40, 5, 6], [5, 1, 4, 2]),
+    (Depthwise, [2, 19, 19, 13, 11], [3, 1, 3, 3]),
+    (Depthwise, [2, 16, 16, 2, 7], [3, 1, 4, 4]),
+    (Direct, [6, 3, 64, 34, 31], [7, 2, 3, 1]),
+    (Direct, [17, 75, 40, 9, 12], [1, 1, 0, 1]),
+    (Direct, [5, 300, 35, 8, 7], [3, 2, 1, 1]),
+    (Direct, [7, 32, 24, 9, 9], [1, 2, 0, 1]),
+    (Direct, [3, 9, 5, 42, 41], [4, 4, 0, 1]),
+    (Direct, [40, 32, 32, 1, 1], [3, 1, 1, 1]),
+    (Direct, [3, 270, 290, 1, 1], [1, 1, 0, 1]),
+    (Direct, [2, 5, 1, 3, 30], [5, 1, 4, 1]),
+    (Direct, [2, 7, 17, 11, 10], [2, 3, 1, 1]),
 ];
 
 /// Those for which this CPU has kernels.
@@ -64,7 +67,7 @@ fn noise(shape: &[i64], salt: f64) -> Tensor {
     ((&values - values.floor()) * 2.0 - 1.0).reshape(shape)
 }
 
-fn leaves((method, sizes, [side, stride, padding]): Case, kind: Kind) -> (Tensor, Layer) {
+fn leaves((method, sizes, [side, stride, padding, dilation]): Case, kind: Kind) -> (Tensor, Layer) {
     let [n, inputs, outputs, height, width] = sizes;
     let groups = if method == Depthwise { inputs } else { 1 };
     let leaf = |values: Tensor| values.to_kind(kind).detach().set_requires_grad(true);
@@ -78,6 +81,7 @@ fn leaves((method, sizes, [side, stride, padding]): Case, kind: Kind) -> (Tensor
         bias: Some(leaf(noise(&[outputs], 4.0))),
         stride,
         padding,
+        dilation,
         groups,
     };
     (dense([n, inputs, height, width], 1.0), layer)
@@ -108,7 +112,7 @@ fn libtorchs(case: Case, kind: Kind) -> [Tensor; 4] {
         layer.bias.as_ref(),
         stride,
         padding,
-        [1, 1],
+        [layer.dilation; 2],
         layer.groups,
     );
     results(&out, &images, &layer)
@@ -138,7 +142,7 @@ fn rounding_is_of_the_size_that_libtorch_has() {
     if cases().is_empty() {
         return;
     }
-    let case = (Winograd, [16, 64, 64, 14, 14], [3, 1, 1]);
+    let case = (Winograd, [16, 64, 64, 14, 14], [3, 1, 1, 1]);
     let [theirs, exact] = [Kind::Float, Kind::Double].map(|kind| libtorchs(case, kind));
     for ((ours, theirs), exact) in found(case).iter().zip(&theirs).zip(&exact).take(3) {
         let [ours, theirs] = [ours, theirs].map(|found| difference(found, exact));
@@ -190,13 +194,14 @@ fn other_shapes_layouts_types_and_autocast_are_left_to_libtorch() {
     ] {
         assert!(convolve(refused, &layer).unwrap().is_none());
     }
-    let changes: [fn(&mut Layer); 8] = [
+    let changes: [fn(&mut Layer); 9] = [
         |layer| layer.weight = layer.weight.narrow(2, 0, 1),
         |layer| layer.weight = layer.weight.narrow(1, 0, 31),
         |layer| layer.weight = layer.weight.narrow(0, 0, 32),
         |layer| layer.weight = layer.weight.to_kind(Kind::BFloat16),
         |layer| layer.weight = layer.weight.repeat([1, 1, 6, 6]),
         |layer| layer.stride = 0,
+        |layer| layer.dilation = 2,
         |layer| layer.padding = -1,
         |layer| (layer.groups, layer.weight) = (2, layer.weight.narrow(1, 0, 16)),
     ];

@@ -153,15 +153,23 @@ fn pair(number: i64) -> Value {
     Value::List(vec![Value::Integer(number); 2])
 }
 
-/// Our call for a convolution without dilation whose stride and padding are the same in both directions.
+/// Our call for a convolution whose stride, padding and dilation are the same in both directions.
 fn convolution(call: &Call) -> Option<Call> {
     let [x, weight, bias, stride, padding, dilation, groups] = call.values.as_slice() else {
         return None;
     };
-    if call.operator != "aten::conv2d" || *dilation != pair(1) {
+    if call.operator != "aten::conv2d" {
         return None;
     }
-    let values = [x, weight, bias, both(stride)?, both(padding)?, groups];
+    let values = [
+        x,
+        weight,
+        bias,
+        both(stride)?,
+        both(padding)?,
+        both(dilation)?,
+        groups,
+    ];
     Some(own_call(CONVOLVE, values.map(Value::clone).into()))
 }
 
