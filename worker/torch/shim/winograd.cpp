@@ -28,6 +28,21 @@ const WinogradKernels* kernels() {
   return nullptr;
 }
 
+// The kernels compute whole panels; channels beyond the last are zeros.
+int64_t padded(int64_t channels) {
+  const int64_t panel = kernels()->panel;
+  return (channels + panel - 1) / panel * panel;
+}
+
+// `weight` if it has whole panels, or else zeros that have.
+at::Tensor with_whole_panels(const at::Tensor& weight) {
+  const int64_t outputs = padded(weight.size(0)), inputs = padded(weight.size(1));
+  if (outputs == weight.size(0) && inputs == weight.size(1)) return weight;
+  return at::empty({outputs, inputs, 3, 3}, at::kFloat, at::MemoryFormat::ChannelsLast).zero_();
+}
+
+at::Tensor part_like(const at::Tensor& whole, const at::Tensor& weight) { return whole.narrow(0, 0, weight.size(0)).narrow(1, 0, weight.size(1)); }
+
 size_t tiles_along(int64_t side) { return (side + TILE - 1) / TILE; }
 
 // The tiles of all images, in blocks of nearly equal length.
@@ -55,12 +70,12 @@ class Transformer {
   Transformer(const at::Tensor& images, const Blocks& blocks, Kernel kernel)
       : images(images),
         zeros(at::zeros({images.size(1)}, at::kFloat)),
-        memory(floats(POINTS * (blocks.length() + 1) * images.size(1))),
+        memory(floats(POINTS * (blocks.length() + 1) * padded(images.size(1)))),
         kernel(kernel) {}
 
   Transformed operator()(TileBlock block) const {
-    const Padded from{images.const_data_ptr<float>(), zeros.const_data_ptr<float>()};
-    const Transformed to{memory.mutable_data_ptr<float>(), static_cast<size_t>(images.size(1))};
+    const Padded from{images.const_data_ptr<float>(), zeros.const_data_ptr<float>(), static_cast<size_t>(images.size(1))};
+    const Transformed to{memory.mutable_data_ptr<float>(), static_cast<size_t>(padded(images.size(1)))};
     at::parallel_for(0, block.count, GRAIN_TILES, [&](int64_t begin, int64_t end) { kernel(from, block, begin, end, to); });
     return to;
   }
@@ -82,7 +97,9 @@ void each_panel(size_t channels, TileBlock block, Body body) {
 }
 
 void convolve(const at::Tensor& x, const at::Tensor& weight, bool is_flipped, const at::Tensor& bias, at::Tensor& out) {
-  const Filters filters{weight.const_data_ptr<float>(), static_cast<size_t>(weight.size(0)), static_cast<size_t>(weight.size(1)), is_flipped};
+  const at::Tensor whole = with_whole_panels(weight);
+  if (!whole.is_same(weight)) part_like(whole, weight).copy_(weight);
+  const Filters filters{whole.const_data_ptr<float>(), static_cast<size_t>(whole.size(0)), static_cast<size_t>(whole.size(1)), is_flipped};
   const Results results{out.mutable_data_ptr<float>(), bias.const_data_ptr<float>(), static_cast<size_t>(out.size(1))};
   const Blocks blocks(x);
   at::parallel_for(0, blocks.count, 1, [&](int64_t begin, int64_t end) {
@@ -90,7 +107,7 @@ void convolve(const at::Tensor& x, const at::Tensor& weight, bool is_flipped, co
     for (int64_t index = begin; index < end; ++index) {
       const TileBlock block = blocks[index];
       const Transformed images = inputs(block);
-      each_panel(results.channels, block,
+      each_panel(padded(results.channels), block,
                  [&](size_t channel, float* scratch) { kernels()->convolve(images, block, filters, channel, scratch, results); });
     }
   });
@@ -101,7 +118,7 @@ bool suits(const at::Tensor& x, const at::Tensor& weight, Geometry geometry) {
   if (geometry.dilation != 1) return false;
   const size_t pixels = x.size(2) * x.size(3);
   const bool fills_tiles = pixels >= MIN_TILE_PIXELS * tiles_along(x.size(2)) * tiles_along(x.size(3));
-  return fills_tiles && weight.size(0) % kernels()->panel == 0 && weight.size(1) % kernels()->panel == 0;
+  return fills_tiles && weight.size(0) % kernels()->channel_step == 0 && weight.size(1) % kernels()->channel_step == 0;
 }
 
 void forward(const at::Tensor& x, const at::Tensor& weight, const at::Tensor& bias, Geometry, at::Tensor& out) {
@@ -114,7 +131,8 @@ void input_gradient(const at::Tensor& gradient, const at::Tensor& weight, Geomet
 
 void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry, at::Tensor& out) {
   const Blocks blocks(x);
-  sum_parts(blocks.count, out, [&](size_t begin, size_t end, const at::Tensor& sum) {
+  at::Tensor whole = with_whole_panels(out);
+  sum_parts(blocks.count, whole, [&](size_t begin, size_t end, const at::Tensor& sum) {
     const Transformer inputs(x, blocks, kernels()->transform_input), gradients(gradient, blocks, kernels()->transform_gradient);
     for (size_t index = begin; index < end; ++index) {
       const TileBlock block = blocks[index];
@@ -124,6 +142,7 @@ void weight_gradient(const at::Tensor& gradient, const at::Tensor& x, Geometry, 
       });
     }
   });
+  if (!whole.is_same(out)) out.copy_(part_like(whole, out));
 }
 
 }  // namespace winograd

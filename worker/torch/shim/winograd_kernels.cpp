@@ -7,6 +7,9 @@ namespace {
 
 using namespace convoy;
 
+// Half a panel of zeros still pays with AVX2, where the other way is `direct`.
+constexpr size_t CHANNEL_STEP = LANES == 8 ? LANES : PANEL;
+
 // The polynomials are evaluated at 0, +-A, +-B and infinity. These round less than the
 // usual 1 and 2; see Barabasz et al., "Error Analysis and Improving the Accuracy of Winograd
 // Convolution for Deep Neural Networks" (2020). Their powers are exact in f32.
@@ -112,10 +115,14 @@ void transform_tiles(Padded images, TileBlock block, size_t begin, size_t end, T
   const size_t stride = point_stride(block.count);
   for (size_t tile = begin; tile < end; ++tile) {
     const float* pixels[Rule::FROM * Rule::FROM];
-    locate<Rule::FROM>(images.values, out.channels, block.tiling, block.first + tile, images.zeros, pixels);
+    locate<Rule::FROM>(images.values, images.channels, block.tiling, block.first + tile, images.zeros, pixels);
     for (size_t c = 0; c < out.channels; c += LANES) {
       float* const to = out.values + c / PANEL * POINTS * stride + tile * PANEL + c % PANEL;
-      transform<Rule>([&](size_t i) { return load(pixels[i] + c); }, [&](size_t i, Floats value) { store(to + i * stride, value); });
+      if (c < images.channels) {
+        transform<Rule>([&](size_t i) { return load(pixels[i] + c); }, [&](size_t i, Floats value) { store(to + i * stride, value); });
+      } else {
+        for (size_t point = 0; point < POINTS; ++point) store(to + point * stride, Floats{});
+      }
     }
   }
 }
@@ -146,7 +153,7 @@ void write_results(const float* products, TileBlock block, size_t channel, Resul
   for (size_t tile = 0; tile < block.count; ++tile) {
     float* pixels[TILE * TILE];
     locate<TILE>(out.values + channel, out.channels, block.tiling, block.first + tile, outside, pixels);
-    for (size_t c = 0; c < PANEL; c += LANES) {
+    for (size_t c = 0; c < smaller(PANEL, out.channels - channel); c += LANES) {
       const float* const from = products + tile * PANEL + c;
       const Floats bias = load(out.bias + channel + c);
       transform<OutputRule>([&](size_t i) { return load(from + i * stride); },
@@ -199,6 +206,6 @@ void filter_gradient(Transformed images, Transformed gradient, size_t count, siz
 }  // namespace
 
 namespace convoy {
-extern const WinogradKernels CONVOY_KERNELS = {PANEL, transform_tiles<InputRule>, transform_tiles<OutputGradientRule>, convolve,
-                                               filter_gradient};
+extern const WinogradKernels CONVOY_KERNELS = {
+    PANEL, CHANNEL_STEP, transform_tiles<InputRule>, transform_tiles<OutputGradientRule>, convolve, filter_gradient};
 }

@@ -47,6 +47,7 @@ struct Filters {
 struct Padded {
   const float* values;
   const float* zeros;
+  size_t channels;
 };
 
 // Images to write; `bias` has a value for each channel.
@@ -57,8 +58,10 @@ struct Results {
 };
 
 struct WinogradKernels {
-  // Channels come in multiples of it.
+  // Transformed tiles and filters have channels in multiples of it.
   size_t panel;
+  // Images have them in multiples of this.
+  size_t channel_step;
   // B' d B of the 6x6 pixels around the tiles from `begin` to `end` of a block.
   void (*transform_input)(Padded images, TileBlock block, size_t begin, size_t end, Transformed out);
   // A d A' of their own 4x4 pixels.

@@ -2,13 +2,15 @@
 
 use tch::{Device, Kind};
 
-use self::Method::{Depthwise, Direct, Winograd};
+use self::Method::{Depthwise, Direct, NarrowWinograd, Winograd};
 use super::*;
 use crate::Autocast;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Method {
     Winograd,
+    /// With channels that leave half a panel empty.
+    NarrowWinograd,
     Depthwise,
     Direct,
 }
@@ -18,7 +20,7 @@ type Case = (Method, [i64; 5], [i64; 4]);
 
 /// Sides that fill tiles and don't; one block and many; channels around panels, chunks and registers;
 /// filters that are larger than the image, and strides that skip pixels.
-const CASES: [Case; 25] = [
+const CASES: [Case; 27] = [
     (Winograd, [8, 32, 64, 14, 14], [3, 1, 1, 1]),
     (Winograd, [24, 64, 32, 7, 9], [3, 1, 1, 1]),
     (Winograd, [1, 96, 32, 13, 6], [3, 1, 1, 1]),
@@ -35,6 +37,8 @@ const CASES: [Case; 25] = [
     (Depthwise, [9, 40, 40, 5, 6], [5, 1, 4, 2]),
     (Depthwise, [2, 19, 19, 13, 11], [3, 1, 3, 3]),
     (Depthwise, [2, 16, 16, 2, 7], [3, 1, 4, 4]),
+    (NarrowWinograd, [9, 24, 8, 23, 18], [3, 1, 1, 1]),
+    (NarrowWinograd, [2, 8, 40, 7, 9], [3, 1, 1, 1]),
     (Direct, [6, 3, 64, 34, 31], [7, 2, 3, 1]),
     (Direct, [17, 75, 40, 9, 12], [1, 1, 0, 1]),
     (Direct, [5, 300, 35, 8, 7], [3, 2, 1, 1]),
@@ -49,7 +53,7 @@ const CASES: [Case; 25] = [
 /// Those for which this CPU has kernels.
 fn cases() -> Vec<Case> {
     let methods: &[Method] = match crate::cpu_capability().as_str() {
-        "AVX2" => &[Winograd, Depthwise, Direct],
+        "AVX2" => &[Winograd, NarrowWinograd, Depthwise, Direct],
         "AVX512" => &[Winograd, Depthwise],
         _ => {
             convoy_skip::say_skipped("needs AVX2");
