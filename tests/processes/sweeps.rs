@@ -38,6 +38,16 @@ fn interrupted_sweep_continues_and_its_best_trial_ends_as_a_plain_run_does() {
 }
 
 #[test]
+fn trials_that_pause_within_an_instant_are_ranked() {
+    let bench = Bench::new();
+    let _ = bench.spec(3, |spec| spec);
+    let sweep = format!("{SWEEP} --set training.global_batch=120");
+    let trials = bench.json(&sweep)["trials"].take();
+    let mut ranked = trials.as_array().unwrap().iter();
+    assert!(ranked.all(|one| one["failure"].is_null()), "{trials:#}");
+}
+
+#[test]
 fn wrong_value_is_refused_before_any_trial_trains() {
     let bench = Bench::new();
     let _ = bench.spec(1, |spec| spec);

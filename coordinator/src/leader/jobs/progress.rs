@@ -62,6 +62,10 @@ impl LiveProgress {
             self.newest = Some((worker.clone(), progress));
             cx.views.mark_for_tick(&cx.job.id);
         }
+        // A job may pause before the next tick, and then nothing would say how many steps it has.
+        if cx.job.progress.is_none() {
+            self.record(cx);
+        }
     }
 
     /// Records how far the job is, seldom: after a change of leaders, this is what is known.
