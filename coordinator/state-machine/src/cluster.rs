@@ -27,6 +27,7 @@ mod results;
 mod upgrades;
 mod workers;
 
+pub(crate) use archive::RUN_ENDED;
 use convoy_common::accounts::Accounts;
 use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, UserName, WorkerRef};
 use serde::{Deserialize, Serialize};

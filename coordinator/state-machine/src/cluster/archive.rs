@@ -5,6 +5,9 @@ use convoy_common::ids::WorkerRef;
 use super::Cluster;
 use crate::job::Job;
 
+/// Why such a job is paused.
+pub(crate) const RUN_ENDED: &str = "its run has ended";
+
 impl Cluster {
     /// The jobs and events of these clusters, in the order of their submission. Jobs that have not
     /// ended are paused. It is no command: the caller stores the result as the first snapshot of a
@@ -18,23 +21,26 @@ impl Cluster {
             for worker in holders.collect::<Vec<WorkerRef>>() {
                 run.bury(&worker, "ended with its run".to_owned());
             }
+            let mut ended_unix_ms = None;
             for (_, event) in run.events.after(0) {
+                ended_unix_ms = Some(event.unix_ms);
                 archive.events.add(event.clone());
             }
-            run.jobs().for_each(|job| archive.add_archived(job.clone()));
+            run.jobs()
+                .for_each(|job| archive.add_archived(job.clone(), ended_unix_ms));
         }
         archive
     }
 
-    fn add_archived(&mut self, mut job: Job) {
+    fn add_archived(&mut self, mut job: Job, ended_unix_ms: Option<u64>) {
         if self.jobs.get(&job.id).is_some() {
             return;
         }
         self.newest_job += 1;
         job.number = self.newest_job;
         if !job.phase.is_over() {
-            let reason = format!("its run has ended, and --resume={} continues it", job.id);
-            job.paused = Some(reason);
+            job.paused = Some(RUN_ENDED.to_owned());
+            job.times.paused = job.times.paused.or(job.times.started.and(ended_unix_ms));
         }
         self.jobs.insert(job);
     }

@@ -4,7 +4,7 @@ use convoy_common::ids::WorkerId;
 
 use super::{Live, progress};
 use crate::actions::outcome;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, RUN_ENDED};
 use crate::crew::{self, Crew};
 use crate::hardware::Search;
 use crate::job::{AssignedWorker, Job, JobPhase, PhaseName};
@@ -88,11 +88,14 @@ fn preempted_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
 }
 
 fn rest_reason(job: &Job, why: &str) -> String {
-    format!(
-        "paused {}: {why}; `convoy resume {}` continues it",
-        saved_step(job),
-        job.id
-    )
+    let cure = match why {
+        RUN_ENDED => format!(
+            "the command that began it, with --resume={} or as a sweep without --halving,",
+            job.id
+        ),
+        _ => format!("`convoy resume {}`", job.id),
+    };
+    format!("paused {}: {why}; {cure} continues it", saved_step(job))
 }
 
 fn saved_step(job: &Job) -> String {
