@@ -151,6 +151,15 @@ fn reason(error: DataError) -> String {
     error.to_string()
 }
 
+/// With all samples at `train` in the training split.
+fn undivided(spec: ImagesSpec) -> ImagesSpec {
+    ImagesSpec {
+        test_share: Some(0.0),
+        validation_share: None,
+        ..spec
+    }
+}
+
 /// With the targets of `wanted`, or without any.
 fn table(
     path: &Path,
@@ -161,7 +170,7 @@ fn table(
     let Some(wanted) = wanted else {
         task.targets.clear();
         let table = TaskDataset::for_model(
-            &ImagesSpec::new(path.into(), None),
+            &undivided(ImagesSpec::new(path.into(), None)),
             Split::Train,
             task,
             model,
@@ -235,7 +244,7 @@ fn test_split(path: &Path, found: Recognised) -> anyhow::Result<(ImagesSpec, Spl
             "{shown} has a training split and no test split: to measure that, name {} in --data",
             within(&found.images.train).display()
         );
-        return Ok((found.images, Split::Train));
+        return Ok((undivided(found.images), Split::Train));
     };
     // A split with a folder of its own goes by that.
     let folder = test
@@ -263,7 +272,7 @@ fn labelled(
     match measured(path, wanted, task, model) {
         Ok((spec, split)) => Ok(labelled_images(&spec, split, &model.classes)?),
         Err(error) => {
-            let implied = ImagesSpec::new(path.into(), None);
+            let implied = undivided(ImagesSpec::new(path.into(), None));
             labelled_images(&implied, Split::Train, &model.classes).map_err(|_| error)
         }
     }

@@ -1,5 +1,6 @@
 //! The paths of a spec as readers take them: downloaded, below their root, with archives as folders.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, HeldOut, ImagesSpec, is_remote};
@@ -52,6 +53,16 @@ impl Located {
             files,
             are_addresses,
         })
+    }
+
+    /// What other splits take of the samples that [`Self::read`] gives for this one.
+    pub(crate) fn foreign_shares(&self, split: Split) -> Range<f64> {
+        let held_out = [Some(self.spec.test_split()), self.spec.validation_split()];
+        let shares = held_out.into_iter().flatten().map(|from| match from {
+            HeldOut::Share(share) if split == Split::Train => share,
+            HeldOut::Share(_) | HeldOut::Files(_) => 0.0,
+        });
+        0.0..shares.sum()
     }
 
     /// The samples at the path of a split. A test split without one is its share of the training

@@ -114,7 +114,9 @@ pub fn labelled_images(
     split: Split,
     classes: &[String],
 ) -> Result<Vec<(PathBuf, u32)>, ImagesError> {
-    let (files, _) = classified(&Located::new(spec)?, split, Some(classes))?;
+    let located = Located::new(spec)?;
+    let (files, _) = classified(&located, split, Some(classes))?;
+    let (files, _) = files.split(located.foreign_shares(split));
     let images = (0..files.len()).map(|index| (files.path(index), files.label(index)));
     Ok(images.collect())
 }

@@ -112,8 +112,9 @@ impl TaskDataset {
             input.pixels.clone(),
         )
         .with_letterbox(input.letterbox);
+        let (samples, _) = Samples::read(&located, split, &task, Some(&model.classes))?;
         Ok(Self {
-            samples: Samples::read(&located, split, &task, Some(&model.classes))?.0,
+            samples: samples.split(located.foreign_shares(split)).0,
             cache: ImageCache::new(&located.files),
             source: located.files,
             task,

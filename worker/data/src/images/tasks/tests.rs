@@ -393,3 +393,24 @@ fn gaps_in_numbers_keep_their_places_and_are_told_or_refused() {
             .is_err()
     );
 }
+
+#[test]
+fn training_split_for_a_model_lacks_the_shares_that_training_left_out() {
+    let names = Vec::from_iter((0..30).map(|number| format!("all/{}/{number}.png", number % 2)));
+    let data = Data::new(&Vec::from_iter(names.iter().map(String::as_str)));
+    let images = ImagesSpec {
+        test_share: Some(0.3),
+        validation_share: Some(0.3),
+        ..ImagesSpec::new(data.path("all"), None)
+    };
+    let classes = ["0", "1"].map(str::to_owned);
+    let listed = crate::labelled_images(&images, Split::Train, &classes).unwrap();
+    let spec = DataSpec {
+        files: DataFiles::Images(images),
+        mean: vec![0.0; 3],
+        std: vec![1.0; 3],
+        augment: AugmentSpec::default(),
+    };
+    let splits = crate::Files::default().open(&spec, None, None).unwrap();
+    assert_eq!(listed.len(), splits.train.len());
+}
