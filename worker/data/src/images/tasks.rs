@@ -22,6 +22,7 @@ use super::view::View;
 use super::{all_names, class_list, contents, split};
 use crate::batch::Split;
 use crate::error::DataError;
+use crate::files::audit;
 use crate::images::cache::ImageCache;
 use crate::splits::Splits;
 use crate::transform::Transform;
@@ -40,6 +41,10 @@ pub(crate) fn open(data: &DataSpec, task: &Task) -> Result<Splits, DataError> {
     located.files.scope(|| {
         if !task.without_image {
             contents::note_losses(&train.files, &spec.pixels);
+        }
+        if train.lacks_all_targets(task) {
+            let reason = "no sample has a target, so nothing can be learned: fill in the labels, or name their column in data.labels.columns";
+            audit::refuse(unusable(&located.spec.train, reason.to_owned()))?;
         }
         masks::check(&train, task, &spec.masks)
     })?;

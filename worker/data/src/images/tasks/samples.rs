@@ -86,6 +86,16 @@ impl Samples {
             .into()
     }
 
+    /// False for a task without targets.
+    pub(super) fn lacks_all_targets(&self, task: &Task) -> bool {
+        let lacks = |index| {
+            let mut targets = self.cells(index)[task.inputs.len()..].iter();
+            targets.all(|cell| matches!(cell, Cell::Missing))
+        };
+        let has_targets = task.targets.iter().all(|field| field.kind != Kind::View);
+        has_targets && !task.targets.is_empty() && (0..self.files.len()).all(lacks)
+    }
+
     /// What may be meant so, and may be a mistake.
     pub(super) fn notes(&self, task: &Task) -> Vec<String> {
         let all = self.files.len();

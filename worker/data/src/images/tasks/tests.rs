@@ -414,3 +414,12 @@ fn training_split_for_a_model_lacks_the_shares_that_training_left_out() {
     let splits = crate::Files::default().open(&spec, None, None).unwrap();
     assert_eq!(listed.len(), splits.train.len());
 }
+
+#[test]
+fn table_whose_targets_are_all_empty_is_refused() {
+    let data = Data::new(&["a.png", "b.png"]).text("a.csv", "file_name,size\na.png,\nb.png,\n");
+    let size = json!({"name": "size", "kind": "numbers", "length": 1});
+    let strict = crate::Files::default().strict(true);
+    let error = strict.scope(|| data.values("a.csv", size)).unwrap_err();
+    assert!(error.contains("no sample has a target"), "{error}");
+}
