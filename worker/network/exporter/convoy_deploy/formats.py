@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import torch
-from convoy_export.problems import refuse
+from convoy_export.problems import explained, refuse
 from torch import Tensor
 
 from .model import Deployed
@@ -37,7 +37,10 @@ def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path)
         program.example_inputs = None
         torch.export.save(program, path, extra_files={METADATA_KEY: json.dumps(metadata)})
         return
-    exported = torch.onnx.export(program, input_names=model.input_names, output_names=model.output_names, verbose=False)
+    try:
+        exported = torch.onnx.export(program, input_names=model.input_names, output_names=model.output_names, verbose=False)
+    except torch.onnx.OnnxExporterError as error:
+        refuse(f"PyTorch can't convert the network to ONNX: {explained(first_cause(error), None)}; write a .pt2 file")
     for value in (*exported.model.graph.inputs, *exported.model.graph.outputs):
         value.shape = type(value.shape)(["batch", *value.shape[1:]])
     # They hold the paths of this machine.
@@ -45,6 +48,10 @@ def write(model: Deployed, example: Sequence[Tensor], metadata: Any, path: Path)
         node.metadata_props.clear()
     exported.model.metadata_props[METADATA_KEY] = json.dumps(metadata)
     exported.save(path, external_data=False)
+
+
+def first_cause(error: BaseException) -> BaseException:
+    return first_cause(error.__cause__) if error.__cause__ else error
 
 
 def load(path: Path) -> Runner:

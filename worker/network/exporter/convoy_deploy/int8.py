@@ -45,7 +45,7 @@ def quantise(plan: Any, model: Deployed, source: Path, path: Path) -> list[str]:
     sizes, times = [one.stat().st_size / 1e6 for one in (source, path)], milliseconds(runners, samples[0])
     return [
         f"int8, calibrated on {len(samples)} training samples:",
-        f"  size: {sizes[0]:.1f} MB -> {sizes[1]:.1f} MB",
+        f"  size: {sizes[0]:.2f} MB -> {sizes[1]:.2f} MB",
         f"  one sample on this machine: {times[0]:.2f} ms -> {times[1]:.2f} ms",
         *(f"  {name}: {value:.4f} -> {after[name]:.4f} ({after[name] - value:+.4f})" for name, value in before.items() if name in after),
     ]
