@@ -66,6 +66,9 @@ impl Setting {
             .parse()
             .ok()
             .filter(|value: &Value| value.is_str() || !(is_text || value.is_datetime()));
+        // TOML has no `.01`.
+        let number = self.value.parse::<f64>().ok().filter(|_| !is_text);
+        let value = value.or(number.filter(|number| number.is_finite()).map(Value::from));
         let value = value.unwrap_or_else(|| self.value.as_str().into());
         table.insert(&self.name, Item::Value(value));
         Ok(())
@@ -147,11 +150,13 @@ mod tests {
             "data.mean=[0.5]",
             "env.MY_VARIABLE=a=b",
             "env.LEVEL=4",
+            "optimizer.learning_rate=.5",
         ]);
         let spec = spec.unwrap();
         assert_eq!((spec.training.epochs, &*spec.name), (7, "2026-12-27"));
         assert_eq!(spec.schedule.name, ScheduleName::Constant);
         assert_eq!(spec.data.mean, [0.5]);
+        assert_eq!(spec.optimizer.learning_rate.to_string(), "0.5");
         assert_eq!([&spec.env["MY_VARIABLE"], &spec.env["LEVEL"]], ["a=b", "4"]);
     }
 

@@ -66,7 +66,7 @@ fn range(text: &str) -> Result<Option<Values>, String> {
             }))
         }
         None | Some(_) => {
-            Err("write a range as LOW..HIGH, or as log:LOW..HIGH with both above 0".to_owned())
+            Err("write a range as LOW..HIGH with the lower number first, or as log:LOW..HIGH with both above 0".to_owned())
         }
     }
 }
