@@ -85,8 +85,11 @@ pub const MAX_INPUT_SOURCES: usize = 16;
 /// Nodes that keep each input of an open job, so that the loss of one disk loses nothing.
 pub const INPUT_COPIES: usize = 2;
 
-/// Most bytes of a file with a model: a billion weights.
-pub const MAX_MODEL_BYTES: u64 = 4 << 30;
+/// Most GPUs of one worker: the largest nodes have so many.
+pub const MAX_GPUS_PER_WORKER: u32 = 16;
+
+/// Most bytes of a file with a model: 8 billion weights, which fill four GPUs of 80 GB in training.
+pub const MAX_MODEL_BYTES: u64 = 32 << 30;
 
 /// Of tokens and certificates. Ten years: as long as a machine that scrapes metrics is left alone.
 pub const MAX_LIFETIME_S: u64 = 3_650 * 86_400;

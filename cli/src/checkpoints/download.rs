@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::bail;
-use convoy_checkpoint::{Manifest, SliceRecord, check_slice};
+use convoy_checkpoint::{Manifest, SliceRecord, Spool, check_slice};
 use convoy_client::{ClientError, JobsClient, SliceAt};
 use convoy_common::ids::NodeId;
 use convoy_common::limits::MAX_LOG_PART_BYTES;
@@ -25,7 +25,7 @@ pub(super) async fn download(
     jobs: &JobsClient,
     manifest: &Manifest,
     places: &[NodeId],
-) -> anyhow::Result<Vec<Vec<u8>>> {
+) -> anyhow::Result<Vec<Spool>> {
     let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
     // It draws nothing where there is no terminal.
     let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr());
@@ -70,7 +70,7 @@ async fn from(
     slice: &SliceRecord,
     node: &NodeId,
     bar: &ProgressBar,
-) -> Result<Result<Vec<u8>, String>, ClientError> {
+) -> Result<Result<Spool, String>, ClientError> {
     let at = SliceAt {
         job: manifest.job.clone(),
         step: manifest.step,
@@ -80,12 +80,17 @@ async fn from(
     let offsets = (0..slice.bytes).step_by(MAX_LOG_PART_BYTES);
     let parts = stream::iter(offsets).map(|offset| jobs.read_slice(&at, offset));
     let mut parts = parts.buffered(AT_ONCE);
-    let mut bytes = Vec::new();
+    // The last part of a file that is too long may be whole.
+    let capacity = usize::try_from(slice.bytes).unwrap_or(0) + MAX_LOG_PART_BYTES;
+    let total_bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
+    let (mut spool, mut filled) = (Spool::part_of(total_bytes, capacity), 0);
     loop {
         match parts.try_next().await {
             Ok(Some(part)) => {
                 bar.inc(part.len() as u64);
-                bytes.extend(part);
+                let part = &part[..part.len().min(capacity - filled)];
+                spool.write(|bytes| bytes[filled..][..part.len()].copy_from_slice(part));
+                filled += part.len();
             }
             Ok(None) => break,
             Err(ClientError::Refused { message, .. }) => return Ok(Err(message)),
@@ -97,8 +102,9 @@ async fn from(
             ) => return Err(error),
         }
     }
-    let checked = check_slice(Path::new(&format!("of node {node}")), slice, &bytes);
-    Ok(checked.map(|()| bytes).map_err(|error| error.to_string()))
+    spool.truncate(filled);
+    let checked = check_slice(Path::new(&format!("of node {node}")), slice, spool.bytes());
+    Ok(checked.map(|()| spool).map_err(|error| error.to_string()))
 }
 
 #[cfg(test)]

@@ -19,6 +19,8 @@ use crate::find::Failure;
 
 /// Sent at a time.
 const PART_BYTES: usize = 1 << 20;
+/// An upload that is slower than this times out.
+const MIN_BYTES_PER_SECOND: u64 = 5_000_000;
 /// For the next part of a file, and for a disk to take all of it.
 const PART_LIMIT: Duration = Duration::from_secs(60);
 
@@ -108,7 +110,11 @@ async fn send(
         };
         (!is_over).then_some((part, (file, None)))
     });
-    let kept = timeout(PART_LIMIT * 10, stub.keep(parts)).await;
+    let kept = timeout(
+        PART_LIMIT * 10 + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND),
+        stub.keep(parts),
+    )
+    .await;
     let kept = kept.map_err(|_| "it took too long".to_owned())?;
     kept.map(drop).map_err(|status| status.message().to_owned())
 }

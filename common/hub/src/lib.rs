@@ -12,6 +12,7 @@ mod tests;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 
+use convoy_common::limits::MAX_MODEL_BYTES;
 use convoy_common::spec::{HubAddress, HubFile, WeightsSource};
 use convoy_stores::{Description, Environment, HubClient};
 use http::HeaderMap;
@@ -21,8 +22,6 @@ use cache::{Cache, Repository, is_commit, is_hexadecimal};
 pub use error::HubError;
 pub use input::{for_job, pinned_file};
 
-/// The largest ResNet has 0.25 GB.
-const MAX_BYTES: u64 = 8 << 30;
 const SHA256_DIGITS: usize = 64;
 
 /// How far a download is.
@@ -171,9 +170,9 @@ impl Hub {
             .to_lowercase();
         let bytes = either("x-linked-size", "content-length").and_then(|bytes| bytes.parse().ok());
         match (bytes, commit(headers)) {
-            (Some(bytes), _) if bytes > MAX_BYTES => Err(self.refused(
+            (Some(bytes), _) if bytes > MAX_MODEL_BYTES => Err(self.refused(
                 file,
-                &format!("it has {bytes} bytes, at most {MAX_BYTES} are taken"),
+                &format!("it has {bytes} bytes, at most {MAX_MODEL_BYTES} are taken"),
             )),
             (Some(bytes), Some(commit)) if is_hexadecimal(&sha256, SHA256_DIGITS) => Ok(Found {
                 // A branch may go on between two requests.

@@ -31,7 +31,7 @@ const MOST_AT_ONCE: usize = 8;
 /// For the next part of a file, in both directions.
 const PART_LIMIT: Duration = Duration::from_secs(60);
 /// Of all files. Where there are more, those go that were wanted longest ago.
-const MOST_KEPT_BYTES: u64 = 8 << 30;
+const MOST_KEPT_BYTES: u64 = 2 * MAX_MODEL_BYTES;
 /// Of the disk, which nothing is written to beyond.
 const RESERVED_BYTES: u64 = 1 << 30;
 

@@ -23,6 +23,7 @@ mod part;
 mod placement;
 pub mod probe;
 mod slice;
+mod spool;
 mod stored;
 mod tensor;
 mod verified;
@@ -43,6 +44,7 @@ pub use owner::{FolderClaim, OWNER_FILE, owner_of, repeated_name, repeated_token
 pub use part::read_part;
 pub use placement::assign_to_ranks;
 pub use slice::{SliceIdentity, SliceRecord, write_slice};
+pub use spool::Spool;
 pub use stored::StoredCheckpoint;
 pub use tensor::{Dtype, TensorView};
 pub use verified::{check_slice, verify};

@@ -19,9 +19,8 @@ pub const FORMAT_VERSION: u32 = 1;
 /// A manifest of 4096 slices has less than 1 MiB; a larger file is something else.
 pub(crate) const MAX_MANIFEST_BYTES: u64 = 16 << 20;
 
-/// A network file has at most 4 GiB, and AdamW and an average make four times as much of it. A
-/// checkpoint is read into memory as a whole.
-const MAX_CHECKPOINT_BYTES: u64 = 64 << 30;
+/// AdamW and an average make four times as much of a model.
+const MAX_CHECKPOINT_BYTES: u64 = 4 * convoy_common::limits::MAX_MODEL_BYTES;
 
 /// A committed checkpoint: written beside its slices after the coordinator's commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

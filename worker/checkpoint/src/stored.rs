@@ -12,15 +12,16 @@ use crate::digest::Digest;
 use crate::error::CheckpointError;
 use crate::manifest::Manifest;
 use crate::slice::SliceIdentity;
+use crate::spool::Spool;
 use crate::tensor::TensorView;
 use crate::verified::{check_slices, read_slices};
 use crate::weights::weights_sha256;
 
-/// A verified checkpoint in memory.
+/// A private copy of a checkpoint, verified.
 pub struct StoredCheckpoint {
     folder: PathBuf,
     /// Each in the order of ranks.
-    slices: Vec<Vec<u8>>,
+    slices: Vec<Spool>,
     tensors: BTreeMap<String, Place>,
     description: BTreeMap<String, String>,
 }
@@ -34,7 +35,7 @@ struct Place {
 
 impl StoredCheckpoint {
     /// Reads every slice in `folder`, once, and compares it with all that the manifest says of it; then the weights with theirs.
-    /// What is read later comes from memory, so that nobody can change it in between.
+    /// What is read later comes from a copy, so that nobody can change it in between.
     ///
     /// # Errors
     /// As [`crate::verify`]; if a slice is no safetensors file, or of another job, step, attempt or rank than the manifest says; if two
@@ -50,21 +51,18 @@ impl StoredCheckpoint {
     pub fn fetched(
         folder: &Path,
         manifest: &Manifest,
-        slices: Vec<Vec<u8>>,
+        slices: Vec<impl Into<Spool>>,
     ) -> Result<Self, CheckpointError> {
+        let slices = Vec::from_iter(slices.into_iter().map(Into::into));
         check_slices(folder, manifest, &slices)?;
         Self::of(folder, manifest, slices)
     }
 
-    fn of(
-        folder: &Path,
-        manifest: &Manifest,
-        slices: Vec<Vec<u8>>,
-    ) -> Result<Self, CheckpointError> {
+    fn of(folder: &Path, manifest: &Manifest, slices: Vec<Spool>) -> Result<Self, CheckpointError> {
         let (mut tensors, mut description) = (BTreeMap::new(), BTreeMap::new());
-        for (index, (bytes, record)) in slices.iter().zip(&manifest.slices).enumerate() {
-            let path = folder.join(&record.file);
-            let header = container::read_header(&mut bytes.as_slice(), bytes.len() as u64, &path)?;
+        for (index, (slice, record)) in slices.iter().zip(&manifest.slices).enumerate() {
+            let (path, bytes) = (folder.join(&record.file), slice.bytes());
+            let header = container::read_header(&mut &*bytes, bytes.len() as u64, &path)?;
             check_identity(&path, &header.metadata, &identity(manifest, record.rank))?;
             description.extend(description::of(&header.metadata));
             for entry in header.entries {
@@ -142,7 +140,7 @@ impl StoredCheckpoint {
             name,
             dtype: *dtype,
             shape,
-            bytes: &self.slices[place.slice][place.begin..place.begin + length],
+            bytes: &self.slices[place.slice].bytes()[place.begin..place.begin + length],
         }
     }
 

@@ -18,6 +18,7 @@ use crate::error::CheckpointError;
 use crate::layout::MANIFEST_FILE;
 use crate::manifest::Manifest;
 use crate::slice::SliceRecord;
+use crate::spool::Spool;
 
 /// Enough that BLAKE3 runs at full speed, little enough to stay in the cache between reading and hashing.
 const READ_BYTES: usize = 256 * 1024;
@@ -37,17 +38,25 @@ pub fn verify(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError>
 pub(crate) fn read_slices(
     folder: &Path,
     manifest: &Manifest,
-) -> Result<Vec<Vec<u8>>, CheckpointError> {
+) -> Result<Vec<Spool>, CheckpointError> {
+    let total_bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
     each_slice(manifest, |slice| {
-        let mut bytes = Vec::new();
+        let (mut spool, mut filled) = (Spool::default(), 0);
         read(folder, slice, |piece| {
-            if bytes.is_empty() {
+            if filled == 0 {
                 // The file has this length, or had when it was opened.
-                bytes.reserve_exact(usize::try_from(slice.bytes).unwrap_or(0));
+                spool = Spool::part_of(total_bytes, usize::try_from(slice.bytes).unwrap_or(0));
             }
-            bytes.extend_from_slice(piece);
+            let range = filled..filled + piece.len();
+            filled = range.end;
+            spool.write(|bytes| {
+                // One that has grown is refused afterwards.
+                if let Some(room) = bytes.get_mut(range) {
+                    room.copy_from_slice(piece);
+                }
+            });
         })?;
-        Ok(bytes)
+        Ok(spool)
     })
 }
 
@@ -114,7 +123,7 @@ fn read(
 pub(crate) fn check_slices(
     folder: &Path,
     manifest: &Manifest,
-    slices: &[Vec<u8>],
+    slices: &[Spool],
 ) -> Result<(), CheckpointError> {
     manifest
         .check()
@@ -122,9 +131,8 @@ pub(crate) fn check_slices(
             path: folder.join(MANIFEST_FILE),
             reason,
         })?;
-    let nothing = Vec::new();
     for (index, slice) in manifest.slices.iter().enumerate() {
-        check_slice(folder, slice, slices.get(index).unwrap_or(&nothing))?;
+        check_slice(folder, slice, slices.get(index).map_or(&[], Spool::bytes))?;
     }
     Ok(())
 }

@@ -65,6 +65,7 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: HOME, value: /var/lib/convoy/home}
+            - {name: TMPDIR, value: /tmp}
             {{- with $own.env }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - {name: metrics, containerPort: 7710}

@@ -1,0 +1,137 @@
+//! Room for a copy of a model that takes no memory if it is large.
+//!
+//! A large one is a mapped file without a name, whose pages the kernel writes out and drops when it
+//! needs them. Nobody else can open it, and it is gone with the process.
+
+use std::fmt;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use mmap_io::{MemoryMappedFile, MmapMode};
+use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags};
+
+/// Below this, a copy in memory costs little, and is quicker.
+const MAX_IN_MEMORY_BYTES: u64 = 1 << 30;
+/// Unlike `/tmp`, it is on a disk.
+const FOLDER: &str = "/var/tmp";
+const TMPFS_MAGIC: FsWord = 0x0102_1994;
+
+/// Bytes that begin as zeros, aligned for any number.
+#[derive(Default)]
+pub struct Spool {
+    len: usize,
+    words: Vec<u64>,
+    /// In the place of `words`. Two mappings of one file, since only the read-only one lends slices.
+    file: Option<(MemoryMappedFile, MemoryMappedFile)>,
+}
+
+impl Spool {
+    /// A large one is a file in `TMPDIR` or `/var/tmp`, and in memory if that fails.
+    #[must_use]
+    pub fn new(len: usize) -> Self {
+        Self::part_of(len as u64, len)
+    }
+
+    /// One of several that are held together, and are large if `total_bytes` is.
+    #[must_use]
+    pub fn part_of(total_bytes: u64, len: usize) -> Self {
+        if total_bytes > MAX_IN_MEMORY_BYTES && len > 0 {
+            let folder = std::env::var_os("TMPDIR").map_or_else(|| FOLDER.into(), PathBuf::from);
+            match Self::in_folder(&folder, len) {
+                Ok(spool) => return spool,
+                Err(error) => tracing::warn!(
+                    ?folder,
+                    bytes = len,
+                    %error,
+                    "a copy of the state stays in memory: name a folder on a disk in TMPDIR"
+                ),
+            }
+        }
+        Self {
+            len,
+            words: vec![0; len.div_ceil(size_of::<u64>())],
+            file: None,
+        }
+    }
+
+    fn in_folder(folder: &Path, len: usize) -> io::Result<Self> {
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
+        // There both mappings would count as the worker's memory.
+        if rustix::fs::fstatfs(&file)?.f_type == TMPFS_MAGIC {
+            return Err(io::Error::other("it is a tmpfs"));
+        }
+        // Or else a full disk would end the process when it writes to a page.
+        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len as u64)?;
+        let map = |mode| {
+            MemoryMappedFile::from_file(file.try_clone()?, mode, folder).map_err(io::Error::other)
+        };
+        Ok(Self {
+            len,
+            words: Vec::new(),
+            file: Some((map(MmapMode::ReadWrite)?, map(MmapMode::ReadOnly)?)),
+        })
+    }
+
+    /// Leaves out the bytes from `len` on.
+    pub fn truncate(&mut self, len: usize) {
+        self.len = self.len.min(len);
+    }
+
+    /// All of it.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        let Some((_, file)) = &self.file else {
+            return &bytemuck::cast_slice(&self.words)[..self.len];
+        };
+        let bytes = file.as_slice_bytes(0, self.len as u64);
+        bytes.unwrap_or_else(|error| unreachable!("a spool lies within its file: {error}"))
+    }
+
+    /// Lends all of it for writing.
+    pub fn write<R>(&mut self, visit: impl FnOnce(&mut [u8]) -> R) -> R {
+        let Some((file, _)) = &self.file else {
+            return visit(&mut bytemuck::cast_slice_mut(&mut self.words)[..self.len]);
+        };
+        match file.as_slice_mut(0, self.len as u64) {
+            Ok(mut bytes) => visit(&mut bytes),
+            Err(error) => unreachable!("a spool lies within its file: {error}"),
+        }
+    }
+}
+
+impl From<Vec<u8>> for Spool {
+    fn from(bytes: Vec<u8>) -> Self {
+        let mut spool = Self::new(bytes.len());
+        spool.write(|own| own.copy_from_slice(&bytes));
+        spool
+    }
+}
+
+impl fmt::Debug for Spool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Spool({} bytes)", self.len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_is_read_as_written_like_memory_and_leaves_no_name() {
+        // The usual place may be a tmpfs.
+        let program = std::env::current_exe().unwrap();
+        let folder = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let file = Spool::in_folder(folder.path(), 5_001).unwrap();
+        assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+        for mut spool in [file, Spool::new(5_001)] {
+            spool.write(|bytes| bytes[4_999..].copy_from_slice(&[7, 8]));
+            assert_eq!(spool.bytes()[4_998..], [0, 7, 8]);
+            spool.truncate(5_000);
+            assert_eq!(spool.bytes().last(), Some(&7));
+        }
+        assert!(Spool::in_folder(&folder.path().join("missing"), 8).is_err());
+    }
+}
