@@ -126,6 +126,12 @@ fn runtime() -> anyhow::Result<Runtime> {
         .context("cannot start the runtime")
 }
 
+/// What is wrong with the spec is reported later.
+fn slots_per_worker(arguments: &RunArguments) -> u32 {
+    let spec = arguments.spec.read(&arguments.place());
+    spec.map_or(1, |spec| spec.training.gpus_per_worker())
+}
+
 fn mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
     let flags = LaunchFlags {
         rendezvous: &arguments.rendezvous,
@@ -148,7 +154,10 @@ fn mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
         ));
     }
     Ok(match origin::resumes_allocation(arguments) {
-        true => Mode::Allocation(Box::new(Launch::alone(&flags, workers)?)),
+        true => Mode::Allocation(Box::new(Launch::alone(
+            &flags,
+            workers * slots_per_worker(arguments),
+        )?)),
         false => Mode::Machine { workers },
     })
 }

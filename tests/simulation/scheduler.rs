@@ -57,6 +57,8 @@ struct Schedule {
     nodes: Vec<(NodeId, u32, BTreeMap<String, String>)>,
     users: Vec<UserName>,
     has_kinds: bool,
+    /// Whether some workers take several slots.
+    has_stages: bool,
     /// Proposed by a leader that is gone; the next one may commit them.
     in_flight: Vec<Command>,
     skew_ms: u64,
@@ -116,6 +118,7 @@ impl Schedule {
             record: Record::new(seed, is_told),
             nodes,
             has_kinds,
+            has_stages: seed.is_multiple_of(4),
             in_flight: Vec::new(),
             skew_ms: 0,
         }
@@ -140,7 +143,11 @@ impl Schedule {
             self.cluster.now_ms += RESIZE_MS;
             self.tick(0)?;
         }
-        checks::settled(&self.cluster, !self.has_kinds, &mut self.record)?;
+        checks::settled(
+            &self.cluster,
+            !self.has_kinds && !self.has_stages,
+            &mut self.record,
+        )?;
         for _ in 0..MAX_TICKS {
             let (state, plan) = (&self.cluster.state, self.cluster.plan(0));
             if state.open_jobs().all(|job| checks::cannot_fit(state, job)) {
@@ -218,6 +225,11 @@ impl Schedule {
         let job = ModelJob {
             owner: Some(self.user()),
             workers: max,
+            slots: if self.has_stages {
+                self.random.pick(&[1, 2, 2, 3])
+            } else {
+                1
+            },
             request: JobRequest {
                 min_workers: self.range(max).min,
                 priority: self.random.pick(&[

@@ -50,7 +50,7 @@ pub(super) fn visible(wanted: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     );
     ensure!(
         wanted.is_none_or(|wanted| wanted as usize == gpus.len()),
-        "--nproc-per-node asks for more workers than the {} GPUs that this process sees: leave it out",
+        "--nproc-per-node asks for more than the {} GPUs that this process sees: leave it out",
         gpus.len()
     );
     Ok(gpus)

@@ -48,6 +48,8 @@ pub(crate) struct Proposal {
     pub(crate) problem: Option<String>,
     /// `elastic.min_workers` of the job.
     pub(crate) min_slots: u32,
+    /// `training.gpus_per_worker`.
+    pub(crate) slots_per_worker: u32,
 }
 
 impl Proposal {
@@ -191,6 +193,7 @@ fn hello(launch: &Launch, proposal: Proposal, port: u16) -> anyhow::Result<(Hell
         past: proposal.past,
         problem: problem.map(|text| text.chars().take(MAX_PROBLEM_CHARS).collect()),
         min_slots: proposal.min_slots,
+        slots_per_worker: proposal.slots_per_worker,
         task: launch.slurm.as_ref().map(|step| step.task),
         host: node_name(&host_name()),
         address: launch.address.unwrap_or(Ipv4Addr::LOCALHOST.into()),

@@ -19,6 +19,8 @@ pub(super) struct Hello {
     pub(super) past: Past,
     pub(super) problem: Option<String>,
     pub(super) min_slots: u32,
+    #[serde(default)]
+    pub(super) slots_per_worker: u32,
     /// Its Slurm task.
     pub(super) task: Option<u32>,
     /// Valid as a node's name.
@@ -79,6 +81,7 @@ pub(crate) struct Roster {
     pub(super) coordinators: Vec<(NodeId, SocketAddr)>,
     /// Of the members at the start.
     pub(crate) nodes: u32,
+    /// Counted in workers, of which each may take several of one node.
     pub(crate) slots: u32,
 }
 
@@ -108,7 +111,7 @@ impl Roster {
             members.len(),
             members
                 .iter()
-                .map(|(_, seat)| seat.slots)
+                .map(|(hello, seat)| seat.slots / hello.slots_per_worker.max(1))
                 .fold(0, u32::saturating_add),
         );
         members.sort_by_key(|(hello, _)| Reverse(hello.past.unfinished));
@@ -209,6 +212,7 @@ mod tests {
             past: Past::default(),
             problem: None,
             min_slots: 1,
+            slots_per_worker: 1,
             task: None,
             host: format!("n{host}"),
             address: IpAddr::from([10, 0, 0, host]),
@@ -248,6 +252,13 @@ mod tests {
         let gpus = Vec::from_iter(seats.iter().map(|seat| seat.gpus.as_slice()));
         assert_eq!(gpus, [&[0][..], &[1], &[], &[0]]);
         assert_eq!((roster.nodes, roster.slots), (3, 3));
+    }
+
+    #[test]
+    fn worker_of_two_gpus_needs_them_on_one_node() {
+        let mut hellos = [hello(1, &["a", "b", "c"]), hello(2, &["d"])];
+        hellos.iter_mut().for_each(|one| one.slots_per_worker = 2);
+        assert_eq!(roster(&hellos).0.slots, 1);
     }
 
     #[test]

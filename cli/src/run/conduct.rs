@@ -180,7 +180,7 @@ fn start_agent(
         binary: &checked.setup.agent_binary,
         coordinator,
         cluster_key: checked.setup.cluster_key.as_deref(),
-        slots: checked.workers,
+        slots: checked.workers * checked.setup.spec.training.gpus_per_worker(),
         gpus: checked.gpus,
         work_dir: &checked.setup.work_dir,
         specs_from: &checked.setup.specs_from,

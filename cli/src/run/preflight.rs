@@ -180,7 +180,7 @@ pub(super) fn nothing_to_resume(named: Option<&JobId>, setup: &Setup) -> anyhow:
 
 pub(super) fn other_spec(job: &JobId) -> String {
     format!(
-        "job {job} can't be resumed: it began with another spec than this one; undo the changes, or say which run of it goes on by --resume=JOB"
+        "job {job} can't be resumed: it began with another spec than this one; undo the changes, name the run of this spec with --resume=JOB, or continue with the changes by `convoy fork {job} --set KEY=VALUE`"
     )
 }
 

@@ -137,6 +137,7 @@ async fn meet(
                 past,
                 problem: None,
                 min_slots: setup.spec.worker_bounds().min_workers,
+                slots_per_worker: setup.spec.training.gpus_per_worker(),
             };
             (Some(setup), proposal)
         }

@@ -32,6 +32,8 @@ pub struct ModelJob {
     pub owner: Option<UserName>,
     /// The most that it may have, and the number of its data shards.
     pub workers: u32,
+    /// Of each.
+    pub slots: u32,
     /// What else it asks for.
     pub request: JobRequest,
     /// Of the whole job.
@@ -60,7 +62,7 @@ pub struct ModelCluster {
     pub now_ms: u64,
     start_ms: u64,
     resize_ms: u64,
-    specs: BTreeMap<u32, StoredSpec>,
+    specs: BTreeMap<(u32, u32), StoredSpec>,
     runs: BTreeMap<JobId, Run>,
     /// When each worker that still loads will be ready.
     loading: BTreeMap<Incarnation, u64>,
@@ -150,13 +152,14 @@ impl ModelCluster {
         let ModelJob {
             owner,
             workers,
+            slots,
             request,
             steps,
             shard_ms,
         } = job;
-        let spec = match self.specs.entry(workers) {
+        let spec = match self.specs.entry((workers, slots)) {
             Entry::Occupied(known) => known.get().clone(),
-            Entry::Vacant(new) => new.insert(spec(workers)?).clone(),
+            Entry::Vacant(new) => new.insert(spec(workers, slots)?).clone(),
         };
         self.sequence += 1;
         let origin = Origin {
@@ -218,7 +221,7 @@ impl ModelCluster {
     }
 }
 
-fn spec(workers: u32) -> anyhow::Result<StoredSpec> {
+fn spec(workers: u32, slots: u32) -> anyhow::Result<StoredSpec> {
     let spec = serde_json::json!({
         "name": "job",
         "model": {"name": "small_cnn", "classes": 2},
@@ -226,7 +229,7 @@ fn spec(workers: u32) -> anyhow::Result<StoredSpec> {
             "format": "idx", "mean": [0.5], "std": [0.5],
             "train_images": "a", "train_labels": "b", "test_images": "c", "test_labels": "d",
         },
-        "training": {"epochs": 1, "global_batch": 16 * u64::from(workers), "data_shards": workers},
+        "training": {"epochs": 1, "global_batch": 16 * u64::from(workers), "data_shards": workers, "gpus_per_worker": slots},
         "optimizer": {"name": "sgd", "learning_rate": 0.1},
         "elastic": {"min_workers": 1, "max_workers": workers},
         "checkpoints": {"folder": "checkpoints"},

@@ -109,7 +109,7 @@ fn a_misspelt_key_is_shown_as_rustc_shows_it() {
 job.toml:19:1: training.global_bach: unknown key; did you mean `global_batch`?
 19 | global_bach = 128
    | ^^^^^^^^^^^
-   = valid keys here: adversarial_epsilon, balance_classes, best_by, best_is, class_weights, data_shards, data_threads, epochs, focal_gamma, gce_q, global_batch, image_cache_mb, label_smoothing, loss, memory_format, patience, precision, reproducibility, seed, threads_per_worker";
+   = valid keys here: adversarial_epsilon, balance_classes, best_by, best_is, class_weights, data_shards, data_threads, epochs, focal_gamma, gce_q, global_batch, gpus_per_worker, image_cache_mb, label_smoothing, loss, memory_format, patience, precision, recompute, reproducibility, seed, threads_per_worker";
     assert_eq!(errors.to_string(), expected);
 }
 

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::is_usual;
-use crate::limits::{MAX_DATA_SHARDS, MAX_METRIC_NAME_BYTES};
+use crate::limits::{MAX_DATA_SHARDS, MAX_GPUS_PER_WORKER, MAX_METRIC_NAME_BYTES};
 
 /// The authors' choice, both.
 const FOCAL_GAMMA: f64 = 2.0;
@@ -105,6 +105,15 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0, max = 10_000_000))]
     pub image_cache_mb: Option<u32>,
+    /// Keeps few activations, and computes the others again in the backward pass. A step takes less memory and more time, and has the same result.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub recompute: bool,
+    /// Cuts the network into so many stages, on GPUs of one node. A worker then takes as many slots. It adds memory, not speed. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = MAX_GPUS_PER_WORKER))]
+    pub gpus_per_worker: Option<u32>,
 }
 
 pub(super) fn one() -> u32 {
@@ -122,6 +131,12 @@ impl TrainingSpec {
         let tenth = memory_bytes.map_or(u64::MAX, |memory| memory / 10);
         self.image_cache_mb
             .map_or(bytes(IMAGE_CACHE_MB).min(tenth), bytes)
+    }
+
+    /// Also the slots that a worker takes.
+    #[must_use]
+    pub fn gpus_per_worker(&self) -> u32 {
+        self.gpus_per_worker.unwrap_or(1)
     }
 
     /// The exponent of `"focal"`.

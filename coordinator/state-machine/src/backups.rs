@@ -58,7 +58,7 @@ pub fn missing_backup(
     let room = |(id, node): &(&NodeId, &Node)| {
         let free = fit
             .allows(id, node)
-            .then(|| free_slots(cluster, id, node).len());
+            .then(|| free_slots(cluster, id, node).len() / job.spec.slots_per_worker() as usize);
         (at_work.contains(id), free.unwrap_or(0))
     };
     // Where its workers are, or else there is most room, the job goes on soonest.

@@ -212,6 +212,21 @@ impl Cluster {
         self.jobs.holder(node, slot)
     }
 
+    /// How many slots a worker takes.
+    #[must_use]
+    pub fn slots_of(&self, worker: &WorkerRef) -> u32 {
+        self.job(&worker.job)
+            .map_or(1, |job| job.spec.slots_per_worker())
+    }
+
+    /// How many slots of this node are held.
+    #[must_use]
+    pub fn slots_held(&self, node: &NodeId) -> u32 {
+        self.holders_on(node)
+            .map(|(_, worker)| self.slots_of(worker))
+            .sum()
+    }
+
     /// Who holds slots of this node, by slot.
     pub fn holders_on<'a>(
         &'a self,

@@ -140,7 +140,7 @@ fn memory_cure(job: &Job, limit: MemoryLimit) -> String {
         false => format!("resume job {}", job.id),
     };
     format!(
-        "{more}, then {then}; or start it anew with smaller micro-batches: a higher training.data_shards or a lower training.global_batch"
+        "{more}, then {then}; or start it anew with training.recompute = true, a higher training.data_shards or a lower training.global_batch: `convoy validate --device-memory GB` says which keys make it fit"
     )
 }
 

@@ -116,7 +116,7 @@ impl<'a> Search<'a> {
             let node = cluster
                 .node(id)
                 .filter(|node| node.takes_workers() && job.request.matches(&node.offer.labels));
-            node.map_or(0, Node::usable_slots)
+            node.map_or(0, Node::usable_slots) / job.spec.slots_per_worker()
         };
         // What is known more recently replaces what was known before.
         let known = job.known_nodes().map(|node| (node, own));
@@ -138,7 +138,7 @@ impl<'a> Search<'a> {
                 && !kinds.contains_key(id)
                 && job.barred(id).is_none()
         });
-        let untried = untried.map(|(_, node)| node.offer.slots);
+        let untried = untried.map(|(_, node)| node.offer.slots / job.spec.slots_per_worker());
         let possible = untried.fold(slots_of(own), u32::saturating_add);
         let others = kinds.iter().map(|(id, kind)| (*id, *kind));
         let others = others.filter(|(_, kind)| {

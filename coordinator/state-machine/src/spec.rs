@@ -32,6 +32,9 @@ pub struct StoredSpec {
     /// Present for a fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inherited_epochs: Option<u32>,
+    /// Present if it is more than one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slots_per_worker: Option<u32>,
 }
 
 impl StoredSpec {
@@ -53,6 +56,7 @@ impl StoredSpec {
             same_hardware: spec.elastic.same_hardware,
             uploads: spec.inputs.clone(),
             inherited_epochs: spec.fork.as_ref().map(|fork| fork.proven_epochs),
+            slots_per_worker: spec.training.gpus_per_worker.filter(|gpus| *gpus > 1),
         })
     }
 
@@ -103,6 +107,13 @@ impl StoredSpec {
     #[must_use]
     pub fn inherited_epochs(&self) -> Option<u32> {
         self.inherited_epochs
+    }
+
+    /// The slots of one node that each worker takes. It is known by one of them, and which the
+    /// others are is the agent's affair.
+    #[must_use]
+    pub fn slots_per_worker(&self) -> u32 {
+        self.slots_per_worker.unwrap_or(1).max(1)
     }
 
     /// Passes over the training split.

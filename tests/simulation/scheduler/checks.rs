@@ -11,7 +11,7 @@ use crate::record::{Checked, Record, violated};
 
 /// No slot is given twice, and each worker is on a node that its job asked for.
 pub(super) fn always(state: &Cluster) -> Checked {
-    let mut held = BTreeSet::new();
+    let (mut held, mut taken) = (BTreeSet::new(), BTreeMap::new());
     for job in state.jobs() {
         let workers = job.workers.values().filter(|worker| worker.holds_slot());
         let departing = job.departing.iter().map(|life| (&life.node, life.slot));
@@ -21,6 +21,11 @@ pub(super) fn always(state: &Cluster) -> Checked {
         {
             if !held.insert((node, slot)) {
                 return violated(format!("slot {slot} of {node} is held twice"));
+            }
+            let taken = taken.entry(node).or_insert(0);
+            *taken += job.spec.slots_per_worker();
+            if *taken > state.node(node).unwrap().offer.slots {
+                return violated(format!("workers take {taken} slots of {node}"));
             }
             if !job.request.matches(&state.node(node).unwrap().offer.labels) {
                 return violated(format!("job {} has a worker on {node}", job.id));
@@ -67,7 +72,8 @@ pub(super) fn cannot_fit(state: &Cluster, job: &Job) -> bool {
         .nodes()
         .filter(|(_, node)| job.request.matches(&node.offer.labels))
     {
-        *kinds.entry(&node.offer.labels).or_insert(0) += node.offer.slots;
+        *kinds.entry(&node.offer.labels).or_insert(0) +=
+            node.offer.slots / job.spec.slots_per_worker();
     }
     job.phase == JobPhase::Waiting
         && kinds

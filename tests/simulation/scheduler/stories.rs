@@ -34,10 +34,12 @@ impl Story {
         Self(cluster)
     }
 
-    /// `words` are the owner and the workers, then perhaps a priority or a kind of GPU.
+    /// `words` are the owner and the workers, as `1:4` or `1:4x2` with two slots each, then perhaps
+    /// a priority or a kind of GPU.
     fn submit(&mut self, words: &str, seconds: u64) -> JobId {
         let words = Vec::from_iter(words.split(' '));
-        let workers: WorkerRange = words[1].parse().unwrap();
+        let (workers, slots) = words[1].split_once('x').unwrap_or((words[1], "1"));
+        let workers: WorkerRange = workers.parse().unwrap();
         let mut request = JobRequest {
             min_workers: workers.min,
             ..JobRequest::default()
@@ -51,6 +53,7 @@ impl Story {
         let job = ModelJob {
             owner: Some(user(words[0])),
             workers: workers.max,
+            slots: slots.parse().unwrap(),
             request,
             steps: seconds,
             shard_ms: 1e3,
@@ -292,4 +295,39 @@ fn expected_start_follows_from_the_measured_rate() {
         None,
         "the job before it has no rate yet"
     );
+}
+
+#[test]
+fn worker_of_two_gpus_takes_two_slots_of_one_node_and_leaves_the_odd_ones_to_others() {
+    let mut story = Story::new(&[("x", 3), ("x", 3)]);
+    let staged = story.submit("a 1:4x2", LONG_S);
+    let plain = story.submit("b 1:4", LONG_S);
+    story.pass_s(100);
+    assert_eq!(story.sizes([&staged, &plain]), [2, 2]);
+    assert_eq!(story.nodes(&staged), ["n0", "n1"]);
+    let too_wide = story.submit("a 1x4", LONG_S);
+    let (state, job) = (&story.0.state, story.job(&too_wide));
+    let reason = story.0.plan(0).wait_reason(state, job).unwrap().to_string();
+    assert!(
+        story.plan(&too_wide).never_fits && reason.contains("4 free slots of one node"),
+        "{reason}"
+    );
+}
+
+#[test]
+fn urgent_worker_of_two_gpus_displaces_two_workers_of_one() {
+    let mut story = Story::new(&[("x", 4)]);
+    let plain = story.submit("a 1:4", LONG_S);
+    let urgent = story.submit("a 1x2 high", LONG_S);
+    assert_eq!(story.sizes([&plain, &urgent]), [2, 1]);
+}
+
+#[test]
+fn room_for_a_worker_of_two_gpus_is_made_on_one_node() {
+    let mut story = Story::new(&[("x", 2), ("x", 2)]);
+    let small = [LONG_S, 10, LONG_S, 10].map(|seconds| story.submit("a 1", seconds));
+    story.pass_s(100);
+    let urgent = story.submit("a 1x2 high", LONG_S);
+    story.pass_s(100);
+    assert_eq!(story.sizes([&small[0], &small[2], &urgent]), [1, 1, 1]);
 }

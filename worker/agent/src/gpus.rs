@@ -1,6 +1,6 @@
 //! The GPUs of this node, as many as slots.
 //!
-//! Workers see one each: the agent names it in `CUDA_VISIBLE_DEVICES`, by the identifier that no order of devices changes. A GPU that can't be
+//! Workers see their own only: the agent names each in `CUDA_VISIBLE_DEVICES`, by the identifier that no order of devices changes. A GPU that can't be
 //! used is left out while another is free: one that the driver complains about, and one that no worker could use.
 
 use std::collections::BTreeMap;
@@ -46,6 +46,8 @@ struct State {
     failed: BTreeMap<usize, String>,
     /// Where workers ended by themselves since one was tried, in this order.
     suspects: Vec<usize>,
+    /// Those of them whose worker had several GPUs.
+    partners: Vec<usize>,
 }
 
 /// One of them.
@@ -62,6 +64,8 @@ struct Gpu {
 pub(crate) struct SpareGpu {
     place: usize,
     uuid: String,
+    /// Its worker ended on several, so it is tried even if another of them works.
+    pub(crate) is_partner: bool,
 }
 
 impl Gpus {
@@ -96,7 +100,7 @@ impl Gpus {
         if let Some(slots) = slots.and_then(|slots| usize::try_from(slots).ok()) {
             ensure!(
                 slots <= found,
-                "{slots} slots need as many GPUs, and there are {found}: leave slots out to use all"
+                "{slots} slots need as many GPUs, and there are {found}: leave slots out to use all, or give `convoy run` fewer --workers or training.gpus_per_worker"
             );
             // Where some are to be left out, those first.
             gpus.sort_by_key(|gpu| gpu.uuid.is_err());
@@ -155,7 +159,11 @@ impl Gpus {
         let spare = self.all.iter().enumerate().filter_map(|(place, gpu)| {
             let uuid = gpu.uuid.clone().ok()?;
             let is_usable = state.fault_of(gpu).is_none() && !state.used.contains(&place);
-            is_usable.then_some(SpareGpu { place, uuid })
+            is_usable.then_some(SpareGpu {
+                place,
+                uuid,
+                is_partner: state.partners.contains(&place),
+            })
         });
         let mut spare: Vec<SpareGpu> = spare.collect();
         let suspects = &state.suspects;
@@ -177,13 +185,14 @@ impl Gpus {
         let failed = failed.into_iter().map(|(gpu, why)| (gpu.place, why));
         state.failed.extend(failed);
         state.suspects.clear();
+        state.partners.clear();
     }
 
-    /// A GPU for the worker in this slot: its own, or another that is free if that can't be used. None where nobody has one.
+    /// So many GPUs for the worker in this slot: its own first, if that is free and can be used. None where nobody has one.
     ///
     /// # Errors
-    /// If none can be used now.
-    pub(crate) fn lend(&self, slot: SlotIndex) -> Result<Option<LentGpu>, NoGpu> {
+    /// If too few can be used now.
+    pub(crate) fn lend(&self, slot: SlotIndex, count: u32) -> Result<Option<LentGpu>, NoGpu> {
         if self.all.is_empty() {
             return Ok(None);
         }
@@ -191,21 +200,31 @@ impl Gpus {
         let mut state = self.state();
         let free = self.all.iter().enumerate().filter_map(|(place, gpu)| {
             let is_free = !state.used.contains(&place) && state.why_not(place, gpu).is_none();
-            let uuid = gpu.uuid.as_ref().ok()?;
+            let uuid = gpu.uuid.as_deref().ok()?;
             is_free.then_some((place, uuid))
         });
-        let Some((place, uuid)) = free.min_by_key(|(place, _)| (*place != own, *place)) else {
+        let mut free = Vec::from_iter(free);
+        if count > 1 && free.iter().any(|(_, uuid)| uuid.starts_with(PART)) {
+            return Err(NoGpu::Slices);
+        }
+        free.sort_by_key(|(place, _)| (*place != own, *place));
+        let Some(lent) = free.get(..count as usize) else {
             let why = |(place, gpu)| state.why_not(place, gpu);
             let faults = self.all.iter().enumerate().filter_map(why);
-            return Err(NoGpu {
+            return Err(NoGpu::TooFew {
+                how_many: match count {
+                    1 => "none".to_owned(),
+                    _ => format!("no set of {count}"),
+                },
                 gpus: self.all.len(),
                 faults: faults.collect::<Vec<_>>().join("; "),
             });
         };
-        state.used.push(place);
+        let (places, uuids): (Vec<usize>, Vec<&str>) = lent.iter().copied().unzip();
+        state.used.extend(&places);
         Ok(Some(LentGpu {
-            place,
-            uuid: uuid.clone(),
+            places,
+            uuids: uuids.join(","),
             state: Arc::clone(&self.state),
         }))
     }
@@ -296,40 +315,52 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// All GPUs are in use or can't be used.
+/// Why a worker gets no GPUs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("none of this node's {gpus} GPUs is free and can be used ({faults})")]
-pub(crate) struct NoGpu {
-    gpus: usize,
-    faults: String,
+pub(crate) enum NoGpu {
+    #[error("{how_many} of this node's {gpus} GPUs is free and can be used ({faults})")]
+    TooFew {
+        how_many: String,
+        gpus: usize,
+        faults: String,
+    },
+    #[error(
+        "a process can use only one slice of a GPU (MIG): leave training.gpus_per_worker out, or require nodes with whole GPUs"
+    )]
+    Slices,
 }
 
-/// A GPU that one worker has until this is dropped.
+/// The GPUs that one worker has until this is dropped.
 #[derive(Debug)]
 pub(crate) struct LentGpu {
-    place: usize,
-    uuid: String,
+    places: Vec<usize>,
+    /// As `CUDA_VISIBLE_DEVICES` lists them.
+    uuids: String,
     state: Arc<Mutex<State>>,
 }
 
 impl LentGpu {
-    /// What the worker's environment needs to see this one alone.
+    /// What the worker's environment needs to see these alone.
     pub(crate) fn environment(&self) -> Vec<(String, String)> {
-        environment(&self.uuid)
+        environment(&self.uuids)
     }
 
-    /// Its worker ended by itself: the GPU may be why.
+    /// Its worker ended by itself: one of them may be why.
     pub(crate) fn suspect(self) {
         let mut state = lock(&self.state);
-        if !state.suspects.contains(&self.place) {
-            state.suspects.push(self.place);
+        state.suspects.retain(|place| !self.places.contains(place));
+        state.suspects.extend(&self.places);
+        if self.places.len() > 1 {
+            state.partners.extend(&self.places);
         }
     }
 }
 
 impl Drop for LentGpu {
     fn drop(&mut self) {
-        lock(&self.state).used.retain(|place| *place != self.place);
+        lock(&self.state)
+            .used
+            .retain(|place| !self.places.contains(place));
     }
 }
 
@@ -361,115 +392,4 @@ fn visible_of(all: &[Gpu], visible: Option<&str>) -> Vec<Gpu> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn all() -> Vec<Gpu> {
-        let gpu = |(index, uuid): (u32, &str)| Gpu {
-            index: Some(index),
-            uuid: Ok(uuid.to_owned()),
-        };
-        [(0, "GPU-aa11"), (1, "GPU-bb22"), (2, "GPU-bc33")]
-            .map(gpu)
-            .to_vec()
-    }
-
-    fn seen(visible: Option<&str>) -> Vec<String> {
-        let gpus = visible_of(&all(), visible);
-        gpus.into_iter().map(|gpu| gpu.uuid.unwrap()).collect()
-    }
-
-    #[test]
-    fn workers_get_the_gpus_that_cuda_would_show() {
-        assert_eq!(seen(None), ["GPU-aa11", "GPU-bb22", "GPU-bc33"]);
-        assert_eq!(seen(Some("2, 0")), ["GPU-bc33", "GPU-aa11"]);
-        assert_eq!(seen(Some("GPU-bc,1")), ["GPU-bc33", "GPU-bb22"]);
-        assert_eq!(
-            seen(Some("1,7,0")),
-            ["GPU-bb22"],
-            "nothing after one that is not there"
-        );
-        assert_eq!(seen(Some("MIG-5f,0")), ["MIG-5f", "GPU-aa11"]);
-        for none in ["", "-1", "NoDevFiles"] {
-            assert!(seen(Some(none)).is_empty(), "{none}");
-        }
-    }
-
-    fn shown(lent: &Option<LentGpu>) -> String {
-        lent.as_ref().unwrap().environment()[0].1.clone()
-    }
-
-    #[test]
-    fn each_worker_has_a_gpu_of_its_own_until_it_ends() {
-        let gpus = Gpus::of(visible_of(&all(), Some("2,0")));
-        assert_eq!(gpus.count(), 2);
-        let first = gpus.lend(SlotIndex(0)).unwrap();
-        let second = gpus.lend(SlotIndex(1)).unwrap();
-        assert_eq!([&first, &second].map(shown), ["GPU-bc33", "GPU-aa11"]);
-        assert!(gpus.lend(SlotIndex(1)).is_err());
-        drop(first);
-        assert_eq!(shown(&gpus.lend(SlotIndex(0)).unwrap()), "GPU-bc33");
-        assert!(Gpus::default().lend(SlotIndex(0)).unwrap().is_none());
-    }
-
-    #[test]
-    fn gpu_that_cannot_be_used_is_left_out_and_named_once_there_is_no_other() {
-        let gpus = Gpus::of(visible_of(&all(), None));
-        let fault = |index, fault: Option<&str>| Device {
-            index,
-            fault: fault.map(str::to_owned),
-            ..Device::default()
-        };
-        gpus.note_faults(&[fault(0, Some("it fell off the bus")), fault(1, None)]);
-        let others = [0, 1].map(|slot| gpus.lend(SlotIndex(slot)).unwrap());
-        assert_eq!(others.each_ref().map(shown), ["GPU-bb22", "GPU-bc33"]);
-        let refused = gpus.lend(SlotIndex(2)).unwrap_err().to_string();
-        assert!(refused.contains("GPU 0: it fell off the bus"), "{refused}");
-        gpus.note_faults(&[fault(0, None)]);
-        assert_eq!(shown(&gpus.lend(SlotIndex(2)).unwrap()), "GPU-aa11");
-    }
-
-    #[test]
-    fn gpu_that_the_driver_refuses_costs_its_own_slot_alone() {
-        let mut all = all();
-        all[1].uuid = Err("its power cable is loose".to_owned());
-        let gpus = Gpus::of(visible_of(&all, Some("0,1,2")));
-        assert_eq!(gpus.count(), 3);
-        assert_eq!(gpus.unusable(), ["GPU 1: its power cable is loose"]);
-        let lent = [1, 0].map(|slot| gpus.lend(SlotIndex(slot)).unwrap());
-        assert_eq!(lent.each_ref().map(shown), ["GPU-aa11", "GPU-bc33"]);
-        assert!(gpus.lend(SlotIndex(2)).is_err());
-    }
-
-    fn places(gpus: &Gpus) -> Vec<usize> {
-        gpus.to_try().iter().map(|gpu| gpu.place).collect()
-    }
-
-    #[test]
-    fn gpu_on_which_a_worker_ended_is_tried_first_and_left_out_if_it_fails() {
-        let gpus = Gpus::of(visible_of(&all(), None));
-        assert_eq!(places(&gpus), [0, 1, 2]);
-        gpus.lend(SlotIndex(2)).unwrap().unwrap().suspect();
-        let tried = gpus.to_try();
-        assert_eq!(places(&gpus), [2, 0, 1]);
-        let failed = vec![(tried[0].clone(), "CUDA finds no device".to_owned())];
-        gpus.note_trials(Some(&tried[1]), failed);
-        assert_eq!(gpus.unusable(), ["GPU 2: CUDA finds no device"]);
-        assert_eq!(shown(&gpus.lend(SlotIndex(2)).unwrap()), "GPU-aa11");
-        let again = gpus.to_try();
-        assert_eq!(again[0].place, 2, "it may have been mended");
-        gpus.note_trials(Some(&again[0]), Vec::new());
-        assert!(gpus.unusable().is_empty());
-    }
-
-    #[test]
-    fn parts_of_a_gpu_are_hosts_of_their_own_to_nccl() {
-        let gpus = Gpus::of(visible_of(&all(), Some("MIG-5f,MIG-60")));
-        let hosts = [0, 1].map(|slot| {
-            let lent = gpus.lend(SlotIndex(slot)).unwrap().unwrap();
-            lent.environment().pop().unwrap()
-        });
-        let expected = ["MIG-5f", "MIG-60"].map(|uuid| (NCCL_HOST.to_owned(), uuid.to_owned()));
-        assert_eq!(hosts, expected);
-    }
-}
+mod tests;

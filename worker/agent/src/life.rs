@@ -262,7 +262,8 @@ async fn launch(
     let claimed = workplace.folders.claim_aside(job, owner, spec).await?;
     let spec_file = claimed.spec_file();
     let JobFolders { work, logs, spec } = claimed;
-    let gpu = workplace.gpus.lend(assignment.slot)?;
+    let slots = spec.training.gpus_per_worker();
+    let gpu = workplace.gpus.lend(assignment.slot, slots)?;
     let on_gpu = gpu.is_some();
     let environment = environment(&spec, gpu.as_ref(), &workplace.data_plane);
     convoy_files::ensure_folder(&work)?;

@@ -25,12 +25,12 @@ pub(crate) async fn try_worker(workplace: &Workplace) -> Result<(), String> {
     }
     let (mut failed, mut usable) = (Vec::new(), None);
     for gpu in gpus.to_try() {
+        if usable.is_some() && !gpu.is_partner {
+            continue;
+        }
         let environment = gpu.environment().into_iter().collect();
         match try_with(workplace, environment, true).await {
-            Ok(()) => {
-                usable = Some(gpu);
-                break;
-            }
+            Ok(()) => usable = Some(gpu),
             Err(error) => failed.push((gpu, error.to_string())),
         }
     }

@@ -235,6 +235,12 @@ fn start(
         hello.address = outward.unwrap_or(hello.address);
     }
     let (roster, seats) = Roster::new(&hellos, random_u64(), claim)?;
+    if roster.slots == 0 && own.slots_per_worker > 1 {
+        bail!(
+            "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
+            own.slots_per_worker
+        );
+    }
     if roster.slots < own.min_slots && hellos.len() >= max_nodes as usize {
         bail!(
             "the nodes have slots for {} workers, and the job waits for elastic.min_workers = {}: give it more GPUs or tasks, or lower that key",

@@ -176,6 +176,7 @@ fn job(number: usize, entry: &Entry, arguments: &QueueArguments) -> anyhow::Resu
     Ok(ModelJob {
         owner: Some(UserName::try_from(format!("user-{user}"))?),
         workers: entry.gpus * arguments.scale,
+        slots: 1,
         request: JobRequest {
             min_workers: (!arguments.no_shrinking).then_some(1),
             ..JobRequest::default()

@@ -127,7 +127,7 @@ impl Cluster {
             !job.is_resting() && has_room && unused.len() == places.len(),
         )?;
         check_not_barred(job, places.iter().map(|(_, node, _)| node))?;
-        self.check_slots(places.iter().map(|(_, node, slot)| (node, *slot)))?;
+        self.check_slots(job, places.iter().map(|(_, node, slot)| (node, *slot)))?;
         self.changed_job(id)?.remember_nodes();
         let mut placed = Vec::new();
         for (worker, node, slot) in places {

@@ -1,6 +1,6 @@
 //! Workers get slots, start and end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
@@ -126,7 +126,7 @@ impl Cluster {
             }
         }
         check_not_barred(job, places.iter().map(|(_, node, _)| node))?;
-        self.check_slots(places.iter().map(|(_, node, slot)| (node, *slot)))
+        self.check_slots(job, places.iter().map(|(_, node, slot)| (node, *slot)))
     }
 
     fn check_placement(&self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Result<(), Refusal> {
@@ -152,16 +152,18 @@ impl Cluster {
                 wanted,
             });
         }
-        self.check_slots(slots.iter().map(|(node, slot)| (node, *slot)))
+        self.check_slots(job, slots.iter().map(|(node, slot)| (node, *slot)))
     }
 
-    /// These slots are there, free, and each is named once.
+    /// These slots are there, free, and each is named once; their nodes have room for workers of `job` in them.
     pub(super) fn check_slots<'a>(
         &self,
+        job: &Job,
         slots: impl Iterator<Item = (&'a NodeId, SlotIndex)>,
     ) -> Result<(), Refusal> {
-        let mut named = BTreeSet::new();
+        let (mut named, mut wanted) = (BTreeSet::new(), BTreeMap::<&NodeId, u32>::new());
         for (node_id, slot) in slots {
+            *wanted.entry(node_id).or_default() += job.spec.slots_per_worker();
             self.check_slot(node_id, slot)?;
             if let Some(holder) = self.slot_holder(node_id, slot) {
                 let (node, holder) = (node_id.clone(), holder.clone());
@@ -174,7 +176,27 @@ impl Cluster {
                 });
             }
         }
-        Ok(())
+        wanted
+            .into_iter()
+            .try_for_each(|(node, wanted)| self.check_room(job, node, wanted))
+    }
+
+    /// Among workers of one slot each, it is enough that their own are free.
+    fn check_room(&self, job: &Job, id: &NodeId, wanted: u32) -> Result<(), Refusal> {
+        let (held, slots) = (
+            self.slots_held(id),
+            self.nodes.get(id).map_or(0, |node| node.offer.slots),
+        );
+        let is_plain =
+            job.spec.slots_per_worker() == 1 && held as usize == self.holders_on(id).count();
+        if is_plain || held.saturating_add(wanted) <= slots {
+            return Ok(());
+        }
+        Err(Refusal::NoSuchSlot {
+            node: id.clone(),
+            slot: SlotIndex(held.saturating_add(wanted) - 1),
+            slots,
+        })
     }
 
     fn check_slot(&self, id: &NodeId, slot: SlotIndex) -> Result<(), Refusal> {

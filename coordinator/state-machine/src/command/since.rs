@@ -14,7 +14,9 @@ impl Command {
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,
-            Self::SubmitJob { spec, .. } if spec.inherited_epochs().is_some() => {
+            Self::SubmitJob { spec, .. }
+                if spec.inherited_epochs().is_some() || spec.slots_per_worker() > 1 =>
+            {
                 ClusterVersion::PORTABLE
             }
             Self::SubmitJob { request, .. } if !request.is_default() => ClusterVersion::PORTABLE,

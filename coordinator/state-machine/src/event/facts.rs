@@ -67,7 +67,9 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
                     workers,
                     reason: None,
                 },
-                Resize::Readmit { .. } => Fact::JobPlaced { slots: workers },
+                Resize::Readmit { .. } => Fact::JobPlaced {
+                    slots: workers * cluster.job(job)?.spec.slots_per_worker(),
+                },
             };
             (fact, About::job(job))
         }
@@ -87,7 +89,7 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             (Fact::JobRemoved { models: *models }, About::job(job))
         }
         Command::PlaceWorkers { job, slots } => {
-            let slots = short(slots.len());
+            let slots = short(slots.len()) * cluster.job(job)?.spec.slots_per_worker();
             (Fact::JobPlaced { slots }, About::job(job))
         }
         Command::ReplaceWorkers { job, places } => replaced(job, places),

@@ -162,9 +162,9 @@ impl Changes<'_, '_> {
         let job = claim.job;
         let mut available = Counts::new();
         for (pool, count) in excess(&claim.granted, &claim.held) {
-            let count = count.min(self.free[pool]);
-            self.free[pool] -= count;
-            available.insert(pool, count);
+            let slots = (count * claim.width).min(self.free[pool]);
+            self.free[pool] -= slots;
+            available.insert(pool, slots / claim.width);
         }
         let size = job.size();
         let count = useful_size(claim, size + available.values().sum::<u32>()).checked_sub(size)?;
@@ -219,7 +219,8 @@ impl Changes<'_, '_> {
                 .filter_map(|id| holders.get(id))
                 .collect(),
         };
-        self.pools.take(count, limits, &preference)
+        self.pools
+            .take(count, job.spec.slots_per_worker(), limits, &preference)
     }
 }
 

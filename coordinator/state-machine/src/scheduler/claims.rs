@@ -19,11 +19,12 @@ const AGEING_MS: u64 = 24 * 3_600_000;
 /// A job keeps the priority that it gained by waiting for this long after its start.
 const AGED_TURN_MS: u64 = 6 * 3_600_000;
 
-/// A job in the contest for slots.
+/// A job in the contest for slots. All its numbers count workers, each of `width` slots.
 #[derive(Debug)]
 pub(super) struct Claim<'a> {
     pub(super) job: &'a Job,
     pub(super) constraint: usize,
+    pub(super) width: u32,
     /// The same for all jobs of one user, and for all without an owner; counted from 0.
     pub(super) owner: usize,
     /// With ageing.
@@ -167,6 +168,7 @@ fn ranked(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Claim
     Claim {
         job,
         constraint,
+        width: job.spec.slots_per_worker(),
         owner: owner.index,
         priority: higher.nth(levels).unwrap_or(Priority::High),
         due_unix_ms: standing
@@ -217,7 +219,10 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
             (None, is_live) => claim.outside += u32::from(is_live && !drains()),
         }
     }
-    let all = live.iter().chain(reserved).chain(&ending);
+    let all = live
+        .iter()
+        .chain(reserved.iter().step_by(claim.width as usize))
+        .chain(&ending);
     for pool in all.take((job.size() - claim.outside) as usize) {
         *claim.held.entry(*pool).or_default() += 1;
     }

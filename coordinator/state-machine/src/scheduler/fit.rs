@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use convoy_common::ids::{NodeId, SlotIndex};
 use convoy_common::scheduling::GPU_LABEL;
 
+use super::reserved::NodeSlot;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
 use crate::node::Node;
@@ -56,7 +57,7 @@ impl<'a> Fit<'a> {
             ..any
         };
         let least = job.least_members();
-        match (node.takes_workers() && node.usable_slots() >= least) || own.has_capacity(least) {
+        match (node.takes_workers() && own.capacity_of(node) >= least) || own.has_capacity(least) {
             true => own,
             false => any,
         }
@@ -66,6 +67,7 @@ impl<'a> Fit<'a> {
     pub(crate) fn allows(&self, id: &NodeId, node: &Node) -> bool {
         let job = self.job;
         job.barred(id).is_none()
+            && node.offer.slots >= job.spec.slots_per_worker()
             && job.may_run_on(node)
             && job.request.matches(&node.offer.labels)
             && self.kind.is_none_or(|own| own == kind(node))
@@ -91,12 +93,28 @@ impl<'a> Fit<'a> {
             .is_some_and(|first| kinds.any(|other| other != first))
     }
 
-    /// Whether those of one kind have this many slots, free or not.
+    /// The workers of the job that a node has slots for, free or not.
+    pub(super) fn capacity_of(self, node: &Node) -> u32 {
+        node.usable_slots() / self.job.spec.slots_per_worker()
+    }
+
+    /// On those nodes, one slot for each worker that fits into the free ones that are `open` to it.
+    pub(super) fn openings(self, open: impl Fn(NodeSlot<'_>) -> bool) -> Vec<NodeSlot<'a>> {
+        let (mut openings, width) = (Vec::new(), self.job.spec.slots_per_worker() as usize);
+        for (id, node) in self.nodes() {
+            let mut free = free_slots(self.cluster, id, node);
+            free.retain(|slot| open((id, *slot)));
+            openings.extend(free.chunks_exact(width).map(|slots| (id, slots[0])));
+        }
+        openings
+    }
+
+    /// Whether those of one kind have slots for this many workers, free or not.
     pub(super) fn has_capacity(self, wanted: u32) -> bool {
         let mut slots: BTreeMap<Kind<'_>, u32> = BTreeMap::new();
         self.nodes().any(|(_, node)| {
             let slots = slots.entry(kind(node)).or_default();
-            *slots += node.usable_slots();
+            *slots += self.capacity_of(node);
             *slots >= wanted
         })
     }
@@ -106,7 +124,7 @@ pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<Slo
     let taken: Vec<SlotIndex> = cluster.holders_on(id).map(|(slot, _)| slot).collect();
     let slots = (0..node.offer.slots).map(SlotIndex);
     // Which of them can't be used is the agent's affair: it gives a worker whatever device is left.
-    let left = (node.usable_slots() as usize).saturating_sub(taken.len());
+    let left = node.usable_slots().saturating_sub(cluster.slots_held(id)) as usize;
     let free = slots.filter(|slot| taken.binary_search(slot).is_err());
     free.take(left).collect()
 }

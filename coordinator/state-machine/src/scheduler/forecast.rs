@@ -30,7 +30,7 @@ impl Forecast {
             let pools = claim
                 .granted
                 .iter()
-                .flat_map(|(pool, count)| (0..*count).map(|_| *pool));
+                .flat_map(|(pool, count)| (0..*count * claim.width).map(|_| *pool));
             forecast.occupy(claim, pools, claim.target(), now_unix_ms);
         }
         forecast
@@ -46,15 +46,15 @@ impl Forecast {
     }
 
     fn wait(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
-        let heaps = &mut self.free_unix_ms;
+        let (heaps, slots) = (&mut self.free_unix_ms, claim.needed * claim.width);
         let known =
             |group: &&Vec<usize>| group.iter().map(|pool| heaps[*pool].len()).sum::<usize>();
         let groups = pools.allowed(claim.constraint).iter();
         let group = groups
-            .filter(|group| known(group) >= claim.needed as usize)
+            .filter(|group| known(group) >= slots as usize)
             .max_by_key(known)?;
         let (mut start, mut taken) = (self.now_unix_ms, Vec::new());
-        for _ in 0..claim.needed {
+        for _ in 0..slots {
             let pool = *group.iter().max_by_key(|pool| heaps[**pool].peek())?;
             start = start.max(heaps[pool].pop()?.0);
             taken.push(pool);

@@ -1,5 +1,7 @@
 //! Nodes in pools: within one, all are of one kind, and every job may use all or none. Slots are
 //! shared out by pool, so a plan costs little more for a thousand nodes than for one.
+//!
+//! A worker of several slots needs them on one node, so each node that it may use is its own pool.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +13,7 @@ use super::reserved::Reserved;
 use crate::cluster::Cluster;
 use crate::job::Job;
 
-/// Numbers of slots by pool.
+/// Numbers of workers by pool.
 pub(super) type Counts = BTreeMap<usize, u32>;
 
 /// The nodes that take workers.
@@ -23,6 +25,8 @@ pub(super) struct Pools<'a> {
     nodes: Vec<PoolNode<'a>>,
     /// For each constraint, the pools that it allows, grouped by kind.
     allowed: Vec<Vec<Vec<usize>>>,
+    /// For each constraint, the slots of a worker.
+    widths: Vec<u32>,
 }
 
 #[derive(Debug)]
@@ -47,11 +51,17 @@ impl<'a> Pools<'a> {
         reserved: &Reserved,
     ) -> Self {
         let fits = &constraints.fits;
-        let mut pools: BTreeMap<(Kind<'a>, Vec<bool>), usize> = BTreeMap::new();
+        let widths = Vec::from_iter(fits.iter().map(|fit| fit.job.spec.slots_per_worker()));
+        let mut pools: BTreeMap<(Kind<'a>, Vec<bool>, Option<&NodeId>), usize> = BTreeMap::new();
         let (mut slots, mut nodes) = (Vec::new(), Vec::new());
         for (id, node) in cluster.nodes().filter(|(_, node)| node.takes_workers()) {
-            let allowed = fits.iter().map(|fit| fit.allows(id, node)).collect();
-            let pool = *pools.entry((kind(node), allowed)).or_insert(slots.len());
+            let allowed = Vec::from_iter(fits.iter().map(|fit| fit.allows(id, node)));
+            let is_alone = allowed
+                .iter()
+                .zip(&widths)
+                .any(|(is, width)| *is && *width > 1);
+            let key = (kind(node), allowed, is_alone.then_some(id));
+            let pool = *pools.entry(key).or_insert(slots.len());
             slots.resize(pools.len(), 0);
             slots[pool] += node.usable_slots();
             let mut free = free_slots(cluster, id, node);
@@ -61,7 +71,10 @@ impl<'a> Pools<'a> {
         }
         let allowed = (0..fits.len()).map(|constraint| {
             let mut kinds: BTreeMap<Kind<'a>, Vec<usize>> = BTreeMap::new();
-            for ((kind, _), pool) in pools.iter().filter(|((_, allowed), _)| allowed[constraint]) {
+            for ((kind, ..), pool) in pools
+                .iter()
+                .filter(|((_, allowed, _), _)| allowed[constraint])
+            {
                 kinds.entry(*kind).or_default().push(*pool);
             }
             kinds.into_values().collect()
@@ -71,6 +84,7 @@ impl<'a> Pools<'a> {
             slots,
             nodes,
             allowed,
+            widths,
         }
     }
 
@@ -85,10 +99,10 @@ impl<'a> Pools<'a> {
 
     /// The most workers that a job with this constraint could have in an empty cluster.
     pub(super) fn capacity(&self, constraint: usize) -> u32 {
-        let slots = |pools: &Vec<usize>| pools.iter().map(|pool| self.slots[*pool]).sum();
-        self.allowed(constraint)
-            .iter()
-            .map(slots)
+        let workers = |pool: &usize| self.slots[*pool] / self.widths[constraint];
+        let kinds = self.allowed(constraint).iter();
+        kinds
+            .map(|pools| pools.iter().map(workers).sum())
             .max()
             .unwrap_or(0)
     }
@@ -108,11 +122,12 @@ impl<'a> Pools<'a> {
         free
     }
 
-    /// Takes up to `wanted` free slots, of each pool at most its limit, on few nodes. Of those that
-    /// have room for all it takes the fullest, which keeps whole nodes for large jobs.
+    /// Takes free slots for up to `wanted` workers of `width` each, and names one for each. Of each pool it takes at most its limit,
+    /// on few nodes. Of those that have room for all it takes the fullest, which keeps whole nodes for large jobs.
     pub(super) fn take(
         &mut self,
         wanted: u32,
+        width: u32,
         mut limits: Counts,
         preference: &Preference<'_>,
     ) -> Vec<(NodeId, SlotIndex)> {
@@ -120,7 +135,7 @@ impl<'a> Pools<'a> {
         while length(taken.len()) < wanted {
             let missing = wanted - length(taken.len());
             let room = |node: &PoolNode<'_>| {
-                length(node.free.len()).min(limits.get(&node.pool).copied().unwrap_or(0))
+                (length(node.free.len()) / width).min(limits.get(&node.pool).copied().unwrap_or(0))
             };
             let candidates = self
                 .nodes
@@ -138,8 +153,10 @@ impl<'a> Pools<'a> {
             let Some(node) = best else { break };
             let count = room(node).min(missing);
             limits.entry(node.pool).and_modify(|limit| *limit -= count);
-            let slots = (0..count).filter_map(|_| node.free.pop());
-            taken.extend(slots.map(|slot| (node.id.clone(), slot)));
+            for _ in 0..count {
+                taken.extend(node.free.pop().map(|slot| (node.id.clone(), slot)));
+                node.free.drain(..width as usize - 1);
+            }
         }
         taken
     }
@@ -153,12 +170,13 @@ pub(super) struct Constraints<'a> {
     last: Option<(Needs<'a>, usize)>,
 }
 
-/// Kind, whether it is confined, excluded nodes, required labels.
+/// Kind, whether it is confined, excluded nodes, required labels, slots of a worker.
 type Needs<'a> = (
     Option<Kind<'a>>,
     bool,
     Vec<&'a NodeId>,
     &'a BTreeMap<String, String>,
+    u32,
 );
 
 impl<'a> Constraints<'a> {
@@ -170,6 +188,7 @@ impl<'a> Constraints<'a> {
             job.is_confined(),
             barred,
             &job.request.required_labels,
+            job.spec.slots_per_worker(),
         );
         // Most jobs have no special needs, and those of one sweep have the same.
         if let Some((_, number)) = self.last.as_ref().filter(|(last, _)| *last == needs) {

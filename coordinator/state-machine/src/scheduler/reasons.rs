@@ -5,7 +5,7 @@ use std::fmt;
 use convoy_common::ids::{JobId, NodeId};
 
 use super::Plan;
-use super::fit::{Fit, free_slots};
+use super::fit::Fit;
 use super::pools::length;
 use super::replacements::free_for;
 use crate::cluster::Cluster;
@@ -71,6 +71,15 @@ pub enum WaitReason {
     MixedHardware {
         /// Workers it wants.
         wanted: u32,
+    },
+    /// Its workers take several slots each, and too few nodes have so many free.
+    Scattered {
+        /// Workers that find none.
+        workers: u32,
+        /// Slots of each.
+        width: u32,
+        /// Slots of the largest node, free or not.
+        largest: u32,
     },
     /// Enough are free, but other jobs get them.
     Promised,
@@ -145,6 +154,15 @@ impl fmt::Display for WaitReason {
                 "waits for {} on one kind of hardware",
                 count(*wanted, "worker slot")
             ),
+            Self::Scattered {
+                workers,
+                width,
+                largest,
+            } => write!(
+                f,
+                "waits for slots for {}: each takes {width} free slots of one node (training.gpus_per_worker), and the largest node has {largest} in all",
+                count(*workers, "worker")
+            ),
             Self::Promised => {
                 f.write_str("waits for slots: the free ones go to jobs that come before it")
             }
@@ -184,15 +202,11 @@ impl Plan {
             });
         }
         let (fit, wanted) = (Fit::new(cluster, job), job.worker_range().least());
-        let free = fit.nodes().map(|(id, node)| {
-            let slots = free_slots(cluster, id, node).into_iter();
-            slots
-                .filter(|slot| !self.reserved.is_firm((id, *slot)))
-                .count()
-        });
-        match length(free.sum()) {
+        match length(fit.openings(|place| !self.reserved.is_firm(place)).len()) {
             free if free < wanted => Some(self.too_few(cluster, job, wanted, free)),
-            _ if fit.nodes().any(|(_, node)| node.usable_slots() < wanted) && fit.spans_kinds() => {
+            _ if fit.nodes().any(|(_, node)| fit.capacity_of(node) < wanted)
+                && fit.spans_kinds() =>
+            {
                 Some(WaitReason::MixedHardware { wanted })
             }
             _ => plan.map(|_| WaitReason::Promised),
@@ -208,9 +222,24 @@ impl Plan {
     }
 
     fn too_few(&self, cluster: &Cluster, job: &Job, wanted: u32, free: u32) -> WaitReason {
-        let open = Vec::from_iter(Fit::new(cluster, job).nodes());
-        if open.is_empty() {
-            return nobody_offers(cluster, job, wanted);
+        let (open, width) = (
+            Vec::from_iter(Fit::new(cluster, job).nodes()),
+            job.spec.slots_per_worker(),
+        );
+        let unoffered = open.is_empty().then(|| nobody_offers(cluster, job, wanted));
+        // `Barred` is also what remains where all nodes are too small.
+        if width > 1 && matches!(unoffered, None | Some(WaitReason::Barred { .. })) {
+            let workers = wanted.saturating_sub(free).max(1);
+            let sizes = cluster.nodes().map(|(_, node)| node.offer.slots);
+            let largest = sizes.max().unwrap_or(0);
+            return WaitReason::Scattered {
+                workers,
+                width,
+                largest,
+            };
+        }
+        if let Some(reason) = unoffered {
+            return reason;
         }
         let (mut kept, mut kept_for) = (0, Vec::new());
         for owner in open

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use convoy_common::ids::{NodeId, SlotIndex, WorkerId};
 
 use super::Plan;
-use super::fit::{Fit, free_slots};
+use super::fit::Fit;
 use super::homes::homes;
 use super::reserved::{NodeSlot, Reserved};
 use crate::cluster::Cluster;
@@ -57,17 +57,8 @@ impl Plan {
         workers: &[WorkerId],
         is_tried: impl Fn(&NodeId) -> bool,
     ) -> Vec<(WorkerId, NodeId, SlotIndex)> {
-        let untried = Fit::new(cluster, job)
-            .nodes()
-            .filter(|(id, _)| !is_tried(id));
-        let free = untried.flat_map(|(id, node)| {
-            free_slots(cluster, id, node)
-                .into_iter()
-                .map(move |slot| (id, slot))
-        });
-        let places = workers
-            .iter()
-            .zip(free.filter(|place| !self.reserved.is_firm(*place)));
+        let is_open = |place: NodeSlot<'_>| !is_tried(place.0) && !self.reserved.is_firm(place);
+        let places = workers.iter().zip(Fit::new(cluster, job).openings(is_open));
         let mut places =
             Vec::from_iter(places.map(|(worker, (node, slot))| (*worker, node.clone(), slot)));
         if places.len() < workers.len() {
@@ -117,18 +108,14 @@ fn restarts<'a>(
     places
 }
 
-/// Free slots that workers of a running job may come back to.
+/// Free slots that workers of a running job may come back to, one for each worker.
 pub(super) fn free_for<'a>(
     cluster: &'a Cluster,
     job: &'a Job,
     reserved: &Reserved,
 ) -> BTreeSet<NodeSlot<'a>> {
-    let free = Fit::new(cluster, job).nodes().flat_map(|(id, node)| {
-        let slots = free_slots(cluster, id, node).into_iter();
-        slots.map(move |slot| (id, slot))
-    });
-    free.filter(|place| !reserved.is_for_another(*place, job))
-        .collect()
+    let openings = Fit::new(cluster, job).openings(|place| !reserved.is_for_another(place, job));
+    openings.into_iter().collect()
 }
 
 /// Whether a lost worker of the job has a slot to go to.

@@ -82,24 +82,35 @@ impl Reserved {
         let all = || job.own.iter().chain(free);
         let at_home = all().find(|place| is_home(place) && self.owner(**place).is_none());
         let places = at_home.into_iter().chain(all());
+        let width = job.job.spec.slots_per_worker() as usize;
+        // The slots of each worker follow on each other.
         let mut chosen: Vec<NodeSlot<'a>> = Vec::new();
         for place in places {
-            if already + chosen.len() >= max {
+            if already + chosen.len() / width >= max {
                 break;
             }
-            if self.owner(*place).is_none() && job.fit.accepts(place.0) && !chosen.contains(place) {
-                chosen.push(*place);
+            let is_open =
+                |place: &&NodeSlot<'a>| self.owner(**place).is_none() && !chosen.contains(*place);
+            if !is_open(&place) || !job.fit.accepts(place.0) {
+                continue;
+            }
+            let others = free.range((place.0, SlotIndex(0))..=(place.0, SlotIndex(u32::MAX)));
+            let others = others.filter(|other| *other != place).filter(is_open);
+            let slots = Vec::from_iter([place].into_iter().chain(others).take(width).copied());
+            if slots.len() == width {
+                chosen.extend(slots);
             }
         }
+        let workers = chosen.len() / width;
         let is_at_home = job.homes.is_empty() || already > 0 || chosen.iter().any(is_home);
-        if already + chosen.len() < job.needed || !is_at_home {
+        if already + workers < job.needed || !is_at_home {
             return false;
         }
-        job.reserved += chosen.len();
-        for (number, (node, slot)) in (already..).zip(chosen) {
+        job.reserved += workers;
+        for (index, (node, slot)) in chosen.into_iter().enumerate() {
             let owner = Owner {
                 job: job.job.id.clone(),
-                is_firm: number < job.likely,
+                is_firm: already + index / width < job.likely,
             };
             self.places
                 .entry(node.clone())
@@ -148,7 +159,7 @@ struct Returning<'a> {
     fit: Fit<'a>,
     /// Workers that need a slot.
     missing: usize,
-    /// Slots that are reserved for it so far.
+    /// Workers for which slots are reserved so far.
     reserved: usize,
     /// Of these, those that may well get as far as to be members.
     likely: usize,

@@ -68,7 +68,7 @@ pub(super) fn share_out<'a>(
         let live = job.workers.values().filter(|worker| worker.is_live());
         let leaving = live.filter(|worker| job.paused.is_some() || worker.is_leaving());
         for pool in leaving.filter_map(|worker| pools.pool(&worker.node)) {
-            slots[pool] = slots[pool].saturating_sub(1);
+            slots[pool] = slots[pool].saturating_sub(job.spec.slots_per_worker());
         }
     }
     // Clusters of older versions can't take slots from a job.
@@ -104,7 +104,7 @@ fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
             });
         }
         let user = &mut users[claim.owner];
-        user.used += claim.outside;
+        user.used += claim.outside * claim.width;
         if claim.needed + claim.lacking + claim.outside > 0 {
             user.claims.push(index);
         }
@@ -182,7 +182,7 @@ impl Sharing<'_, '_> {
             if let Some(count) = growth(claim) {
                 let is_new = claim.granted_total() + count > claim.held_total();
                 return Some((
-                    user.used + count,
+                    user.used + count * claim.width,
                     true,
                     is_new,
                     claim.turn_unix_ms,
@@ -197,7 +197,7 @@ impl Sharing<'_, '_> {
     fn admit(&mut self, index: usize, quota: Option<u32>) -> u32 {
         let claim = &mut self.claims[index];
         let (needed, lacking) = (claim.needed, claim.lacking);
-        if quota.is_some_and(|left| needed + lacking > left) {
+        if quota.is_some_and(|left| (needed + lacking) * claim.width > left) {
             return 0;
         }
         let right = Right {
@@ -216,7 +216,7 @@ impl Sharing<'_, '_> {
         if claim.is_guaranteed || !right.is_absolute {
             self.order.push(index);
         }
-        claim.granted_total()
+        claim.granted_total() * claim.width
     }
 
     /// Takes the first claim to its next size, or else out of the list.
@@ -227,17 +227,17 @@ impl Sharing<'_, '_> {
         };
         if let Some(claim) = claims.front().map(|index| &mut self.claims[*index])
             && let Some(count) =
-                growth(claim).filter(|count| quota.is_none_or(|left| *count <= left))
+                growth(claim).filter(|count| quota.is_none_or(|left| *count * claim.width <= left))
             && self.spare.grant(claim, count, right, self.pools)
         {
-            return count;
+            return count * claim.width;
         }
         claims.pop_front();
         0
     }
 }
 
-/// The slots that take an admitted claim to its next size.
+/// The workers that take an admitted claim to its next size.
 fn growth(claim: &Claim<'_>) -> Option<u32> {
     let size = Some(claim.target()).filter(|size| *size > 0)?;
     Some(claim.next_size(size)? - size)

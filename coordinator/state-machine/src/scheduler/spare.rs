@@ -64,8 +64,8 @@ impl Spare {
             for (pool, held) in &claim.held {
                 let vital = needed.min(*held);
                 needed -= vital;
-                spare[*pool][index(Cost::Pause(claim.priority))] += vital;
-                spare[*pool][index(Cost::Shrink(claim.priority))] += held - vital;
+                spare[*pool][index(Cost::Pause(claim.priority))] += vital * claim.width;
+                spare[*pool][index(Cost::Shrink(claim.priority))] += (held - vital) * claim.width;
             }
         }
         for (costs, slots) in spare.iter_mut().zip(slots) {
@@ -88,7 +88,7 @@ impl Spare {
         self.0.iter().map(|costs| costs.iter().sum()).collect()
     }
 
-    /// Grants `count` of the slots that the claim holds, or nothing.
+    /// Grants the slots of `count` workers that the claim holds, or nothing.
     pub(super) fn keep(&mut self, claim: &mut Claim<'_>, count: u32, right: Right) -> bool {
         let own = self.own(claim, right);
         let is_enough = own.values().sum::<u32>() >= count;
@@ -98,7 +98,7 @@ impl Spare {
         is_enough
     }
 
-    /// Grants `count` more slots of one kind, or nothing: first those that it holds, then the
+    /// Grants slots of one kind for `count` more workers, or nothing: first those that it holds, then the
     /// cheapest.
     pub(super) fn grant(
         &mut self,
@@ -116,15 +116,15 @@ impl Spare {
         let mut own = self.own(claim, right);
         own.retain(|pool, _| group.contains(pool));
         let mut missing = count - self.take_own(claim, own, count, right);
-        for cost in COSTS {
+        for dearest in 0..COSTS.len() {
             for pool in group {
-                missing -= self.take(claim, *pool, cost, missing, right);
+                missing -= self.take(claim, *pool, &COSTS[..=dearest], missing, right);
             }
         }
         true
     }
 
-    /// The kind on which `count` slots cost least; of equal ones, that with the most idle slots.
+    /// The kind on which `count` workers cost least; of equal ones, that with the most idle slots.
     fn cheapest_kind<'p>(
         &self,
         claim: &Claim<'_>,
@@ -143,15 +143,12 @@ impl Spare {
                     .map(|pool| self.0[*pool][index(cost)])
                     .sum::<u32>()
             };
-            let mut found = 0;
-            let dearest = COSTS.into_iter().position(|cost| {
-                found += if right.pays(cost, claim.priority) {
-                    at(cost)
-                } else {
-                    0
-                };
-                found >= count
-            })?;
+            let suffices = |dearest: &usize| {
+                let room = |pool: &usize| self.room(claim, *pool, &COSTS[..=*dearest], right);
+                group.iter().map(room).sum::<u32>() >= count
+            };
+            // From the dearest down, since most jobs of a long queue do not fit at any.
+            let dearest = (0..COSTS.len()).rev().take_while(suffices).last()?;
             Some((
                 (dearest, std::cmp::Reverse(at(Cost::Idle))),
                 group.as_slice(),
@@ -164,14 +161,8 @@ impl Spare {
 
     /// Of the slots that the claim holds, those that it can still be granted.
     fn own(&self, claim: &Claim<'_>, right: Right) -> Counts {
-        let left = |pool: usize| {
-            let costs = COSTS
-                .into_iter()
-                .filter(|cost| right.pays(*cost, claim.priority));
-            costs.map(|cost| self.0[pool][index(cost)]).sum::<u32>()
-        };
         excess(&claim.held, &claim.granted)
-            .map(|(pool, count)| (pool, count.min(left(pool))))
+            .map(|(pool, count)| (pool, count.min(self.room(claim, pool, &COSTS, right))))
             .collect()
     }
 
@@ -180,32 +171,48 @@ impl Spare {
             true => Cost::Shrink(claim.priority),
             false => Cost::Pause(claim.priority),
         };
+        let mut costs = COSTS;
+        costs[..=index(first)].rotate_right(1);
         let mut taken = 0;
         for (pool, most) in own {
-            let mut missing = most.min(count - taken);
-            taken += missing;
-            for cost in [first].into_iter().chain(COSTS) {
-                missing -= self.take(claim, pool, cost, missing, right);
-            }
+            taken += self.take(claim, pool, &costs, most.min(count - taken), right);
         }
         taken
     }
 
+    /// For how many workers of the claim a pool has slots at these costs.
+    fn room(&self, claim: &Claim<'_>, pool: usize, costs: &[Cost], right: Right) -> u32 {
+        let paid = costs
+            .iter()
+            .filter(|cost| right.pays(**cost, claim.priority));
+        paid.map(|cost| self.0[pool][index(*cost)]).sum::<u32>() / claim.width
+    }
+
+    /// Grants up to `most` workers, from the slots at these costs in their order.
     fn take(
         &mut self,
         claim: &mut Claim<'_>,
         pool: usize,
-        cost: Cost,
+        costs: &[Cost],
         most: u32,
         right: Right,
     ) -> u32 {
-        let spare = &mut self.0[pool][index(cost)];
-        let count = most.min(*spare);
-        if count == 0 || !right.pays(cost, claim.priority) {
+        if most == 0 {
             return 0;
         }
-        *spare -= count;
-        *claim.granted.entry(pool).or_default() += count;
+        let count = most.min(self.room(claim, pool, costs, right));
+        let mut missing = count * claim.width;
+        for cost in costs
+            .iter()
+            .filter(|cost| right.pays(**cost, claim.priority))
+        {
+            let spare = &mut self.0[pool][index(*cost)];
+            let taken = missing.min(*spare);
+            (*spare, missing) = (*spare - taken, missing - taken);
+        }
+        if count > 0 {
+            *claim.granted.entry(pool).or_default() += count;
+        }
         count
     }
 }

@@ -37,15 +37,19 @@ pub fn usage(cluster: &Cluster) -> BTreeMap<Option<&UserName>, Usage> {
     let mut users: BTreeMap<_, _> = quotas.collect();
     for job in cluster.open_jobs() {
         let user = users.entry(job.owner_name()).or_default();
-        user.slots += length(
-            job.workers
-                .values()
-                .filter(|worker| worker.is_live())
-                .count(),
-        );
+        let width = job.spec.slots_per_worker();
+        user.slots += width
+            * length(
+                job.workers
+                    .values()
+                    .filter(|worker| worker.is_live())
+                    .count(),
+            );
         if job.is_queued() {
             user.queued_jobs += 1;
-            user.queued_slots = user.queued_slots.saturating_add(job.worker_range().least());
+            user.queued_slots = user
+                .queued_slots
+                .saturating_add(job.worker_range().least() * width);
         } else if job.paused.is_none() {
             user.running_jobs += 1;
         }

@@ -142,10 +142,20 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
 #[must_use]
 pub fn node_view(cluster: &Cluster, id: &NodeId, node: &Node) -> NodeView {
     let offer = &node.offer;
-    let used = cluster.holders_on(id).map(|(slot, worker)| SlotUse {
-        slot,
-        worker: worker.clone(),
-    });
+    // A worker's further slots have no numbers of their own, and are shown with the last that are not named.
+    let mut unnamed = (0..offer.slots)
+        .rev()
+        .map(SlotIndex)
+        .filter(|slot| cluster.slot_holder(id, *slot).is_none());
+    let mut used = Vec::new();
+    for (slot, worker) in cluster.holders_on(id) {
+        let further = unnamed.by_ref().take(cluster.slots_of(worker) as usize - 1);
+        used.extend([slot].into_iter().chain(further).map(|slot| SlotUse {
+            slot,
+            worker: worker.clone(),
+        }));
+    }
+    used.sort_by_key(|used| used.slot);
     NodeView {
         id: id.clone(),
         lost: match &node.state {
@@ -155,7 +165,7 @@ pub fn node_view(cluster: &Cluster, id: &NodeId, node: &Node) -> NodeView {
         drains: node.drains().map(str::to_owned),
         is_drained: node.drains().is_some() && !cluster.needs_node(id),
         slots: offer.slots,
-        used: used.collect(),
+        used,
         advertised_host: offer.advertised_host.clone(),
         labels: offer.labels.clone(),
         copies_address: offer.copies_address.clone(),

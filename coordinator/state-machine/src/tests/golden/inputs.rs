@@ -40,14 +40,14 @@ pub(super) fn pinned_state() -> Cluster {
     story.cluster
 }
 
-/// A fork after three epochs, which version 4 refuses.
-pub(super) fn forked_state() -> Cluster {
+/// With a job whose stored spec has a number that version 4 refuses.
+pub(super) fn state_with(key: &str, value: u32) -> Cluster {
     let mut story = Story::submitted();
-    let mut fork = serde_json::to_value(spec()).unwrap();
-    fork["inherited_epochs"] = 3.into();
+    let mut stored = serde_json::to_value(spec()).unwrap();
+    stored[key] = value.into();
     let submit = Command::SubmitJob {
         request: Default::default(),
-        spec: serde_json::from_value(fork).unwrap(),
+        spec: serde_json::from_value(stored).unwrap(),
         workers: 1,
     };
     for version in [ClusterVersion::RESUMABLE, ClusterVersion::PORTABLE] {
