@@ -187,10 +187,13 @@ pub(crate) struct ValidateArguments {
     /// Also check that it can run with this number of workers.
     #[arg(long)]
     pub(crate) workers: Option<u32>,
-    /// Also check that its data shards are large enough for GPUs.
+    /// Estimate its memory on GPUs, and check that its data shards are large enough for them.
     #[arg(long)]
     pub(crate) gpus: bool,
-    /// Don't check the data files and the file of model.init.
+    /// The memory of one device, in GB; with --gpus that of this machine's first GPU by default.
+    #[arg(long, value_name = "GB", value_parser = crate::commands::parse_gigabytes, conflicts_with = "no_data")]
+    pub(crate) device_memory: Option<u64>,
+    /// Don't check the data files and the file of model.init, and estimate no memory.
     #[arg(long)]
     pub(crate) no_data: bool,
 }

@@ -82,7 +82,7 @@ pub(crate) use resubmit::resubmit;
 pub(crate) use runs::runs;
 pub(crate) use setup::setup;
 pub(crate) use show_data::show_data;
-pub(crate) use spec::{schema, validate};
+pub(crate) use spec::{parse_gigabytes, schema, validate};
 pub(crate) use submit::submit;
 pub(crate) use sweep::{Axis, MAX_TRIALS, sweep};
 pub(crate) use unknown::explained;

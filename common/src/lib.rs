@@ -19,6 +19,7 @@ pub mod inputs;
 pub mod ledger;
 pub mod limits;
 pub mod listen;
+pub mod memory;
 pub mod metrics;
 mod nearest;
 pub mod order;

@@ -14,6 +14,7 @@ mod inference;
 mod options;
 mod pixels;
 mod pytorch;
+mod stages;
 mod step;
 mod submit;
 mod training;

@@ -66,7 +66,7 @@ pub(crate) struct Arguments {
     /// The agent's relay, through which everything passes between this worker and others; where the agent allows chaos.
     #[arg(long)]
     relay: Option<SocketAddr>,
-    /// Compute on the first GPU that CUDA_VISIBLE_DEVICES shows; otherwise on processors.
+    /// Compute on the first GPUs that CUDA_VISIBLE_DEVICES shows; otherwise on processors.
     #[arg(long)]
     gpu: bool,
     /// The process that must outlive this one.
@@ -82,6 +82,9 @@ pub(crate) enum HiddenCommand {
     /// Classify images.
     #[command(hide = true)]
     Predict(PredictArguments),
+    /// Estimate the memory of a job.
+    #[command(hide = true)]
+    Estimate,
 }
 
 /// What to do.
@@ -92,6 +95,8 @@ pub(crate) enum Mode {
     Bench(BenchCommand),
     /// Classify images.
     Predict(PredictArguments),
+    /// Estimate the memory of a job.
+    Estimate,
     /// Work for a job.
     Work(Box<Work>),
 }
@@ -120,7 +125,7 @@ impl Arguments {
         match &self.hidden {
             Some(HiddenCommand::Bench(bench)) => bench.member().parent_pid,
             Some(HiddenCommand::Predict(predict)) => predict.parent_pid,
-            None => self.parent_pid,
+            Some(HiddenCommand::Estimate) | None => self.parent_pid,
         }
     }
 
@@ -130,6 +135,7 @@ impl Arguments {
         match self.hidden {
             Some(HiddenCommand::Bench(bench)) => return Ok(Mode::Bench(bench)),
             Some(HiddenCommand::Predict(predict)) => return Ok(Mode::Predict(predict)),
+            Some(HiddenCommand::Estimate) => return Ok(Mode::Estimate),
             None => {}
         }
         let processor = if self.gpu {

@@ -14,6 +14,7 @@ mod predict;
 mod replica;
 mod room;
 mod session;
+mod trainer_spec;
 
 use std::process::ExitCode;
 
@@ -48,6 +49,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Mode::Check(processor) => check::check(processor),
         Mode::Bench(command) => bench::run(&command),
         Mode::Predict(arguments) => predict::serve(&arguments),
+        Mode::Estimate => trainer_spec::serve_estimate(),
         Mode::Work(work) => {
             let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
             label.set(format!("worker {}", work.me.worker));

@@ -98,6 +98,7 @@ fn trainer_spec(job: &Job, splits: &Splits) -> TrainerSpec {
             label_smoothing: 0.1,
         },
         class_weights: vec![0.5, 1.0, 1.0, 1.5],
+        memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {
             peak: job.optimizer.learning_rate,
             warmup_steps: 2,

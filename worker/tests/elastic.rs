@@ -109,6 +109,7 @@ impl Bench {
                 label_smoothing: 0.1,
             },
             class_weights: Vec::new(),
+            memory: convoy_training::MemorySpec::default(),
             schedule: Schedule {
                 peak: optimizer.learning_rate,
                 warmup_steps: 2,

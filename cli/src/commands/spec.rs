@@ -1,5 +1,7 @@
 //! `convoy validate` and `convoy schema`.
 
+mod memory;
+
 use std::process::ExitCode;
 
 use convoy_cli::spec_file::{self, Workload};
@@ -12,6 +14,8 @@ use crate::arguments::ValidateArguments;
 use crate::job_place::JobPlace;
 use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
+
+pub(crate) use memory::parse_gigabytes;
 
 /// Checks a spec and, unless told otherwise, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
@@ -39,6 +43,10 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         .map_or_else(|| Known::without_data(&spec), Known::from_workload);
     let warning = shards::warning(&spec, known, workers);
     warning.iter().for_each(notice);
+    let memory = workload
+        .as_ref()
+        .map(|workload| memory::check(arguments, &spec, workload));
+    let memory = memory.transpose()?;
     let facts = facts(&spec, workload.as_ref());
     answer(format_args!(
         "{} is valid: {facts}",
@@ -52,6 +60,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     if let Some(line) = weights {
         answer(line);
     }
+    memory.into_iter().flatten().for_each(answer);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -9,14 +9,18 @@ use convoy_network::BuiltIn;
 
 use crate::fixture::{Place, Ran};
 
+const MEMORY: &str = "memory of a worker on CPUs: ";
+
 #[test]
 fn valid_spec_is_confirmed_with_its_numbers() {
     let place = Place::new();
     let ran = place.convoy(&["validate", "job.toml", "--workers", "2"]);
+    let (facts, memory) = ran.out.split_once(MEMORY).unwrap();
     assert_eq!(
-        ran.out,
+        facts,
         "job.toml is valid: job shapes, 2 epochs of 5 steps, 2 data shards, 320 training and 40 test samples\n"
     );
+    assert!(memory.contains("(weights 677.5 kB, optimizer"), "{memory}");
     assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
 }
 
@@ -206,7 +210,7 @@ fn missing_data_file_is_named_with_its_key() {
 fn cifar_is_read_from_a_folder_beside_the_spec() {
     let ran = Place::of_cifar().convoy(&["validate", "specs/job.toml"]);
     assert_eq!(
-        ran.out,
+        ran.out.split_once(MEMORY).unwrap().0,
         "specs/job.toml is valid: job shapes, 2 epochs of 5 steps, 2 data shards, 320 training and 40 test samples\n"
     );
     assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
@@ -334,7 +338,7 @@ fn starting_weights_are_told_with_what_starts_anew_and_what_is_left_out() {
         file.canonicalize().unwrap().display()
     );
     assert_eq!(ran.err, "");
-    assert!(ran.out.ends_with(&expected), "{}", ran.out);
+    assert!(ran.out.contains(&expected), "{}", ran.out);
 }
 
 #[test]

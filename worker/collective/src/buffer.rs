@@ -9,8 +9,10 @@ use crate::element::{Dtype, Element, Elements};
 pub enum Place {
     /// In main memory.
     Host,
-    /// On the GPU of this process.
+    /// On a GPU of this process.
     Device {
+        /// Which of them, from 0.
+        ordinal: usize,
         /// Of the first element, as CUDA counts addresses.
         address: u64,
     },

@@ -83,7 +83,7 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
         return Ok(());
     };
     let group: Arc<dyn Collective> = if config.gpu {
-        Arc::new(DeviceGroup::new(ring, gpu_limits(STEP_TIMEOUT_S)))
+        Arc::new(DeviceGroup::new(ring, 1, gpu_limits(STEP_TIMEOUT_S)))
     } else {
         Arc::new(ring)
     };
@@ -146,6 +146,7 @@ impl Config {
                 label_smoothing: 0.0,
             },
             class_weights: Vec::new(),
+            memory: convoy_training::MemorySpec::default(),
             optimizer: self.optimizer.clone(),
             schedule: Schedule {
                 peak: self.optimizer.learning_rate,

@@ -1,7 +1,7 @@
 //! Hands the replicated state of a group's members over to those who lack it.
 //!
 //! First all agree on what is handed over, then the memory is copied along the ring. Who holds the state sends its live memory; who
-//! lacks it receives beside its own, and puts that in its place once all of it came and is what was announced.
+//! lacks it receives into its own, and puts a backup back unless all of it came and is what was announced.
 
 use std::sync::Arc;
 
@@ -115,7 +115,7 @@ pub(crate) fn hand_over(
     let lacks = handover.lacks(group.rank());
     let regions = trainer.state_regions();
     // Before the others are waited for: they may train meanwhile, and wait for this member later.
-    let staging = lacks.then(|| trainer.staging());
+    let backup = lacks.then(|| trainer.back_up_state());
     let announced = Announced {
         size: regions.iter().map(|region| region.len() as u64).sum(),
         state: (!lacks).then(|| (trainer.state_counts(), own)),
@@ -123,18 +123,20 @@ pub(crate) fn hand_over(
         metric_count: handover.metric_count,
     };
     let (counts, handed) = announced.agree(group, handover)?;
-    let Some(mut staging) = staging else {
+    let Some(backup) = backup else {
         if !handover.receivers.is_empty() {
             copy(group, handover, &regions)?;
         }
         return Ok(handed);
     };
-    copy(group, handover, &staging.regions())?;
-    staging.counts = counts;
-    trainer.exchange_state(&mut staging)?;
+    if let Err(error) = copy(group, handover, &regions) {
+        trainer.put_state_back(&backup)?;
+        return Err(error.into());
+    }
+    trainer.adopt_state(counts)?;
     let found = trainer.state_digest();
     if found != handed.state_digest {
-        trainer.exchange_state(&mut staging)?;
+        trainer.put_state_back(&backup)?;
         return Err(HandoverError::Damaged {
             step: handed.place.step,
             source_rank: handover.source,

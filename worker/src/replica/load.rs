@@ -9,7 +9,6 @@ use convoy_common::ids::{Generation, StepIndex, WorkerRef};
 use convoy_common::metrics;
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
-use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
     Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision, Reproducibility,
 };
@@ -17,7 +16,9 @@ use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_membership::Agenda;
 use convoy_torch::Processor;
-use convoy_training::{Accounting, LossFunction, Trainer, TrainerSpec, TrainingError};
+use convoy_training::{Accounting, Trainer, TrainingError};
+
+use crate::trainer_spec::{Batches, trainer_spec};
 
 /// Why a replica could not be made.
 #[derive(Debug, thiserror::Error)]
@@ -174,24 +175,17 @@ pub(super) fn trainer(
     let mut model = spec.model_for(splits.train.classes())?;
     // That of a fork is a whole state.
     model.init = model.init.filter(|_| spec.fork.is_none());
-    let mut trainer = Trainer::new(TrainerSpec {
-        processor,
-        augment: spec.data.augment.clone(),
-        model,
+    let batches = Batches {
         shape: splits.train.shape(),
-        seed: spec.training.seed,
-        precision: spec.training.precision,
-        reproducibility: spec.training.reproducibility,
-        data_shards: spec.data_shards(),
-        memory_format: spec.training.memory_format,
-        loss: LossFunction::of(&spec.training),
-        class_weights: match spec.training.balance_classes {
-            Balance::Weights => balanced_weights(&*splits.train)?,
-            Balance::None | Balance::Sampling => spec.training.class_weights.clone(),
-        },
-        optimizer: spec.optimizer.clone(),
-        schedule: Schedule::of_job(spec, course.steps_per_epoch),
-    })?;
+        steps_per_epoch: course.steps_per_epoch,
+        shard_samples: (splits.train.len() as u64)
+            .div_ceil(course.steps_per_epoch * u64::from(spec.data_shards())),
+    };
+    let mut trainer_spec = trainer_spec(spec, model, batches, processor);
+    if spec.training.balance_classes == Balance::Weights {
+        trainer_spec.class_weights = balanced_weights(&*splits.train)?;
+    }
+    let mut trainer = Trainer::new(trainer_spec)?;
     if let Some(epochs) = spec.model.freeze_epochs {
         trainer.thaw_at(StepIndex(u64::from(epochs) * course.steps_per_epoch));
     }

@@ -183,9 +183,12 @@ impl Replica {
         let (outbox, events) = mpsc::channel(MAX_EVENTS);
         let (publish, progress) = watch::channel(Progress::default());
         let folders = Folders::new(spec.checkpoints.folder.clone(), me.job.clone());
-        let gpus = processor
-            .is_gpu()
-            .then(|| gpu_limits(spec.elastic.step_timeout_s));
+        let gpus = processor.is_gpu().then(|| {
+            (
+                spec.training.gpus_per_worker() as usize,
+                gpu_limits(spec.elastic.step_timeout_s),
+            )
+        });
         let liveness = Arc::new(Liveness::default());
         let teller = Teller::new(Events::into(outbox), publish);
         let unwritten = teller.events().unwritten;

@@ -72,11 +72,15 @@ pub(super) struct Next {
     held: AtomicU64,
     prepared: Mutex<Option<Prepared>>,
     /// How long groups of GPUs may take; none where nobody has one.
-    gpus: Option<Limits>,
+    gpus: Option<(usize, Limits)>,
 }
 
 impl Next {
-    pub(super) fn new(listener: RingListener, folders: Folders, gpus: Option<Limits>) -> Self {
+    pub(super) fn new(
+        listener: RingListener,
+        folders: Folders,
+        gpus: Option<(usize, Limits)>,
+    ) -> Self {
         Self {
             gpus,
             door: Mutex::new(listener),
@@ -158,7 +162,7 @@ impl Next {
 
     fn with_devices(&self, ring: TcpRing) -> Arc<dyn Collective> {
         match &self.gpus {
-            Some(limits) => Arc::new(DeviceGroup::new(ring, limits.clone())),
+            Some((count, limits)) => Arc::new(DeviceGroup::new(ring, *count, limits.clone())),
             None => Arc::new(ring),
         }
     }

@@ -91,7 +91,10 @@ impl SharedBuffer for Lent {
 
     fn place(&self) -> Place {
         let address = self.0.gpu_address();
-        address.map_or(Place::Host, |address| Place::Device { address })
+        address.map_or(Place::Host, |(ordinal, address)| Place::Device {
+            ordinal,
+            address,
+        })
     }
 
     fn with_elements(&self, visit: &mut dyn FnMut(Elements<'_>)) {

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use convoy_checkpoint::{CheckpointError, Manifest, StoredCheckpoint, TensorView, WeightsFile};
+use convoy_checkpoint::{
+    CheckpointError, Manifest, Spool, StoredCheckpoint, TensorView, WeightsFile,
+};
 use convoy_common::course::Course;
 use convoy_common::ids::{Phase, StepIndex};
 use convoy_common::spec::{ForkMisfit, ForkSpec, JobSpec, WeightsSource};
-use convoy_training::{HostTensor, RestoreError, Snapshot, Trainer, TrainingError};
+use convoy_training::{RestoreError, Trainer, TrainingError};
 
 /// A committed checkpoint and where it lies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,28 +34,15 @@ pub(super) fn restore(
     checkpoint: &Checkpoint,
     trainer: &mut Trainer,
 ) -> Result<Result<(), Unreadable>, TrainingError> {
-    let snapshot = match read(checkpoint) {
-        Ok(snapshot) => snapshot,
+    let stored = match StoredCheckpoint::open(&checkpoint.folder, &checkpoint.manifest) {
+        Ok(stored) => stored,
         Err(error) => return Ok(Err(error.into())),
     };
-    match trainer.restore(&snapshot) {
+    match trainer.restore_from(stored.tensors("")) {
         Ok(()) => Ok(Ok(())),
         Err(TrainingError::Restore(error)) => Ok(Err(error.into())),
         Err(error) => Err(error),
     }
-}
-
-fn read(Checkpoint { manifest, folder }: &Checkpoint) -> Result<Snapshot, CheckpointError> {
-    let stored = StoredCheckpoint::open(folder, manifest)?;
-    let tensor = |tensor: TensorView<'_>| HostTensor {
-        name: tensor.name.to_owned(),
-        dtype: tensor.dtype,
-        shape: tensor.shape.to_vec(),
-        bytes: tensor.bytes.to_vec(),
-    };
-    Ok(Snapshot {
-        tensors: stored.tensors("").map(tensor).collect(),
-    })
 }
 
 /// Gives the trainer of a fork the state of its parent. Does nothing for other jobs.
@@ -69,10 +58,7 @@ pub(super) fn inherit(
     let Some(WeightsSource::File(path)) = &spec.model.init else {
         return Err(fork.misfit("model.init must be the file that `convoy fork` wrote".to_owned()));
     };
-    let snapshot = read_state(path, fork).map_err(misfit)?;
-    trainer
-        .restore(&snapshot)
-        .map_err(|error| misfit(error.into()))?;
+    restore_file(path, fork, trainer).map_err(misfit)?;
     let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
     if course.phase_restored(StepIndex(fork.step), samples, best) == Phase::Finish {
         let reason = "nothing is left to train: raise training.epochs or training.patience";
@@ -81,7 +67,7 @@ pub(super) fn inherit(
     Ok(())
 }
 
-fn read_state(path: &Path, fork: &ForkSpec) -> anyhow::Result<Snapshot> {
+fn restore_file(path: &Path, fork: &ForkSpec, trainer: &mut Trainer) -> anyhow::Result<()> {
     let mut file = WeightsFile::open(path)?;
     anyhow::ensure!(
         file.metadata("job") == Some(&fork.job)
@@ -89,15 +75,21 @@ fn read_state(path: &Path, fork: &ForkSpec) -> anyhow::Result<Snapshot> {
         "model.init is not its state after step {}",
         fork.step
     );
-    let mut tensors = Vec::new();
+    let mut spool = Spool::new(usize::try_from(path.metadata()?.len())?);
+    let (mut tensors, mut filled) = (Vec::new(), 0);
     for name in Vec::from_iter(file.tensors().map(|tensor| tensor.name.to_owned())) {
-        let tensor = file.read(&name)?;
-        tensors.push(HostTensor {
-            name,
-            dtype: tensor.dtype,
-            shape: tensor.shape,
-            bytes: tensor.bytes,
-        });
+        let mut tensor = file.read(&name)?;
+        let values = std::mem::take(&mut tensor.bytes);
+        let range = filled..filled + values.len();
+        filled = range.end;
+        spool.write(|bytes| bytes[range.clone()].copy_from_slice(&values));
+        tensors.push((tensor, range));
     }
-    Ok(Snapshot { tensors })
+    let views = tensors.iter().map(|(tensor, range)| TensorView {
+        name: &tensor.name,
+        dtype: tensor.dtype,
+        shape: &tensor.shape,
+        bytes: &spool.bytes()[range.clone()],
+    });
+    Ok(trainer.restore_from(views)?)
 }

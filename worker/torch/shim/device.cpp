@@ -17,9 +17,7 @@
 
 namespace {
 
-const c10::Device GPU(c10::kCUDA, 0);
-
-c10::Stream current_stream() { return c10::impl::VirtualGuardImpl(c10::kCUDA).getStream(GPU); }
+c10::Stream current_stream(int8_t ordinal) { return c10::impl::VirtualGuardImpl(c10::kCUDA).getStream({c10::kCUDA, ordinal}); }
 
 // NVRTC, which compiles kernels such as `prod` at run time, opens its built-ins by name and has no
 // search path of its own. It finds them once they are loaded. They lie with NVIDIA's wheels, or
@@ -86,8 +84,8 @@ char* convoy_allow_tf32(bool allowed) {
   });
 }
 
-char* convoy_wait_for_gpu() {
-  return convoy::guarded([] { current_stream().synchronize(); });
+char* convoy_wait_for_gpu(int8_t ordinal) {
+  return convoy::guarded([&] { current_stream(ordinal).synchronize(); });
 }
 
 char* convoy_host_memory(at::Tensor* like, int64_t elements, bool pinned, at::Tensor** out) {
@@ -115,7 +113,7 @@ char* convoy_clock_new(size_t marks, convoy_clock** out) {
 void convoy_clock_free(convoy_clock* clock) { delete clock; }
 
 char* convoy_clock_mark(convoy_clock* clock, size_t mark) {
-  return convoy::guarded([&] { clock->marks.at(mark).record(current_stream()); });
+  return convoy::guarded([&] { clock->marks.at(mark).record(current_stream(0)); });
 }
 
 char* convoy_clock_between(convoy_clock* clock, size_t from, size_t to, double* ms) {

@@ -66,7 +66,7 @@ char* convoy_use_deterministic_kernels(bool deterministic);
 // Whether convolutions and matrix products of f32 may round their factors to TensorFloat-32.
 char* convoy_allow_tf32(bool allowed);
 // Returns when the GPU has done all that it was told on the current stream.
-char* convoy_wait_for_gpu(void);
+char* convoy_wait_for_gpu(int8_t ordinal);
 
 // Memory of the host for so many values of the type of `like`; pinned, a GPU reads it by itself.
 char* convoy_host_memory(at::Tensor* like, int64_t elements, bool pinned, at::Tensor** out);
@@ -139,14 +139,20 @@ struct convoy_value {
 struct convoy_program;
 char* convoy_program_new(size_t inputs, convoy_program** out);
 void convoy_program_free(convoy_program* program);
-// `tensor` is what an input is in every run; its memory is shared.
-char* convoy_program_hold(convoy_program* program, size_t input, at::Tensor* tensor);
+// `tensor` is what an input is in every run; its memory is shared. Calls write only to buffers.
+char* convoy_program_hold(convoy_program* program, size_t input, at::Tensor* tensor, bool is_buffer);
 // Adds a call of an operator with values for all that it takes, after which nobody reads the places `done`.
 char* convoy_program_call(convoy_program* program, const char* name, const char* overload, const convoy_value* values, size_t count,
                           const size_t* done, size_t done_count);
 // Whether it draws random numbers.
 bool convoy_program_draws(const convoy_program* program);
-// Makes the calls first .. end, with each of `count` tensors in its place; `out` becomes what `output` holds then.
+// From now on backward computes the activations of the calls first .. end again.
+char* convoy_program_recompute(convoy_program* program, size_t first, size_t end);
+// Makes the calls first .. end, with each of `count` tensors in its place; `out` becomes what `output` holds then, on the device of the first.
+// Unless `events` is null, nothing is saved for backward, and it gets four integers for each tensor that a call returns or would save:
+// the call, whether it saves it, the number of the tensor's storage, and its bytes.
 char* convoy_program_run(convoy_program* program, size_t first, size_t end, const size_t* places, at::Tensor* const* given, size_t count,
-                         size_t output, at::Tensor** out);
+                         size_t output, at::Tensor* events, at::Tensor** out);
+// From now on this thread runs its backward passes itself, for all devices.
+void convoy_backward_on_this_thread();
 }

@@ -44,7 +44,7 @@ pub struct Magnitudes {
 }
 
 impl DeviceSums {
-    /// Sums the gradients of `parameters` in `places`, their views of `floats`. With `integers`, i32
+    /// Sums the gradients of `parameters` in `places`, their views of `floats` on one device. With `integers`, i32
     /// in the same layout, the sums are kept there, and `floats` is scratch memory until
     /// [`DeviceSums::to_floats`]. What lies between the places must be 0, and stays so.
     ///
@@ -62,6 +62,20 @@ impl DeviceSums {
         assert_eq!(parameters.len(), places.len(), "places of parameters");
         let list = |tensors: &[Tensor]| tensors.iter().map(pointer).collect::<Vec<*mut C_tensor>>();
         let (own, at) = (list(parameters), list(places));
+        let piece = |memory: &FlatBuffer| {
+            let is_theirs =
+                |piece: &&Tensor| places.iter().all(|place| place.device() == piece.device());
+            memory
+                .tensors()
+                .find(is_theirs)
+                .map(pointer)
+                .ok_or_else(|| TorchError {
+                    operation: OPERATION,
+                    message: "the gradients don't lie on one device".to_owned(),
+                })
+        };
+        let (has_integers, floats) = (integers.is_some(), piece(floats)?);
+        let integers = integers.map_or(Ok(std::ptr::null_mut()), piece)?;
         let mut raw = std::ptr::null_mut();
         // SAFETY: both lists have `own.len()` tensors; all tensors live through the call, which
         // copies their handles.
@@ -70,8 +84,8 @@ impl DeviceSums {
                 own.as_ptr(),
                 at.as_ptr(),
                 own.len(),
-                pointer(floats.tensor()),
-                integers.map_or(std::ptr::null_mut(), |sums| pointer(sums.tensor())),
+                floats,
+                integers,
                 &raw mut raw,
             )
         };
@@ -80,7 +94,7 @@ impl DeviceSums {
         Ok(Self {
             state: Mutex::new(State { raw, measured }),
             parameters: parameters.len(),
-            has_integers: integers.is_some(),
+            has_integers,
         })
     }
 

@@ -12,9 +12,13 @@ use tch::{Kind, Tensor};
 use crate::processor::{Processor, copy_ahead, host_memory};
 use crate::region::{Elements, Lent, Number, Region, Value, address, typed};
 
-/// One contiguous tensor of f32, i32 or i64. Parameters and gradients are views into it and stay where they are.
+/// Of [`FlatBuffer::chunks`]: 16 MiB of f32, enough for a bus's full speed.
+const CHUNK_ELEMENTS: usize = 1 << 22;
+
+/// Values of f32, i32 or i64, in one contiguous tensor on each device. Parameters and gradients are views into it and stay where they are.
 pub struct FlatBuffer {
-    tensor: Tensor,
+    /// At least one; each with the values that it holds, in their order.
+    pieces: Vec<(Range<usize>, Tensor)>,
     number: Number,
     elements: usize,
     processor: Processor,
@@ -37,12 +41,31 @@ impl FlatBuffer {
     /// As [`FlatBuffer::zeros`], and if a GPU has no room for it.
     #[must_use]
     pub fn zeros_on(processor: Processor, elements: usize, kind: Kind) -> Self {
+        Self::zeros_across(processor, &[(0, elements)], kind)
+    }
+
+    /// The same in pieces, each given as the ordinal of its device and its number of values.
+    ///
+    /// # Panics
+    /// As [`FlatBuffer::zeros_on`], and without pieces or with several on a CPU.
+    #[must_use]
+    pub fn zeros_across(processor: Processor, pieces: &[(usize, usize)], kind: Kind) -> Self {
         let Some(number) = Number::of(kind) else {
             panic!("flat memory of {kind:?} is not made");
         };
-        let tensor = Tensor::zeros([signed(elements)], (kind, processor.device()));
+        assert!(
+            pieces.len() == 1 || processor.is_gpu() && !pieces.is_empty(),
+            "flat memory in {} pieces",
+            pieces.len()
+        );
+        let mut elements = 0;
+        let pieces = Vec::from_iter(pieces.iter().map(|&(ordinal, length)| {
+            elements += length;
+            let tensor = Tensor::zeros([signed(length)], (kind, processor.device_at(ordinal)));
+            (elements - length..elements, tensor)
+        }));
         Self {
-            tensor,
+            pieces,
             number,
             elements,
             processor,
@@ -53,8 +76,10 @@ impl FlatBuffer {
     /// Zeroed memory of the same length, type and place.
     #[must_use]
     pub fn zeros_like(&self) -> Self {
+        let pieces = self.pieces.iter();
+        let pieces = pieces.map(|(range, tensor)| (range.clone(), tensor.zeros_like()));
         Self {
-            tensor: self.tensor.zeros_like(),
+            pieces: pieces.collect(),
             number: self.number,
             elements: self.elements,
             processor: self.processor,
@@ -66,18 +91,47 @@ impl FlatBuffer {
     /// each dimension).
     ///
     /// # Panics
-    /// If the tensor would reach beyond the memory: an error of the caller.
+    /// If the tensor would reach beyond its device's piece: an error of the caller.
     pub fn view(&self, offset: usize, shape: &[i64], strides: &[i64]) -> Tensor {
-        self.tensor.as_strided(shape, strides, signed(offset))
+        let (range, tensor) = self.piece_at(offset);
+        tensor.as_strided(shape, strides, signed(offset - range.start))
     }
 
     /// The whole memory as one tensor.
     ///
     /// # Panics
-    /// If a region is lent: an error of the caller.
+    /// If a region is lent, or it lies on several devices: an error of the caller.
     pub fn tensor(&self) -> &Tensor {
         self.lent.assert_none();
-        &self.tensor
+        assert_eq!(self.pieces.len(), 1, "pieces of flat memory");
+        &self.pieces[0].1
+    }
+
+    /// The piece of each device.
+    ///
+    /// # Panics
+    /// If a region is lent: an error of the caller.
+    pub fn tensors(&self) -> impl Iterator<Item = &Tensor> {
+        self.lent.assert_none();
+        self.pieces.iter().map(|(_, tensor)| tensor)
+    }
+
+    /// Which values they hold.
+    pub fn ranges(&self) -> impl Iterator<Item = Range<usize>> {
+        self.pieces.iter().map(|(range, _)| range.clone())
+    }
+
+    /// All values in small parts that each lie on one device, to be copied one after the other.
+    pub fn chunks(&self) -> impl Iterator<Item = Range<usize>> {
+        self.ranges().flat_map(|range| {
+            let end = range.end;
+            let starts = range.step_by(CHUNK_ELEMENTS);
+            starts.map(move |start| start..end.min(start + CHUNK_ELEMENTS))
+        })
+    }
+
+    pub(crate) fn number(&self) -> Number {
+        self.number
     }
 
     /// For who keeps views.
@@ -106,7 +160,7 @@ impl FlatBuffer {
     /// A part that can be lent to another thread. Regions that overlap must not be lent together.
     ///
     /// # Panics
-    /// If `range` reaches beyond the buffer: an error of the caller.
+    /// If `range` reaches beyond its device's piece: an error of the caller.
     #[must_use]
     pub fn region(&self, range: Range<usize>) -> Arc<Region> {
         self.region_of(self.number, range)
@@ -124,16 +178,15 @@ impl FlatBuffer {
 
     /// Values of `number` have the size of the buffer's own.
     fn region_of(&self, number: Number, range: Range<usize>) -> Arc<Region> {
+        let (piece, tensor) = self.piece_at(range.start);
         assert!(
-            range.start <= range.end && range.end <= self.elements,
-            "{range:?} of {} elements",
-            self.elements
+            range.start <= range.end && range.end <= piece.end,
+            "{range:?} of the elements {piece:?}"
         );
         Arc::new(Region::new(
-            &self.tensor,
-            range,
+            tensor,
+            range.start - piece.start..range.end - piece.start,
             number,
-            self.processor,
             self.lent.clone(),
         ))
     }
@@ -144,7 +197,9 @@ impl FlatBuffer {
     /// If a region is lent: an error of the caller.
     pub fn clear(&mut self) {
         if self.processor.is_gpu() {
-            let _ = self.tensor().shallow_clone().zero_();
+            for tensor in self.tensors() {
+                let _ = tensor.shallow_clone().zero_();
+            }
             return;
         }
         self.with_elements(|elements| match elements {
@@ -188,9 +243,9 @@ impl FlatBuffer {
     pub fn write<T: Value>(&mut self, range: Range<usize>, fill: impl FnOnce(&mut [T])) {
         self.check::<T>(&range);
         if self.processor.is_gpu() {
-            let mut values = host_memory(&self.tensor, range.len(), self.processor);
+            let mut values = host_memory(&self.pieces[0].1, range.len(), self.processor);
             fill(slice(&mut values));
-            copy_ahead(&self.part(&range), &values);
+            self.upload(&range, &values);
             return;
         }
         let pointer = address::<T>(self.tensor());
@@ -204,18 +259,21 @@ impl FlatBuffer {
     /// # Panics
     /// If it is not, or a region of either is lent: an error of the caller.
     pub fn exchange(&self, other: &Self) {
-        let (own, theirs) = (self.tensor(), other.tensor());
-        assert_eq!(
-            (self.number, self.elements),
-            (other.number, other.elements),
-            "flat memory"
+        assert!(
+            self.number == other.number && self.ranges().eq(other.ranges()),
+            "{self:?} beside {other:?}"
         );
         if self.processor.is_gpu() {
-            let kept = own.copy();
-            own.shallow_clone().copy_(theirs);
-            theirs.shallow_clone().copy_(&kept);
+            for chunk in self.chunks() {
+                for ((_, mut own), (_, mut theirs)) in self.parts(&chunk).zip(other.parts(&chunk)) {
+                    let kept = own.copy();
+                    own.copy_(&theirs);
+                    theirs.copy_(&kept);
+                }
+            }
             return;
         }
+        let (own, theirs) = (self.tensor(), other.tensor());
         let bytes = self.elements * self.number.bytes();
         if bytes > 0 && !std::ptr::eq(own.data_ptr(), theirs.data_ptr()) {
             // SAFETY: two memories of so many bytes, each contiguous; no region of them is lent, and what else uses them is on this thread.
@@ -258,7 +316,7 @@ impl FlatBuffer {
             let copy = self.copy_of(0..self.elements);
             // SAFETY: `copy` is contiguous memory of as many values, which nobody else knows of.
             let made = visit(unsafe { typed(address(&copy), self.elements, self.number) });
-            copy_ahead(self.tensor(), &copy);
+            self.upload(&(0..self.elements), &copy);
             return made;
         }
         let pointer = address::<u8>(self.tensor());
@@ -276,15 +334,40 @@ impl FlatBuffer {
         );
     }
 
-    fn part(&self, range: &Range<usize>) -> Tensor {
-        self.tensor()
-            .narrow(0, signed(range.start), signed(range.len()))
+    /// The last one for the end.
+    fn piece_at(&self, offset: usize) -> &(Range<usize>, Tensor) {
+        let before = self
+            .pieces
+            .partition_point(|(range, _)| range.end <= offset);
+        &self.pieces[before.min(self.pieces.len() - 1)]
+    }
+
+    /// What each device has of `range`, and where that begins within the range.
+    fn parts(&self, range: &Range<usize>) -> impl Iterator<Item = (i64, Tensor)> {
+        self.lent.assert_none();
+        let Range {
+            start: first,
+            end: last,
+        } = range.clone();
+        self.pieces.iter().filter_map(move |(piece, tensor)| {
+            let (start, end) = (piece.start.max(first), piece.end.min(last));
+            let part = || tensor.narrow(0, signed(start - piece.start), signed(end - start));
+            (start < end).then(|| (signed(start - first), part()))
+        })
+    }
+
+    fn upload(&self, range: &Range<usize>, values: &Tensor) {
+        for (offset, part) in self.parts(range) {
+            copy_ahead(&part, &values.narrow(0, offset, signed(part.numel())));
+        }
     }
 
     /// A copy on the host, once the GPU is through with what it was told before.
     fn copy_of(&self, range: Range<usize>) -> Tensor {
-        let mut copy = host_memory(&self.tensor, range.len(), self.processor);
-        copy.copy_(&self.part(&range));
+        let copy = host_memory(&self.pieces[0].1, range.len(), self.processor);
+        for (offset, part) in self.parts(&range) {
+            copy.narrow(0, offset, signed(part.numel())).copy_(&part);
+        }
         copy
     }
 }
@@ -306,117 +389,4 @@ fn signed(elements: usize) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use convoy_gpu_stand_in::rerun_with_gpu;
-
-    use super::*;
-
-    #[test]
-    fn memory_is_read_written_and_exchanged_alike_wherever_it_lies() {
-        if rerun_with_gpu() {
-            return;
-        }
-        for processor in [Processor::Cpu, Processor::Gpu] {
-            let mut one = FlatBuffer::zeros_on(processor, 6, Kind::Float);
-            one.write(1..4, |values: &mut [f32]| {
-                values.copy_from_slice(&[1.0, 2.0, 3.0])
-            });
-            one.with_f32(|values| values[5] = 7.0);
-            let other = FlatBuffer::zeros_on(processor, 6, Kind::Float);
-            one.exchange(&other);
-            other.read(0..6, |values: &[f32]| {
-                assert_eq!(values, [0.0, 1.0, 2.0, 3.0, 0.0, 7.0])
-            });
-            one.read(2..4, |values: &[f32]| assert_eq!(values, [0.0; 2]));
-            let mut counts = FlatBuffer::zeros_on(processor, 2, Kind::Int64);
-            counts.write(0..2, |values: &mut [i64]| values.fill(i64::MIN));
-            counts.clear();
-            counts.read(0..2, |values: &[i64]| assert_eq!(values, [0; 2]));
-        }
-    }
-
-    #[test]
-    fn memory_without_values_is_read_and_written_as_empty() {
-        if rerun_with_gpu() {
-            return;
-        }
-        for processor in [Processor::Cpu, Processor::Gpu] {
-            let mut none = FlatBuffer::zeros_on(processor, 0, Kind::Float);
-            none.with_f32(|values| assert!(values.is_empty()));
-            none.read(0..0, |values: &[f32]| assert!(values.is_empty()));
-            none.write(0..0, |values: &mut [f32]| assert!(values.is_empty()));
-            let region = none.region(0..0);
-            region.lend();
-            assert!(region.is_empty());
-            if processor == Processor::Cpu {
-                region.with_elements(|elements| assert!(matches!(elements, Elements::F32([]))));
-            }
-            region.take_back();
-        }
-    }
-
-    #[test]
-    fn views_and_regions_share_the_memory() {
-        let buffer = FlatBuffer::zeros(10, Kind::Float);
-        let mut view = buffer.view(4, &[2, 2], &[2, 1]);
-        let region = buffer.region(4..8);
-        region.lend();
-        region.with_elements(|elements| match elements {
-            Elements::F32(values) => values.copy_from_slice(&[1.0, 2.0, 3.0, 4.0]),
-            Elements::I32(_) | Elements::I64(_) => panic!("made as f32"),
-        });
-        region.take_back();
-        let _ = view.f_mul_scalar_(2.0).unwrap();
-        assert_eq!(
-            Vec::<f32>::try_from(buffer.tensor()).unwrap(),
-            [0.0, 0.0, 0.0, 0.0, 2.0, 4.0, 6.0, 8.0, 0.0, 0.0]
-        );
-    }
-
-    #[test]
-    fn borrower_of_an_integer_region_finds_the_bits_of_floats() {
-        let mut buffer = FlatBuffer::zeros(4, Kind::Float);
-        buffer.with_f32(|values| values.copy_from_slice(&[1.0, 2.0, 3.0, 4.0]));
-        let region = buffer.integer_region(1..3);
-        region.lend();
-        region.with_elements(|elements| match elements {
-            Elements::I32(values) => {
-                assert_eq!(values, [0x4000_0000, 0x4040_0000]);
-                values[0] = 0x3f80_0000;
-            }
-            Elements::F32(_) | Elements::I64(_) => panic!("lent as i32"),
-        });
-        region.take_back();
-        buffer.with_f32(|values| assert_eq!(values, [1.0, 1.0, 3.0, 4.0]));
-    }
-
-    #[test]
-    #[should_panic(expected = "1 regions of a flat buffer are lent")]
-    fn the_owner_keeps_off_while_a_region_is_lent() {
-        let buffer = FlatBuffer::zeros(4, Kind::Int64);
-        buffer.region(0..2).lend();
-        let _ = buffer.tensor();
-    }
-
-    #[test]
-    #[should_panic(expected = "not lent")]
-    fn a_region_at_home_is_not_the_borrowers() {
-        FlatBuffer::zeros(4, Kind::Int64)
-            .region(0..2)
-            .with_elements(|_| ());
-    }
-
-    #[test]
-    fn memory_outlives_its_buffer_while_a_region_is_held() {
-        let region = FlatBuffer::zeros(1 << 20, Kind::Float).region(0..1 << 20);
-        region.lend();
-        let sum = region.with_elements(|elements| match elements {
-            Elements::F32(values) => {
-                values.fill(1.0);
-                values.iter().sum::<f32>()
-            }
-            Elements::I32(_) | Elements::I64(_) => panic!("made as f32"),
-        });
-        assert!((sum - 1_048_576.0).abs() < 1.0);
-    }
-}
+mod tests;

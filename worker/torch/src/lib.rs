@@ -42,8 +42,10 @@ pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};
 pub use kernel_check::{KernelError, check_kernels};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};
-pub use processor::{Processor, allow_tf32, load_cuda, upload, use_deterministic_kernels};
-pub use program::{Activation, Program};
+pub use processor::{
+    Processor, allow_tf32, backward_on_this_thread, load_cuda, upload, use_deterministic_kernels,
+};
+pub use program::{Activation, Program, TraceEvent};
 pub use region::{Elements, Number, Region, Value};
 pub use update::{AdamWStep, FusedUpdate, SgdStep};
 

@@ -16,29 +16,39 @@ pub enum Processor {
     /// The processors of the host, which everything waits for.
     #[default]
     Cpu,
-    /// The first GPU that this process sees. It is told what to do, and does it later.
+    /// The GPUs that this process sees. They are told what to do, and do it later.
     Gpu,
 }
 
 impl Processor {
-    /// Where its tensors lie.
+    /// Where its inputs and results lie.
     #[must_use]
     pub fn device(self) -> Device {
+        self.device_at(0)
+    }
+
+    /// That of a stage.
+    #[must_use]
+    pub fn device_at(self, ordinal: usize) -> Device {
         match self {
             Self::Cpu => Device::Cpu,
-            Self::Gpu => Device::Cuda(0),
+            Self::Gpu => Device::Cuda(ordinal),
         }
     }
 
-    /// Returns when a GPU has done all that this thread told it.
+    /// Returns when the first so many GPUs have done all that this thread told them.
     ///
     /// # Errors
     /// If it failed.
-    pub fn finish(self) -> Result<(), TorchError> {
+    pub fn finish(self, devices: usize) -> Result<(), TorchError> {
         match self {
             Self::Cpu => Ok(()),
-            // SAFETY: no arguments.
-            Self::Gpu => sys::check("compute on a GPU", unsafe { sys::convoy_wait_for_gpu() }),
+            Self::Gpu => (0..i8::MAX).take(devices).try_for_each(|ordinal| {
+                // SAFETY: no pointers.
+                sys::check("compute on a GPU", unsafe {
+                    sys::convoy_wait_for_gpu(ordinal)
+                })
+            }),
         }
     }
 
@@ -80,6 +90,13 @@ pub fn use_deterministic_kernels(deterministic: bool) -> Result<(), TorchError> 
     // SAFETY: no pointers.
     let status = unsafe { sys::convoy_use_deterministic_kernels(deterministic) };
     sys::check("choose kernels", status)
+}
+
+/// From now on the calling thread runs its backward passes itself. With a thread for each GPU,
+/// gradients would be added in the order in which they happen to come.
+pub fn backward_on_this_thread() {
+    // SAFETY: no arguments; it sets a flag of the thread.
+    unsafe { sys::convoy_backward_on_this_thread() };
 }
 
 /// A tensor of these values where `processor` computes. Nobody waits for a GPU: they come to it in the order of its work.

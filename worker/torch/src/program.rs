@@ -27,6 +27,19 @@ const MOST_GIVEN: usize = 1 + MAX_FIELDS;
 
 const OPERATION: &str = "run a network's calls";
 
+/// A tensor that a call returned, or saved for backward.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TraceEvent {
+    /// Index of the call.
+    pub call: usize,
+    /// Whether it saved the tensor.
+    pub is_saved: bool,
+    /// Numbers the memory that the run made, from 0; views have that of their base.
+    pub storage: usize,
+    /// Of that memory.
+    pub bytes: u64,
+}
+
 /// The calls. Places are numbered: first those of the inputs, then one for what each call makes.
 pub struct Program {
     raw: *mut sys::Program,
@@ -55,14 +68,21 @@ impl Program {
         })
     }
 
-    /// What an input is in every run; its memory is shared.
+    /// What an input is in every run; its memory is shared. Calls may write only to a buffer. They
+    /// run on the device of the first such tensor that they read.
     ///
     /// # Errors
     /// If there is no such input.
-    pub fn hold(&mut self, input: usize, tensor: &Tensor) -> Result<(), TorchError> {
+    pub fn hold(
+        &mut self,
+        input: usize,
+        tensor: &Tensor,
+        is_buffer: bool,
+    ) -> Result<(), TorchError> {
         let place = input.min(self.inputs);
         // SAFETY: the program is ours and the tensor lives through the call, which keeps a handle of its own.
-        let status = unsafe { sys::convoy_program_hold(self.raw, place, sys::pointer(tensor)) };
+        let status =
+            unsafe { sys::convoy_program_hold(self.raw, place, sys::pointer(tensor), is_buffer) };
         sys::check(OPERATION, status)
     }
 
@@ -119,6 +139,40 @@ impl Program {
         unsafe { sys::convoy_program_draws(self.raw) }
     }
 
+    /// From now on these calls keep no activations: backward computes them again.
+    ///
+    /// # Errors
+    /// If there are no such calls.
+    pub fn recompute(&mut self, calls: Range<usize>) -> Result<(), TorchError> {
+        // SAFETY: the program is ours, and checks the calls.
+        let status = unsafe { sys::convoy_program_recompute(self.raw, calls.start, calls.end) };
+        sys::check(OPERATION, status)
+    }
+
+    /// As [`Program::run`] of all calls, but nothing is kept for backward. Also returns what would be.
+    ///
+    /// # Errors
+    /// As [`Program::run`].
+    pub fn trace<'t>(
+        &self,
+        given: impl IntoIterator<Item = (usize, &'t Tensor)>,
+        output: usize,
+    ) -> Result<(Tensor, Vec<TraceEvent>), TorchError> {
+        let mut rows = Tensor::new();
+        let made = self.run_with(0..self.calls, given, output, rows.as_mut_ptr())?;
+        let rows = Vec::<i64>::try_from(rows).map_err(|error| TorchError {
+            operation: OPERATION,
+            message: error.to_string(),
+        })?;
+        let event = |&[call, is_saved, storage, bytes]: &[i64; 4]| TraceEvent {
+            call: call as usize,
+            is_saved: is_saved != 0,
+            storage: storage as usize,
+            bytes: bytes.cast_unsigned(),
+        };
+        Ok((made, rows.as_chunks().0.iter().map(event).collect()))
+    }
+
     /// Makes these calls, with what is `given` in its places, and returns what `output` holds then.
     ///
     /// # Errors
@@ -131,6 +185,17 @@ impl Program {
         calls: Range<usize>,
         given: impl IntoIterator<Item = (usize, &'t Tensor)>,
         output: usize,
+    ) -> Result<Tensor, TorchError> {
+        self.run_with(calls, given, output, ptr::null_mut())
+    }
+
+    /// `events` is null, or a live tensor that nothing else uses.
+    fn run_with<'t>(
+        &self,
+        calls: Range<usize>,
+        given: impl IntoIterator<Item = (usize, &'t Tensor)>,
+        output: usize,
+        events: *mut torch_sys::C_tensor,
     ) -> Result<Tensor, TorchError> {
         let (mut places, mut tensors) = ([0; MOST_GIVEN], [ptr::null_mut(); MOST_GIVEN]);
         let mut count = 0;
@@ -150,6 +215,7 @@ impl Program {
                 tensors.as_ptr(),
                 count,
                 output,
+                events,
                 &raw mut out,
             )
         };

@@ -94,7 +94,7 @@ impl Case {
         let count = arguments.len();
         let mut program = Program::new(count).unwrap();
         for (index, argument) in arguments.iter().enumerate().skip(1) {
-            program.hold(index, argument).unwrap();
+            program.hold(index, argument, false).unwrap();
         }
         let values = [
             Place(0),

@@ -9,9 +9,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tch::{Kind, Tensor};
-
-use crate::processor::Processor;
+use tch::{Device, Kind, Tensor};
 
 /// Elements of flat memory, typed.
 #[derive(Debug)]
@@ -105,7 +103,8 @@ pub struct Region {
     pointer: *mut u8,
     elements: usize,
     number: Number,
-    processor: Processor,
+    /// Of its GPU.
+    ordinal: Option<usize>,
     /// Keeps the memory alive; never locked.
     _memory: Mutex<Tensor>,
     is_lent: AtomicBool,
@@ -119,31 +118,26 @@ unsafe impl Sync for Region {}
 
 impl Region {
     /// Of values of `number` in `range`, which lies within the tensor and has the size of its values.
-    pub(crate) fn new(
-        tensor: &Tensor,
-        range: Range<usize>,
-        number: Number,
-        processor: Processor,
-        lent: Lent,
-    ) -> Self {
+    pub(crate) fn new(tensor: &Tensor, range: Range<usize>, number: Number, lent: Lent) -> Self {
         let offset = range.start * number.bytes();
         Self {
             pointer: address::<u8>(tensor).wrapping_add(offset),
             elements: range.len(),
             number,
-            processor,
+            ordinal: match tensor.device() {
+                Device::Cuda(ordinal) => Some(ordinal),
+                Device::Cpu | Device::Mps | Device::Vulkan => None,
+            },
             _memory: Mutex::new(tensor.shallow_clone()),
             is_lent: AtomicBool::new(false),
             lent,
         }
     }
 
-    /// Where the first value lies, as the GPU counts addresses; none in memory of the host.
+    /// The ordinal of its GPU, and where the first value lies there; none in memory of the host.
     #[must_use]
-    pub fn gpu_address(&self) -> Option<u64> {
-        self.processor
-            .is_gpu()
-            .then(|| self.pointer.expose_provenance() as u64)
+    pub fn gpu_address(&self) -> Option<(usize, u64)> {
+        Some((self.ordinal?, self.pointer.expose_provenance() as u64))
     }
 
     /// How many values it holds.
@@ -193,7 +187,7 @@ impl Region {
             "a region was used that is not lent"
         );
         assert!(
-            self.processor != Processor::Gpu,
+            self.ordinal.is_none(),
             "a region of a GPU was used on the host"
         );
         // SAFETY: the memory lives as long as `self._memory`; while lent it belongs to the one borrower.

@@ -85,7 +85,8 @@ unsafe extern "C" {
     pub(crate) fn convoy_load_cuda() -> *mut c_char;
     pub(crate) fn convoy_use_deterministic_kernels(deterministic: bool) -> *mut c_char;
     pub(crate) fn convoy_allow_tf32(allowed: bool) -> *mut c_char;
-    pub(crate) fn convoy_wait_for_gpu() -> *mut c_char;
+    pub(crate) fn convoy_wait_for_gpu(ordinal: i8) -> *mut c_char;
+    pub(crate) fn convoy_backward_on_this_thread();
     pub(crate) fn convoy_host_memory(
         like: *mut C_tensor,
         elements: i64,
@@ -158,6 +159,7 @@ unsafe extern "C" {
         program: *mut Program,
         input: usize,
         tensor: *mut C_tensor,
+        is_buffer: bool,
     ) -> *mut c_char;
     pub(crate) fn convoy_program_call(
         program: *mut Program,
@@ -177,7 +179,13 @@ unsafe extern "C" {
         given: *const *mut C_tensor,
         count: usize,
         output: usize,
+        events: *mut C_tensor,
         out: *mut *mut C_tensor,
+    ) -> *mut c_char;
+    pub(crate) fn convoy_program_recompute(
+        program: *mut Program,
+        first: usize,
+        end: usize,
     ) -> *mut c_char;
     pub(crate) fn convoy_fixed_sums_new(
         parameters: *const *mut C_tensor,

@@ -4,10 +4,10 @@
 use std::fmt;
 use std::ops::Range;
 
-use tch::{Kind, Tensor};
+use tch::Tensor;
 use torch_sys::C_tensor;
 
-use crate::region::Lent;
+use crate::region::{Lent, Number};
 use crate::sys;
 use crate::{FlatBuffer, TorchError};
 
@@ -57,7 +57,7 @@ unsafe impl Send for FusedUpdate {}
 
 impl FusedUpdate {
     /// Updates the `runs` of `parameters` from the same parts of `gradients`, with up to two `states` of the same length that
-    /// start as zeros. Keeps the memory of all of them.
+    /// start as zeros. The runs lie on one device. Keeps the memory of all of them.
     ///
     /// # Errors
     /// If a buffer is no f32 memory of the length of `parameters`, a run reaches beyond it, or there are no runs or more than
@@ -180,7 +180,7 @@ fn check_alike(buffers: &[&FlatBuffer], runs: &[Range<usize>]) -> Result<(), Tor
     let elements = buffers[0].len();
     if let Some(other) = buffers
         .iter()
-        .find(|b| b.len() != elements || b.tensor().kind() != Kind::Float)
+        .find(|b| !b.ranges().eq(buffers[0].ranges()) || b.number() != Number::F32)
     {
         return Err(refused(format!("{other:?} beside {:?}", buffers[0])));
     }

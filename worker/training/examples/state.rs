@@ -137,6 +137,7 @@ fn resnet18(memory_format: MemoryFormat, splits: &Splits) -> TrainerSpec {
             label_smoothing: 0.0,
         },
         class_weights: Vec::new(),
+        memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {
             peak: optimizer.learning_rate,
             warmup_steps: 0,

@@ -25,7 +25,9 @@ impl Average {
         };
         let copy = |of: &FlatBuffer| {
             let copy = of.zeros_like();
-            copy.tensor().shallow_clone().f_copy_(of.tensor())?;
+            for (to, from) in copy.tensors().zip(of.tensors()) {
+                to.shallow_clone().f_copy_(from)?;
+            }
             Ok::<_, TchError>(copy)
         };
         Ok(Some(Self {
@@ -45,10 +47,9 @@ impl Average {
         let n = updates as f64;
         let kept = self.decay.min((1.0 + n) / (10.0 + n));
         for (average, values) in [(&self.parameters, parameters), (&self.buffers, buffers)] {
-            let _ = average
-                .tensor()
-                .shallow_clone()
-                .f_lerp_(values.tensor(), 1.0 - kept)?;
+            for (average, values) in average.tensors().zip(values.tensors()) {
+                let _ = average.shallow_clone().f_lerp_(values, 1.0 - kept)?;
+            }
         }
         Ok(())
     }

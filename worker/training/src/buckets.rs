@@ -1,9 +1,9 @@
 //! Where each parameter lies in the flat memory, and which parts of it are reduced together.
 //!
-//! The layout depends on the model alone. Parameters are laid out in reverse, which is about the order in which backward finishes
+//! The layout depends on the model and its stages alone. Parameters are laid out stage by stage and in reverse, which is about the order in which backward finishes
 //! their gradients. As in PyTorch's DDP a bucket ends with the parameter that fills it, and the first is small, so that the
 //! communication starts soon. Later ones hold 4 MiB where a ring over TCP reduces them: it is at its full speed from 1 MiB on, and what
-//! the last bucket holds, of the layers next to the input, is what backward cannot hide. On GPUs they hold 25 MiB as in DDP.
+//! the last bucket holds, of the layers next to the input, is what backward cannot hide. On one GPU they hold 25 MiB as in DDP; stages are short of memory, and have 4 MiB.
 
 use std::ops::Range;
 
@@ -27,39 +27,72 @@ pub(crate) struct BucketLayout {
     pub buckets: Vec<Range<usize>>,
     /// Length of the flat memory in elements, padding included.
     pub elements: usize,
+    /// The indexes of the parameters, stage by stage. Memory has them in reverse.
+    pub order: Vec<usize>,
+    /// The part of `order` that each stage has.
+    pub stages: Vec<Range<usize>>,
 }
 
 impl BucketLayout {
-    /// Lays out parameters with these numbers of elements, in buckets of so many. Where each lies does not depend on the buckets.
-    pub(crate) fn new(parameter_elements: &[usize], bucket_elements: usize) -> Self {
+    /// Lays out parameters with these numbers of elements on these stages, in buckets of so many. Where each lies does not depend on the buckets.
+    pub(crate) fn new(
+        parameter_elements: &[usize],
+        stage_of: &[usize],
+        bucket_elements: usize,
+    ) -> Self {
+        let mut order = Vec::from_iter(0..parameter_elements.len());
+        order.sort_by_key(|index| stage_of[*index]);
+        let start = |stage: usize| order.partition_point(|index| stage_of[*index] < stage);
+        let last = stage_of.iter().max().copied().unwrap_or(0);
         let mut layout = Self {
-            offsets: vec![0; parameter_elements.len()],
-            bucket_of: vec![0; parameter_elements.len()],
+            offsets: vec![0; order.len()],
+            bucket_of: vec![0; order.len()],
             buckets: Vec::new(),
             elements: 0,
+            stages: (0..=last)
+                .map(|stage| start(stage)..start(stage + 1))
+                .collect(),
+            order: order.clone(),
         };
         let mut bucket_start = 0;
-        for (index, elements) in parameter_elements.iter().enumerate().rev() {
+        for (position, &index) in order.iter().enumerate().rev() {
             layout.offsets[index] = layout.elements;
             layout.bucket_of[index] = layout.buckets.len();
+            // The offset of one without elements must still lie on its device.
+            let elements = parameter_elements[index].max(usize::from(last > 0));
             layout.elements += elements.next_multiple_of(ALIGNMENT);
             let limit = if layout.buckets.is_empty() {
                 FIRST_BUCKET_ELEMENTS
             } else {
                 bucket_elements
             };
-            if layout.elements - bucket_start >= limit {
+            let length = layout.elements - bucket_start;
+            if length >= limit || length > 0 && position == layout.stages[stage_of[index]].start {
                 layout.buckets.push(bucket_start..layout.elements);
                 bucket_start = layout.elements;
             }
         }
-        if layout.elements > bucket_start {
-            layout.buckets.push(bucket_start..layout.elements);
-        }
         layout
     }
 
-    /// Which parameters each bucket holds, by their index in the model.
+    /// The part of the flat memory that holds this part of [`BucketLayout::order`].
+    pub(crate) fn span(&self, positions: &Range<usize>) -> Range<usize> {
+        let end_of = |position: usize| match position.checked_sub(1) {
+            Some(before) => self.offsets[self.order[before]],
+            None => self.elements,
+        };
+        end_of(positions.end)..end_of(positions.start)
+    }
+
+    /// The stage and the length of each device's piece, in the order of memory.
+    pub(crate) fn pieces(&self) -> Vec<(usize, usize)> {
+        let stages = self.stages.iter().enumerate().rev();
+        stages
+            .map(|(stage, positions)| (stage, self.span(positions).len()))
+            .collect()
+    }
+
+    /// Which part of [`BucketLayout::order`] each bucket holds.
     pub(crate) fn parameters(&self) -> Vec<Range<usize>> {
         let mut end = self.bucket_of.len();
         let own = self.parameters_per_bucket().into_iter().map(|count| {
@@ -80,6 +113,16 @@ impl BucketLayout {
     }
 }
 
+/// What lies within `bounds` of each range, if anything does.
+pub(crate) fn within(
+    ranges: impl IntoIterator<Item = Range<usize>>,
+    bounds: Range<usize>,
+) -> impl Iterator<Item = Range<usize>> {
+    let parts = ranges.into_iter();
+    let parts = parts.map(move |range| range.start.max(bounds.start)..range.end.min(bounds.end));
+    parts.filter(|part| !part.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -88,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_last_parameters_share_the_first_small_bucket() {
-        let layout = BucketLayout::new(&[300_000, 200_000, 100_000], RING_BUCKET);
+        let layout = BucketLayout::new(&[300_000, 200_000, 100_000], &[0; 3], RING_BUCKET);
         assert_eq!(layout.bucket_of, [1, 0, 0]);
         assert_eq!(layout.offsets, [300_000, 100_000, 0]);
         assert_eq!(layout.parameters_per_bucket(), [2, 1]);
@@ -96,17 +139,26 @@ mod tests {
 
     #[test]
     fn a_large_parameter_ends_its_bucket_and_waits_for_none_below_it() {
-        let layout = BucketLayout::new(&[1_000, 800_000, 3_000], RING_BUCKET);
+        let layout = BucketLayout::new(&[1_000, 800_000, 3_000], &[0; 3], RING_BUCKET);
         assert_eq!(layout.bucket_of, [1, 0, 0]);
-        let layout = BucketLayout::new(&[10, 30_000_000, 10], RING_BUCKET);
+        let layout = BucketLayout::new(&[10, 30_000_000, 10], &[0; 3], RING_BUCKET);
         assert_eq!(layout.bucket_of, [1, 0, 0]);
+    }
+
+    #[test]
+    fn each_stage_has_a_piece_of_memory_and_no_bucket_spans_two() {
+        let layout = BucketLayout::new(&[16, 32, 0, 48], &[1, 0, 1, 0], RING_BUCKET);
+        assert_eq!(layout.order, [1, 3, 0, 2]);
+        assert_eq!(layout.offsets, [16, 80, 0, 32]);
+        assert_eq!(layout.pieces(), [(1, 32), (0, 80)]);
+        assert_eq!(layout.buckets, [0..32, 32..112]);
     }
 
     proptest! {
         #[test]
         fn buckets_tile_the_memory_and_parameters_never_overlap(sizes in prop::collection::vec(1usize..900_000, 0..40)) {
-            let layout = BucketLayout::new(&sizes, RING_BUCKET);
-            prop_assert_eq!(&layout.offsets, &BucketLayout::new(&sizes, GPU_BUCKET).offsets);
+            let layout = BucketLayout::new(&sizes, &[0; 40], RING_BUCKET);
+            prop_assert_eq!(&layout.offsets, &BucketLayout::new(&sizes, &[0; 40], GPU_BUCKET).offsets);
             let mut end = 0;
             for bucket in &layout.buckets {
                 prop_assert_eq!(bucket.start, end);

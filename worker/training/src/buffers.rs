@@ -47,9 +47,10 @@ impl FlatBuffers {
         let elements = lengths.iter().sum();
         let live = FlatBuffer::zeros_on(processor, elements, Kind::Float);
         let on_gpu = processor.is_gpu().then(|| DeviceSum::new(processor));
+        let stages = Vec::from_iter(buffers.iter().map(|buffer| buffer.stage));
         let aligned = on_gpu
             .as_ref()
-            .and_then(|_| Aligned::new(&lengths, processor));
+            .and_then(|_| Aligned::new(&lengths, &stages, processor));
         let mut offset = 0;
         for (index, buffer) in buffers.iter_mut().enumerate() {
             let shape = buffer.tensor.size();

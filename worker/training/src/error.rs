@@ -22,6 +22,9 @@ pub enum TrainingError {
     /// The model could not be built.
     #[error(transparent)]
     Model(#[from] ModelError),
+    /// The model does not fit the worker's devices; with the keys that help.
+    #[error("{0}")]
+    Memory(String),
     /// libtorch refused an operation.
     #[error("libtorch could not {operation}: {source}")]
     Torch {

@@ -147,6 +147,7 @@ impl Trainer {
             false => loss,
         };
         if let Some(adversary) = &self.adversary {
+            let _generator = self.model.lock_generator();
             given.images = adversary.attack(&given.images, &loss).map_err(failure)?;
         }
         self.buffers.restore().map_err(failure)

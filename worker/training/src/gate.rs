@@ -33,6 +33,8 @@ struct Submission {
     /// The regions that were submitted.
     pending: Vec<usize>,
     failure: Option<ReduceError>,
+    /// Whether filled buckets are submitted, or only added to the sums.
+    sends: bool,
 }
 
 impl BucketGate {
@@ -54,6 +56,7 @@ impl BucketGate {
             next: 0,
             pending,
             failure: None,
+            sends: true,
         };
         Self {
             bucket_of,
@@ -109,6 +112,18 @@ impl BucketGate {
 
     /// Opens the gate for the next backward.
     pub(crate) fn open(&self) {
+        self.open_for(true);
+    }
+
+    /// Opens it for a shard that is not the last: each filled bucket is only added to the sums, so
+    /// that its gradients need not wait in memory.
+    pub(crate) fn open_to_add(&self) {
+        self.open_for(false);
+    }
+
+    fn open_for(&self, sends: bool) {
+        let mut submission = self.submission();
+        (submission.next, submission.sends) = (0, sends);
         for (missing, parameters) in self.missing.iter().zip(&self.parameters_per_bucket) {
             missing.store(*parameters, Ordering::Relaxed);
         }
@@ -163,9 +178,11 @@ impl BucketGate {
             let bucket = submission.next;
             submission.next += 1;
             if let Some(collector) = &self.collector {
-                collector.take(bucket);
+                collector.take(bucket, submission.sends);
             }
-            submission.send(bucket, &self.reductions[bucket].region);
+            if submission.sends {
+                submission.send(bucket, &self.reductions[bucket].region);
+            }
         }
     }
 

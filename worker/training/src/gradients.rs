@@ -10,6 +10,7 @@
 //! second time to learn whether their reduced sum is finite.
 
 mod collector;
+mod fixed;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,12 +19,14 @@ use convoy_common::spec::Reproducibility;
 use convoy_torch::{FixedSums, FlatBuffer, Processor, TorchError, set_gradient};
 use tch::{Kind, Tensor};
 
+use crate::buckets::within;
 use crate::model::NamedTensor;
 use crate::reduce::Reduction;
-use crate::scales::{Scales, remembered};
+use crate::scales::Scales;
 use crate::state::FlatParameters;
 
 pub(crate) use collector::Collector;
+use fixed::{FixedGradients, Sums, magnitude};
 
 /// How gradients are added up.
 pub(crate) enum GradientSums {
@@ -84,7 +87,7 @@ impl GradientSums {
                 Sums::AsTheyCome(FixedSums::attach(&parameters, &places, &flat.gradients)?)
             }
             (Reproducibility::Bitwise, true) => {
-                let memory = FlatBuffer::zeros_on(processor, flat.gradients.len(), Kind::Int);
+                let memory = FlatBuffer::zeros_across(processor, &flat.layout.pieces(), Kind::Int);
                 let collector = Arc::new(Collector::new(named, &places, flat, Some(&memory))?);
                 Sums::ByBucket { collector, memory }
             }
@@ -117,8 +120,12 @@ impl GradientSums {
     }
 
     /// What a GPU reduces instead while the backbone is frozen.
-    pub(crate) fn head(&self, flat: &FlatParameters) -> Option<Reduction> {
-        Some(self.reduction(flat, self.collector()?.head_elements()))
+    pub(crate) fn head(&self, flat: &FlatParameters) -> Vec<Reduction> {
+        let head = self
+            .collector()
+            .map_or(0..0, |collector| collector.head_elements());
+        let parts = within(flat.gradients.ranges(), head);
+        parts.map(|part| self.reduction(flat, part)).collect()
     }
 
     fn reduction(&self, flat: &FlatParameters, range: Range<usize>) -> Reduction {
@@ -142,8 +149,8 @@ impl GradientSums {
         }
     }
 
-    /// Takes in what a GPU measured in this step: see [`convoy_torch::Magnitudes`].
-    pub(crate) fn set_magnitudes(&mut self, parameters: Vec<Range<usize>>, values: &[f32]) {
+    /// Takes in what a GPU measured in this step: see [`Collector::magnitudes`].
+    pub(crate) fn set_magnitudes(&mut self, parameters: Vec<usize>, values: &[f32]) {
         let (Self::DeviceFloats { measured, .. } | Self::Integers(FixedGradients { measured, .. })) =
             self
         else {
@@ -151,7 +158,7 @@ impl GradientSums {
         };
         measured.with_i32(|measured| {
             measured.fill(0);
-            for (index, value) in parameters.into_iter().flatten().zip(values) {
+            for (index, value) in parameters.into_iter().zip(values) {
                 // As integers they are in the order of the numbers, with NaN above them all.
                 measured[index] = measured[index].max(value.abs().to_bits().cast_signed());
             }
@@ -236,151 +243,22 @@ impl GradientSums {
         }
     }
 
-    /// The bytes of the own sums, as they are reduced.
-    pub(crate) fn read(&self, gradients: &FlatBuffer, visit: impl FnOnce(&[u8])) {
+    /// The bytes of the own sums, as they are reduced, piece by piece.
+    pub(crate) fn read(&self, gradients: &FlatBuffer, mut visit: impl FnMut(&[u8])) {
         let collector = self.collector();
-        let range = collector.map_or(0..gradients.len(), |own| own.trained_elements());
-        match self {
-            Self::Integers(FixedGradients {
-                sums: Sums::ByBucket { memory, .. },
-                ..
-            }) => memory.read(range, |sums: &[i32]| visit(bytemuck::cast_slice(sums))),
-            Self::Floats | Self::DeviceFloats { .. } | Self::Integers(_) => {
-                gradients.read(range, |sums: &[f32]| visit(bytemuck::cast_slice(sums)));
-            }
-        }
-    }
-}
-
-/// Gradients as integers. A sum of integers is the same in any order, so that neither the members nor their number nor who owns
-/// which shard can change a bit of it.
-pub(crate) struct FixedGradients {
-    sums: Sums,
-    scales: Scales,
-    /// Of the running step, by parameter.
-    exponents: Vec<i32>,
-    /// Whether there was a step to take the exponents from.
-    has_scales: bool,
-    /// The [`remembered`] magnitude of each parameter's gradients, over all shards; infinite before the first step.
-    /// Part of the replicated state.
-    pub(crate) magnitudes: FlatBuffer,
-    /// The bits of those of the running step; at home over the own shards, then reduced.
-    measured: FlatBuffer,
-}
-
-/// Who makes integers of gradients.
-enum Sums {
-    /// Each gradient is taken as backward makes it; the sums lie in the place of the gradients.
-    AsTheyCome(FixedSums),
-    /// Many gradients are taken at once: few operations of many values, as GPUs like them.
-    ByBucket {
-        collector: Arc<Collector>,
-        /// The sums.
-        memory: FlatBuffer,
-    },
-}
-
-impl FixedGradients {
-    fn new(sums: Sums, measured: FlatBuffer, data_shards: u32) -> Self {
-        let parameters = measured.len();
-        let mut magnitudes = FlatBuffer::zeros(parameters, Kind::Float);
-        magnitudes.with_f32(|values| values.fill(f32::INFINITY));
-        Self {
-            sums,
-            scales: Scales::new(data_shards),
-            exponents: vec![0; parameters],
-            has_scales: false,
-            magnitudes,
-            measured,
-        }
-    }
-
-    fn begin(&mut self, again: bool, factor: f32, is_frozen: bool) {
-        let (scales, exponents) = (self.scales, &mut self.exponents);
-        let all = 0..exponents.len();
-        self.has_scales = if again {
-            self.measured.read(all, |measured: &[i32]| {
-                let magnitudes = measured.iter().map(|bits| magnitude(*bits));
-                scale(scales, exponents, magnitudes)
-            })
-        } else {
-            self.magnitudes.read(all, |magnitudes: &[f32]| {
-                let magnitudes = magnitudes.iter().map(|magnitude| magnitude * factor);
-                scale(scales, exponents, magnitudes)
-            })
-        };
-        let limit = self.scales.limit();
-        match &mut self.sums {
-            Sums::AsTheyCome(sums) => sums.begin(&self.exponents, limit),
-            Sums::ByBucket { collector, .. } => collector.begin(&self.exponents, is_frozen),
-        }
-    }
-
-    fn complete(&mut self) {
-        match &mut self.sums {
-            Sums::AsTheyCome(sums) => {
-                sums.complete();
-                self.measured.with_i32(|measured| sums.magnitudes(measured));
-            }
-            // Buckets are taken as they are filled, and measured with that.
-            Sums::ByBucket { .. } => {}
-        }
-    }
-
-    fn verdict(&self) -> Verdict {
-        let (scales, exponents) = (self.scales, &self.exponents);
-        let all = 0..exponents.len();
-        let (finite, fits) = self.measured.read(all, |measured: &[i32]| {
-            let magnitudes = || measured.iter().map(|bits| magnitude(*bits));
-            let finite = magnitudes().all(|magnitude| scales.have_a_sum(magnitude));
-            let mut pairs = magnitudes().zip(exponents);
-            (
-                finite,
-                pairs.all(|(magnitude, exponent)| scales.fits(magnitude, *exponent)),
-            )
-        });
-        match (finite, fits && self.has_scales) {
-            (false, _) => Verdict::NotFinite,
-            (true, false) => Verdict::Outgrown,
-            (true, true) => Verdict::Good,
-        }
-    }
-
-    fn settle(&mut self, factor: f32) -> Result<(), TorchError> {
-        match &mut self.sums {
-            Sums::AsTheyCome(sums) => sums.to_floats()?,
-            Sums::ByBucket { collector, .. } => collector.to_floats()?,
-        }
-        let (magnitudes, measured) = (&mut self.magnitudes, &self.measured);
-        magnitudes.with_f32(|magnitudes| {
-            measured.read(0..measured.len(), |measured: &[i32]| {
-                let newest = || measured.iter().map(|bits| magnitude(*bits) / factor);
-                let largest = newest().fold(0.0, f32::max);
-                for (known, newest) in magnitudes.iter_mut().zip(newest()) {
-                    *known = remembered(*known, newest, largest);
+        let summed = collector.map_or(0..gradients.len(), |own| own.trained_elements());
+        for range in within(gradients.chunks(), summed) {
+            match self {
+                Self::Integers(FixedGradients {
+                    sums: Sums::ByBucket { memory, .. },
+                    ..
+                }) => memory.read(range, |sums: &[i32]| visit(bytemuck::cast_slice(sums))),
+                Self::Floats | Self::DeviceFloats { .. } | Self::Integers(_) => {
+                    gradients.read(range, |sums: &[f32]| visit(bytemuck::cast_slice(sums)));
                 }
-            });
-        });
-        Ok(())
-    }
-}
-
-fn magnitude(bits: i32) -> f32 {
-    f32::from_bits(bits.cast_unsigned())
-}
-
-/// Sets exponents for these magnitudes; whether there are some, all of them finite.
-fn scale(scales: Scales, exponents: &mut [i32], magnitudes: impl Iterator<Item = f32>) -> bool {
-    let mut finite = true;
-    for (exponent, magnitude) in exponents.iter_mut().zip(magnitudes) {
-        if magnitude.is_finite() {
-            *exponent = scales.exponent(magnitude);
-        } else {
-            *exponent = 0;
-            finite = false;
+            }
         }
     }
-    finite
 }
 
 /// Looks at whole blocks without a branch in between, which compiles to vector instructions.

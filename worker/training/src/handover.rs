@@ -1,16 +1,17 @@
 //! The replicated state on its way to another member.
 //!
-//! Who holds the state lends its live memory, nothing is copied on that side. Who receives it does so beside its own state, into
-//! [`Staging`], and exchanges the two once everything has come: a sender that dies halfway leaves the receiver what it was.
+//! Who holds the state lends its live memory, nothing is copied on that side. Who receives it does so into its own, after it has
+//! made a [`StateBackup`]: a sender that dies halfway leaves the receiver what it was.
 //!
-//! **Invariant:** the memories of two trainers of one job have the same lengths in the same order; they follow from model, optimizer
-//! and reproducibility alone.
+//! **Invariant:** the memories of two trainers of one job have the same lengths in the same order; they follow from model, optimizer,
+//! reproducibility and stages alone.
 
 use std::sync::Arc;
 
 use convoy_common::course::BestEvaluation;
 use convoy_torch::{FlatBuffer, Region};
 
+use crate::backup::Backup;
 use crate::error::TrainingError;
 use crate::gradients::GradientSums;
 use crate::state::Accounting;
@@ -29,26 +30,19 @@ pub struct StateCounts {
     pub loss_scale: u64,
 }
 
-/// Memory for a second state of the same job.
-pub struct Staging {
-    memories: Vec<FlatBuffer>,
-    /// Its counts.
-    pub counts: StateCounts,
-}
-
-impl Staging {
-    /// Its memory, to be lent and written; as [`Trainer::state_regions`].
-    #[must_use]
-    pub fn regions(&self) -> Vec<Arc<Region>> {
-        self.memories.iter().map(whole).collect()
-    }
+/// What a replica held before it received another state.
+pub struct StateBackup {
+    values: Backup,
+    counts: StateCounts,
 }
 
 impl Trainer {
-    /// The memory of everything that members hold alike, to be lent and read. While it is lent the trainer can't be used.
+    /// The memory of everything that members hold alike, to be lent. While it is lent the trainer can't be used.
     #[must_use]
     pub fn state_regions(&self) -> Vec<Arc<Region>> {
-        self.state_memories().into_iter().map(whole).collect()
+        let memories = self.state_memories().into_iter();
+        let regions = memories.flat_map(|memory| memory.ranges().map(|range| memory.region(range)));
+        regions.collect()
     }
 
     /// What belongs to the state beside that.
@@ -62,34 +56,35 @@ impl Trainer {
         }
     }
 
-    /// Memory for another state of this job; all zeros.
+    /// To be made before [`Trainer::state_regions`] are written.
     #[must_use]
-    pub fn staging(&self) -> Staging {
-        let memories = self.state_memories().into_iter();
-        Staging {
-            memories: memories.map(FlatBuffer::zeros_like).collect(),
-            counts: StateCounts::default(),
+    pub fn back_up_state(&self) -> StateBackup {
+        StateBackup {
+            values: Backup::new(&self.state_memories()),
+            counts: self.state_counts(),
         }
     }
 
-    /// Makes the staged state the live one and keeps the live one there: the same again undoes it.
+    /// Makes the replica what it was when it made the backup.
     ///
     /// # Errors
-    /// If libtorch fails; the states are exchanged nevertheless.
+    /// If libtorch fails.
+    pub fn put_state_back(&mut self, backup: &StateBackup) -> Result<(), TrainingError> {
+        backup.values.restore(&self.state_memories())?;
+        self.adopt_state(backup.counts)
+    }
+
+    /// [`Trainer::state_regions`] now hold the state that has these counts.
     ///
-    /// # Panics
-    /// If the staging is not one of this job, or a part of it is lent: an error of the caller.
-    pub fn exchange_state(&mut self, staging: &mut Staging) -> Result<(), TrainingError> {
-        for (live, staged) in self.state_memories().into_iter().zip(&staging.memories) {
-            live.exchange(staged);
-        }
-        let live = self.state_counts();
+    /// # Errors
+    /// If libtorch fails.
+    pub fn adopt_state(&mut self, counts: StateCounts) -> Result<(), TrainingError> {
         let StateCounts {
             updates,
             accounting,
             best,
             loss_scale,
-        } = std::mem::replace(&mut staging.counts, live);
+        } = counts;
         self.updates = updates;
         self.accounting = accounting;
         self.best = self.best.map(|_| best);
@@ -109,8 +104,4 @@ impl Trainer {
         memories.retain(|memory| !memory.is_empty());
         memories
     }
-}
-
-fn whole(memory: &FlatBuffer) -> Arc<Region> {
-    memory.region(0..memory.len())
 }

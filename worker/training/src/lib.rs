@@ -9,6 +9,7 @@
 mod accuracy;
 mod adversary;
 mod average;
+mod backup;
 mod buckets;
 mod buffers;
 mod counts;
@@ -23,6 +24,7 @@ mod handover;
 mod inputs;
 mod loss;
 mod loss_scale;
+mod memory;
 mod memory_format;
 mod metrics;
 mod mixing;
@@ -42,9 +44,10 @@ mod trainer;
 mod trainer_spec;
 
 pub use error::TrainingError;
-pub use handover::{Staging, StateCounts};
+pub use handover::{StateBackup, StateCounts};
 pub use inputs::layout;
 pub use loss::LossFunction;
+pub use memory::{MemorySpec, estimate_memory};
 pub use metrics::MetricSums;
 pub use predictions::PredictionCounts;
 pub use reduce::{Operation, ReduceError, ReduceTag, Reducer, Reduction, alone};

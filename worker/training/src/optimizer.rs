@@ -18,6 +18,7 @@ use tch::TchError;
 use self::lars::LarsStep;
 pub(crate) use self::segments::Segment;
 use self::segments::Treatment;
+use crate::buckets::within;
 
 /// PyTorch's `clip_grad_norm_` adds it to the divisor.
 const CLIP_EPSILON: f64 = 1e-6;
@@ -51,7 +52,7 @@ enum Method {
     },
 }
 
-/// Parameters that are updated alike.
+/// Parameters on one device that are updated alike.
 struct Group {
     treatment: Treatment,
     update: FusedUpdate,
@@ -77,13 +78,17 @@ impl Optimizer {
     ) -> Result<Self, TorchError> {
         let state = || parameters.zeros_like();
         let groups = |states: &[&FlatBuffer]| -> Result<Vec<Group>, TorchError> {
-            segments::groups(&spec, &segments, parameters.len())
-                .into_iter()
-                .map(|(treatment, runs)| {
+            let mut groups = Vec::new();
+            for (treatment, runs) in segments::groups(&spec, &segments, parameters.len()) {
+                let by_device = parameters
+                    .ranges()
+                    .map(|piece| Vec::from_iter(within(runs.clone(), piece)));
+                for runs in by_device.filter(|runs| !runs.is_empty()) {
                     let update = FusedUpdate::new(parameters, gradients, states, &runs)?;
-                    Ok(Group { treatment, update })
-                })
-                .collect()
+                    groups.push(Group { treatment, update });
+                }
+            }
+            Ok(groups)
         };
         let method = match spec.name {
             OptimizerName::Sgd => {
@@ -176,8 +181,12 @@ impl Optimizer {
                 let treatment = |segment: &Segment| Treatment::of(&self.spec, segment);
                 if parameters.processor().is_gpu() {
                     let memories = [&*parameters, &*gradients, &*velocity];
-                    return lars::update_on_gpu(step, segments, treatment, memories)
-                        .map_err(refused);
+                    for piece in parameters.ranges() {
+                        let before = |end| segments.partition_point(|one| one.range.start < end);
+                        let own = &segments[before(piece.start)..before(piece.end)];
+                        lars::update_on_gpu(step, own, treatment, memories).map_err(refused)?;
+                    }
+                    return Ok(());
                 }
                 lars::update(step, segments, treatment, parameters, gradients, velocity);
                 Ok(())

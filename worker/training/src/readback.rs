@@ -1,10 +1,7 @@
 //! What the host needs of a GPU's results. They stay on the device until the worker has queued all
 //! its shards, and then come in one copy: the only time in a step that the host waits for the GPU.
 
-use std::ops::Range;
-
 use convoy_data::Split;
-use convoy_torch::Magnitudes;
 use tch::{Device, Kind, TchError, Tensor};
 
 use crate::counts::Counts;
@@ -22,8 +19,8 @@ pub(crate) enum Reading {
     Loss,
     /// The largest absolute value among the buffers after a shard.
     BufferMagnitude,
-    /// See [`Magnitudes::parameters`].
-    GradientMagnitudes(Vec<Range<usize>>),
+    /// The largest absolute values of the gradients of these parameters.
+    GradientMagnitudes(Vec<usize>),
     /// A frozen backbone's features of these samples.
     Features(Split, Vec<u64>),
 }
@@ -63,7 +60,7 @@ impl Trainer {
     /// After the last own shard: reads the magnitudes of the gradients with all else.
     pub(crate) fn read_step(&mut self, counts: &mut Counts) -> Result<(), TrainingError> {
         if let Some(collector) = self.gradients.collector()
-            && let Some(Magnitudes { values, parameters }) = collector.magnitudes()?
+            && let Some((values, parameters)) = collector.magnitudes()?
         {
             let reading = Reading::GradientMagnitudes(parameters);
             self.readback.push(reading, &values).map_err(failure)?;

@@ -65,11 +65,6 @@ impl HostTensor {
             bytes,
         }
     }
-
-    /// Type and shape in words.
-    fn kind(&self) -> String {
-        format!("{} {:?}", self.dtype.name(), self.shape)
-    }
 }
 
 /// A copy of the whole replicated state, in an order that is the same on every member.
@@ -184,9 +179,20 @@ impl Trainer {
     /// # Errors
     /// If a name, type or shape differs from this job's, or if libtorch fails.
     pub fn restore(&mut self, snapshot: &Snapshot) -> Result<(), TrainingError> {
+        self.restore_from(snapshot.tensors.iter().map(HostTensor::view))
+    }
+
+    /// As [`Trainer::restore`], from tensors that lie elsewhere.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn restore_from<'s>(
+        &mut self,
+        state: impl Iterator<Item = TensorView<'s>>,
+    ) -> Result<(), TrainingError> {
         let places = self.places();
-        let tensors = matched(&places, snapshot)?;
-        let count = |name: &str| tensors.get(name).map_or(0, |tensor| number(tensor));
+        let tensors = matched(&places, state)?;
+        let count = |name: &str| tensors.get(name).map_or(0, number);
         let updates = count(UPDATES);
         for counter in &self.model.registry.step_counters {
             let name = format!("{MODEL_PREFIX}{counter}");
@@ -226,12 +232,12 @@ impl Trainer {
 /// The tensors of a snapshot by name, once it is known that they are what belongs into `places`.
 fn matched<'s>(
     places: &[(String, Place<'_>)],
-    snapshot: &'s Snapshot,
-) -> Result<BTreeMap<&'s str, &'s HostTensor>, RestoreError> {
+    state: impl Iterator<Item = TensorView<'s>>,
+) -> Result<BTreeMap<&'s str, TensorView<'s>>, RestoreError> {
     let mut tensors = BTreeMap::new();
-    for tensor in &snapshot.tensors {
-        if tensors.insert(tensor.name.as_str(), tensor).is_some() {
-            let name = tensor.name.clone();
+    for tensor in state {
+        if tensors.insert(tensor.name, tensor).is_some() {
+            let name = tensor.name.to_owned();
             return Err(RestoreError::Twice { name });
         }
     }
@@ -240,7 +246,7 @@ fn matched<'s>(
         let Some(tensor) = unknown.remove(name.as_str()) else {
             return Err(RestoreError::Missing { name: name.clone() });
         };
-        check_kind(tensor, place)?;
+        check_kind(&tensor, place)?;
         if matches!(place, Place::Constant(stored) if stored.bytes != tensor.bytes) {
             return Err(RestoreError::Constant { name: name.clone() });
         }
@@ -253,27 +259,32 @@ fn matched<'s>(
     }
 }
 
-fn check_kind(tensor: &HostTensor, place: &Place<'_>) -> Result<(), RestoreError> {
+fn check_kind(tensor: &TensorView<'_>, place: &Place<'_>) -> Result<(), RestoreError> {
     let (dtype, shape, bytes) = (place.dtype(), place.shape(), place.bytes());
     if tensor.dtype == dtype && tensor.shape == shape && tensor.bytes.len() == bytes {
         return Ok(());
     }
     Err(RestoreError::Kind {
-        name: tensor.name.clone(),
-        found: format!("{} in {} bytes", tensor.kind(), tensor.bytes.len()),
+        name: tensor.name.to_owned(),
+        found: format!(
+            "{} {:?} in {} bytes",
+            tensor.dtype.name(),
+            tensor.shape,
+            tensor.bytes.len()
+        ),
         expected: format!("{} {shape:?} in {bytes} bytes", dtype.name()),
     })
 }
 
-fn write(memory: &Tensor, tensor: &HostTensor) -> Result<(), TchError> {
+fn write(memory: &Tensor, tensor: &TensorView<'_>) -> Result<(), TchError> {
     let shape = memory.size();
-    let values = Tensor::f_from_data_size(&tensor.bytes, &shape, Kind::Float)?;
+    let values = Tensor::f_from_data_size(tensor.bytes, &shape, Kind::Float)?;
     memory.shallow_clone().f_copy_(&values)
 }
 
 /// The value of a count; its length was checked.
-fn number(tensor: &HostTensor) -> u64 {
+fn number(tensor: &TensorView<'_>) -> u64 {
     let mut bytes = [0; size_of::<u64>()];
-    bytes.copy_from_slice(&tensor.bytes);
+    bytes.copy_from_slice(tensor.bytes);
     u64::from_le_bytes(bytes)
 }

@@ -26,15 +26,16 @@ impl FlatParameters {
         processor: Processor,
     ) -> Result<Self, TrainingError> {
         let elements: Vec<usize> = parameters.iter().map(|p| p.tensor.numel()).collect();
-        let bucket = if processor.is_gpu() {
+        let stages = Vec::from_iter(parameters.iter().map(|one| one.stage));
+        let bucket = if processor.is_gpu() && stages.iter().all(|stage| *stage == 0) {
             GPU_BUCKET
         } else {
             RING_BUCKET
         };
-        let layout = BucketLayout::new(&elements, bucket);
+        let layout = BucketLayout::new(&elements, &stages, bucket);
         let flat = Self {
-            values: FlatBuffer::zeros_on(processor, layout.elements, Kind::Float),
-            gradients: FlatBuffer::zeros_on(processor, layout.elements, Kind::Float),
+            values: FlatBuffer::zeros_across(processor, &layout.pieces(), Kind::Float),
+            gradients: FlatBuffer::zeros_across(processor, &layout.pieces(), Kind::Float),
             layout,
             format,
         };

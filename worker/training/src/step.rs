@@ -12,7 +12,7 @@ mod alone;
 mod counting;
 
 use convoy_data::Batch;
-use convoy_torch::forget_casts;
+use convoy_torch::{backward_on_this_thread, forget_casts};
 use tch::TchError;
 
 use crate::counts::Counts;
@@ -133,7 +133,9 @@ impl Trainer {
             let computed = self.compute(part, scale, batches, watch);
             // Who waits from here on waits for others, and says so. Without an error, the GPU was
             // waited for already.
-            let own = computed.is_err().then(|| self.processor.finish());
+            let own = computed
+                .is_err()
+                .then(|| self.processor.finish(self.stages()));
             let reduced = self.gate.finish();
             watch.lap(|times| &mut times.reduction);
             computed?;
@@ -215,11 +217,16 @@ impl Trainer {
             let last = shard + 1 == part.shards;
             self.shard(batch, (part, scale), last, &mut counts, watch)?;
         }
-        self.gate.submit(match self.sums_head_only() {
-            // The last of the list.
-            true => self.reductions().len() - 1,
-            false => self.buffers_reduction(),
-        });
+        match self
+            .magnitudes_reduction()
+            .filter(|_| self.sums_head_only())
+        {
+            // They end the list.
+            Some(before) => {
+                (before + 1..self.reductions().len()).for_each(|head| self.gate.submit(head))
+            }
+            None => self.gate.submit(self.buffers_reduction()),
+        }
         self.read_step(&mut counts)?;
         self.submit_counts(counts);
         if let Some(magnitudes) = self.magnitudes_reduction() {
@@ -244,6 +251,9 @@ impl Trainer {
         watch: &mut Stopwatch,
     ) -> Result<(), TrainingError> {
         self.mark(ShardMark::Begins)?;
+        if self.stages() > 1 {
+            backward_on_this_thread();
+        }
         let seed = dropout_seed(self.seed, tag.step, batch.request.shard);
         let pass = Pass::Training { seed };
         let divisor = batch_samples as f64 / scale.factor();
@@ -255,12 +265,19 @@ impl Trainer {
         watch.lap(|times| &mut times.forward);
         self.gate.check()?;
         let sends_buckets = last && !self.sums_head_only();
+        let adds_buckets = self.stages() > 1 && !self.sums_head_only();
         if sends_buckets {
             self.gate.open();
+        } else if adds_buckets {
+            self.gate.open_to_add();
         }
+        let generator = self.model.lock_generator();
         let backward = scaled.f_backward();
+        drop(generator);
         if sends_buckets {
             self.gradients.complete();
+            self.gate.close();
+        } else if adds_buckets {
             self.gate.close();
         } else {
             self.gradients.take_shard(last);

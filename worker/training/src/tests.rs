@@ -6,6 +6,7 @@ mod fixed_point;
 mod formats;
 mod gpu_step;
 mod group;
+mod memory;
 mod modules;
 mod precision;
 mod processors;
@@ -115,6 +116,7 @@ fn trainer_spec(
             label_smoothing: 0.1,
         },
         class_weights: Vec::new(),
+        memory: crate::MemorySpec::default(),
         schedule: Schedule {
             peak: optimizer.learning_rate,
             warmup_steps: 2,

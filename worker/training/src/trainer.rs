@@ -176,8 +176,7 @@ impl Trainer {
     /// # Errors
     /// If the images don't fit the model or libtorch fails.
     pub fn new(spec: TrainerSpec) -> Result<Self, TrainingError> {
-        let mut model = spec.build_model()?;
-        let processor = spec.processor;
+        let (mut model, processor) = (spec.arranged_model()?, spec.processor);
         let named = &mut model.registry.parameters;
         let parameters = FlatParameters::adopt(named, spec.memory_format, processor)?;
         let buffers = FlatBuffers::adopt(&mut model.registry.buffers, processor)?;
@@ -266,6 +265,12 @@ impl Trainer {
         self.processor
     }
 
+    /// On how many devices.
+    #[must_use]
+    pub fn stages(&self) -> usize {
+        self.parameters.layout.stages.len()
+    }
+
     /// What the weights started from, if not from the seed.
     #[must_use]
     pub fn starting_weights(&self) -> Option<&StartingWeights> {
@@ -291,7 +296,7 @@ impl Trainer {
     }
 
     /// What a [`Reducer`] reduces: gradient buckets, then buffers, then counts, then the network's own metrics, then the magnitudes of gradients that are
-    /// integers or on a GPU, and there last the head's gradients alone.
+    /// integers or on a GPU, and there last the head's gradients alone, stage by stage.
     #[must_use]
     pub fn reductions(&self) -> &[Reduction] {
         self.gate.reductions()

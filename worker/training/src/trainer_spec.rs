@@ -7,7 +7,9 @@ use convoy_common::spec::{
 use convoy_data::ImageShape;
 use convoy_torch::Processor;
 
+use crate::error::TrainingError;
 use crate::loss::LossFunction;
+use crate::memory::{MemorySpec, arrange};
 use crate::model::{self, Model, ModelError};
 
 /// What a replica is made from.
@@ -39,12 +41,26 @@ pub struct TrainerSpec {
     pub optimizer: OptimizerSpec,
     /// The learning rate of each step.
     pub schedule: Schedule,
+    /// What makes room for a large network.
+    pub memory: MemorySpec,
 }
 
 impl TrainerSpec {
-    /// The model, if all that is said of its last layer and its loss can be done. What no step changes lies where it computes.
+    /// The model with its stages and cuts. What no step changes lies where it computes.
+    pub(crate) fn arranged_model(&self) -> Result<Model, TrainingError> {
+        let mut model = self.build_model()?;
+        arrange(&mut model, self)?;
+        let device = |stage| self.processor.device_at(stage);
+        model
+            .registry
+            .move_constants(device)
+            .map_err(ModelError::from)?;
+        Ok(model)
+    }
+
+    /// The model, if all that is said of its last layer and its loss can be done. It lies on the CPU.
     pub(crate) fn build_model(&self) -> Result<Model, ModelError> {
-        let mut model = model::build(&self.model, self.shape, self.seed)?;
+        let model = model::build(&self.model, self.shape, self.seed)?;
         let asks_for_last =
             self.model.freeze == Freeze::Backbone || self.optimizer.head_learning_rate.is_some();
         let has_last = model.registry.parameters.iter().any(|one| one.is_head);
@@ -64,7 +80,6 @@ impl TrainerSpec {
         if let Some(path) = self.model.file.as_ref().filter(|_| says_loss && has_loss) {
             return Err(convoy_network::two_losses(path).into());
         }
-        model.registry.move_constants(self.processor.device())?;
         Ok(model)
     }
 }

@@ -1,4 +1,4 @@
-//! The GPU of this process, over cudarc: what a group needs of the driver, and no more.
+//! The GPUs of this process, over cudarc: what a group needs of the driver, and no more.
 //!
 //! The driver is loaded when somebody asks for it. Its handles are closed when their owners are dropped; what it says to that is nobody's
 //! concern any more.
@@ -10,9 +10,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use cudarc::driver::{DriverError, result, sys};
 
 use crate::error::{CollectiveError, Failure};
-
-/// The first GPU that this process sees: an agent shows each worker one.
-const ORDINAL: i32 = 0;
 
 /// A GPU in the one context that everyone in a process shares, libtorch included.
 pub(super) struct Device {
@@ -30,10 +27,8 @@ impl Device {
     ///
     /// # Errors
     /// If there is no driver or no device, or it can't be used.
-    pub(super) fn open() -> Result<Arc<Self>, CollectiveError> {
-        check_driver()?;
-        result::init().map_err(|error| failed("start the driver", error))?;
-        let device = result::device::get(ORDINAL).map_err(|error| failed("find the GPU", error))?;
+    pub(super) fn open(ordinal: usize) -> Result<Arc<Self>, CollectiveError> {
+        let device = Self::find(ordinal)?;
         // SAFETY: `device` comes from the driver. The context is released once, in `drop`.
         let context = unsafe { result::primary_ctx::retain(device) }
             .map_err(|error| failed("open the GPU", error))?;
@@ -46,6 +41,23 @@ impl Device {
     pub(super) fn name(&self) -> Result<String, CollectiveError> {
         result::device::get_name(self.device)
             .map_err(|error| failed("ask for the GPU's name", error))
+    }
+
+    fn find(ordinal: usize) -> Result<sys::CUdevice, CollectiveError> {
+        check_driver()?;
+        result::init().map_err(|error| failed("start the driver", error))?;
+        result::device::get(i32::try_from(ordinal).unwrap_or(i32::MAX))
+            .map_err(|error| failed("find the GPU", error))
+    }
+
+    /// It needs no context, so it works on a GPU that another process has to itself.
+    pub(super) fn memory_bytes(ordinal: usize) -> Result<u64, CollectiveError> {
+        let device = Self::find(ordinal)?;
+        // SAFETY: `device` comes from the driver.
+        let bytes = unsafe { result::device::total_mem(device) };
+        bytes
+            .map(|bytes| bytes as u64)
+            .map_err(|error| failed("ask for the GPU's memory", error))
     }
 
     /// What the calling thread asks of the driver from now on is about this device.

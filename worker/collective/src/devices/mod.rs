@@ -2,7 +2,7 @@
 //!
 //! NCCL knows no deadlines, and learns late or never that a process is gone. So the ring stays beneath it: it lets nobody in who does not
 //! belong there, carries the name of NCCL's group, shows at once whose process ended, and compares where in training the members are.
-//! One thread (`pump`) owns the communicator and its stream, and asks what it waits for: whether it is done, failed, late or not wanted any
+//! Each GPU of a member forms a communicator with the same GPU of the others. One thread (`pump`) owns it and its stream, and asks what it waits for: whether it is done, failed, late or not wanted any
 //! more. `driver` and `nccl` are what is unsafe.
 //!
 //! **Invariant:** a buffer is given back only once the device does not touch it any more. Where a driver does not come to an end with that,
@@ -11,12 +11,12 @@
 mod driver;
 mod nccl;
 mod pump;
+mod running;
 mod watchdog;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::thread::JoinHandle;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use convoy_common::ids::Rank;
@@ -34,9 +34,10 @@ use crate::verify::{CHECKSUM_TAG, check, contributions};
 use crate::wake::WakeEvent;
 
 pub use driver::check_driver;
-use driver::{Device, Event, Events, Memory, Stream};
+use driver::{Device, Events, Memory, Stream};
 use nccl::{Communicator, Nccl, Progress, UniqueId};
-use pump::{Pump, Queued, in_time};
+use pump::{Pump, in_time};
+use running::{ON_DEVICE, ORDINAL_SHIFT, Running};
 use watchdog::Watchdog;
 
 /// For how long is waited.
@@ -67,56 +68,47 @@ impl fmt::Debug for Limits {
     }
 }
 
-/// One rank's part of a group that computes on GPUs, one for each process.
+/// One rank's part of a group that computes on GPUs, equally many in each process.
 pub struct DeviceGroup {
     ring: Arc<TcpRing>,
     limits: Limits,
-    /// Once the GPUs have reached each other; never in a group of one.
-    running: OnceLock<Running>,
+    devices: usize,
+    /// By device, once the GPUs have reached each other; never in a group of one.
+    running: OnceLock<Vec<Running>>,
 }
-
-struct Running {
-    device: Arc<Device>,
-    events: Arc<Events>,
-    queue: Arc<Queue<Queued>>,
-    /// The newest part of a step about which the ring asks all members whether they are there too.
-    newest: Mutex<Option<Compared>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-/// Where in training operations belong, and the ticket of the ring's question.
-#[derive(Clone, Copy)]
-struct Compared {
-    tag: OpTag,
-    ticket: u64,
-}
-
-/// Set in tickets of what NCCL does; all others are the ring's.
-const ON_DEVICE: u64 = 1 << 63;
 
 /// The GPU of this process and the NCCL that connects it, in words.
 ///
 /// # Errors
 /// If there is none that can be used, or no NCCL.
 pub fn describe_gpu() -> Result<String, CollectiveError> {
-    let name = Device::open()?.name()?;
+    let name = Device::open(0)?.name()?;
     Ok(format!("{name}, NCCL {}", Nccl::get()?.version()))
+}
+
+/// All memory of the first GPU of this process.
+///
+/// # Errors
+/// If there is none that can be used.
+pub fn gpu_memory_bytes() -> Result<u64, CollectiveError> {
+    Device::memory_bytes(0)
 }
 
 impl DeviceGroup {
     /// A group over this ring. Its GPUs know nothing of each other before [`Collective::connect_devices`].
     #[must_use]
-    pub fn new(ring: TcpRing, limits: Limits) -> Self {
+    pub fn new(ring: TcpRing, devices: usize, limits: Limits) -> Self {
         Self {
+            devices,
             ring: Arc::new(ring),
             limits,
             running: OnceLock::new(),
         }
     }
 
-    fn connect(&self) -> Result<Running, CollectiveError> {
+    fn connect(&self, ordinal: usize) -> Result<Running, CollectiveError> {
         let nccl = Nccl::get()?;
-        let device = Device::open()?;
+        let device = Device::open(ordinal)?;
         let id = self.agree_on_id(&nccl)?;
         let communicator = Communicator::begin(nccl, &id, self.rank().0, self.world())?;
         if let Err(error) = self.wait_until_joined(&communicator) {
@@ -153,6 +145,7 @@ impl DeviceGroup {
                 source,
             })?;
         Ok(Running {
+            ordinal,
             device,
             events,
             queue,
@@ -201,6 +194,7 @@ impl DeviceGroup {
         let own = contributions(self.rank());
         let memory = Arc::new(Memory::copy_of(&running.device, &own)?);
         let buffer = Arc::new(Checksum {
+            ordinal: running.ordinal,
             memory: Arc::clone(&memory),
             len: own.len(),
         });
@@ -212,8 +206,13 @@ impl DeviceGroup {
         check(self.world(), &summed)
     }
 
-    fn running(&self) -> Result<&Running, CollectiveError> {
-        self.running.get().ok_or_else(|| {
+    /// None where the ring serves.
+    fn running_for(&self, buffer: &dyn SharedBuffer) -> Result<Option<&Running>, CollectiveError> {
+        let (Place::Device { ordinal, .. }, 2..) = (buffer.place(), self.world()) else {
+            return Ok(None);
+        };
+        let running = self.running.get().and_then(|all| all.get(ordinal));
+        running.map(Some).ok_or_else(|| {
             Failure::Device {
                 operation: "reduce a buffer on the GPU".to_owned(),
                 what: "the members' GPUs are not connected yet".to_owned(),
@@ -227,6 +226,7 @@ impl DeviceGroup {
 const JOIN_LOOK_PERIOD: Duration = Duration::from_millis(1);
 
 struct Checksum {
+    ordinal: usize,
     memory: Arc<Memory>,
     len: usize,
 }
@@ -242,6 +242,7 @@ impl SharedBuffer for Checksum {
 
     fn place(&self) -> Place {
         Place::Device {
+            ordinal: self.ordinal,
             address: self.memory.address(),
         }
     }
@@ -249,55 +250,16 @@ impl SharedBuffer for Checksum {
     fn with_elements(&self, _visit: &mut dyn FnMut(crate::Elements<'_>)) {}
 }
 
-impl Running {
-    fn submit(
-        &self,
-        ring: &TcpRing,
-        buffer: Arc<dyn SharedBuffer>,
-        request: Request,
-        tag: OpTag,
-    ) -> Result<Ticket, CollectiveError> {
-        ring.check()?;
-        // A thread of autograd may come here that never asked the driver for anything.
-        self.device.enter()?;
-        self.compare(ring, tag)?;
-        let ready: Event = self.events.take()?;
-        ready.record(None)?;
-        let op = request.op();
-        let Ticket(number) = self
-            .queue
-            .submit(buffer, op, Queued { request, ready }, tag)?;
-        Ok(Ticket(number | ON_DEVICE))
-    }
-
-    /// NCCL adds up whatever it is given. So with the first operation of each part of a step the ring asks whether all are there: its
-    /// operations without elements compare their tags and wait for nobody.
-    fn compare(&self, ring: &TcpRing, tag: OpTag) -> Result<(), CollectiveError> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        let same = |known: &Compared| known.tag.is_same_part(&tag);
-        if newest.as_ref().is_some_and(same) {
-            return Ok(());
-        }
-        let nothing = Arc::new(HostBuffer::<i32>::new(Vec::new()));
-        let Ticket(ticket) = ring.submit(nothing, ReduceOp::Sum, tag, ReadyEvent::Immediate)?;
-        *newest = Some(Compared { tag, ticket });
-        Ok(())
-    }
-
-    fn wait(&self, ring: &TcpRing, Ticket(number): Ticket) -> Result<(), CollectiveError> {
-        self.queue.wait(Ticket(number & !ON_DEVICE))?;
-        let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
-        newest.map_or(Ok(()), |compared| ring.wait(Ticket(compared.ticket)))
-    }
-}
-
 impl Collective for DeviceGroup {
     fn connect_devices(&self) -> Result<(), CollectiveError> {
         if self.world() == 1 || self.running.get().is_some() {
             return Ok(());
         }
-        let running = self.connect()?;
-        self.verify(&running)?;
+        let mut running = Vec::new();
+        for ordinal in 0..self.devices {
+            running.push(self.connect(ordinal)?);
+            self.verify(&running[ordinal])?;
+        }
         // Set once: this is called by one thread, before the group is used.
         let _ = self.running.set(running);
         Ok(())
@@ -310,11 +272,10 @@ impl Collective for DeviceGroup {
         tag: OpTag,
         ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError> {
-        if self.world() == 1 || buffer.place() == Place::Host {
+        let Some(running) = self.running_for(&*buffer)? else {
             return self.ring.submit(buffer, op, tag, ready);
-        }
-        self.running()?
-            .submit(&self.ring, buffer, Request::Reduce(op), tag)
+        };
+        running.submit(&self.ring, buffer, Request::Reduce(op), tag)
     }
 
     fn submit_copy(
@@ -323,12 +284,11 @@ impl Collective for DeviceGroup {
         holders: &Holders,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
-        if self.world() == 1 || buffer.place() == Place::Host {
+        let Some(running) = self.running_for(&*buffer)? else {
             return self.ring.submit_copy(buffer, holders, tag);
-        }
+        };
         holders.check(self.world())?;
-        self.running()?
-            .submit(&self.ring, buffer, Request::Copy(holders.clone()), tag)
+        running.submit(&self.ring, buffer, Request::Copy(holders.clone()), tag)
     }
 
     fn part(&self) {
@@ -348,13 +308,13 @@ impl Collective for DeviceGroup {
 
     fn check(&self) -> Result<(), CollectiveError> {
         self.ring.check()?;
-        self.running
-            .get()
-            .map_or(Ok(()), |running| running.queue.check())
+        let mut running = self.running.get().into_iter().flatten();
+        running.try_for_each(|running| running.queue.check())
     }
 
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError> {
-        match self.running.get() {
+        let ordinal = ((ticket.0 & !ON_DEVICE) >> ORDINAL_SHIFT) as usize;
+        match self.running.get().and_then(|all| all.get(ordinal)) {
             Some(running) if ticket.0 & ON_DEVICE != 0 => running.wait(&self.ring, ticket),
             Some(_) | None => self.ring.wait(ticket),
         }
@@ -370,16 +330,6 @@ impl Collective for DeviceGroup {
 
     fn world(&self) -> u32 {
         self.ring.world()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.queue.close();
-        if let Some(thread) = self.thread.take() {
-            // A panic there has failed the queue already.
-            let _ = thread.join();
-        }
     }
 }
 

@@ -120,7 +120,7 @@ impl Pump {
             request: Queued { request, ready },
             buffer,
         } = operation;
-        let Place::Device { address } = buffer.place() else {
+        let Place::Device { address, .. } = buffer.place() else {
             unreachable!("what lies in main memory goes over the ring");
         };
         let since = Instant::now();

@@ -46,7 +46,10 @@ impl SharedBuffer for OnDevice {
 
     fn place(&self) -> Place {
         let address = self.0.address();
-        Place::Device { address }
+        Place::Device {
+            ordinal: 0,
+            address,
+        }
     }
 
     fn with_elements(&self, _visit: &mut dyn FnMut(Elements<'_>)) {
@@ -75,7 +78,7 @@ fn tag(step: u64) -> OpTag {
 fn connect(seats: &[Seat], limits: &Limits) -> Vec<DeviceGroup> {
     gpu::install();
     each(seats, |seat| {
-        let group = DeviceGroup::new(seat.connect(PATIENCE).unwrap(), limits.clone());
+        let group = DeviceGroup::new(seat.connect(PATIENCE).unwrap(), 1, limits.clone());
         group.connect_devices().unwrap();
         group
     })
@@ -266,7 +269,10 @@ fn memory_that_is_not_the_gpus_is_refused() {
             4
         }
         fn place(&self) -> Place {
-            Place::Device { address: 64 }
+            Place::Device {
+                ordinal: 0,
+                address: 64,
+            }
         }
         fn with_elements(&self, _visit: &mut dyn FnMut(Elements<'_>)) {}
     }
@@ -289,7 +295,10 @@ fn empty_buffers_are_reduced_and_copied_whatever_their_address() {
             0
         }
         fn place(&self) -> Place {
-            Place::Device { address: 64 }
+            Place::Device {
+                ordinal: 0,
+                address: 64,
+            }
         }
         fn with_elements(&self, _visit: &mut dyn FnMut(Elements<'_>)) {
             panic!("the host can't read the memory of a GPU");

@@ -41,6 +41,7 @@ fn trainer() -> Trainer {
             label_smoothing: 0.0,
         },
         class_weights: Vec::new(),
+        memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {
             peak: optimizer.learning_rate,
             warmup_steps: 0,

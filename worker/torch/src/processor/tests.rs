@@ -78,7 +78,7 @@ fn pinned_memory_that_is_reused_during_its_upload_is_caught() {
         let mut source = pinned();
         copy_ahead(&on_gpu(), &source);
         let _ = source.fill_(2.0);
-        Processor::Gpu.finish().unwrap();
+        Processor::Gpu.finish(1).unwrap();
     });
 }
 
@@ -111,7 +111,7 @@ fn new_memory_downloads_and_clocks_are_undefined_until_their_time() {
     clock.mark(0).unwrap();
     assert!(target.double_value(&[0]).is_nan());
     assert!(clock.between(0, 0).is_err());
-    Processor::Gpu.finish().unwrap();
+    Processor::Gpu.finish(1).unwrap();
     assert_eq!(target.double_value(&[0]), 1.0);
     assert!(clock.between(0, 0).is_ok());
 }

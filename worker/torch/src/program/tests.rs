@@ -14,7 +14,7 @@ fn values_of(tensor: &Tensor) -> Vec<f32> {
 /// Made with `images` in place 0 and `weight` in place 1.
 fn program(weight: &Tensor, calls: &[(&str, Vec<Value>)]) -> Program {
     let mut program = Program::new(2).unwrap();
-    program.hold(1, weight).unwrap();
+    program.hold(1, weight, false).unwrap();
     for (name, values) in calls {
         program.call(name, values, &[]).unwrap();
     }

@@ -17,6 +17,8 @@
 //! run(lambda p: torch.optim.AdamW(p, lr=0.01, betas=(0.9, 0.95), eps=1e-6, weight_decay=0.1))
 //! ```
 
+use tch::Kind;
+
 use super::*;
 
 const PARAMETERS: [f32; 7] = [0.5, -0.25, 0.125, 1.0, -2.0, 0.0625, 0.75];

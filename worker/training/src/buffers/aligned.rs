@@ -2,7 +2,8 @@
 //!
 //! The state packs its buffers, so after a BatchNorm of 3 channels the next one begins at an odd
 //! address. cuDNN loads 16 bytes at once, and may fault on that. The layers of such a network use
-//! a copy instead, and the layout of the state stays what it is.
+//! a copy instead, and the layout of the state stays what it is. So do those of later stages, since the
+//! state of all buffers lies on the first GPU.
 
 use convoy_torch::{FlatBuffer, Processor, upload};
 use tch::{Kind, TchError, Tensor};
@@ -22,24 +23,34 @@ pub(super) struct Aligned {
 }
 
 impl Aligned {
-    /// For buffers of these lengths; none if they are aligned when packed.
-    pub(super) fn new(lengths: &[usize], processor: Processor) -> Option<Self> {
+    /// For buffers of these lengths on these stages; none if the packed ones serve.
+    pub(super) fn new(lengths: &[usize], stages: &[usize], processor: Processor) -> Option<Self> {
         let (_, before_last) = lengths.split_last()?;
-        if before_last.iter().all(|one| one.is_multiple_of(ALIGNMENT)) {
+        let last_stage = *stages.iter().max()?;
+        if last_stage == 0 && before_last.iter().all(|one| one.is_multiple_of(ALIGNMENT)) {
             return None;
         }
-        let (mut offsets, mut from_packed, mut from_aligned) = (Vec::new(), Vec::new(), Vec::new());
-        for length in lengths {
-            offsets.push(from_packed.len());
-            for _ in 0..*length {
-                let (packed, aligned) = (from_aligned.len(), from_packed.len());
-                from_packed.push(packed as i64);
-                from_aligned.push(aligned as i64);
+        let (mut offsets, mut pieces) = (vec![0; lengths.len()], Vec::new());
+        let (mut from_packed, mut from_aligned) = (Vec::new(), vec![0; lengths.iter().sum()]);
+        for stage in 0..=last_stage {
+            let (start, mut end) = (from_packed.len(), 0);
+            for (index, length) in lengths.iter().enumerate() {
+                end += length;
+                if stages[index] != stage {
+                    continue;
+                }
+                offsets[index] = from_packed.len();
+                for (packed, aligned) in (end - length..).zip(&mut from_aligned[end - length..end])
+                {
+                    *aligned = from_packed.len() as i64;
+                    from_packed.push(packed as i64);
+                }
+                from_packed.resize(from_packed.len().next_multiple_of(ALIGNMENT), 0);
             }
-            from_packed.resize(from_packed.len().next_multiple_of(ALIGNMENT), 0);
+            pieces.push((stage, from_packed.len() - start));
         }
         Some(Self {
-            memory: FlatBuffer::zeros_on(processor, from_packed.len(), Kind::Float),
+            memory: FlatBuffer::zeros_across(processor, &pieces, Kind::Float),
             offsets,
             from_packed: upload(processor, &from_packed),
             from_aligned: upload(processor, &from_aligned),
@@ -47,17 +58,35 @@ impl Aligned {
     }
 
     pub(super) fn load(&self, packed: &FlatBuffer) -> Result<(), TchError> {
-        gather(packed, &self.from_packed, &self.memory)
+        let packed = packed.tensor();
+        for (range, piece) in self.memory.ranges().zip(self.memory.tensors()) {
+            let indexes = self
+                .from_packed
+                .f_narrow(0, range.start as i64, range.len() as i64)?;
+            if piece.device() == packed.device() {
+                let _ = packed.f_index_select_out(piece, 0, &indexes)?;
+            } else {
+                piece
+                    .shallow_clone()
+                    .f_copy_(&packed.f_index_select(0, &indexes)?)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn store(&self, packed: &FlatBuffer) -> Result<(), TchError> {
-        gather(&self.memory, &self.from_aligned, packed)
+        let packed = packed.tensor();
+        let pieces = self
+            .memory
+            .tensors()
+            .map(|piece| piece.f_to_device(packed.device()));
+        let all = match pieces.collect::<Result<Vec<_>, _>>()?.as_slice() {
+            [only] => only.shallow_clone(),
+            several => Tensor::f_cat(several, 0)?,
+        };
+        all.f_index_select_out(packed, 0, &self.from_aligned)
+            .map(drop)
     }
-}
-
-fn gather(from: &FlatBuffer, indexes: &Tensor, to: &FlatBuffer) -> Result<(), TchError> {
-    let _ = from.tensor().f_index_select_out(to.tensor(), 0, indexes)?;
-    Ok(())
 }
 
 #[cfg(test)]
@@ -66,8 +95,8 @@ mod tests {
 
     #[test]
     fn buffers_after_an_odd_one_are_aligned_and_copied_both_ways() {
-        assert!(Aligned::new(&[8, 4, 3], Processor::Cpu).is_none());
-        let mut aligned = Aligned::new(&[3, 1, 4], Processor::Cpu).unwrap();
+        assert!(Aligned::new(&[8, 4, 3], &[0; 3], Processor::Cpu).is_none());
+        let mut aligned = Aligned::new(&[3, 1, 4], &[0; 3], Processor::Cpu).unwrap();
         assert_eq!(aligned.offsets, [0, 4, 8]);
         let mut packed = FlatBuffer::zeros(8, Kind::Float);
         packed.with_f32(|values| values.copy_from_slice(&[1., 2., 3., 4., 5., 6., 7., 8.]));

@@ -3,16 +3,20 @@
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use convoy_torch::{DeviceSums, FlatBuffer, Magnitudes, TorchError};
+use convoy_torch::{DeviceSums, FlatBuffer, Magnitudes, Processor, TorchError};
 use tch::Tensor;
 
-use crate::buckets::BucketLayout;
+use crate::buckets::{BucketLayout, within};
+use crate::error::TrainingError;
 use crate::model::NamedTensor;
 use crate::state::FlatParameters;
 
 /// Takes gradients from backward, by bucket or all at once.
 pub(crate) struct Collector {
-    sums: DeviceSums,
+    /// For each stage, with its part of `order`.
+    stages: Vec<(Range<usize>, DeviceSums)>,
+    /// See [`BucketLayout::order`]; all ranges of parameters here are parts of it.
+    order: Vec<usize>,
     /// The parameters of each bucket.
     buckets: Vec<Range<usize>>,
     all: Part,
@@ -37,13 +41,8 @@ struct Step {
 
 impl Part {
     fn new(parameters: Range<usize>, layout: &BucketLayout) -> Self {
-        // They lie in reverse.
-        let end_of = |parameter: usize| match parameter.checked_sub(1) {
-            Some(before) => layout.offsets[before],
-            None => layout.elements,
-        };
         Self {
-            elements: end_of(parameters.end)..end_of(parameters.start),
+            elements: layout.span(&parameters),
             parameters,
         }
     }
@@ -57,11 +56,33 @@ impl Collector {
         flat: &FlatParameters,
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
-        let parameters: Vec<_> = named.iter().map(|n| n.tensor.shallow_clone()).collect();
-        let first = named.iter().position(|one| one.is_head).unwrap_or(0);
-        let last = named.iter().rposition(|one| one.is_head);
+        let order = &flat.layout.order;
+        let first = order
+            .iter()
+            .position(|index| named[*index].is_head)
+            .unwrap_or(0);
+        let last = order.iter().rposition(|index| named[*index].is_head);
+        let attach = |stage: &Range<usize>| -> Result<_, TorchError> {
+            let own = order[stage.clone()].iter();
+            let (parameters, places): (Vec<_>, Vec<_>) = own
+                .map(|index| {
+                    (
+                        named[*index].tensor.shallow_clone(),
+                        places[*index].shallow_clone(),
+                    )
+                })
+                .unzip();
+            let sums = DeviceSums::attach(&parameters, &places, &flat.gradients, integers)?;
+            Ok((stage.clone(), sums))
+        };
         Ok(Self {
-            sums: DeviceSums::attach(&parameters, places, &flat.gradients, integers)?,
+            stages: flat
+                .layout
+                .stages
+                .iter()
+                .map(attach)
+                .collect::<Result<_, _>>()?,
+            order: order.clone(),
             buckets: flat.layout.parameters(),
             all: Part::new(0..named.len(), &flat.layout),
             head: Part::new(first..last.map_or(0, |last| last + 1), &flat.layout),
@@ -74,12 +95,17 @@ impl Collector {
             is_frozen,
             failure: None,
         };
-        self.sums.begin(exponents);
+        for (stage, sums) in &self.stages {
+            let own = self.order[stage.clone()].iter();
+            sums.begin(&Vec::from_iter(
+                own.filter_map(|index| exponents.get(*index).copied()),
+            ));
+        }
     }
 
-    /// In the last shard, all parameters of the bucket have their gradient.
-    pub(crate) fn take(&self, bucket: usize) {
-        self.add(self.buckets[bucket].clone(), true);
+    /// All parameters of the bucket have their gradient of this shard.
+    pub(crate) fn take(&self, bucket: usize, is_last: bool) {
+        self.add(self.buckets[bucket].clone(), is_last);
     }
 
     /// A shard's backward pass is over.
@@ -87,13 +113,39 @@ impl Collector {
         self.add(self.trained().parameters.clone(), is_last);
     }
 
-    /// See [`DeviceSums::magnitudes`].
-    pub(crate) fn magnitudes(&self) -> Result<Option<Magnitudes>, TorchError> {
-        self.sums.magnitudes()
+    /// See [`DeviceSums::magnitudes`]: the values on the first device, and the index of the parameter
+    /// that each belongs to.
+    pub(crate) fn magnitudes(&self) -> Result<Option<(Tensor, Vec<usize>)>, TrainingError> {
+        let failure = |source| TrainingError::Torch {
+            operation: "gather the magnitudes of gradients",
+            source,
+        };
+        let (mut all, mut indexes) = (Vec::new(), Vec::new());
+        for (stage, sums) in &self.stages {
+            if let Some(Magnitudes { values, parameters }) = sums.magnitudes()? {
+                all.push(
+                    values
+                        .f_to_device(Processor::Gpu.device())
+                        .map_err(failure)?,
+                );
+                indexes.extend(
+                    parameters
+                        .into_iter()
+                        .flatten()
+                        .map(|own| self.order[stage.start + own]),
+                );
+            }
+        }
+        let values = match all.len() {
+            0 | 1 => all.pop(),
+            _ => Some(Tensor::f_cat(&all, 0).map_err(failure)?),
+        };
+        Ok(values.map(|values| (values, indexes)))
     }
 
     pub(super) fn to_floats(&self) -> Result<(), TorchError> {
-        self.sums.to_floats(self.trained().parameters.clone())
+        let mut parts = self.by_stage(self.trained().parameters.clone());
+        parts.try_for_each(|(sums, own)| sums.to_floats(own))
     }
 
     pub(super) fn check(&self) -> Result<(), TorchError> {
@@ -118,9 +170,22 @@ impl Collector {
     }
 
     fn add(&self, parameters: Range<usize>, is_last: bool) {
-        if let Err(error) = self.sums.add(parameters, is_last) {
-            self.step().failure.get_or_insert(error);
+        for (sums, own) in self.by_stage(parameters) {
+            if let Err(error) = sums.add(own, is_last) {
+                self.step().failure.get_or_insert(error);
+            }
         }
+    }
+
+    /// What each stage has of these parameters, counted from its first.
+    fn by_stage(
+        &self,
+        parameters: Range<usize>,
+    ) -> impl Iterator<Item = (&DeviceSums, Range<usize>)> {
+        self.stages.iter().filter_map(move |(stage, sums)| {
+            let own = within([parameters.clone()], stage.clone()).next()?;
+            Some((sums, own.start - stage.start..own.end - stage.start))
+        })
     }
 
     fn step(&self) -> MutexGuard<'_, Step> {

@@ -10,15 +10,16 @@ use tch::{TchError, Tensor};
 
 use super::fuse::NOTHING;
 use super::registry::Registry;
-use super::{GENERATOR, Pass};
+use super::{GENERATOR, Pass, Trace};
 
 /// A list of calls that can be run whole, or before and after the last layer.
 pub(super) struct Graph {
     program: Program,
     /// The indexes of the arguments: images and named inputs, or outputs and targets.
     arguments: Vec<usize>,
-    calls: usize,
-    output: usize,
+    computation: Computation,
+    /// Whether some of its random calls may be made twice.
+    pub(super) draws_in_backward: bool,
     /// Where the last layer begins; without one, the whole graph counts as the head.
     pub(super) split: Option<Split>,
 }
@@ -32,7 +33,11 @@ impl Graph {
         let mut program = Program::new(computation.inputs.len())?;
         for (index, name) in computation.inputs.iter().enumerate() {
             if let Some(tensor) = name.as_ref().and_then(|name| registry.tensor(name)) {
-                program.hold(index, tensor)?;
+                let is_buffer = registry
+                    .buffers
+                    .iter()
+                    .any(|one| Some(&one.name) == name.as_ref());
+                program.hold(index, tensor, is_buffer)?;
             }
         }
         for (call, done) in computation.calls.iter().zip(computation.done()) {
@@ -45,8 +50,8 @@ impl Graph {
         let arguments = computation.given();
         Ok(Self {
             program,
-            calls: computation.calls.len(),
-            output: computation.output,
+            computation: computation.clone(),
+            draws_in_backward: false,
             split: Split::of(network, computation).filter(|_| arguments.len() == 1),
             arguments,
         })
@@ -56,8 +61,62 @@ impl Graph {
     pub(super) fn run(&self, first: &Tensor, others: &[Tensor]) -> Result<Tensor, TchError> {
         let tensors = [first].into_iter().chain(others);
         let arguments = self.arguments.iter().copied().zip(tensors);
-        let output = self.program.run(0..self.calls, arguments, self.output);
+        let Computation { calls, output, .. } = &self.computation;
+        let output = self.program.run(0..calls.len(), arguments, *output);
         output.map_err(torch_failure)
+    }
+
+    /// As [`Graph::run`], without a backward pass to come.
+    pub(super) fn trace(
+        &self,
+        first: &Tensor,
+        others: &[Tensor],
+    ) -> Result<(Tensor, Trace), TchError> {
+        let computation = &self.computation;
+        let arguments = self
+            .arguments
+            .iter()
+            .copied()
+            .zip([first].into_iter().chain(others));
+        let (output, events) = self
+            .program
+            .trace(arguments, computation.output)
+            .map_err(torch_failure)?;
+        let inputs = computation.inputs.len();
+        let mut last_reads =
+            Vec::from_iter(std::iter::repeat_n(0, inputs).chain(0..computation.calls.len()));
+        let mut reads_batch = Vec::from_iter(computation.inputs.iter().map(Option::is_none));
+        for (index, call) in computation.calls.iter().enumerate() {
+            let mut reads = false;
+            call.places(|place| {
+                last_reads[place] = index;
+                reads |= reads_batch[place];
+            });
+            reads_batch.push(reads);
+        }
+        last_reads[computation.output] = computation.calls.len();
+        let trace = Trace {
+            events,
+            last_reads: last_reads.split_off(inputs),
+            reads_batch: reads_batch.split_off(inputs),
+        };
+        Ok((output, trace))
+    }
+
+    /// The names of the tensors that each call reads.
+    pub(super) fn weights_by_call(&self) -> Vec<Vec<&str>> {
+        let Computation { inputs, calls, .. } = &self.computation;
+        let names = calls.iter().map(|call| {
+            let mut names = Vec::new();
+            call.places(|place| names.extend(inputs.get(place).and_then(Option::as_deref)));
+            names
+        });
+        names.collect()
+    }
+
+    pub(super) fn recompute(&mut self, calls: Range<usize>) -> Result<(), TorchError> {
+        self.draws_in_backward = self.program.draws();
+        self.program.recompute(calls)
     }
 
     /// The calls before `split`.
@@ -67,8 +126,8 @@ impl Graph {
 
     /// The calls from `split` on, given what [`Graph::before`] returned.
     pub(super) fn after(&self, split: Split, features: &Tensor) -> Result<Tensor, TchError> {
-        let calls = split.first_call..self.calls;
-        self.part(calls, split.place, features, self.output)
+        let calls = split.first_call..self.computation.calls.len();
+        self.part(calls, split.place, features, self.computation.output)
     }
 
     /// Has `run` draw from the seed of the pass, in a stream of its own for each `part`.

@@ -10,6 +10,7 @@ mod registry;
 mod starting_weights;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -26,6 +27,7 @@ pub(crate) use dropout::seed as dropout_seed;
 pub use load::build;
 pub use registry::{NamedTensor, Registry, StateEntry};
 pub use starting_weights::{StartError, StartingWeights};
+pub(crate) use trace::{Trace, TracedPass};
 
 /// libtorch draws from one generator per process; whoever seeds it must not be disturbed before it has drawn.
 static GENERATOR: Mutex<()> = Mutex::new(());

@@ -14,6 +14,8 @@ pub struct NamedTensor {
     pub tensor: Tensor,
     /// Part of the last layer, which is always trained.
     pub is_head: bool,
+    /// The ordinal of the device that computes with it.
+    pub(crate) stage: usize,
 }
 
 impl NamedTensor {
@@ -23,6 +25,7 @@ impl NamedTensor {
             name,
             tensor,
             is_head: false,
+            stage: 0,
         }
     }
 }
@@ -34,6 +37,7 @@ pub struct Constant {
     pub(crate) tensor: Tensor,
     /// As checkpoints have it.
     pub(crate) stored: OwnedTensor,
+    stage: usize,
 }
 
 /// Where the entries of a `state_dict()` are kept, by index.
@@ -103,7 +107,11 @@ impl Registry {
 
     pub(crate) fn constant(&mut self, stored: OwnedTensor) -> Result<(), TchError> {
         let tensor = tensor_of(&stored)?;
-        self.constants.push(Constant { tensor, stored });
+        self.constants.push(Constant {
+            tensor,
+            stored,
+            stage: 0,
+        });
         Ok(())
     }
 
@@ -116,7 +124,7 @@ impl Registry {
             let there = tensor.f_detach()?.f_to_device(device)?;
             tensor.f_set_data(&there)?;
         }
-        self.move_constants(device)
+        self.move_constants(|_| device)
     }
 
     /// Puts the channels of convolution weights side by side, for a model that is not trained.
@@ -132,10 +140,23 @@ impl Registry {
         Ok(())
     }
 
-    /// Has constants lie where the network computes.
-    pub(crate) fn move_constants(&mut self, device: Device) -> Result<(), TchError> {
-        for Constant { tensor, .. } in &mut self.constants {
-            let there = tensor.f_to_device(device)?;
+    /// `stage` takes the name of a tensor.
+    pub(crate) fn assign_stages(&mut self, stage: impl Fn(&str) -> usize) {
+        for named in self.parameters.iter_mut().chain(&mut self.buffers) {
+            named.stage = stage(&named.name);
+        }
+        for constant in &mut self.constants {
+            constant.stage = stage(&constant.stored.name);
+        }
+    }
+
+    /// Has constants lie on the `device` of their stage.
+    pub(crate) fn move_constants(
+        &mut self,
+        device: impl Fn(usize) -> Device,
+    ) -> Result<(), TchError> {
+        for Constant { tensor, stage, .. } in &mut self.constants {
+            let there = tensor.f_to_device(device(*stage))?;
             tensor.f_set_data(&there)?;
         }
         Ok(())

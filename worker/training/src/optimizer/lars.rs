@@ -54,7 +54,7 @@ pub(super) fn update(
     });
 }
 
-/// [`update`] of libtorch's operations, for memory on a GPU. The rates stay there too.
+/// [`update`] of libtorch's operations, for segments on one GPU. The rates stay there too.
 pub(super) fn update_on_gpu(
     step: LarsStep,
     segments: &[Segment],
@@ -65,9 +65,12 @@ pub(super) fn update_on_gpu(
         .iter()
         .map(|segment| memories.map(|memory| part(memory, segment)))
         .collect();
+    let Some(device) = parts.first().map(|[w, ..]| w.device()) else {
+        return Ok(());
+    };
     let (mut lengths, mut settings) = (Vec::new(), Vec::new());
     // A length of zero makes the ratio 1.
-    let zero = Tensor::f_zeros([], (Kind::Double, memories[0].processor().device()))?;
+    let zero = Tensor::f_zeros([], (Kind::Double, device))?;
     for (segment, [w, g, _]) in segments.iter().zip(&parts) {
         lengths.extend(match segment.norm_or_bias {
             true => [zero.shallow_clone(), zero.shallow_clone()],
@@ -81,7 +84,7 @@ pub(super) fn update_on_gpu(
         Ok::<_, TchError>((pairs.f_select(1, 0)?, pairs.f_select(1, 1)?))
     };
     let (parameter, gradient) = columns(Tensor::f_stack(&lengths, 0)?)?;
-    let (decay, rate) = columns(upload(memories[0].processor(), &settings))?;
+    let (decay, rate) = columns(upload(memories[0].processor(), &settings).f_to_device(device)?)?;
     let gradient = gradient.f_mul_scalar(step.gradient_factor)?;
     let rate = parameter
         .f_mul_scalar(step.trust_coefficient)?

@@ -4,6 +4,7 @@ use convoy_torch::FlatBuffer;
 use tch::{Kind, TchError, Tensor};
 
 use super::{CLIP_EPSILON, Segment};
+use crate::buckets::within;
 
 /// Sums that are kept at once: enough for the widest vectors, and part of the result's definition.
 const LANES: usize = 16;
@@ -49,13 +50,24 @@ pub(super) fn clip_on_gpu(
         return Ok(());
     };
     // Between parameters there are zeros.
-    let elements = (last.range.end - first.range.start) as i64;
-    let mut trained = gradients.view(first.range.start, &[elements], &[1]);
-    let divisor = length(&trained)?
+    let parts = within(gradients.ranges(), first.range.start..last.range.end);
+    let parts =
+        Vec::from_iter(parts.map(|part| gradients.view(part.start, &[part.len() as i64], &[1])));
+    let home = gradients.processor().device();
+    let lengths = parts.iter().map(|part| length(part)?.f_to_device(home));
+    let mut norm = match lengths.collect::<Result<Vec<_>, _>>()?.as_slice() {
+        [only] => only.shallow_clone(),
+        several => length(&Tensor::f_stack(several, 0)?)?,
+    };
+    let divisor = norm
         .f_add_scalar_(CLIP_EPSILON * factor)?
         .f_div_scalar_(limit)?
         .f_clamp_min_(factor)?;
-    trained.f_div_(&divisor).map(drop)
+    for mut part in parts {
+        let divisor = divisor.f_to_device(part.device())?;
+        let _ = part.f_div_(&divisor)?;
+    }
+    Ok(())
 }
 
 /// The 2-norm of f32 values, added up in f64.

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, assign_to_ranks, weights_sha256};
+use convoy_checkpoint::{Dtype, MODEL_PREFIX, Spool, TensorView, assign_to_ranks, weights_sha256};
 use convoy_common::ids::Rank;
 
 use super::places::Place;
@@ -14,7 +14,7 @@ use crate::trainer::Trainer;
 #[derive(Debug, Default)]
 pub struct SliceCopy {
     /// Of all tensors, one after the other, each as it lies in the trainer until [`SliceCopy::content`] put it in order.
-    values: Vec<f32>,
+    values: Spool,
     tensors: Vec<Copied>,
 }
 
@@ -58,6 +58,7 @@ impl Trainer {
     /// If `world` is 0: an error of the caller.
     pub fn copy_slice(&self, rank: Rank, world: u32, copy: &mut SliceCopy) {
         copy.tensors.clear();
+        copy.make_room(self.slice_values(rank, world));
         let mut begin = 0;
         for Share {
             name,
@@ -69,9 +70,10 @@ impl Trainer {
                 Place::Floats(view) => {
                     let range = begin..begin + view.len();
                     begin = range.end;
-                    copy.make_room(begin);
-                    let target = &mut copy.values[range.clone()];
-                    view.read(|values| target.copy_from_slice(values));
+                    copy.values.write(|all| {
+                        let target = &mut bytemuck::cast_slice_mut(all)[range.clone()];
+                        view.read(|values| target.copy_from_slice(values));
+                    });
                     Values::Floats {
                         range,
                         order: view.order(),
@@ -125,8 +127,11 @@ impl Trainer {
 impl SliceCopy {
     /// Takes memory for so many values from the system and touches it.
     pub fn make_room(&mut self, values: usize) {
-        if self.values.len() < values {
-            self.values.resize(values, 0.0);
+        if self.values.bytes().len() < values * size_of::<f32>() {
+            // First, so that the two are never there together.
+            self.values = Spool::default();
+            self.values = Spool::new(values * size_of::<f32>());
+            self.values.write(|bytes| bytes.fill(0));
         }
     }
 
@@ -159,20 +164,23 @@ impl SliceCopy {
                 continue;
             };
             transposed.resize(found.block(), 0.0);
-            for block in self.values[range.clone()].chunks_exact_mut(found.block()) {
-                transpose(block, found.channels, &mut transposed);
-                block.copy_from_slice(&transposed);
-            }
+            self.values.write(|all| {
+                let values: &mut [f32] = &mut bytemuck::cast_slice_mut(all)[range.clone()];
+                for block in values.chunks_exact_mut(found.block()) {
+                    transpose(block, found.channels, &mut transposed);
+                    block.copy_from_slice(&transposed);
+                }
+            });
             *order = Order::RowMajor;
         }
     }
 
     fn view<'c>(&'c self, tensor: &'c Copied) -> TensorView<'c> {
         let (dtype, bytes) = match &tensor.values {
-            Values::Floats { range, .. } => (
-                Dtype::F32,
-                bytemuck::cast_slice(&self.values[range.clone()]),
-            ),
+            Values::Floats { range, .. } => {
+                let values: &[f32] = bytemuck::cast_slice(self.values.bytes());
+                (Dtype::F32, bytemuck::cast_slice(&values[range.clone()]))
+            }
             Values::Count(bytes) => (Dtype::I64, bytes.as_slice()),
             Values::Constant(dtype, bytes) => (*dtype, bytes.as_slice()),
         };

@@ -2,7 +2,7 @@
 
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{EpochIndex, Generation, Phase, ShardIndex, StepIndex};
-use convoy_common::order::SplitMix64;
+use convoy_common::order::{SplitMix64, mix};
 use convoy_common::partition::MIN_SHARD_SAMPLES;
 use convoy_common::spec::Precision;
 use convoy_data::{AlignedFloats, Batch, BatchRequest, Split};
@@ -11,6 +11,7 @@ use tch::Tensor;
 use twox_hash::XxHash3_128;
 
 use super::{Part, step_failure};
+use crate::backup::Backup;
 use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::fields;
@@ -54,15 +55,9 @@ impl Trainer {
         self.with_fixed_weights(|trainer| {
             let (tag, batch) = (trainer.canary_tag(), trainer.fixed_batch(samples));
             trainer.make_of(tag, &batch, batch.len() as u64, false)?;
-            // On the host, since the GPU may have no memory for a second state.
-            let states = trainer.optimizer.states();
-            let copy = |state: &FlatBuffer| state.read(0..state.len(), Tensor::from_slice::<f32>);
-            let kept = Vec::from_iter(states.map(|(_, state)| copy(state)));
+            let backup = Backup::new(&trainer.optimizer_memories());
             let digest = trainer.update_from_fixed_gradients(tag.step);
-            for ((_, state), kept) in trainer.optimizer.states().zip(&kept) {
-                let restored = state.tensor().shallow_clone().f_copy_(kept);
-                restored.map_err(step_failure)?;
-            }
+            backup.restore(&trainer.optimizer_memories())?;
             digest
         })
     }
@@ -71,15 +66,30 @@ impl Trainer {
         &mut self,
         compute: impl FnOnce(&mut Self) -> Result<StateDigest, TrainingError>,
     ) -> Result<StateDigest, TrainingError> {
-        let mut weights = drawn(self.parameters.values.len(), WEIGHTS);
-        weights
-            .iter_mut()
-            .for_each(|weight| *weight *= WEIGHT_RANGE);
-        let mut buffers = vec![1.0; self.buffers.live.len()];
-        self.exchange_model(&mut weights, &mut buffers)?;
+        let backup = Backup::new(&[&self.parameters.values, &self.buffers.live]);
+        let weights = draws(WEIGHTS).map(|weight| weight * WEIGHT_RANGE);
+        fill(&mut self.parameters.values, weights);
+        fill(&mut self.buffers.live, std::iter::repeat(1.0));
+        forget_casts()?;
         let made = compute(self);
-        self.exchange_model(&mut weights, &mut buffers)?;
-        made
+        backup.restore(&[&self.parameters.values, &self.buffers.live])?;
+        forget_casts()?;
+        made.map(|digest| self.with_stages(digest))
+    }
+
+    /// Members that cut the network in other places can't sum their gradients.
+    fn with_stages(&self, mut digest: StateDigest) -> StateDigest {
+        let pieces = self.parameters.layout.pieces();
+        let later = pieces.iter().skip(1);
+        let cuts = later.fold(0, |hash, (_, elements)| mix(hash ^ *elements as u64));
+        for (byte, cut) in digest.0.iter_mut().zip(cuts.to_le_bytes()) {
+            *byte ^= cut;
+        }
+        digest
+    }
+
+    fn optimizer_memories(&self) -> Vec<&FlatBuffer> {
+        self.optimizer.states().map(|(_, state)| state).collect()
     }
 
     /// The digest of what this replica makes of one shard of a step with `batch_samples` samples: of its part of the gradients and
@@ -117,10 +127,7 @@ impl Trainer {
         }
         // The second update begins with a state, and with a learning rate above 0.
         for updates in 0..2 {
-            let fixed = drawn(gradients.len(), GRADIENTS + updates);
-            gradients.write(0..fixed.len(), |all: &mut [f32]| {
-                all.copy_from_slice(&fixed)
-            });
+            fill(gradients, draws(GRADIENTS + updates));
             let step = step.0 + updates;
             let time = UpdateTime { step, updates };
             self.optimizer.update(time, 1.0, values, gradients)?;
@@ -134,9 +141,11 @@ impl Trainer {
             .map(|(_, state)| state)
             .chain([&*values])
         {
-            memory.read(0..memory.len(), |all: &[f32]| {
-                hasher.write(bytemuck::cast_slice(all));
-            });
+            for chunk in memory.chunks() {
+                memory.read(chunk, |values: &[f32]| {
+                    hasher.write(bytemuck::cast_slice(values))
+                });
+            }
         }
         Ok(StateDigest(hasher.finish_128().to_be_bytes()))
     }
@@ -187,23 +196,8 @@ impl Trainer {
         Ok(StateDigest(hasher.finish_128().to_be_bytes()))
     }
 
-    /// The same again undoes it.
-    fn exchange_model(
-        &mut self,
-        weights: &mut [f32],
-        buffers: &mut [f32],
-    ) -> Result<(), TrainingError> {
-        self.parameters
-            .values
-            .with_f32(|live| live.swap_with_slice(weights));
-        self.buffers
-            .live
-            .with_f32(|live| live.swap_with_slice(buffers));
-        Ok(forget_casts()?)
-    }
-
     fn fixed_batch(&self, samples: usize) -> Batch {
-        let images = drawn(samples * self.inputs.shape.values(), IMAGES);
+        let images = Vec::from_iter(draws(IMAGES).take(samples * self.inputs.shape.values()));
         let classes = self.task().classes.max(1) as usize;
         Batch {
             request: BatchRequest {
@@ -228,14 +222,23 @@ impl Trainer {
 }
 
 fn clear(memory: &FlatBuffer) -> Result<(), TrainingError> {
-    let cleared = memory.tensor().shallow_clone().f_zero_();
-    cleared.map(drop).map_err(step_failure)
+    let clear = |part: &Tensor| part.shallow_clone().f_zero_().map(drop);
+    memory.tensors().try_for_each(clear).map_err(step_failure)
 }
 
-/// So many numbers from -0.5 to 0.5, exact in 24 bits, so that they are the same everywhere.
-fn drawn(count: usize, seed: u64) -> Vec<f32> {
+fn fill(memory: &mut FlatBuffer, mut values: impl Iterator<Item = f32>) {
+    for chunk in Vec::from_iter(memory.chunks()) {
+        memory.write(chunk, |room: &mut [f32]| {
+            room.iter_mut()
+                .zip(&mut values)
+                .for_each(|(old, new)| *old = new);
+        });
+    }
+}
+
+/// Numbers from -0.5 to 0.5, exact in 24 bits, so that they are the same everywhere.
+fn draws(seed: u64) -> impl Iterator<Item = f32> {
     const STEPS: f32 = 16_777_216.0;
-    let mut draws = SplitMix64::new(seed);
-    let numbers = std::iter::repeat_with(|| (draws.draw() >> 40) as f32 / STEPS - 0.5);
-    numbers.take(count).collect()
+    let mut random = SplitMix64::new(seed);
+    std::iter::repeat_with(move || (random.draw() >> 40) as f32 / STEPS - 0.5)
 }

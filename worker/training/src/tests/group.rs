@@ -112,7 +112,7 @@ impl Reducer for Seat {
 
 /// Wherever they lie.
 fn with_elements(region: &Region, visit: impl FnOnce(Elements<'_>)) {
-    let Some(address) = region.gpu_address() else {
+    let Some((_, address)) = region.gpu_address() else {
         return region.with_elements(visit);
     };
     match region.number() {

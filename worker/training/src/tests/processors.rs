@@ -85,9 +85,9 @@ fn canary_and_handover_work_on_copies_where_the_host_has_no_part_in_memory() {
     assert_eq!(here.canary(9).unwrap(), on_gpu.canary(9).unwrap());
     let before = on_gpu.state_digest();
     assert_eq!(here.state_digest(), before);
-    let mut staging = on_gpu.staging();
-    on_gpu.exchange_state(&mut staging).unwrap();
-    assert_ne!(on_gpu.state_digest(), before, "all zeros");
-    on_gpu.exchange_state(&mut staging).unwrap();
+    let backup = on_gpu.back_up_state();
+    on_gpu.parameters.values.clear();
+    assert_ne!(on_gpu.state_digest(), before);
+    on_gpu.put_state_back(&backup).unwrap();
     assert_eq!(on_gpu.state_digest(), before);
 }

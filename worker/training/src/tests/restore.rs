@@ -3,7 +3,7 @@
 use convoy_torch::Elements;
 
 use super::*;
-use crate::{HostTensor, RestoreError, Staging};
+use crate::{HostTensor, RestoreError};
 
 fn optimizers() -> Vec<OptimizerSpec> {
     let sgd = OptimizerSpec {
@@ -231,9 +231,12 @@ fn the_average_follows_its_formula() {
     }
 }
 
-/// Copies what one trainer holds to the staging of another, as a collective would.
-fn hand_over(from: &Trainer, staging: &mut Staging) {
-    let regions = from.state_regions().into_iter().zip(staging.regions());
+/// Copies what one trainer holds to another, as a collective would.
+fn hand_over(from: &Trainer, receiver: &mut Trainer) {
+    let regions = from
+        .state_regions()
+        .into_iter()
+        .zip(receiver.state_regions());
     for (from, to) in regions {
         let lent = [&from, &to];
         lent.iter().for_each(|region| region.lend());
@@ -245,7 +248,7 @@ fn hand_over(from: &Trainer, staging: &mut Staging) {
         });
         lent.iter().for_each(|region| region.take_back());
     }
-    staging.counts = from.state_counts();
+    receiver.adopt_state(from.state_counts()).unwrap();
 }
 
 #[test]
@@ -259,18 +262,15 @@ fn a_trainer_that_was_handed_the_state_of_another_goes_on_as_that() {
         steps(&mut undisturbed, 0..3, &mut source);
         let mut newcomer = trainer_with(&splits, optimizer.clone(), SEED + 1);
         let fresh = newcomer.snapshot().unwrap();
-        let mut staging = newcomer.staging();
-        hand_over(&undisturbed, &mut staging);
-        assert_eq!(newcomer.snapshot().unwrap(), fresh, "still beside it");
-
-        newcomer.exchange_state(&mut staging).unwrap();
+        let backup = newcomer.back_up_state();
+        hand_over(&undisturbed, &mut newcomer);
         assert_eq!(
             newcomer.snapshot().unwrap(),
             undisturbed.snapshot().unwrap()
         );
-        newcomer.exchange_state(&mut staging).unwrap();
+        newcomer.put_state_back(&backup).unwrap();
         assert_eq!(newcomer.snapshot().unwrap(), fresh, "undone");
-        newcomer.exchange_state(&mut staging).unwrap();
+        hand_over(&undisturbed, &mut newcomer);
 
         steps(&mut undisturbed, 3..6, &mut source);
         let mut source = batches(&spec, &splits, &owned, 2);

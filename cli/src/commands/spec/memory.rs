@@ -1,0 +1,104 @@
+//! The estimate of `convoy validate`, which a worker makes.
+
+use std::io::Write;
+use std::process::Stdio;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use convoy_cli::spec_file::Workload;
+use convoy_cli::words::{one_line, printable};
+use convoy_cli::worker_program::WorkerProgram;
+use convoy_common::memory::{MemoryEstimate, MemoryQuestion};
+use convoy_common::spec::JobSpec;
+use convoy_output::notice;
+
+use crate::arguments::ValidateArguments;
+
+/// To bytes.
+pub(crate) fn parse_gigabytes(text: &str) -> Result<u64, String> {
+    let gigabytes = text
+        .parse::<f64>()
+        .ok()
+        .filter(|number| (1e-6..=1e6).contains(number));
+    let bytes = gigabytes.map(|gigabytes| (gigabytes * 1e9) as u64);
+    bytes.ok_or_else(|| "write a number of gigabytes, such as 24 or 0.5".to_owned())
+}
+
+/// A line for each device. Fails only if the job can't fit.
+pub(super) fn check(
+    arguments: &ValidateArguments,
+    spec: &JobSpec,
+    workload: &Workload,
+) -> anyhow::Result<Vec<String>> {
+    let estimate = match ask(arguments, spec, workload) {
+        Ok(estimate) => estimate,
+        Err(error) => {
+            notice(printable(&format!(
+                "warning: its memory can't be estimated: {error:#}"
+            )));
+            return Ok(Vec::new());
+        }
+    };
+    match estimate.shortage {
+        Some(shortage) if shortage.is_certain => {
+            bail!("the job does not fit: {}", shortage.message)
+        }
+        Some(shortage) => notice(format_args!("warning: {}", shortage.message)),
+        None => {}
+    }
+    if arguments.gpus && estimate.device_bytes.is_none() {
+        notice(
+            "note: this machine has no GPU to compare the estimate with: add --device-memory GB",
+        );
+    }
+    let lines =
+        estimate
+            .devices
+            .iter()
+            .zip(1..)
+            .map(|(memory, number)| match estimate.devices.len() {
+                1 if arguments.gpus => format!("memory of a worker's GPU: {memory}"),
+                1 => format!("memory of a worker on CPUs: {memory}"),
+                _ => format!("memory of a worker's GPU {number}: {memory}"),
+            });
+    Ok(lines.collect())
+}
+
+fn ask(
+    arguments: &ValidateArguments,
+    spec: &JobSpec,
+    workload: &Workload,
+) -> anyhow::Result<MemoryEstimate> {
+    let images = workload.images;
+    let question = MemoryQuestion {
+        spec_json: spec.to_json()?,
+        model: workload.model.clone(),
+        images: [images.channels, images.height, images.width],
+        shard_samples: workload.plan.largest_shard(),
+        on_gpus: arguments.gpus || spec.training.gpus_per_worker() > 1,
+        device_bytes: arguments.device_memory,
+        uses_local_gpu: arguments.gpus,
+    };
+    let program = WorkerProgram::find()?;
+    ensure!(
+        !program.lacks_libtorch(),
+        "that takes libtorch, which `convoy setup` fetches"
+    );
+    let mut command = program.command();
+    command
+        .arg("estimate")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut worker = command.spawn().context("cannot start convoy-worker")?;
+    if let Some(mut input) = worker.stdin.take() {
+        // If it has ended, its output says why.
+        let _ = writeln!(input, "{}", serde_json::to_string(&question)?);
+    }
+    let output = worker.wait_with_output()?;
+    let answer: Result<MemoryEstimate, String> =
+        serde_json::from_slice(&output.stdout).map_err(|_| {
+            let said = one_line(&String::from_utf8_lossy(&output.stderr));
+            anyhow!("convoy-worker ended with {}: {said}", output.status)
+        })?;
+    answer.map_err(anyhow::Error::msg)
+}

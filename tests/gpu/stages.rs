@@ -1,0 +1,112 @@
+//! A network that is too large for one GPU.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use convoy_checkpoint::{Dtype, NETWORK_KEY, TensorView, write_weights};
+use convoy_gpu_stand_in::StandIn;
+use harness::random::Random;
+use harness::{Bench, Ended, Run, SIDE, signal};
+use serde_json::json;
+
+use crate::gpus::Gpus;
+
+const WIDTH: usize = 512;
+const LAYERS: usize = 30;
+/// Its weights take 29.5 MB, and AdamW with an average three times as much.
+const DEVICE_BYTES: u64 = 116_000_000;
+
+/// Linear layers with residual connections and dropout.
+fn write_network(path: &Path) {
+    let mut shapes = vec![[WIDTH, WIDTH]; LAYERS];
+    (shapes[0][1], shapes[LAYERS - 1][0]) = ((SIDE * SIDE) as usize, 4);
+    let names = Vec::from_iter((0..LAYERS).map(|layer| format!("layer{layer}.weight")));
+    let computation = |learns: bool| {
+        let mut calls = vec![json!(["aten::flatten.using_ints", {"at": 0}, 1, -1])];
+        for layer in 0..LAYERS {
+            let x = LAYERS + calls.len();
+            calls.push(json!(["aten::linear", {"at": x}, {"at": 1 + layer}, null]));
+            if (1..LAYERS - 1).contains(&layer) {
+                calls.push(json!(["aten::dropout", {"at": x + 1}, {"float": "0.1"}, learns]));
+                calls.push(json!(["aten::add.Tensor", {"at": x}, {"at": x + 2}, 1]));
+            }
+        }
+        let inputs = Vec::from_iter([None].into_iter().chain(names.iter().map(Some)));
+        json!({"inputs": inputs, "output": LAYERS + calls.len(), "calls": calls})
+    };
+    let state = Vec::from_iter(
+        names
+            .iter()
+            .map(|name| json!({"name": name, "role": "parameter"})),
+    );
+    let description = json!({
+        "version": 1, "source": "deep.py", "images": [1, SIDE, SIDE], "classes": 4, "head": null,
+        "state": state, "training": computation(true), "evaluation": computation(false),
+    });
+    let mut random = Random::new(1);
+    let weight = |_| (random.below(2_000) as f32 * 1e-5 - 0.01).to_le_bytes();
+    let bytes = Vec::from_iter((0..WIDTH * WIDTH).flat_map(weight));
+    let tensors = names.iter().zip(&shapes).map(|(name, shape)| TensorView {
+        name,
+        dtype: Dtype::F32,
+        shape,
+        bytes: &bytes[..shape[0] * shape[1] * size_of::<f32>()],
+    });
+    let metadata = BTreeMap::from([(NETWORK_KEY.to_owned(), description.to_string())]);
+    write_weights(path, &metadata, &Vec::from_iter(tensors)).unwrap();
+}
+
+fn start(gpus: &Gpus, bench: &Bench, words: &str) -> Run {
+    let mut command = bench.command(words);
+    gpus.offer_to(&mut command);
+    Run::start(command, bench.folder.path())
+}
+
+fn assert_says(ended: &Ended, code: i32, words: &str) {
+    assert!(
+        ended.code == Some(code) && ended.text.contains(words),
+        "{}",
+        ended.text
+    );
+}
+
+#[test]
+fn network_beyond_one_gpu_is_refused_and_trains_on_two_with_the_bits_of_a_large_one_despite_a_kill()
+{
+    let Some(small) = Gpus::stand_in(StandIn::new().memory_bytes(DEVICE_BYTES)) else {
+        return;
+    };
+    let bench = Bench::new();
+    write_network(&bench.folder.path().join("net.graph"));
+    let _ = bench.spec(2, |spec| {
+        spec.replace("name = \"small_cnn\"", "file = \"net.graph\"")
+            .replace("global_batch = 24", "global_batch = 60")
+            .replace(
+                "\"sgd\"\nlearning_rate = 0.05\nmomentum = 0.9\nnesterov = true",
+                "\"adamw\"\nlearning_rate = 1e-4\nema_decay = 0.9",
+            )
+    });
+    for command in [
+        "validate tiny.toml --gpus",
+        "run tiny.toml --gpus --workers 1 --set name=refused",
+    ] {
+        let ended = start(&small, &bench, command).wait();
+        assert_says(&ended, 1, "weights and optimizer state alone take");
+        assert_says(&ended, 1, "with training.gpus_per_worker = 2 it takes");
+    }
+    let mut staged = start(
+        &small,
+        &bench,
+        "run tiny.toml --gpus --plain --workers 2 --set training.gpus_per_worker=2",
+    );
+    staged.wait_for_line_with("evaluation after step");
+    signal(staged.processes("convoy-worker")[0], "KILL");
+    assert_says(&staged.wait(), 0, "SIGKILL");
+    let large = Gpus::at_least(1).unwrap();
+    assert_says(
+        &start(&large, &bench, "run tiny.toml --gpus --workers 1").wait(),
+        0,
+        "finished",
+    );
+    assert_eq!(bench.weights("tiny-1"), bench.weights("tiny-2"));
+}

@@ -1,0 +1,77 @@
+#include "segment.h"
+
+#include <ATen/autocast_mode.h>
+#include <c10/util/ScopeExit.h>
+
+#include <limits>
+#include <set>
+
+#include "saving.h"
+#include "tensors.h"
+
+namespace convoy::program {
+
+constexpr const char* DIFFERS = "the network saved other tensors when it was computed again: set training.recompute = false";
+
+Segment::Segment(std::shared_ptr<const Code> shared, const Frame& frame, size_t first, size_t last_end)
+    : code(std::move(shared)), first(first), end(first), device(frame.device) {
+  std::set<size_t> read;
+  for (const auto index : c10::irange(first, last_end)) read.insert(code->calls[index].reads.begin(), code->calls[index].reads.end());
+  places.assign(read.begin(), read.lower_bound(code->calls[first].place));
+  for (const size_t place : places) inputs.push_back(frame.at[place]);
+  // BatchNorm writes to its statistics without saying so, and must not update them twice.
+  std::set<const c10::StorageImpl*> seen;
+  for (const size_t place : code->buffers) {
+    const c10::Storage& storage = frame.at[place].toTensor().storage();
+    if (seen.insert(storage.unsafeGetStorageImpl()).second) protect(storage);
+  }
+  if (code->draws) generator_state = at::globalContext().defaultGenerator(device).get_state();
+}
+
+std::function<Tensor()> Segment::save(size_t call, const Tensor& tensor) {
+  const auto slot = std::make_shared<Tensor>();
+  slots.push_back({slot, tensor.numel()});
+  end = call + 1;
+  return [segment = shared_from_this(), slot] {
+    if (!slot->defined()) segment->compute_again();
+    return *slot;
+  };
+}
+
+void Segment::protect(const c10::Storage& storage) { copy_out_of(storage, inputs); }
+
+void Segment::compute_again() {
+  TORCH_CHECK(inputs.size() == places.size(), "activations were computed again before");
+  const at::ThreadLocalStateGuard state(thread_state);
+  // Backward may have a thread of its own, on which nobody would forget cast weights.
+  const bool caches = at::autocast::is_autocast_cache_enabled();
+  at::autocast::set_autocast_cache_enabled(false);
+  at::Generator generator = code->draws ? at::globalContext().defaultGenerator(device) : at::Generator();
+  const Tensor later_state = code->draws ? generator.get_state() : Tensor();
+  const auto restore = c10::make_scope_exit([&] {
+    at::autocast::set_autocast_cache_enabled(caches);
+    if (code->draws) generator.set_state(later_state);
+  });
+  if (code->draws) generator.set_state(generator_state);
+
+  Frame frame(*code);
+  frame.at.resize(code->held.size());
+  frame.device = device;
+  for (const auto index : c10::irange(places.size())) frame.at[places[index]] = std::move(inputs[index]);
+  inputs.clear();
+  size_t filled = 0;
+  const Saving saving([&](const Tensor& tensor) {
+    TORCH_CHECK(filled < slots.size() && slots[filled].elements == tensor.numel(), DIFFERS);
+    if (const auto slot = slots[filled++].tensor.lock()) *slot = tensor.tensor_data();
+    return std::function<Tensor()>();
+  });
+  for (const auto index : c10::irange(first, end)) {
+    const Call& call = code->calls[index];
+    frame.prepare(call);
+    frame.make(call);
+    frame.release(call, std::numeric_limits<size_t>::max());
+  }
+  TORCH_CHECK(filled == slots.size(), DIFFERS);
+}
+
+}  // namespace convoy::program

@@ -1,0 +1,77 @@
+// The tensors in the values of a program, and copies that keep their strides.
+#pragma once
+#include <ATen/ATen.h>
+#include <ATen/EmptyTensor.h>
+#include <ATen/core/ivalue.h>
+
+#include <algorithm>
+#include <limits>
+#include <vector>
+
+namespace convoy::program {
+
+// Calls `visit` with the tensor that a value is, or with those in its list or tuple.
+template <typename Visit>
+void each_tensor(const c10::IValue& value, const Visit& visit) {
+  if (value.isTensor()) {
+    if (value.toTensor().defined() && value.toTensor().has_storage()) visit(value.toTensor());
+  } else if (value.isTuple()) {
+    for (const c10::IValue& item : value.toTupleRef().elements()) each_tensor(item, visit);
+  } else if (value.isList()) {
+    for (const c10::IValue& item : value.toListRef()) each_tensor(item, visit);
+  }
+}
+
+// A value like this one, with what `change` returns for each of these tensors.
+template <typename Change>
+c10::IValue with_tensors(const c10::IValue& value, const Change& change) {
+  if (value.isTensor()) return value.toTensor().defined() && value.toTensor().has_storage() ? change(value.toTensor()) : value.toTensor();
+  if (value.isTuple()) {
+    std::vector<c10::IValue> items;
+    for (const c10::IValue& item : value.toTupleRef().elements()) items.push_back(with_tensors(item, change));
+    return c10::ivalue::Tuple::create(std::move(items));
+  }
+  if (!value.isList()) return value;
+  auto list = value.toList().copy();
+  for (size_t index = 0; index < list.size(); ++index) list.set(index, with_tensors(list.get(index), change));
+  return list;
+}
+
+// Elements from the first of a tensor to its last.
+inline int64_t extent(const at::Tensor& tensor) { return at::detail::computeStorageNbytes(tensor.sizes(), tensor.strides(), 1); }
+
+// With the same strides: kernels choose by them, and so might compute other bits from a dense copy.
+inline at::Tensor copy_to(const at::Tensor& tensor, c10::Device device) {
+  at::Tensor copy = at::empty_strided(tensor.sizes(), tensor.strides(), tensor.options().device(device));
+  copy.as_strided({extent(tensor)}, {1}).copy_(tensor.as_strided({extent(tensor)}, {1}));
+  return copy;
+}
+
+// Replaces the tensors in `values` that lie in `storage` by copies that overlap as they do.
+inline void copy_out_of(const c10::Storage& storage, std::vector<c10::IValue>& values) {
+  // Keeps the alignment of the copies.
+  constexpr int64_t ALIGNMENT = 64;
+  const auto is_inside = [&](const at::Tensor& tensor) { return tensor.numel() > 0 && tensor.storage().is_alias_of(storage); };
+  at::Tensor source;
+  int64_t begin = std::numeric_limits<int64_t>::max(), end = 0;
+  for (const c10::IValue& value : values) {
+    each_tensor(value, [&](const at::Tensor& tensor) {
+      if (!is_inside(tensor)) return;
+      TORCH_CHECK(!source.defined() || source.dtype() == tensor.dtype(), "views of one tensor have two types: set training.recompute = false");
+      if (!source.defined() || tensor.requires_grad()) source = tensor;
+      begin = std::min(begin, tensor.storage_offset() / ALIGNMENT * ALIGNMENT);
+      end = std::max(end, tensor.storage_offset() + extent(tensor));
+    });
+  }
+  if (!source.defined()) return;
+  const c10::AutoGradMode with_gradients(true);
+  const at::Tensor copy = source.as_strided({end - begin}, {1}, begin).clone();
+  for (c10::IValue& value : values) {
+    value = with_tensors(value, [&](const at::Tensor& tensor) {
+      if (!is_inside(tensor)) return tensor;
+      return (tensor.requires_grad() ? copy : copy.detach()).as_strided(tensor.sizes(), tensor.strides(), tensor.storage_offset() - begin);
+    });
+  }
+}
+
+}  // namespace convoy::program
