@@ -25,7 +25,8 @@ fn run_with_batch(bench: &Bench, global_batch: u32) -> Ended {
 }
 
 #[test]
-fn run_that_is_out_of_memory_names_a_cure_with_which_training_and_evaluation_fit() {
+#[ignore = "half a minute, and the GPU tests follow the same advice"]
+fn long_run_that_is_out_of_memory_names_a_cure_with_which_training_and_evaluation_fit() {
     let bench = Bench::new();
     let data = bench.folder.path().join("data");
     convoy_data::synthetic::write_idx_dataset(&data, 96, 250, SIDE, 4, 7).unwrap();

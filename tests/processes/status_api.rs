@@ -37,7 +37,8 @@ pub(crate) fn browser_test(file: &str) -> Command {
 }
 
 #[test]
-fn dashboard_follows_a_job_also_when_the_leader_is_killed() {
+#[ignore = "half a minute, and the dashboard has tests of its own"]
+fn long_dashboard_follows_a_job_also_when_the_leader_is_killed() {
     let mut training = Training::start();
     let coordinators = &mut training.cluster.coordinators;
     let ids = coordinators.ids();
