@@ -1,5 +1,7 @@
 //! The commands that take jobs from what they hold towards what they were granted.
 
+use std::cmp::Reverse;
+
 use convoy_common::ids::{NodeId, SlotIndex, WorkerId};
 
 use super::Conditions;
@@ -34,7 +36,7 @@ pub(super) fn commands<'a>(
         conditions,
     };
     let in_order = order.iter().map(|index| &claims[*index]);
-    let gaining: Vec<&Claim<'a>> = in_order.filter(|claim| claim.gains()).collect();
+    let mut gaining: Vec<&Claim<'a>> = in_order.filter(|claim| claim.gains()).collect();
     let mut commands = Vec::new();
     if cluster.version() >= ClusterVersion::PORTABLE {
         let shrunk = claims
@@ -48,12 +50,14 @@ pub(super) fn commands<'a>(
         let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
         commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
     }
-    let (starting, growing): (Vec<_>, Vec<_>) =
-        gaining.into_iter().partition(|claim| is_in_need(claim));
-    let gains = starting
-        .into_iter()
-        .chain(growing)
-        .filter_map(|claim| changes.gain(claim));
+    // Starts come before growth, but not before that of a higher priority: the slots that were
+    // granted for the start may be late, and a job that holds others changes the next plan.
+    gaining.sort_by_key(|claim| {
+        let is_in_need = is_in_need(claim);
+        let priority = (!is_in_need || !claim.is_guaranteed).then_some(Reverse(claim.priority));
+        (priority, !is_in_need)
+    });
+    let gains = gaining.into_iter().filter_map(|claim| changes.gain(claim));
     commands.extend(gains.take(MAX_COMMANDS));
     commands
 }
