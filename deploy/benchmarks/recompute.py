@@ -69,18 +69,7 @@ def prepare(case: Case, side: int, folder: Path) -> None:
         optimizer = {{ name = "sgd", learning_rate = 0.01, momentum = 0.9 }}
         elastic = {{ max_workers = 1 }}
         checkpoints = {{ folder = "checkpoints" }}""")
-    measured(["convoy", "model", "export", *case.source, "-o", "net.graph", f"--classes={CLASSES}", f"--size={TINY_SIDE}"], folder)
-    declare_size(folder / "net.graph", side)
-
-
-def declare_size(path: Path, side: int) -> None:
-    """Neither network has its size in its operators, and an export at 1024x1024 checks itself for many minutes."""
-    content = path.read_bytes()
-    end = 8 + int.from_bytes(content[:8], "little")
-    header = content[8:end].replace(f"[3,{TINY_SIDE},{TINY_SIDE}]".encode(), f"[3,{side},{side}]".encode())
-    header = header.replace(rf'values\":{TINY_SIDE**2}'.encode(), rf'values\":{side**2}'.encode())
-    header += b" " * (-len(header) % 8)
-    path.write_bytes(len(header).to_bytes(8, "little") + header + content[end:])
+    measured(["convoy", "model", "export", *case.source, "-o", "net.graph", f"--classes={CLASSES}", f"--size={side}"], folder)
 
 
 def setting(recompute: bool) -> str:
@@ -143,7 +132,7 @@ def compare(name: str, rounds: int, folder: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("case", choices=CASES)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--train", type=int, metavar="SIDE", help=argparse.SUPPRESS)
     parser.add_argument("--checkpoint", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()

@@ -1,8 +1,12 @@
 """Starts the exporter, if this Python has the PyTorch that workers compute with."""
+import os
 import sys
 
 TORCH = "2.11.0"
 CURE = f"install torch=={TORCH} there, or name another Python with --python"
+
+# Huge pages spare large tensors most of their page faults.
+os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
 
 try:
     import torch

@@ -11,7 +11,7 @@ from .effects import Effects, Pass, restoring, same, tensors_of
 from .hooks import custom_backward
 from .layouts import Replay
 from .lines import definition
-from .problems import Refused, explaining, refuse
+from .problems import Refused, explaining, progress, refuse
 from .python_state import changes, snapshot
 from .tasks import BATCH, Batch, Json
 
@@ -52,6 +52,7 @@ class Comparison:
 
     def check_step(self, one: Pass, calls: Json, given: Batch, scale: float) -> None:
         before, samples = snapshot(self.module), len(given[0])
+        progress(f"comparing {one.name} with its exported calls for {samples} samples")
         learns_outputs = one.is_training and one is not self.effects.passes[-1]
         run = one.method.train(one.is_training)
         try:

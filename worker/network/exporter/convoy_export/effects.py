@@ -21,7 +21,7 @@ from torch.utils._pytree import tree_leaves
 
 from .hooks import REGISTERED
 from .lines import current_line
-from .problems import explaining, note, refuse
+from .problems import explaining, note, progress, refuse
 from .python_state import changes, executed, refuse_if_used, snapshot
 from .tasks import Batch, part
 
@@ -164,6 +164,7 @@ class Effects:
 
     def observe(self, one: Pass) -> tuple[dict[str, str], dict[str, Tensor]]:
         """Makes a pass twice from the same tensors: its writes, and by how much it changed each tensor."""
+        progress(f"finding what {one.name} changes")
         runs, states = [], [snapshot(self.module)]
         for _ in range(2):
             with restoring(self.module) as before:

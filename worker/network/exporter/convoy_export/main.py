@@ -19,7 +19,7 @@ from .file import write
 from .hooks import check_batch_norms, check_training_step, guarding_hooks
 from .layouts import for_any_layout, references
 from .lines import recording_origins
-from .problems import Refused, explaining, refuse
+from .problems import Refused, explaining, progress, refuse
 from .sources import MEAN, STD, Loaded, ignoring_cuda, last_layer, load
 from .sums import Loss, Metrics, Predictions, check_loss, check_metrics, check_predictions, example_outputs
 from .tasks import BATCH, Json, Network, Task, find_auxiliary, find_outputs, find_task, has
@@ -124,6 +124,7 @@ def computations(passes: dict[str, Pass], effects: Effects, path: Path | None) -
     constants: dict[str, Tensor] = {}
     found = {}
     for key in ("training", *list(passes)[:-1]):
+        progress(f"running {passes[key].name} in both memory formats")
         calls = Calls(programs[key], names, constants, counters, whole).json()
         found[key] = for_any_layout(calls, tensors | constants, passes[key].given)
     if passes["training"].method.task.auxiliary:
@@ -171,7 +172,7 @@ def run(given: argparse.Namespace) -> None:
 
 def main() -> None:
     given = arguments()
-    print("exporting the network, which takes up to a minute", file=sys.stderr, flush=True)
+    print("exporting and checking the network: up to a minute, and longer with large images", file=sys.stderr, flush=True)
     try:
         run(given)
     except Refused as refused:

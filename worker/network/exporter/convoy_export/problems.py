@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import time
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,9 @@ from .lines import is_users, shown
 
 # Of errors that come from a tensor on a GPU, or from the lack of one.
 DEVICE_SIGNS = ("CUDA", "NVIDIA", "cuda:", "torch.cuda.")
+STARTED = time.monotonic()
+# Most exports are over before they would report progress.
+QUIET_SECONDS = 30
 CURES = (
     (("data-dependent", "GuardOnDataDependent", "Could not guard", "bool(", "control flow"),
      "what is computed must not depend on the values of a tensor: use torch.where instead of `if`"),
@@ -31,6 +35,12 @@ def refuse(reason: str) -> NoReturn:
 def note(text: str) -> None:
     """Says how something was understood that the user may have meant otherwise."""
     print(f"note: {text}", file=sys.stderr, flush=True)
+
+
+def progress(text: str) -> None:
+    """Names the check that begins, once the export has taken long."""
+    if (seconds := time.monotonic() - STARTED) >= QUIET_SECONDS:
+        print(f"{seconds:.0f} s: {text}", file=sys.stderr, flush=True)
 
 
 def explained(error: BaseException, path: Path | None) -> str:
