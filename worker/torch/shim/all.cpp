@@ -1,4 +1,5 @@
 // All that includes libtorch's headers, as one file: the compiler needs ten seconds to read them.
+#include "allocator.cpp"
 #include "convolution.cpp"
 #include "depthwise.cpp"
 #include "deterministic.cpp"

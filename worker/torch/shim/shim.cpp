@@ -11,8 +11,6 @@
 #include <torch/csrc/autograd/function_hook.h>
 #include <torch/csrc/autograd/variable.h>
 
-#include <mimalloc.h>
-
 #include <memory>
 #include <optional>
 #include <utility>
@@ -60,12 +58,6 @@ struct convoy_update {
 };
 
 extern "C" {
-
-// The allocator never gives freed pages back to the kernel.
-const bool keeps_pages = [] {
-  mi_option_set(mi_option_purge_delay, -1);
-  return true;
-}();
 
 void convoy_free_message(char* message) { std::free(message); }
 

@@ -3,9 +3,11 @@
 //! Three floors, as in cudarc: `sys` declares the C interface of `shim/`, the modules above it turn its status into
 //! [`TorchError`] and its pointers into owners. **Invariant:** with `worker/collective` the only crate with `unsafe`.
 //!
-//! Whoever links this crate has mimalloc as its C allocator, libtorch's tensors included. A step frees its activations and the next
-//! asks for as much again; glibc gives large blocks back to the kernel each time, which then clears every page anew, and keeping
-//! them (`mallopt(3)`) tears its heap apart, since what aligned requests leave behind fits no later one.
+//! Whoever links this crate has mimalloc as its C allocator, and large tensors in the heap of
+//! `shim/allocator.cpp`. A step frees its activations and the next asks for as much again; glibc
+//! gives large blocks back to the kernel each time, which then clears every page anew, and keeping
+//! them (`mallopt(3)`) tears its heap apart, since what aligned requests leave behind fits no later
+//! one.
 
 // Replaces malloc and its kin by being linked; how it is set up stands in the shim.
 use libmimalloc_sys as _;

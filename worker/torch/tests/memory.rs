@@ -10,11 +10,13 @@ fn main() {
     convoy_torch::check_library().expect("the pinned libtorch is loaded");
     // All pages are touched by the thread that counts.
     tch::set_num_threads(1);
+    tensors_of_other_sizes_take_the_pages_of_freed_ones();
+    tensors_that_come_and_go_never_overlap();
     memory_that_was_freed_costs_no_pages_again();
     std::thread::spawn(memory_that_was_freed_costs_no_pages_again)
         .join()
         .expect("the same holds on other threads");
-    println!("test result: ok. 2 passed; 0 failed");
+    println!("test result: ok. 4 passed; 0 failed");
 }
 
 fn memory_that_was_freed_costs_no_pages_again() {
@@ -29,6 +31,54 @@ fn memory_that_was_freed_costs_no_pages_again() {
         faults < pages / 10,
         "{faults} page faults in {ROUNDS} rounds over {pages} pages"
     );
+}
+
+fn filled(bytes: u64, value: u8) -> Tensor {
+    Tensor::full(
+        [bytes.cast_signed()],
+        i64::from(value),
+        (Kind::Uint8, Device::Cpu),
+    )
+}
+
+fn tensors_of_other_sizes_take_the_pages_of_freed_ones() {
+    const TOTAL_BYTES: u64 = 4 * TENSOR_BYTES;
+    let before = resident_bytes();
+    for count in [256, 2, 8, 1, 64] {
+        drop(Vec::from_iter(
+            (0..count).map(|_| filled(TOTAL_BYTES / count, 1)),
+        ));
+    }
+    let grown = resident_bytes().saturating_sub(before);
+    assert!(
+        grown < TOTAL_BYTES + TOTAL_BYTES / 10,
+        "{grown} bytes are resident after {TOTAL_BYTES} were in use"
+    );
+}
+
+fn tensors_that_come_and_go_never_overlap() {
+    const SLOTS: i64 = 16;
+    const MAX_BYTES: i64 = 2 << 20;
+    tch::manual_seed(1);
+    let below = |end| Tensor::randint(end, [], (Kind::Int64, Device::Cpu)).int64_value(&[]);
+    let mut alive = Vec::from_iter((0..SLOTS).map(|_| (0, filled(1, 0))));
+    for value in (1..=u8::MAX).cycle().take(1_000) {
+        let new = filled(1 + below(MAX_BYTES).cast_unsigned(), value);
+        assert!(new.data_ptr().addr().is_multiple_of(64));
+        let (value, old) = std::mem::replace(&mut alive[below(SLOTS) as usize], (value, new));
+        let (least, greatest) = (old.min().int64_value(&[]), old.max().int64_value(&[]));
+        assert_eq!([least, greatest], [i64::from(value); 2]);
+    }
+}
+
+/// The second field of `proc_pid_statm(5)`.
+fn resident_bytes() -> u64 {
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("this is Linux");
+    let pages = statm
+        .split(' ')
+        .nth(1)
+        .and_then(|field| field.parse::<u64>().ok());
+    PAGE_BYTES * pages.expect("the second field is a number")
 }
 
 /// Pages that this thread touched for the first time: `minflt` of `proc_pid_stat(5)`.
