@@ -78,6 +78,11 @@ impl Gpus {
         bench.summary()
     }
 
+    /// As [`StandIn::lose_device`].
+    pub(crate) fn lose_device(&self, index: u32) {
+        self.stand_in.as_ref().unwrap().lose_device(index);
+    }
+
     /// As [`StandIn::steps`].
     pub(crate) fn steps(&self) -> Vec<Counts> {
         self.stand_in.as_ref().unwrap().steps()

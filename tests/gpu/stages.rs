@@ -56,6 +56,20 @@ fn write_network(path: &Path) {
     write_weights(path, &metadata, &Vec::from_iter(tensors)).unwrap();
 }
 
+fn bench_with_network() -> Bench {
+    let bench = Bench::new();
+    write_network(&bench.folder.path().join("net.graph"));
+    let _ = bench.spec(2, |spec| {
+        spec.replace("name = \"small_cnn\"", "file = \"net.graph\"")
+            .replace("global_batch = 24", "global_batch = 60")
+            .replace(
+                "\"sgd\"\nlearning_rate = 0.05\nmomentum = 0.9\nnesterov = true",
+                "\"adamw\"\nlearning_rate = 1e-4\nema_decay = 0.9",
+            )
+    });
+    bench
+}
+
 fn start(gpus: &Gpus, bench: &Bench, words: &str) -> Run {
     let mut command = bench.command(words);
     gpus.offer_to(&mut command);
@@ -70,22 +84,32 @@ fn assert_says(ended: &Ended, code: i32, words: &str) {
     );
 }
 
+/// Two workers of two stages report `words` after `fault`, and end with the bits of one large GPU.
+fn assert_staged_run_survives(gpus: &Gpus, bench: &Bench, words: &str, fault: impl Fn(&Run)) {
+    let mut staged = start(
+        gpus,
+        bench,
+        "run tiny.toml --gpus --plain --workers 2 --set training.gpus_per_worker=2",
+    );
+    staged.wait_for_line_with("evaluation after step");
+    fault(&staged);
+    assert_says(&staged.wait(), 0, words);
+    let large = Gpus::at_least(1).unwrap();
+    assert_says(
+        &start(&large, bench, "run tiny.toml --gpus --workers 1").wait(),
+        0,
+        "finished",
+    );
+    assert_eq!(bench.weights("tiny-1"), bench.weights("tiny-2"));
+}
+
 #[test]
 fn network_beyond_one_gpu_is_refused_and_trains_on_two_with_the_bits_of_a_large_one_despite_a_kill()
 {
     let Some(small) = Gpus::stand_in(StandIn::new().memory_bytes(DEVICE_BYTES)) else {
         return;
     };
-    let bench = Bench::new();
-    write_network(&bench.folder.path().join("net.graph"));
-    let _ = bench.spec(2, |spec| {
-        spec.replace("name = \"small_cnn\"", "file = \"net.graph\"")
-            .replace("global_batch = 24", "global_batch = 60")
-            .replace(
-                "\"sgd\"\nlearning_rate = 0.05\nmomentum = 0.9\nnesterov = true",
-                "\"adamw\"\nlearning_rate = 1e-4\nema_decay = 0.9",
-            )
-    });
+    let bench = bench_with_network();
     for command in [
         "validate tiny.toml --gpus",
         "run tiny.toml --gpus --workers 1 --set name=refused",
@@ -94,19 +118,19 @@ fn network_beyond_one_gpu_is_refused_and_trains_on_two_with_the_bits_of_a_large_
         assert_says(&ended, 1, "weights and optimizer state alone take");
         assert_says(&ended, 1, "with training.gpus_per_worker = 2 it takes");
     }
-    let mut staged = start(
-        &small,
-        &bench,
-        "run tiny.toml --gpus --plain --workers 2 --set training.gpus_per_worker=2",
-    );
-    staged.wait_for_line_with("evaluation after step");
-    signal(staged.processes("convoy-worker")[0], "KILL");
-    assert_says(&staged.wait(), 0, "SIGKILL");
-    let large = Gpus::at_least(1).unwrap();
-    assert_says(
-        &start(&large, &bench, "run tiny.toml --gpus --workers 1").wait(),
-        0,
-        "finished",
-    );
-    assert_eq!(bench.weights("tiny-1"), bench.weights("tiny-2"));
+    assert_staged_run_survives(&small, &bench, "SIGKILL", |run| {
+        signal(run.processes("convoy-worker")[0], "KILL");
+    });
+}
+
+#[test]
+#[ignore = "four runs of a large network"]
+fn long_loss_of_the_gpu_of_either_stage_loses_one_worker() {
+    for device in [0, 3] {
+        let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
+            return;
+        };
+        let lose = |_: &Run| gpus.lose_device(device);
+        assert_staged_run_survives(&gpus, &bench_with_network(), "exit code 1", lose);
+    }
 }

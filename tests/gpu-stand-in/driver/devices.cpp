@@ -1,5 +1,7 @@
 #include "devices.h"
 
+#include <unistd.h>
+
 #include <optional>
 #include <sstream>
 
@@ -38,7 +40,10 @@ std::vector<int> find_visible() {
 
 int installed_devices() { return number_setting("DEVICES", 4); }
 
-bool is_lost(int index) { return index == number_setting("LOST_DEVICE", -1); }
+bool is_lost(int index) {
+  static const std::string& prefix = *new std::string(shared_file("lost-gpu-"));
+  return access((prefix + std::to_string(index)).c_str(), F_OK) == 0;
+}
 
 std::string device_uuid(int index) {
   const std::string digits = std::to_string(index);

@@ -7,6 +7,7 @@
 
 #include <optional>
 
+#include "../driver/devices.h"
 #include "operators.h"
 #include "random.h"
 #include "twins.h"
@@ -42,6 +43,8 @@ class Call {
     TORCH_CHECK(!traits_.lacks_kernel,
                 "CUDA error: no kernel image is available for execution on the device");
     const c10::DeviceGuard guard(device_);
+    TORCH_CHECK(!is_lost(visible_devices().at(guard.current_device().index())),
+                "CUDA error: unspecified launch failure");
     const BelowAutograd below;
     size_t position = first_;
     for (const auto& argument : op_.schema().arguments()) to_host(argument, stack_[position++]);

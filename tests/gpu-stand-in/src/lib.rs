@@ -69,12 +69,6 @@ impl StandIn {
         self.with("MEMORY_BYTES", bytes)
     }
 
-    /// This GPU has fallen off the bus.
-    #[must_use]
-    pub fn lost_device(self, index: u32) -> Self {
-        self.with("LOST_DEVICE", index)
-    }
-
     /// The last bits of this operator's results, such as `mm`'s, differ from call to call.
     #[must_use]
     pub fn jitter(self, operator: &str) -> Self {
@@ -157,6 +151,15 @@ impl StandIn {
         environment.insert("PYTHONDONTWRITEBYTECODE".to_owned(), "1".into());
         environment.insert(format!("{SETTING_PREFIX}LIBRARY"), built(CUDA_PART).into());
         environment
+    }
+
+    /// This GPU falls off the bus: kernels on it fail from now on, and new processes don't find it.
+    ///
+    /// # Panics
+    /// If the test's folder is gone.
+    pub fn lose_device(&self, index: u32) {
+        let marker = self.folder.path().join(format!("lost-gpu-{index}"));
+        fs::write(marker, "").expect("the test's folder is writable");
     }
 
     /// What any process has done that would fail or go wrong on a GPU, a line for each.

@@ -42,10 +42,8 @@ async fn agent_says_how_busy_its_node_and_its_workers_are() {
 #[tokio::test]
 async fn accelerators_are_told_as_their_driver_tells_them() {
     let mut coordinator = Coordinator::start().await;
-    let gpus = StandIn::new()
-        .devices(2)
-        .memory_bytes(80 << 30)
-        .lost_device(1);
+    let gpus = StandIn::new().devices(2).memory_bytes(80 << 30);
+    gpus.lose_device(1);
     let variables = gpus.driver_environment();
     let environment: Vec<(&str, &Path)> = variables
         .iter()
