@@ -69,14 +69,6 @@ fn scheduler_keeps_every_promise() {
     keep_every_promise_and_see_all(&SCHEDULER, USUAL, USUAL);
 }
 
-/// It was granted the slot of a job that was about to end, and started on one that a more urgent
-/// job was to grow into.
-#[test]
-fn job_is_not_started_and_paused_in_turns_while_another_ends() {
-    let ran = run(17_873_135_959_316_616_011, false);
-    assert!(ran.is_ok(), "{:?}", ran.map_err(|failure| failure.what));
-}
-
 #[test]
 #[ignore = "ten minutes"]
 fn long_run_of_the_scheduler_keeps_every_promise() {

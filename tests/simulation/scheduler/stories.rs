@@ -121,6 +121,32 @@ fn urgent_job_shrinks_others_at_once_and_pauses_them_only_then() {
 }
 
 #[test]
+fn start_waits_for_an_ending_job_and_leaves_the_free_slot_to_growth_of_a_higher_level() {
+    for (words, quota) in [("a 1:2 high", 0), ("a 1:2 low", 2)] {
+        let mut story = Story::new(&[("x", 3)]);
+        story.order(Command::SetQuota {
+            user: user("a"),
+            slots: quota,
+        });
+        let blocker = story.submit("a 1 high", LONG_S);
+        let ending = story.submit("b 1", 100);
+        let growing = story.submit(words, LONG_S);
+        story.pass_s(80);
+        story.0.add_user(&user("c"));
+        let waiting = story.submit("c 1", LONG_S);
+        let (job, reason) = (blocker, "to free a slot".to_owned());
+        story.order(Command::PauseJob { job, reason });
+        assert_eq!(
+            story.sizes([&growing, &ending, &waiting]),
+            [2, 1, 0],
+            "{words}"
+        );
+        story.pass_s(30);
+        assert_eq!(story.sizes([&growing, &waiting]), [2, 1], "{words}");
+    }
+}
+
+#[test]
 fn plain_job_is_paused_and_never_shrunk() {
     let mut story = Story::new(&[("x", 4)]);
     let plain = story.submit("a 4", LONG_S);

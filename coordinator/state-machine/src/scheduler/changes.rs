@@ -7,6 +7,7 @@ use convoy_common::ids::{NodeId, SlotIndex, WorkerId};
 use super::Conditions;
 use super::claims::{Claim, excess, is_ending};
 use super::pools::{Counts, Pools, Preference};
+use super::shares::Level;
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize};
 use crate::job::{Job, JobPhase};
@@ -50,13 +51,9 @@ pub(super) fn commands<'a>(
         let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
         commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
     }
-    // Starts come before growth, but not before that of a higher priority: the slots that were
-    // granted for the start may be late, and a job that holds others changes the next plan.
-    gaining.sort_by_key(|claim| {
-        let is_in_need = is_in_need(claim);
-        let priority = (!is_in_need || !claim.is_guaranteed).then_some(Reverse(claim.priority));
-        (priority, !is_in_need)
-    });
+    // Starts come before growth only within a level. The slots that were granted for a start may
+    // be late, and if it took those of a higher level instead, the next plan could pause it again.
+    gaining.sort_by_key(|claim| (Reverse(level(claim)), !is_in_need(claim)));
     let gains = gaining.into_iter().filter_map(|claim| changes.gain(claim));
     commands.extend(gains.take(MAX_COMMANDS));
     commands
@@ -65,6 +62,14 @@ pub(super) fn commands<'a>(
 /// Whether it lacks slots that it needs, and not only those that it would grow into.
 fn is_in_need(claim: &Claim<'_>) -> bool {
     claim.is_queued || claim.lacking > 0
+}
+
+/// At which it was granted the slots that it gains.
+fn level(claim: &Claim<'_>) -> Level {
+    match claim.grows_within_quota || (claim.is_guaranteed && is_in_need(claim)) {
+        true => Level::Quota,
+        false => Level::Priority(claim.priority),
+    }
 }
 
 fn resize(job: &Job, resize: Resize) -> Command {

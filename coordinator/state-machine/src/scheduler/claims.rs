@@ -55,6 +55,8 @@ pub(super) struct Claim<'a> {
     pub(super) granted: Counts,
     /// Whether it got what it needs within its owner's quota.
     pub(super) is_guaranteed: bool,
+    /// Whether that quota also gave it slots to grow into.
+    pub(super) grows_within_quota: bool,
 }
 
 impl Claim<'_> {
@@ -187,6 +189,7 @@ fn ranked(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Claim
         max: job.wanted,
         granted: Counts::new(),
         is_guaranteed: false,
+        grows_within_quota: false,
     }
 }
 

@@ -24,10 +24,11 @@ pub(super) struct Shares {
     pub(super) unused: Vec<u32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Level {
-    Quota,
+/// The highest is served first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Level {
     Priority(Priority),
+    Quota,
 }
 
 /// Jobs without an owner count as those of one user.
@@ -230,6 +231,7 @@ impl Sharing<'_, '_> {
                 growth(claim).filter(|count| quota.is_none_or(|left| *count * claim.width <= left))
             && self.spare.grant(claim, count, right, self.pools)
         {
+            claim.grows_within_quota |= right.is_absolute && claim.gains();
             return count * claim.width;
         }
         claims.pop_front();
