@@ -1,7 +1,7 @@
 // libtorch's allocator for the CPU: large tensors share one heap, and mimalloc has the others.
 //
-// Both keep freed pages for the next step. But mimalloc keeps sizes apart and leaves gaps between
-// large blocks, so the pages that it has touched can be half as many again as those in use.
+// Both keep freed pages for the next step. mimalloc alone would leave gaps between large blocks,
+// and touch up to half as many pages again as are in use.
 #include <c10/core/CPUAllocator.h>
 #include <mimalloc.h>
 #include <sys/mman.h>
@@ -19,25 +19,26 @@ namespace {
 class Heap {
  public:
   Heap() {
-    // Reserved addresses would count against such a limit.
-    rlimit limit{};
-    if (getrlimit(RLIMIT_AS, &limit) != 0 || limit.rlim_cur != RLIM_INFINITY) return;
-    const size_t bytes = static_cast<size_t>(sysconf(_SC_PHYS_PAGES)) * sysconf(_SC_PAGESIZE) / GROWTH_BYTES * GROWTH_BYTES;
-    void* range = mmap(nullptr, bytes + GROWTH_BYTES, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    // These limits count addresses, and mimalloc has reserved its own already.
+    if (is_limited(RLIMIT_AS) || is_limited(RLIMIT_DATA)) return;
+    const size_t bytes = round_up(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE), GROWTH_BYTES);
+    constexpr int FLAGS = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE;
+    void* range = mmap(nullptr, bytes + GROWTH_BYTES, PROT_NONE, FLAGS, -1, 0);
     if (range == MAP_FAILED) return;
-    start = top = writable_end = reinterpret_cast<char*>(round_up(reinterpret_cast<size_t>(range), GROWTH_BYTES));
+    start = reinterpret_cast<char*>(round_up(reinterpret_cast<size_t>(range), GROWTH_BYTES));
+    top = writable_end = start;
     end = start + bytes;
     madvise(start, bytes, MADV_HUGEPAGE);
   }
 
   bool owns(const void* block) const { return start <= block && block < end; }
 
-  // Null if there is no room.
+  // Null beyond its capacity.
   void* allocate(size_t bytes) {
     if (bytes >= static_cast<size_t>(end - start)) return nullptr;
     bytes = round_up(bytes, ALIGNMENT);
-    const std::lock_guard lock(mutex);
-    char* block = top;
+    std::unique_lock lock(mutex);
+    char *block = top, *const old_end = writable_end;
     if (const auto fitting = gaps_by_size.lower_bound({bytes, nullptr}); fitting != gaps_by_size.end()) {
       block = fitting->second;
       const size_t rest = remove_gap(gaps.find(block)) - bytes;
@@ -46,6 +47,11 @@ class Heap {
       return nullptr;
     }
     sizes.emplace(block, bytes);
+    if (writable_end > old_end) {
+      lock.unlock();
+      // What loading has left to mimalloc, such as a file of weights, is of no use to large tensors.
+      mi_collect(true);
+    }
     return block;
   }
 
@@ -72,14 +78,17 @@ class Heap {
 
   static size_t round_up(size_t bytes, size_t unit) { return (bytes + unit - 1) / unit * unit; }
 
+  static bool is_limited(int resource) {
+    rlimit limit{};
+    return getrlimit(resource, &limit) != 0 || limit.rlim_cur != RLIM_INFINITY;
+  }
+
   bool grow(size_t bytes) {
     if (bytes > static_cast<size_t>(end - top)) return false;
     if (top + bytes > writable_end) {
       const size_t more = round_up(top + bytes - writable_end, GROWTH_BYTES);
       if (mprotect(writable_end, more, PROT_READ | PROT_WRITE) != 0) return false;
       writable_end += more;
-      // What loading has left to mimalloc, such as a file of weights, is of no use to large tensors.
-      mi_collect(true);
     }
     top += bytes;
     return true;
@@ -134,8 +143,8 @@ struct TensorAllocator final : c10::Allocator {
 };
 
 const bool is_allocator_set = [] {
-  // No step is this long, so mimalloc returns pages to the kernel only when the heap grows.
-  constexpr long PURGE_DELAY_MS = 3'600'000;
+  // Seldom enough for steps not to notice, and soon enough for the buffers of a restore to go.
+  constexpr long PURGE_DELAY_MS = 10'000;
   mi_option_set(mi_option_purge_delay, PURGE_DELAY_MS);
   c10::SetCPUAllocator(new TensorAllocator);
   return true;

@@ -1,5 +1,8 @@
 //! What freed memory costs when it is asked for again. A program of its own, so that no other test asks for memory meanwhile.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::RangeInclusive;
+
 use tch::{Device, Kind, Tensor};
 
 const PAGE_BYTES: u64 = 4_096;
@@ -11,7 +14,11 @@ fn main() {
     // All pages are touched by the thread that counts.
     tch::set_num_threads(1);
     tensors_of_other_sizes_take_the_pages_of_freed_ones();
-    tensors_that_come_and_go_never_overlap();
+    std::thread::scope(|scope| {
+        for values in [1..=127, 128..=u8::MAX] {
+            scope.spawn(|| tensors_that_come_and_go_never_overlap(values));
+        }
+    });
     memory_that_was_freed_costs_no_pages_again();
     std::thread::spawn(memory_that_was_freed_costs_no_pages_again)
         .join()
@@ -56,14 +63,17 @@ fn tensors_of_other_sizes_take_the_pages_of_freed_ones() {
     );
 }
 
-fn tensors_that_come_and_go_never_overlap() {
-    const SLOTS: i64 = 16;
-    const MAX_BYTES: i64 = 2 << 20;
-    tch::manual_seed(1);
-    let below = |end| Tensor::randint(end, [], (Kind::Int64, Device::Cpu)).int64_value(&[]);
+fn tensors_that_come_and_go_never_overlap(values: RangeInclusive<u8>) {
+    const SLOTS: u64 = 16;
+    const MAX_BYTES: u64 = 2 << 20;
+    let mut draws = 0_u64;
+    let mut below = |end: u64| {
+        draws += 1;
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(draws) % end
+    };
     let mut alive = Vec::from_iter((0..SLOTS).map(|_| (0, filled(1, 0))));
-    for value in (1..=u8::MAX).cycle().take(1_000) {
-        let new = filled(1 + below(MAX_BYTES).cast_unsigned(), value);
+    for value in values.cycle().take(1_000) {
+        let new = filled(1 + below(MAX_BYTES), value);
         assert!(new.data_ptr().addr().is_multiple_of(64));
         let (value, old) = std::mem::replace(&mut alive[below(SLOTS) as usize], (value, new));
         let (least, greatest) = (old.min().int64_value(&[]), old.max().int64_value(&[]));
