@@ -93,7 +93,15 @@ fn assert_staged_run_survives(gpus: &Gpus, bench: &Bench, words: &str, fault: im
     );
     staged.wait_for_line_with("evaluation after step");
     fault(&staged);
-    assert_says(&staged.wait(), 0, words);
+    let ended = staged.wait();
+    assert_says(&ended, 0, words);
+    let starts = |worker| {
+        ended
+            .text
+            .matches(&format!("worker {worker} started"))
+            .count()
+    };
+    assert_eq!(starts(0).min(starts(1)), 1, "{}", ended.text);
     let large = Gpus::at_least(1).unwrap();
     assert_says(
         &start(&large, bench, "run tiny.toml --gpus --workers 1").wait(),
@@ -131,6 +139,6 @@ fn long_loss_of_the_gpu_of_either_stage_loses_one_worker() {
             return;
         };
         let lose = |_: &Run| gpus.lose_device(device);
-        assert_staged_run_survives(&gpus, &bench_with_network(), "exit code 1", lose);
+        assert_staged_run_survives(&gpus, &bench_with_network(), "ended: exit code 1,", lose);
     }
 }
