@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use convoy_state_machine::Command;
+use convoy_state_machine::command::Resize;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::scheduler::JobPlan;
 use convoy_testbed::{ModelCluster, ModelJob};
@@ -63,18 +64,21 @@ impl Story {
         id
     }
 
-    /// In at most a hundred ticks.
-    fn pass_s(&mut self, seconds: u64) {
+    /// In at most a hundred ticks. Returns the scheduler's commands.
+    fn pass_s(&mut self, seconds: u64) -> Vec<Command> {
         let ticks = seconds.min(100);
+        let mut commands = Vec::new();
         for _ in 0..ticks {
             for _ in 0..4 {
                 for command in self.0.commands(&self.0.plan(0)) {
-                    self.0.apply(command).unwrap();
+                    self.0.apply(command.clone()).unwrap();
+                    commands.push(command);
                 }
                 self.0.regroup().unwrap();
             }
             self.0.advance(seconds * 1_000 / ticks).unwrap();
         }
+        commands
     }
 
     fn order(&mut self, command: Command) {
@@ -356,4 +360,25 @@ fn room_for_a_worker_of_two_gpus_is_made_on_one_node() {
     let urgent = story.submit("a 1x2 high", LONG_S);
     story.pass_s(100);
     assert_eq!(story.sizes([&small[0], &small[2], &urgent]), [1, 1, 1]);
+}
+
+#[test]
+fn displaced_job_does_not_return_to_the_slot_that_it_has_to_give_up() {
+    let mut story = Story::new(&[("x", 2)]);
+    let urgent = story.submit("a 1x2 high", LONG_S);
+    let (job, reason) = (urgent.clone(), "to free its slots".to_owned());
+    story.order(Command::PauseJob { job, reason });
+    let small = story.submit("a 1", LONG_S);
+    let node = NodeId::try_from("n1".to_owned()).unwrap();
+    story.0.add_node(node, 1, label("x")).unwrap();
+    let resume = Command::ResumeJob {
+        job: urgent.clone(),
+        anew: None,
+        may_move: false,
+    };
+    story.0.apply(resume).unwrap();
+    let is_displaced = |command: &&Command| matches!(command, Command::ResizeJob { job, resize: Resize::Shrink { .. } } if *job == small);
+    assert_eq!(story.pass_s(10).iter().filter(is_displaced).count(), 1);
+    assert_eq!(story.nodes(&urgent), ["n0"]);
+    assert_eq!(story.nodes(&small), ["n1"]);
 }

@@ -188,7 +188,7 @@ impl Changes<'_, '_> {
             });
         }
         if claim.is_queued {
-            return readmit(job, count);
+            return readmit(job, count).filter(|_| !self.could_intrude(claim, count, &available));
         }
         let is_whole = job.current_workers().all(|(_, worker)| worker.is_live());
         let is_settled = job.phase == JobPhase::Training && is_whole && !job.has_leaving_workers();
@@ -215,6 +215,17 @@ impl Changes<'_, '_> {
                 places: places.collect(),
             },
         ))
+    }
+
+    /// Whether `count` readmitted workers could take slots that are set aside for an earlier claim.
+    /// They are not held to the `available` ones, and prefer those that they had.
+    fn could_intrude(&self, claim: &Claim<'_>, count: u32, available: &Counts) -> bool {
+        let free = self.pools.free();
+        let mut allowed = self.pools.allowed(claim.constraint).iter().flatten();
+        allowed.any(|pool| {
+            let own = available.get(pool).map_or(0, |own| own * claim.width);
+            self.free[*pool] + own < free[*pool].min(count * claim.width)
+        })
     }
 
     fn take(&mut self, job: &Job, count: u32, limits: Counts) -> Vec<(NodeId, SlotIndex)> {
