@@ -49,7 +49,7 @@ fn long_built_in_tasks_are_exported_in_every_format_and_quantised() {
         (TaskName::MultiLabel, "", "labels", "f1:"),
     ] {
         let bench = Bench::new();
-        let _ = bench.built_in_spec(task, [16, 24], 1);
+        let _ = bench.built_in_spec(task, [16, 24], 2);
         bench.expect("run shapes.toml --workers 1", 0, "finished");
         let export = format!("export shapes-1 --python {python}{flags}");
         bench.expect(&format!("{export} -o a.pt2"), 0, output);
