@@ -64,7 +64,7 @@ fn is_in_need(claim: &Claim<'_>) -> bool {
     claim.is_queued || claim.lacking > 0
 }
 
-/// At which it was granted the slots that it gains.
+/// The level at which the claim was granted the slots that it gains.
 fn level(claim: &Claim<'_>) -> Level {
     match claim.grows_within_quota || (claim.is_guaranteed && is_in_need(claim)) {
         true => Level::Quota,
@@ -218,7 +218,7 @@ impl Changes<'_, '_> {
     }
 
     /// Whether `count` readmitted workers could take slots that are set aside for an earlier claim.
-    /// They are not held to the `available` ones, and prefer those that they had.
+    /// Readmission names no slots: workers prefer their previous ones, `available` or not.
     fn could_intrude(&self, claim: &Claim<'_>, count: u32, available: &Counts) -> bool {
         let free = self.pools.free();
         let mut allowed = self.pools.allowed(claim.constraint).iter().flatten();
