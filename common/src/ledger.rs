@@ -5,6 +5,8 @@
 //! samples it took, and the hashes of their indexes ([`crate::order::sample_hash`]); at an epoch's end both sums are recorded, and
 //! must be those of the whole dataset.
 
+mod recovery;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{EpochIndex, Generation, StepIndex};
@@ -12,6 +14,8 @@ use crate::order::dataset_hash_sum;
 use crate::partition::{EpochPlan, PlanError};
 use crate::skipped::SkippedSamples;
 use crate::spec::ForkSpec;
+
+pub use recovery::RECOVERY_REASON;
 
 /// One committed generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +129,9 @@ pub struct Audit {
     pub restores: u64,
     /// What is not as it must be, one sentence each; none is proof.
     pub findings: Vec<String>,
+    /// Epochs whose records were lost in a recovery of the cluster. If there are any, the last
+    /// finding is about them.
+    pub lost_epochs: u64,
 }
 
 impl Audit {
@@ -132,6 +139,12 @@ impl Audit {
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.findings.is_empty()
+    }
+
+    /// Whether there is a finding that no recovery of the cluster explains.
+    #[must_use]
+    pub fn has_violations(&self) -> bool {
+        self.findings.len() > usize::from(self.lost_epochs > 0)
     }
 }
 
@@ -152,6 +165,7 @@ impl Ledger {
             rework_steps: 0,
             restores: 0,
             findings: Vec::new(),
+            lost_epochs: 0,
         };
         if let Some(fork) = self
             .fork
@@ -266,9 +280,15 @@ impl Ledger {
         let forgotten = complete.min(self.forgotten_epochs.into());
         audit.proven_epochs = u32::try_from(forgotten).unwrap_or(u32::MAX);
         audit.proven_samples = forgotten * self.samples;
+        let gaps = self.recovery_gaps(steps_per_epoch);
+        let mut lost = Vec::new();
         for epoch in forgotten..complete {
             let of_epoch = |end: &&LedgerEpoch| u64::from(end.sums.epoch.0) == epoch;
             let ends: Vec<&LedgerEpoch> = self.ends.iter().filter(of_epoch).collect();
+            if ends.is_empty() && gaps.iter().any(|gap| gap.contains(&epoch)) {
+                lost.push(epoch);
+                continue;
+            }
             let [end] = ends[..] else {
                 // The end of the newest epoch is reported a moment after its last step.
                 if self.is_finished || epoch + 1 < complete || ends.len() > 1 {
@@ -287,6 +307,8 @@ impl Ledger {
                 }
             }
         }
+        audit.lost_epochs = lost.len() as u64;
+        audit.findings.extend(recovery::finding(&lost));
     }
 
     fn epoch_finding(&self, end: &LedgerEpoch, steps_per_epoch: u64) -> Option<String> {

@@ -85,6 +85,10 @@ pub const MAX_INPUT_SOURCES: usize = 16;
 /// Nodes that keep each input of an open job, so that the loss of one disk loses nothing.
 pub const INPUT_COPIES: usize = 2;
 
+/// Evaluations kept of a job. Older ones are in the workers' logs; a view with all of them would
+/// outgrow a message. A change needs a new cluster version.
+pub const MAX_EVALUATIONS: usize = 1_000;
+
 /// Most GPUs of one worker: the largest nodes have so many.
 pub const MAX_GPUS_PER_WORKER: u32 = 16;
 

@@ -160,6 +160,24 @@ fn job_that_finished_after_the_backup_finishes_again_without_training() {
     assert_eq!(final_folder(&view), model[0]);
     let after = contents(&model);
     assert!(before.iter().all(|(file, bytes)| after[file] == *bytes));
+
+    let endpoints = training.cluster.coordinators.endpoints();
+    let arguments = [
+        "audit",
+        "tiny-1",
+        "-o",
+        "json",
+        "--coordinators",
+        &endpoints,
+    ];
+    let output = convoy().args(arguments).output().unwrap();
+    let audit: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let verdict = audit["verdict"].as_str().unwrap();
+    assert!(
+        verdict.starts_with("not proven: the records of"),
+        "{audit:#}"
+    );
+    assert_eq!(output.status.code(), Some(1));
 }
 
 #[test]

@@ -87,6 +87,9 @@ pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
 
 fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
     if let Some(first) = audit.findings.first() {
+        if !audit.has_violations() {
+            return format!("not proven: {first}; the remaining records show no violation");
+        }
         let others = audit.findings.len() - 1;
         let more = if others == 0 {
             String::new()

@@ -231,3 +231,78 @@ fn epochs_that_were_forgotten_count_as_the_oldest_that_is_known() {
     long.forgotten_epochs = 0;
     assert!(findings(&long).contains("the end of epoch 0 is recorded 0 times"));
 }
+
+fn restored(number: u64, start: u64, reason: &str) -> LedgerGeneration {
+    LedgerGeneration {
+        restored: Some(reason.to_owned()),
+        reached: Some(StepIndex(start)),
+        ..generation(number, 1, start)
+    }
+}
+
+/// A finished job that adopted the checkpoint after five epochs, with records of these epochs.
+fn recovered(epochs: u32, recorded: impl IntoIterator<Item = u32>) -> Ledger {
+    let record = |epoch| end(epoch, u64::from(epoch + 1) * 10);
+    Ledger {
+        epochs,
+        generations: vec![generation(1, 0, 0), restored(1_003, 50, RECOVERY_REASON)],
+        ends: recorded.into_iter().map(record).collect(),
+        reached: StepIndex(u64::from(epochs) * 10),
+        ..ledger()
+    }
+}
+
+fn losses_and_violations(ledger: &Ledger) -> (u64, bool) {
+    let audit = ledger.audit().unwrap();
+    (audit.lost_epochs, audit.has_violations())
+}
+
+#[test]
+fn records_lost_in_a_recovery_are_neither_proof_nor_violation() {
+    let ledger = recovered(6, [0, 1, 4, 5]);
+    assert_eq!(losses_and_violations(&ledger), (2, false));
+    assert_eq!(
+        findings(&ledger),
+        "the records of 2 epochs (from 2 to 3) were lost in a recovery of the cluster"
+    );
+    assert_eq!(findings(&recovered(6, 0..6)), "");
+}
+
+#[test]
+fn recovery_excuses_no_other_missing_or_wrong_record() {
+    let mut wrong = recovered(6, [0, 1, 4, 5]);
+    wrong.ends[2].sums.samples += 1;
+    let (before, after) = (recovered(6, [1, 4, 5]), recovered(6, [0, 1, 4]));
+    for ledger in [wrong, before, after, recovered(6, [0, 1, 4, 4, 5])] {
+        assert_eq!(losses_and_violations(&ledger), (2, true), "{ledger:?}");
+    }
+}
+
+#[test]
+fn lost_records_are_excused_until_their_epochs_are_repeated() {
+    for (start, expected) in [(50, (2, false)), (35, (1, true)), (0, (0, true))] {
+        let mut ledger = recovered(6, [0, 1, 4, 5]);
+        ledger
+            .generations
+            .push(restored(1_004, start, "all workers were lost"));
+        assert_eq!(losses_and_violations(&ledger), expected, "{start}");
+    }
+}
+
+#[test]
+fn each_recovery_loses_its_own_records() {
+    let mut ledger = recovered(9, [0, 1, 4, 5, 8]);
+    ledger
+        .generations
+        .push(restored(2_005, 85, RECOVERY_REASON));
+    assert_eq!(losses_and_violations(&ledger), (4, false));
+}
+
+#[test]
+fn records_that_expire_behind_lost_ones_are_no_violation() {
+    let mut ledger = recovered(1_100, 100..1_100);
+    ledger.forgotten_epochs = 1;
+    assert_eq!(losses_and_violations(&ledger), (99, false));
+    ledger.ends.remove(0);
+    assert_eq!(losses_and_violations(&ledger), (99, true));
+}

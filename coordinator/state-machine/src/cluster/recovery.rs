@@ -6,6 +6,7 @@
 use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
 };
+use convoy_common::ledger::RECOVERY_REASON;
 use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +151,7 @@ impl Cluster {
         }
         check_attempt(job, attempt)?;
         let reason = format!(
-            "the cluster was recovered, and node {} has a checkpoint that is newer than the recovered state",
+            "{RECOVERY_REASON}, and node {} has a checkpoint that is newer than the recovered state",
             agent.node
         );
         found.key.folder.clone_from(&folder);
