@@ -96,3 +96,13 @@ pub(crate) fn block_on<T>(asking: impl Future<Output = anyhow::Result<T>>) -> an
         .context("cannot start the runtime")?;
     runtime.block_on(asking)
 }
+
+/// Prints the warnings of a job or a node.
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        convoy_output::notice(format_args!(
+            "warning: {}",
+            convoy_cli::words::one_line(warning)
+        ));
+    }
+}

@@ -11,6 +11,19 @@ use crate::partition::part;
 /// Unequal parts must save so much of a step: measured times are never quite the same.
 pub const LEAST_SAVED_PERCENT: u64 = 15;
 
+/// A worker that takes this many times as long for a data shard as the others is a straggler.
+const STRAGGLER_RATIO: f64 = 1.5;
+
+/// The slowest worker and the ratio of its time to the median of the others, if it is a straggler.
+pub fn straggler<W>(shard_times: impl Iterator<Item = (W, f64)>) -> Option<(W, f64)> {
+    let mut times = Vec::from_iter(shard_times);
+    times.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+    let (slowest, time) = times.pop()?;
+    let (_, median) = times.get(times.len() / 2)?;
+    let ratio = time / median;
+    (ratio >= STRAGGLER_RATIO).then_some((slowest, ratio))
+}
+
 /// How many data shards each member owns, and what that costs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Division {

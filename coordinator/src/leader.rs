@@ -22,6 +22,7 @@ mod leadership;
 mod log_events;
 mod members;
 mod peers;
+mod planner;
 mod proposals;
 mod queue;
 mod refused;
@@ -38,6 +39,7 @@ use std::time::Instant;
 use convoy_common::accounts::Accounts;
 use convoy_common::ids::{JobId, ReplicaId};
 use convoy_state_machine::replica::Replica;
+use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet, yield_now};
@@ -56,7 +58,7 @@ pub(crate) use clients::{
 use clock::{PatientClock, Reading};
 use coordinators::Coordinators;
 use copies::Copies;
-pub(crate) use copies::{Copied, CopyOutcome, CopySource, KeptCheckpoint};
+pub(crate) use copies::{Copied, CopyOutcome, CopySource, ExpectedCopy, KeptCheckpoint};
 use decide::Duty;
 pub(crate) use event::{
     AgentAttach, AgentDirective, AgentHello, AgentReport, ClientRequest, CoordinatorRequest,
@@ -112,6 +114,8 @@ pub(crate) struct Leader<L> {
     failure: Failure,
     timings: Timings,
     clock: PatientClock,
+    /// See [`Beginning::is_run`].
+    is_run: bool,
     /// Whether decisions and what is owed must be looked at again: not after every heartbeat.
     attention: bool,
     /// What is left of the present look. In a large cluster, events are handled in between.
@@ -127,6 +131,9 @@ pub(crate) struct Beginning<L> {
     pub(crate) introduction: (ReplicaId, Replica),
     pub(crate) timings: Timings,
     pub(crate) shutdown_ends_agents: bool,
+    /// Whether the cluster lives only as long as a `convoy run`. Nobody would add or repair a node,
+    /// so no job waits for that, and single copies are no warning.
+    pub(crate) is_run: bool,
     pub(crate) failure: Failure,
     /// Told the number of the newest event, also where another leads.
     pub(crate) newest_event: watch::Sender<u64>,
@@ -182,6 +189,7 @@ impl<L: Log> Leader<L> {
             introduction,
             timings,
             shutdown_ends_agents,
+            is_run,
             failure,
             newest_event,
             accounts,
@@ -208,6 +216,7 @@ impl<L: Log> Leader<L> {
             failure,
             clock: PatientClock::new(ms(timings.tick)),
             timings,
+            is_run,
             attention: false,
             round: VecDeque::new(),
         }
@@ -329,8 +338,18 @@ impl<L: Log> Leader<L> {
                 job.tick(&mut cx);
             }
         }
+        self.copies.sweep(&self.cluster, &self.sessions, now);
+        if self.verifies_copies() {
+            self.copies
+                .inventory
+                .poll(&self.cluster, &self.sessions, now);
+        }
         self.views.mark_slow();
         self.attention = true;
+    }
+
+    fn verifies_copies(&self) -> bool {
+        !self.is_run && self.cluster.version() >= ClusterVersion::DURABLE
     }
 
     /// The state that this coordinator holds.

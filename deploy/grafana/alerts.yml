@@ -36,9 +36,17 @@ groups:
           description: "`convoy describe {{ $labels.job }}` says where the time goes: lost workers, missing nodes, steps done again."
 
       - alert: ConvoyCheckpointsNotWritten
-        expr: max by (job) (convoy_job_warnings) > 0
+        expr: max by (job) (convoy_job_cannot_save) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }} can't write its checkpoints"
           description: "`convoy describe {{ $labels.job }}` says which disk is full or missing. The job trains on, and would go back far if it lost its workers."
+
+      - alert: ConvoyNodeWarnings
+        expr: max(convoy_node_warnings) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A checkpoint lacks its second copy, or a worker is slow"
+          description: "`convoy nodes` says where, and `convoy ps --all` why."

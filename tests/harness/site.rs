@@ -69,6 +69,12 @@ impl Site {
         self.coordinators.folder().join("laptop")
     }
 
+    /// The address of the coordinator.
+    #[must_use]
+    pub fn endpoints(&self) -> String {
+        self.coordinators.endpoints()
+    }
+
     /// The data folder of the coordinator.
     #[must_use]
     pub fn coordinator_data(&self) -> PathBuf {

@@ -221,7 +221,7 @@ const DISK: &str = "size=600m";
 const FILLER_BYTES: u64 = 300 << 20;
 
 /// Runs what follows it with an own disk on a folder.
-const ON_DISK: &str = r#"folder=$1 options=$2; shift 2
+pub(crate) const ON_DISK: &str = r#"folder=$1 options=$2; shift 2
 mkdir "$folder" && mount -t tmpfs -o "$options" test "$folder" || exit 99
 exec "$@""#;
 

@@ -52,7 +52,7 @@ fn write_spec(site: &Site, epochs: u32, model: &str) {
 }
 
 /// With the photos on the laptop only.
-fn site(nodes: &[&str], epochs: u32) -> Site {
+pub(crate) fn site(nodes: &[&str], epochs: u32) -> Site {
     let site = Site::start(nodes);
     write_photos(&site.laptop());
     write_spec(&site, epochs, "name = \"small_cnn\"");
@@ -90,7 +90,7 @@ fn trains_with(site: &Site, workers: u32, after_generation: u64) -> Value {
 }
 
 #[track_caller]
-fn assert_says(text: &str, parts: &[&str]) {
+pub(crate) fn assert_says(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in\n{text}");
     }

@@ -24,6 +24,7 @@ mod leaders;
 mod linearizability;
 mod machine;
 mod memory;
+mod node_disks;
 mod numerics;
 mod recovery;
 mod removal;

@@ -177,3 +177,10 @@ fn stalled_input_that_is_never_given_up_is_found() {
 fn eviction_of_a_pinned_input_is_found() {
     is_found_in_transfers(Mutation::PinnedInputsAreEvicted, 17);
 }
+
+#[test]
+fn emptied_node_that_still_counts_as_a_holder_is_found() {
+    is_found_in_jobs(Mutation::CopiesAreNotVerified, 18, |plan| {
+        Plan::with_replaced_disks(plan.seed)
+    });
+}

@@ -18,6 +18,8 @@ const USUAL_OF_HARDWARE: u64 = 200;
 const USUAL_OF_TRANSFERS: u64 = 200;
 /// And of a job that is resized.
 const USUAL_OF_RESIZES: u64 = 300;
+/// And of a job whose nodes get empty disks.
+const USUAL_OF_DISKS: u64 = 150;
 /// In the long run of the tests: a million in all.
 const LONG_OF_THREE: u64 = 600_000;
 /// See [`LONG_OF_THREE`].
@@ -30,6 +32,8 @@ const LONG_OF_HARDWARE: u64 = 20_000;
 const LONG_OF_TRANSFERS: u64 = 10_000;
 /// See [`LONG_OF_HARDWARE`].
 const LONG_OF_RESIZES: u64 = 30_000;
+/// See [`LONG_OF_HARDWARE`].
+const LONG_OF_DISKS: u64 = 10_000;
 
 /// Jobs that the long run found errors with.
 const ONCE_FAILED: [u64; 6] = [
@@ -214,6 +218,26 @@ const TRANSFERS: Kind<Plan> = Kind {
     simpler: Plan::simpler,
 };
 
+const DISKS: Kind<Plan> = Kind {
+    what: "a job whose nodes get empty disks",
+    test: "kept_checkpoints",
+    base: 0x0064_6973_6b73,
+    has_to_be_seen: &[
+        "disks of nodes lost without a drain",
+        "disks replaced after a drain",
+        "disks replaced under an ended job",
+        "disks replaced under an open job",
+    ],
+    draw: Plan::with_replaced_disks,
+    run,
+    simpler: Plan::simpler,
+};
+
+#[test]
+fn kept_checkpoints_survive_drains_and_single_losses() {
+    keep_every_promise_and_see_all(&DISKS, USUAL_OF_DISKS, USUAL_OF_DISKS);
+}
+
 #[test]
 fn transfers_keep_every_promise() {
     keep_every_promise_and_see_all(&TRANSFERS, USUAL_OF_TRANSFERS, USUAL_OF_TRANSFERS);
@@ -263,6 +287,7 @@ fn long_training_keeps_every_promise() {
     keep_every_promise(&HARDWARE, LONG_OF_HARDWARE);
     keep_every_promise(&TRANSFERS, LONG_OF_TRANSFERS);
     keep_every_promise(&RESIZES, LONG_OF_RESIZES);
+    keep_every_promise(&DISKS, LONG_OF_DISKS);
 }
 
 #[test]

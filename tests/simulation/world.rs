@@ -23,8 +23,8 @@ use crate::record::{Checked, Record, caught, violated};
 use coordinators::{Coordinators, Step};
 use plan::{Mutation, Plan};
 use training::{
-    Agent, Checks, Committed, Kinds, Local, Loss, Mending, Process, Ring, Session, Storage, Stores,
-    Toy, Up, Worker,
+    Agent, Checks, Committed, Kinds, Local, Loss, Maintenance, Mending, Process, Ring, Session,
+    Storage, Stores, Toy, Up, Worker,
 };
 
 /// Once faults are over, the job has so long to be finished and its workers to end: the longest patience of a leader, a few times.
@@ -59,6 +59,10 @@ enum Event {
     Ambush,
     Mend(Mending),
     CalmDown,
+    /// The administrator goes on replacing disks.
+    Maintain,
+    /// The owner checks whether the job waits for a state that is lost.
+    GiveUpLostState,
 }
 
 /// One schedule.
@@ -87,6 +91,7 @@ pub(crate) struct World {
     checks: Checks,
     committed: Committed,
     kinds: Kinds,
+    maintenance: Maintenance,
     loss: Option<Loss>,
     /// Set when faults are over.
     calm_since_us: Option<u64>,
@@ -124,6 +129,7 @@ impl World {
             checks: Checks::new(toy.clone()),
             committed: Committed::default(),
             kinds: Kinds::default(),
+            maintenance: Maintenance::default(),
             toy,
             loss: None,
             calm_since_us: None,
@@ -161,6 +167,9 @@ impl World {
             self.after(after_us, Event::AgentStarts { node });
         }
         self.after(0, Event::Fault);
+        if self.plan.replaced_disks > 0 {
+            self.after(0, Event::Maintain);
+        }
         Ok(())
     }
 
@@ -176,6 +185,7 @@ impl World {
         if self.is_calm()
             && self.coordinators.are_clients_content()
             && self.coordinators.are_level()
+            && self.is_maintenance_done()
             && self.are_inputs_safe()?
         {
             return self.check_end().map(|()| true);
@@ -241,6 +251,8 @@ impl World {
                 self.agent_starts(node);
                 Ok(())
             }
+            Event::GiveUpLostState => self.give_up_lost_state(),
+            Event::Maintain => self.maintain(),
             Event::Fault => self.fault(),
             Event::Ambush => self.strike(),
             Event::Mend(mending) => self.mend(mending),

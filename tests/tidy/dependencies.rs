@@ -79,6 +79,7 @@ const ALLOWED: [(&str, &[&str]); 41] = [
     (
         "convoy-session",
         &[
+            "convoy-checkpoint",
             "convoy-common",
             "convoy-membership",
             "convoy-proto",

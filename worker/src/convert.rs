@@ -5,10 +5,8 @@ mod progress;
 
 use std::path::Path;
 
-use anyhow::Context;
-use convoy_checkpoint::{Digest, FORMAT_VERSION, Holder, Manifest, SliceRecord, checkpoint_folder};
+use convoy_checkpoint::{Manifest, checkpoint_folder};
 use convoy_common::best::is_reserved;
-use convoy_common::ids::{EpochIndex, Generation, NodeId, Rank, StepIndex};
 use convoy_common::metrics::{ACCURACY, Encoded, EvaluationCounts};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
@@ -21,57 +19,11 @@ pub(crate) use progress::{liveness, loading, progress, unwritten};
 
 /// `checkpoints` is where this worker finds those of all jobs: another node may have them elsewhere.
 pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Result<Checkpoint> {
-    let manifest = manifest(wire)?;
+    let manifest = convoy_session::parse_manifest(wire)?;
     Ok(Checkpoint {
         folder: checkpoint_folder(checkpoints, &manifest.job, manifest.step),
         manifest,
     })
-}
-
-fn manifest(wire: v1::Manifest) -> anyhow::Result<Manifest> {
-    Ok(Manifest {
-        format_version: FORMAT_VERSION,
-        job: words::parse_job_id(&wire.job_id)?,
-        step: StepIndex(wire.step),
-        epoch: EpochIndex(wire.epoch),
-        generation: Generation(wire.generation),
-        attempt: words::parse_attempt(wire.attempt.as_ref())?,
-        slices: wire
-            .slices
-            .into_iter()
-            .map(slice)
-            .collect::<anyhow::Result<_>>()?,
-        weights_sha256: digest(&wire.weights_sha256)?,
-        is_final: wire.r#final,
-        holders: wire
-            .holders
-            .into_iter()
-            .map(holder)
-            .collect::<anyhow::Result<_>>()?,
-    })
-}
-
-fn holder(wire: v1::Holder) -> anyhow::Result<Holder> {
-    Ok(Holder {
-        node: NodeId::try_from(wire.node_id)?,
-        folder: wire.folder.into(),
-    })
-}
-
-fn slice(wire: v1::Slice) -> anyhow::Result<SliceRecord> {
-    Ok(SliceRecord {
-        rank: Rank(wire.rank),
-        file: wire.file,
-        bytes: wire.bytes,
-        blake3: digest(&wire.blake3)?,
-    })
-}
-
-fn digest(bytes: &[u8]) -> anyhow::Result<Digest> {
-    let bytes: [u8; 32] = bytes
-        .try_into()
-        .with_context(|| format!("a digest of {} bytes instead of 32", bytes.len()))?;
-    Ok(Digest(bytes))
 }
 
 pub(crate) fn failed(reason: String) -> WireReport {

@@ -73,7 +73,7 @@ pub(crate) struct DrainArguments {
     /// Let the node accept workers again.
     #[arg(long, conflicts_with = "reason")]
     pub(crate) undo: bool,
-    /// Wait until the node can be switched off: no job needs anything on it.
+    /// Wait until the node's disk is no longer needed, or fail with what would be lost.
     #[arg(long, conflicts_with = "undo")]
     pub(crate) wait: bool,
     #[command(flatten)]
@@ -85,6 +85,9 @@ pub(crate) struct ForgetArguments {
     /// Name of the node, as `convoy nodes` prints it.
     #[arg(value_parser = node_id)]
     pub(crate) node: NodeId,
+    /// Forget it even if it has the only copy of a checkpoint.
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) coordinators: Coordinators,
 }

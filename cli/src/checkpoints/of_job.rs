@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use convoy_checkpoint::{
     Digest, FORMAT_VERSION, Manifest, SliceRecord, StoredCheckpoint, checkpoint_folder,
 };
-use convoy_cli::words::grouped;
+use convoy_cli::words::{grouped, one_line};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
 use convoy_output::notice;
 use convoy_proto::v1;
@@ -91,6 +91,7 @@ fn chosen(
     (step, wants_best): (Option<u64>, bool),
 ) -> anyhow::Result<&v1::Manifest> {
     let (job, checkpoints) = (&view.job_id, view.checkpoints.iter());
+    check_not_lost(view, step, wants_best)?;
     let Some(newest) = view.checkpoints.last() else {
         let is_over = convoy_status::JobState::from(view.state()).is_over();
         let yet = if is_over { "" } else { " yet" };
@@ -113,6 +114,30 @@ fn chosen(
         let kept = kept.join("; ");
         format!("job {job} keeps no checkpoint after step {step}, only after {kept}")
     })
+}
+
+/// Another checkpoint must not be taken for one that was lost.
+fn check_not_lost(view: &v1::JobView, step: Option<u64>, wants_best: bool) -> anyhow::Result<()> {
+    let kept = view.checkpoints.iter().map(|kept| kept.step);
+    let newest = kept
+        .clone()
+        .chain(view.lost_checkpoints.keys().copied())
+        .max();
+    let wanted = match wants_best && !view.checkpoints.is_empty() {
+        true => view.best_step,
+        false => step.or(newest),
+    };
+    let Some(lost) = wanted.and_then(|step| view.lost_checkpoints.get(&step)) else {
+        return Ok(());
+    };
+    let other = kept.max().map_or_else(String::new, |step| {
+        format!("; --step {step} takes the newest one that is left")
+    });
+    bail!(
+        "job {}: {}. It is found again if a node of that name returns with its files{other}",
+        view.job_id,
+        one_line(lost)
+    )
 }
 
 /// What the coordinators committed, as whoever reads checkpoints knows it.

@@ -74,6 +74,7 @@ pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
             best_not_kept: job.best_not_kept.clone(),
         })?),
     }
+    super::warn(&job.warnings);
     if let Some(note) = job.best_not_kept {
         notice(format_args!("note: {note}"));
     }

@@ -17,7 +17,7 @@ use crate::arguments::DrainArguments;
 /// Between two looks at a node that is waited for.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
-/// Drains a node, or ends that. Returns at once, unless it is to wait until the node can be switched off.
+/// Drains a node, or ends that. Returns at once, unless it is to wait until the node's disk can go.
 pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
     let DrainArguments {
         node,
@@ -53,13 +53,21 @@ async fn until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
     let nodes = NodesClient::of(caller);
     let mut waits_for = String::new();
     loop {
-        let view = nodes.describe(id).await?;
+        let mut view = nodes.describe(id).await?;
+        if let Some(lost) = &view.would_lose {
+            bail!(
+                "the disk of node {id} is still needed: {}\nIts workers have left, and it may be switched off if it returns with that disk. Otherwise add or repair another node and repeat this command, or save the models with `convoy fetch` and remove their jobs with `convoy rm --models`.",
+                one_line(lost)
+            );
+        }
         if view.is_drained {
+            super::warn(&view.warnings);
             return Ok(());
         }
         if view.drains.is_none() {
             bail!("node {id} accepts workers again: somebody ended the drain");
         }
+        view.warnings.clear();
         let next = one_line(&Node::from(view).reason);
         if next != waits_for {
             notice(format_args!("waits for node {id}: {next}"));

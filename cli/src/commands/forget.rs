@@ -13,12 +13,15 @@ use crate::arguments::ForgetArguments;
 pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let node = &arguments.node;
-    block_on(async {
-        match NodesClient::of(caller.clone()).remove(node).await {
-            Ok(()) => Ok(()),
+    let nodes = NodesClient::of(caller.clone());
+    let warnings = block_on(async {
+        let view = nodes.describe(node).await;
+        match nodes.remove(node, arguments.force).await {
+            Ok(()) => Ok(view.map(|view| view.warnings).unwrap_or_default()),
             Err(error) => Err(explained_node(&JobsClient::of(caller), node, error).await),
         }
     })?;
+    super::warn(&warnings);
     answer(format_args!("node {node} is forgotten"));
     Ok(ExitCode::SUCCESS)
 }

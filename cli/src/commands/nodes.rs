@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list, node_state};
-use convoy_cli::words::{grouped, heard, memory, one_line, percent_roughly};
+use convoy_cli::words::{grouped, heard, memory, one_line, percent_roughly, size};
 use convoy_client::JobsClient;
 use convoy_output::answer;
 use convoy_status::{Device, Node, NodePage};
@@ -12,7 +12,7 @@ use convoy_status::{Device, Node, NodePage};
 use super::block_on;
 use crate::arguments::{ListForm, NodesArguments};
 
-const COLUMNS: [Column<Node>; 12] = [
+const COLUMNS: [Column<Node>; 13] = [
     Column::always("NODE", |node| Cell::new(&node.node)),
     Column::always("STATE", |node| node_state(node.state)),
     Column::always("SLOTS", |node| {
@@ -41,6 +41,11 @@ const COLUMNS: [Column<Node>; 12] = [
         known(joined(labels.map(|(key, value)| format!("{key}={value}"))))
     }),
     Column::always("BUILD", |node| Cell::new(one_line(&node.build))),
+    // After the older columns, which scripts count.
+    Column::always("DISK-FREE", |node| {
+        let load = node.load.as_ref();
+        known(load.and_then(|load| load.disk_free_bytes).map(size))
+    }),
     Column::always("REASON", |node| Cell::new(one_line(&node.reason))),
 ];
 
@@ -141,10 +146,10 @@ mod tests {
         assert_eq!(
             lines([busy, lost, drains], false),
             [
-                " NODE  STATE   SLOTS  ADDRESS    MEM/WORKER  LABELS            BUILD  REASON",
-                " n1    alive   3/4    10.0.1.11  16,384 MiB  gpu=h100,rack=r1  0.1.0  runs 1 worker of a-1, runs 2 workers of b-2, 1 of 4 slots free",
-                " n2    lost    0/4    10.0.1.11  -           -                 0.1.0  no heartbeat from its agent for 3.1 s",
-                " n3    drains  1/4    10.0.1.11  -           -                 0.1.0  its agent leaves: the agent received SIGTERM, runs 1 worker of a-1",
+                " NODE  STATE   SLOTS  ADDRESS    MEM/WORKER  LABELS            BUILD  DISK-FREE  REASON",
+                " n1    alive   3/4    10.0.1.11  16,384 MiB  gpu=h100,rack=r1  0.1.0  -          runs 1 worker of a-1, runs 2 workers of b-2, 1 of 4 slots free",
+                " n2    lost    0/4    10.0.1.11  -           -                 0.1.0  -          no heartbeat from its agent for 3.1 s",
+                " n3    drains  1/4    10.0.1.11  -           -                 0.1.0  -          its agent leaves: the agent received SIGTERM, runs 1 worker of a-1",
             ]
         );
     }
@@ -167,6 +172,7 @@ mod tests {
             memory_used_bytes: 12 << 30,
             devices: vec![device(0, None), device(1, Some("is lost".to_owned()))],
             workers: Vec::new(),
+            disk_free_bytes: Some(7_500_000_000),
         };
         let busy = v1::NodeView {
             load: Some(load),
@@ -176,6 +182,7 @@ mod tests {
         let lines = lines([busy, node("n2")], true);
         let words = [
             "3.2/16",
+            "7.5",
             "12.0/64.0 GiB",
             "0: 93.1 % 40.0/80.0 GiB 61 C,1: is lost",
             "0.4 s ago",

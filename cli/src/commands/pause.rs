@@ -29,14 +29,21 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
         job, from_start, ..
     } = arguments;
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
-    block_on(async {
+    let view = block_on(async {
         match jobs.resume(job, *from_start).await {
-            Ok(()) => Ok(()),
+            Ok(()) => Ok(jobs.describe(job).await.unwrap_or_default()),
             Err(error) => Err(explained(&jobs, job, error).await),
         }
     })?;
+    let is_lost = !view.lost_checkpoints.is_empty();
+    if is_lost {
+        super::warn(&view.warnings);
+    }
     answer(match from_start {
         true => format!("job {job} begins again from its first step"),
+        false if is_lost && view.checkpoints.is_empty() => {
+            format!("job {job} {}", convoy_cli::words::one_line(&view.reason))
+        }
         false => format!(
             "job {job} continues from its newest checkpoint, or from its start if there is none"
         ),

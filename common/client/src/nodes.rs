@@ -42,13 +42,15 @@ impl NodesClient {
     /// Takes a node off the list whose machine is gone.
     ///
     /// # Errors
-    /// If there is no such node, it is not gone, or the leader can't be found.
-    pub async fn remove(&self, node: &NodeId) -> Result<(), ClientError> {
+    /// If there is no such node, it is not gone, or the leader can't be found. Without `force`,
+    /// also if it has the only copy of a checkpoint.
+    pub async fn remove(&self, node: &NodeId, force: bool) -> Result<(), ClientError> {
         let remove = |connection, origin: Origin| {
             let request = v1::RemoveNodeRequest {
                 node_id: node.to_string(),
                 client_id: origin.client_id,
                 sequence: origin.sequence,
+                force,
             };
             async move { Stub::new(connection).remove_node(request).await }
         };

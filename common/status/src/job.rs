@@ -63,6 +63,9 @@ pub struct Job {
     pub checkpoints: Vec<Checkpoint>,
     /// What somebody should do something about while the job goes on, each in one sentence: checkpoints that can't be written.
     pub warnings: Vec<String>,
+    /// Whether a worker can't write a checkpoint; `warnings` says why.
+    #[serde(default)]
+    pub cannot_save: bool,
     /// What it is bound to, once that is pinned.
     #[serde(default)]
     pub inputs: Vec<Input>,
@@ -244,6 +247,7 @@ impl From<v1::JobView> for Job {
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
             skipped_samples,
             checkpoints,
+            cannot_save: view.cannot_save.unwrap_or(!view.warnings.is_empty()),
             warnings: view.warnings,
             inputs: view.inputs.into_iter().map(Input::from).collect(),
             barred_nodes: view

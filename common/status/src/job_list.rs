@@ -35,6 +35,9 @@ pub struct JobSummary {
     /// One sentence with subject and numbers, in every state.
     #[schema(example = "generation 3 trains with 4 workers: step 120 of 5000, epoch 1 of 40")]
     pub reason: String,
+    /// The first few warnings of the job.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// The most workers that it may have.
     pub workers_wanted: u32,
     /// Null where a coordinator of an older build leads.
@@ -78,6 +81,18 @@ pub struct JobSummary {
     pub idle_ms: u64,
 }
 
+impl JobSummary {
+    /// For a table, in which a job has one line. Warnings come first, as its end may be cut off.
+    #[must_use]
+    pub fn reason_with_warnings(&self) -> String {
+        let warnings = self
+            .warnings
+            .iter()
+            .map(|warning| format!("warning: {warning}; "));
+        warnings.chain([self.reason.clone()]).collect()
+    }
+}
+
 impl From<v1::ListJobsReply> for JobPage {
     fn from(page: v1::ListJobsReply) -> Self {
         let last = page.jobs.last().map(|last| last.number);
@@ -99,6 +114,7 @@ impl From<v1::JobSummary> for JobSummary {
             owner: crate::unless_default(job.owner),
             state,
             reason: job.reason,
+            warnings: job.warnings,
             workers_wanted: job.workers_wanted,
             scheduling: job.scheduling.map(Scheduling::from),
             workers_live: job.workers_live,

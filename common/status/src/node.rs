@@ -23,8 +23,11 @@ pub struct Node {
     pub node: String,
     /// Whether it takes workers.
     pub state: NodeState,
-    /// Why it is lost, drains or can't be used, and what runs there.
+    /// Why it is lost, drains or can't be used, what runs there, and its warnings.
     pub reason: String,
+    /// Checkpoints that it holds and that lack a copy, and slow workers.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// Workers that it can run at the same time.
     pub slots: u32,
     /// Slots that are held.
@@ -67,7 +70,7 @@ pub enum NodeState {
     Unusable,
     /// Its workers leave it, and no others come.
     Drains,
-    /// They left, and nothing is there that is needed elsewhere: it can be switched off.
+    /// They left, and nothing is there that is needed elsewhere: it and its disk can go.
     Drained,
     /// Nothing is heard of its agent.
     Lost,
@@ -97,6 +100,9 @@ pub struct NodeLoad {
     pub memory_bytes: u64,
     /// Memory that programs can't give back.
     pub memory_used_bytes: u64,
+    /// Free space on the fullest disk of its agent's folders; null from an older agent.
+    #[serde(default)]
+    pub disk_free_bytes: Option<u64>,
     /// Its accelerators; none where there is no driver.
     pub devices: Vec<Device>,
     /// What its workers take.
@@ -171,7 +177,7 @@ impl From<v1::NodeView> for Node {
         };
         Self {
             state,
-            reason: reason(&node),
+            reason: reason_with_warnings(&node),
             slots: node.slots,
             used: used.collect(),
             withheld: node.withheld.map(|withheld| Withheld {
@@ -179,6 +185,7 @@ impl From<v1::NodeView> for Node {
                 reason: withheld.reason,
             }),
             node: node.node_id,
+            warnings: node.warnings,
             address: node.advertised_host,
             labels: node.labels.into_iter().collect(),
             build: node.build,
@@ -188,6 +195,20 @@ impl From<v1::NodeView> for Node {
             load: node.load.map(NodeLoad::from),
         }
     }
+}
+
+fn reason_with_warnings(node: &v1::NodeView) -> String {
+    let mut parts = vec![reason(node)];
+    parts.extend(node.drain_waits_for.clone());
+    match &node.would_lose {
+        Some(lost) => parts.push(format!("warning: {lost}")),
+        None => parts.extend(
+            node.warnings
+                .iter()
+                .map(|warning| format!("warning: {warning}")),
+        ),
+    }
+    parts.join("; ")
 }
 
 /// Why the node is lost, drains or can't be used, and what holds its slots.
@@ -237,6 +258,7 @@ impl From<v1::NodeLoad> for NodeLoad {
             busy_processors: load.busy_processors,
             memory_bytes: load.memory_bytes,
             memory_used_bytes: load.memory_used_bytes,
+            disk_free_bytes: load.disk_free_bytes,
             devices: load.devices.into_iter().map(Device::from).collect(),
             workers: workers.collect(),
         }

@@ -6,9 +6,6 @@ use utoipa::ToSchema;
 
 use crate::{ms, unless_default};
 
-/// Who takes so many times as long for a data shard as the others is a straggler.
-const SLOW: f64 = 1.5;
-
 /// A worker of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Worker {
@@ -107,15 +104,10 @@ fn shown(generation: u64, communication_us: u64, worker: v1::WorkerView) -> Work
 
 /// The worker that all others wait for, if one is much slower than they are.
 pub(crate) fn straggler(workers: &[Worker]) -> Option<Straggler> {
-    let known = workers.iter();
-    let mut known: Vec<(f64, &Worker)> = known
-        .filter_map(|worker| Some((worker.shard_ms?, worker)))
-        .collect();
-    known.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-    let ((slowest_ms, slowest), others) = known.split_last()?;
-    let (usual_ms, _) = others.get(others.len() / 2)?;
-    let times_slower = slowest_ms / usual_ms;
-    (times_slower >= SLOW).then(|| Straggler {
+    let times = workers
+        .iter()
+        .filter_map(|worker| Some((worker, worker.shard_ms?)));
+    convoy_common::balance::straggler(times).map(|(slowest, times_slower)| Straggler {
         worker: slowest.worker,
         node: slowest.node.clone(),
         times_slower,

@@ -10,7 +10,10 @@ import { isOver, state } from './state.js';
 
 export const job = { name: 'Job', class: 'cell-main', cell: ({ job: id }) => jobLink(id) };
 export const jobState = { name: 'State', class: 'cell-state', cell: (row) => state(shownState(row)) };
-export const reason = { name: 'Reason', class: 'cell-text', cell: ({ reason: why }) => h('span', { class: 'clamp', title: why }, why.split('\n')[0]) };
+export const reason = { name: 'Reason', class: 'cell-text', cell: ({ reason: why, warnings = [] }) => {
+  const text = [...warnings.map((warning) => `warning: ${warning}`), why].join('; ');
+  return h('span', { class: 'clamp', title: text }, text.split('\n')[0]);
+} };
 
 const owner = { name: 'Owner', class: 'cell-owner', cell: ({ owner: name }) => (name ? h('span', { class: 'id', title: name }, name) : UNKNOWN) };
 

@@ -29,12 +29,14 @@ impl Nodes for Api {
             node_id,
             client_id,
             sequence,
+            force,
         } = request;
         let node = convert::node_id(node_id)?;
         let origin = callers::origin(&caller, client_id, sequence);
         self.ask(|reply| {
             Event::Client(ClientRequest::RemoveNode {
                 node,
+                force,
                 origin,
                 reply,
             })

@@ -92,6 +92,7 @@ impl<D: Disk> Coordinator<D> {
             introduction: introduction.clone(),
             timings,
             shutdown_ends_agents: false,
+            is_run: false,
             failure: Failure::Tell(told),
             newest_event,
             accounts,

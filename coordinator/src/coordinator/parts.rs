@@ -82,7 +82,7 @@ impl Parts {
             stopping: stops,
         }
         .start()?;
-        let (replication, directory) = (started.replication, started.directory);
+        let (replica, directory) = (started.replication.handle(), started.directory);
         let leader = Leader::new(Beginning {
             log: started.log,
             cluster: started.cluster,
@@ -90,12 +90,12 @@ impl Parts {
             introduction: started.introduction,
             timings: settings.timings.clone(),
             shutdown_ends_agents: settings.shutdown_ends_agents,
+            is_run: settings.first_job.is_some(),
             failure: failure.clone(),
             newest_event,
             accounts,
         });
         let (stop_server, stopped) = oneshot::channel();
-        let replica = replication.handle();
         let serving = api::Serving {
             listener,
             hello: settings.timings.hello,
@@ -118,7 +118,7 @@ impl Parts {
             stop_server,
             leader: failure.supervise("leader loop", run(leader, started.events, inbox)),
             server: failure.supervise("server", api::serve(serving, stopped)),
-            replication,
+            replication: started.replication,
             directory,
             newest_event: events_known,
             traces: None,

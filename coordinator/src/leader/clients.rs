@@ -12,7 +12,9 @@ mod removals;
 mod slices;
 
 use convoy_common::ids::JobId;
+use convoy_state_machine::command::NodeRemoval;
 use convoy_state_machine::time::Moment;
+use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Answer, Cluster, Command, Outcome};
 use tokio::sync::watch;
 
@@ -105,10 +107,14 @@ impl<L: Log> Leader<L> {
             }
             ClientRequest::RemoveNode {
                 node,
+                force,
                 origin,
                 reply,
             } => {
-                let command = Command::RemoveNode { node };
+                let command = match self.cluster.version() >= ClusterVersion::DURABLE {
+                    true => Command::ForgetNode(NodeRemoval { node, force }),
+                    false => Command::RemoveNode { node },
+                };
                 (command.by(origin), Waiting::Client(reply))
             }
             ClientRequest::ChangeAccounts {

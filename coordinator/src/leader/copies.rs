@@ -1,11 +1,16 @@
-//! Second copies of checkpoints: agents make them, and delete those that no worker could. Their bytes go from node to node, never through here.
+//! Keeps every checkpoint on two nodes. Agents make the copies, verify them, and delete those that
+//! no worker could. Their bytes go from node to node, never through here.
 
-use std::collections::BTreeMap;
+mod inventory;
+mod status;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_common::owner::JobOwner;
-use convoy_state_machine::backups::{Backup, missing_backup};
+use convoy_state_machine::backups::{Shortfall, shortfalls};
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey};
@@ -14,10 +19,13 @@ use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
 use super::AgentDirective;
+use super::planner::Planner;
 use super::sessions::{SessionId, Sessions};
+pub(crate) use inventory::ExpectedCopy;
+use inventory::Inventory;
 
-/// Before a node is asked again for a copy that it could not make.
-const RETRY_MS: u64 = 10_000;
+/// Jobs of the backlog that are checked at a time, on the thread that Raft needs too.
+const SWEEP_JOBS: usize = 64;
 
 /// Which checkpoint, for an agent that knows nothing of its job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,13 +65,15 @@ pub(crate) enum CopyOutcome {
     Failed { why: String },
 }
 
-/// What agents were asked for.
+/// What the leader knows about copies beyond the state.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
-    /// By node, of which each has one thing to do at a time.
-    under_way: BTreeMap<NodeId, Asked>,
-    /// Who could not make which copy, and may be asked again from then on.
-    failed: BTreeMap<(JobId, StepIndex, NodeId), Moment>,
+    planner: Planner<(JobId, StepIndex), Asked>,
+    pub(super) inventory: Inventory,
+    /// The numbers of all jobs that lack a copy, and of some that did or might.
+    backlog: BTreeSet<u64>,
+    /// The job number at which the next sweep of the backlog begins.
+    cursor: u64,
     /// Copies that agents made or should have deleted, until the state says who has them, or they are gone.
     made: Vec<(NodeId, KeptCheckpoint)>,
 }
@@ -80,7 +90,7 @@ impl Copies {
     /// Forgets what agents were asked in sessions that are over, and has copies deleted that came when their checkpoints were not kept any
     /// more: the state never knew of them.
     pub(super) fn look_after(&mut self, cluster: &Cluster, sessions: &Sessions) {
-        self.under_way
+        self.planner
             .retain(|node, asked| sessions.agent_in(node, asked.session).is_some());
         let mut made = std::mem::take(&mut self.made);
         made.retain(|(node, which)| !is_recorded(node, which, cluster));
@@ -120,52 +130,94 @@ impl Copies {
             let directive = AgentDirective::DeleteCopy(which.clone());
             return self.ask(&holder.node, which, Vec::new(), directive, sessions);
         }
-        if let Some(backup) = self.missing_backup(job, cluster, sessions, now) {
-            let which = kept(job, &backup.checkpoint, &backup.to);
-            let from = backup.from.iter().filter_map(|holder| {
-                let offer = &cluster.node(&holder.node)?.offer;
-                Some(CopySource {
-                    node: holder.node.clone(),
-                    address: offer.copies_address.clone(),
-                    folder: holder.folder.clone(),
-                })
-            });
-            let from: Vec<CopySource> = from.collect();
-            let sources = from.iter().map(|source| source.node.clone()).collect();
-            let directive = AgentDirective::KeepCopy {
-                which: which.clone(),
-                from,
-            };
-            self.ask(&backup.to, which, sources, directive, sessions);
+        self.repair(job, &shortfalls(cluster, job), cluster, sessions, now);
+    }
+
+    /// Call when the job's checkpoints or workers may have changed.
+    pub(super) fn job_changed(&mut self, job: &Job) {
+        if self.inventory.index(job) {
+            self.backlog.insert(job.number);
         }
     }
 
-    /// The copy that a job lacks, while none is being made for it.
-    fn missing_backup(
-        &self,
+    /// Call when a node came, went, or changed its offer.
+    pub(super) fn node_changed(&mut self, node: &NodeId) {
+        self.planner.forget_failures();
+        self.backlog.extend(self.inventory.jobs_on(node));
+    }
+
+    /// Goes through the next part of the backlog, and repairs ended jobs. Open ones are repaired
+    /// with the decisions about them.
+    pub(super) fn sweep(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+        let next = self
+            .backlog
+            .range(self.cursor..)
+            .chain(self.backlog.range(..self.cursor));
+        for number in Vec::from_iter(next.take(SWEEP_JOBS).copied()) {
+            self.cursor = number + 1;
+            let job = cluster.job_by_number(number);
+            let lacking = job.map_or_else(Vec::new, |job| shortfalls(cluster, job));
+            if lacking.is_empty() {
+                self.backlog.remove(&number);
+            } else if let Some(job) = job.filter(|job| job.phase.is_over()) {
+                self.repair(job, &lacking, cluster, sessions, now);
+            }
+        }
+    }
+
+    /// Orders the most urgent copy that can be made, unless an agent works for this job already.
+    fn repair(
+        &mut self,
         job: &Job,
+        lacking: &[Shortfall<'_>],
         cluster: &Cluster,
         sessions: &Sessions,
         now: Moment,
-    ) -> Option<Backup> {
-        let mut under_way = self.under_way.values();
-        if under_way.any(|asked| asked.which.job == job.id) {
-            return None;
+    ) {
+        if lacking.is_empty() || self.is_busy(&job.id) {
+            return;
         }
-        missing_backup(cluster, job, |node, checkpoint| {
-            let failure = (job.id.clone(), checkpoint.key.step, node.clone());
-            let until = self.failed.get(&failure);
-            self.may_ask(node, cluster, sessions) && until.is_none_or(|until| now >= *until)
-        })
+        let chosen = lacking.iter().find_map(|shortfall| {
+            let candidates = shortfall
+                .candidates()
+                .filter(|(node, _)| self.may_ask(node, cluster, sessions));
+            let candidates = candidates
+                .map(|(node, rank)| (node, (rank, Reverse(self.inventory.jobs_on(node).len()))));
+            let subject = (job.id.clone(), shortfall.checkpoint.key.step);
+            Some((shortfall, self.planner.choose(&subject, candidates, now)?))
+        });
+        let Some((shortfall, node)) = chosen else {
+            return;
+        };
+        let which = kept(job, shortfall.checkpoint, node);
+        let from = shortfall.sources().filter_map(|holder| {
+            let offer = &cluster.node(&holder.node)?.offer;
+            Some(CopySource {
+                node: holder.node.clone(),
+                address: offer.copies_address.clone(),
+                folder: holder.folder.clone(),
+            })
+        });
+        let from: Vec<CopySource> = from.collect();
+        let sources = from.iter().map(|source| source.node.clone()).collect();
+        let directive = AgentDirective::KeepCopy {
+            which: which.clone(),
+            from,
+        };
+        self.ask(node, which, sources, directive, sessions);
+    }
+
+    /// Whether an agent makes or deletes a copy for this job.
+    pub(super) fn is_busy(&self, job: &JobId) -> bool {
+        self.planner
+            .orders()
+            .any(|(_, asked)| asked.which.job == *job)
     }
 
     /// Whether nobody could copy the newest checkpoint of this job a moment ago: where it lies it may be damaged.
     pub(super) fn has_failed(&self, job: &Job, now: Moment) -> bool {
-        let mut newest_first = job.checkpoints.iter().rev();
-        let newest = newest_first.find(|known| known.manifest_written);
-        let step = newest.map(|newest| newest.key.step);
-        let mut failed = self.failed.iter();
-        failed.any(|((of, which, _), until)| *of == job.id && Some(*which) == step && now < *until)
+        let newest = job.checkpoint_by(None).map(|newest| newest.key.step);
+        newest.is_some_and(|step| self.planner.has_failed(&(job.id.clone(), step), now))
     }
 
     /// Whether the agent of this node copies checkpoints and has nothing else to do.
@@ -175,16 +227,13 @@ impl Copies {
         cluster.version() >= ClusterVersion::RESUMABLE
             && sessions.agent(node).is_some()
             && offer.is_some_and(|offer| !offer.copies_address.is_empty())
-            && !self.under_way.contains_key(node)
+            && self.planner.order(node).is_none()
     }
 
-    /// Whether an agent deletes copies of this job, or is about to.
+    /// Whether an agent is about to delete copies of this job.
     pub(super) fn is_deleting(&self, job: &Job, cluster: &Cluster, sessions: &Sessions) -> bool {
-        job.orphans().any(|(_, holder)| {
-            let asked = self.under_way.get(&holder.node);
-            asked.is_some_and(|asked| asked.which.job == job.id)
-                || self.may_ask(&holder.node, cluster, sessions)
-        })
+        job.orphans()
+            .any(|(_, holder)| self.may_ask(&holder.node, cluster, sessions))
     }
 
     fn ask(
@@ -201,12 +250,13 @@ impl Copies {
         tracing::info!(job = %which.job, step = %which.key.step, %node, ?from, "asks for a copy, or for its deletion");
         // Who does not read, or is gone, is found out by its session.
         if agent.outbound.send(directive).is_ok() {
+            let subject = (which.job.clone(), which.key.step);
             let asked = Asked {
                 session: agent.id,
                 which,
                 from,
             };
-            self.under_way.insert(node.clone(), asked);
+            self.planner.start(node, subject, asked);
         }
     }
 
@@ -222,7 +272,8 @@ impl Copies {
             let which = (&asked.which.job, asked.which.key.step);
             asked.session == session && which == (&copied.job, copied.step)
         };
-        let asked = self.under_way.get(&agent.node).filter(is_it);
+        let asked = self.planner.order(&agent.node).filter(is_it);
+        let sources = asked.map(|asked| asked.from.clone()).unwrap_or_default();
         let asked = asked.map(|asked| asked.which.clone());
         if let Some(which) = asked.as_ref().or(copied.which.as_ref()) {
             self.note_made(&agent.node, which, &copied.outcome);
@@ -246,10 +297,9 @@ impl Copies {
             }),
             CopyOutcome::Failed { why } => {
                 tracing::warn!(%job, %step, node = %agent.node, why, "no copy of a checkpoint was made");
-                self.settled(&agent.node);
-                self.failed.retain(|_, until| *until > now);
-                let until = now.plus_ms(RETRY_MS);
-                self.failed.insert((job, step, agent.node), until);
+                if self.planner.fail(&agent.node, &why, now) == 1 {
+                    self.inventory.suspect(&job, &sources);
+                }
                 None
             }
         }
@@ -263,22 +313,18 @@ impl Copies {
         }
     }
 
-    /// What an agent did is recorded, or it did nothing: it may be asked for something else.
-    pub(super) fn settled(&mut self, node: &NodeId) {
-        self.under_way.remove(node);
+    /// What an agent did about this checkpoint is recorded: it may be asked for something else.
+    pub(super) fn settled(&mut self, node: &NodeId, job: &JobId, step: StepIndex) {
+        self.planner.retain(|busy, asked| {
+            (busy, &asked.which.job, asked.which.key.step) != (node, job, step)
+        });
     }
 
     /// Checkpoints of this job that are being copied, and have to stay meanwhile.
     pub(super) fn copied_steps(&self, job: &JobId) -> impl Iterator<Item = StepIndex> {
-        let under_way = self.under_way.values();
+        let under_way = self.planner.orders().map(|(_, asked)| asked);
         let own = under_way.filter(move |asked| asked.which.job == *job && !asked.from.is_empty());
         own.map(|asked| asked.which.key.step)
-    }
-
-    /// Whether an agent that is to leave may do so.
-    pub(super) fn may_go(&self, node: &NodeId, cluster: &Cluster) -> bool {
-        let mut under_way = self.under_way.values();
-        !cluster.needs_node(node) && !under_way.any(|asked| asked.from.contains(node))
     }
 }
 
@@ -312,7 +358,11 @@ fn is_kept(which: &KeptCheckpoint, cluster: &Cluster) -> bool {
     job.is_none_or(|job| {
         let is_released = job.released.iter().any(|known| which.is(known));
         let is_unknown = which.key.attempt.term < first_term && !is_released;
-        is_unknown || job.checkpoints.iter().any(|known| which.is(known))
+        let is_lost = job
+            .lost_copies
+            .iter()
+            .any(|lost| which.is(&lost.checkpoint));
+        is_unknown || is_lost || job.checkpoints.iter().any(|known| which.is(known))
     })
 }
 

@@ -81,12 +81,14 @@ impl<L: Log> Leader<L> {
         let holders = self.cluster.holders_on(node).map(|(_, worker)| worker);
         let departing = holders.filter(|holder| desired.iter().all(|one| one.worker != **holder));
         let departing: Vec<WorkerRef> = departing.cloned().collect();
+        let is_leaving = self
+            .sessions
+            .agent(node)
+            .is_some_and(|agent| agent.leaves.is_some());
+        let may_go = is_leaving && self.may_go(node);
         let Some(agent) = self.sessions.agent_mut(node) else {
             return;
         };
-        let may_go = agent.leaves.is_some()
-            && self.copies.may_go(node, &self.cluster)
-            && !self.inputs.needs(node);
         let is_told = agent.departing == departing && agent.may_go == may_go;
         if agent.desired.as_ref() == Some(&desired) && is_told {
             return;

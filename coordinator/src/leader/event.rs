@@ -144,6 +144,8 @@ pub(crate) struct AgentHello {
     pub(crate) epoch: Option<ClusterEpoch>,
     /// Whether it knows [`AgentDirective::Clean`].
     pub(crate) cleans: bool,
+    /// Whether it knows [`AgentDirective::VerifyCopies`].
+    pub(crate) verifies_copies: bool,
 }
 
 /// How busy a node is, as it came over the wire: only shown.
@@ -184,6 +186,8 @@ pub(crate) enum AgentReport {
         done: Result<String, String>,
     },
     Copied(Copied),
+    /// What is wrong with each copy of the request; empty for an intact one.
+    CopiesVerified(Vec<String>),
     CheckpointFound {
         job: JobId,
         newest: Option<Box<Checkpoint>>,
@@ -235,6 +239,7 @@ pub(crate) enum AgentDirective {
         from: Vec<CopySource>,
     },
     DeleteCopy(KeptCheckpoint),
+    VerifyCopies(Vec<super::ExpectedCopy>),
     Inputs(InputOrders),
     Clean(super::Clean),
 }

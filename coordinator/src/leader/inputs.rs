@@ -61,6 +61,11 @@ impl Inputs {
         self.repairs.needs(node) || (self.unreported.is_awaited && may_hold)
     }
 
+    /// A node came, went, or changed its offer.
+    pub(super) fn node_changed(&mut self) {
+        self.repairs.planner.forget_failures();
+    }
+
     /// A worker of `job` on `node` got on with loading it.
     pub(super) fn note_move(&mut self, job: &JobId, node: Option<&NodeId>, now: Moment) {
         let moved = self.moved.entry(job.clone()).or_default();
@@ -88,7 +93,7 @@ impl Inputs {
     /// What the nodes of `job` do for it.
     pub(super) fn status(&self, job: &Job) -> Option<StagingView> {
         let status = |node| Some((node, self.status_on(&job.id, node)?));
-        let mut busy = nodes_of(job).into_iter().filter_map(status);
+        let mut busy = job.busy_nodes().into_iter().filter_map(status);
         let (node, status) = busy.next()?;
         Some(StagingView {
             node: node.clone(),
@@ -197,12 +202,6 @@ impl<L: Log> Leader<L> {
         let is_same = before.held == report.held && before.staging.keys().eq(report.staging.keys());
         self.attention |= !is_same || self.inputs.told.get(node) == Some(&None);
     }
-}
-
-/// The nodes on which `job` has workers that may work.
-fn nodes_of(job: &Job) -> BTreeSet<&NodeId> {
-    let live = job.workers.values().filter(|worker| worker.is_live());
-    live.map(|worker| &worker.node).collect()
 }
 
 fn source(node: &NodeId, sessions: &Sessions) -> Option<Source> {

@@ -18,10 +18,13 @@ mod poison;
 mod progress;
 mod recovery;
 mod reports;
+mod restores;
 mod results;
+mod stragglers;
 mod switch;
 mod workers;
 
+use convoy_state_machine::backups::{COPIES, staying_holders};
 use convoy_state_machine::cause::{Cause, Evidence, Patience};
 use convoy_state_machine::curve::Curve;
 use convoy_state_machine::job::{Job, JobPhase};
@@ -43,7 +46,9 @@ use ending::Ending;
 use hardware::HardwareWait;
 use progress::LiveProgress;
 use recovery::Recovery;
+use restores::FailedRestore;
 use results::Results;
+use stragglers::Stragglers;
 use switch::Switch;
 
 pub(crate) use activity::Activity;
@@ -67,6 +72,8 @@ pub(super) struct LiveJob {
     /// What its members said of what should be the same for all.
     comparisons: Comparisons,
     breaks: BreakWatch,
+    stragglers: Stragglers,
+    failed_restore: Option<FailedRestore>,
     deaths: DeathWatch,
     hardware: HardwareWait,
     progress: LiveProgress,
@@ -188,6 +195,7 @@ impl LiveJob {
                 }
                 self.attempts.end();
                 self.recovery.formed();
+                self.failed_restore = None;
                 if cx.outlives_workers() {
                     // Someone may have died while this was on its way.
                     self.evidence.outlive();
@@ -262,6 +270,7 @@ impl LiveJob {
             unwritten: &self.ending.unwritten(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
+            warnings: &[],
             plan,
             inputs: LiveInputs {
                 holders: Some(inputs.holders()),
@@ -288,6 +297,14 @@ fn release(cx: &Context<'_>) -> Option<Command> {
     let right = right.filter(|_| job.last_checkpoint().is_none());
     let in_use = in_use.into_iter().chain(right.map(|known| known.key.step));
     let in_use = in_use.chain(cx.copies.copied_steps(&job.id));
+    // Otherwise the loss of one node could take all checkpoints, while a newer one is being copied.
+    let replicated = job.checkpoints.iter().rfind(|kept| {
+        kept.manifest_written
+            && (kept.holders.is_empty() || staying_holders(cx.cluster, job, kept).count() >= COPIES)
+    });
+    let replicated =
+        replicated.filter(|_| job.last_checkpoint().is_none() || cx.copies.is_busy(&job.id));
+    let in_use = in_use.chain(replicated.map(|kept| kept.key.step));
     let superfluous = superfluous(&job.checkpoints, &job.evaluations, rule, in_use);
     superfluous.first().map(|key| Command::ReleaseCheckpoint {
         job: job.id.clone(),

@@ -141,6 +141,9 @@ impl<L: Log> Leader<L> {
         self.views = Views::of_term(term);
         self.clients.begin_term(term);
         self.sessions.begin_term(&self.cluster, grace_ms, now);
+        self.cluster
+            .jobs_from(0)
+            .for_each(|job| self.copies.job_changed(job));
         for (_, _, worker) in self.cluster.slot_holders() {
             let job = self.cluster.job(&worker.job);
             if job.is_some_and(|job| job.phase.is_over()) {

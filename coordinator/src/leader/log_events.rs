@@ -1,6 +1,6 @@
 //! What the log says: what is applied, and what became of proposals.
 
-use convoy_common::ids::{JobId, NodeId};
+use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_consensus::Rejected;
 use convoy_state_machine::command::{Reach, Resize};
 use convoy_state_machine::{Answer, Cluster, Command, Envelope, Outcome};
@@ -13,6 +13,7 @@ use crate::command_log::{Log, LogEvent, ProposalId};
 /// What a command means to the leader loop beside the new state, from the state before it.
 struct Aftermath {
     job: Option<JobId>,
+    node: Option<NodeId>,
     reach: Reach,
     changes_members: bool,
     changes_accounts: bool,
@@ -20,7 +21,8 @@ struct Aftermath {
     /// A node whose agent is given up on.
     lost: Option<NodeId>,
     /// A node whose word on a copy is recorded.
-    copied: Option<NodeId>,
+    copied: Option<(NodeId, StepIndex)>,
+    is_copy_loss: bool,
     /// Whether a job goes on that nobody worked on.
     revives_job: bool,
 }
@@ -36,14 +38,16 @@ impl Aftermath {
         } else {
             None
         };
-        let copied =
-            if let Command::CopyKept { agent, .. } | Command::CopyDeleted { agent, .. } = command {
-                Some(agent.node.clone())
-            } else {
-                None
-            };
+        let copied = if let Command::CopyKept { agent, step, .. }
+        | Command::CopyDeleted { agent, step, .. } = command
+        {
+            Some((agent.node.clone(), *step))
+        } else {
+            None
+        };
         Self {
             job: command.job().cloned(),
+            node: command.node().cloned(),
             reach: command.reach(),
             changes_members: matches!(
                 command,
@@ -53,6 +57,7 @@ impl Aftermath {
             is_upgrade: matches!(command, Command::SetClusterVersion { .. }),
             lost,
             copied,
+            is_copy_loss: matches!(command, Command::CopyLost(_)),
             revives_job: matches!(command, Command::ResumeJob { job, .. } if is_resting(job))
                 || matches!(
                     command,
@@ -107,8 +112,8 @@ impl<L: Log> Leader<L> {
         tracing::debug!(?command, "applies");
         let after = Aftermath::of(command, &self.cluster);
         let leads = self.leadership.leads();
-        if leads {
-            self.views.mark_node(command, &self.cluster);
+        if let Some(node) = after.node.as_ref().filter(|_| leads) {
+            self.mark_node(node);
         }
         let members = after.changes_members.then(|| self.member_addresses());
         let answer = self.cluster.apply(envelope);
@@ -122,12 +127,9 @@ impl<L: Log> Leader<L> {
         if let Some(node) = &after.lost {
             self.sessions.call_again(node, &self.cluster);
         }
-        if let Some(node) = &after.copied {
-            self.copies.settled(node);
-            self.attention = true;
-        }
         if leads {
             self.lead_on(&after, &answer);
+            self.update_copies(&after, &answer);
         }
         let pending = proposal.and_then(|proposal| self.proposals.take(proposal));
         let waiting = pending.map_or(Waiting::Nobody, |pending| pending.waiting);
@@ -136,6 +138,36 @@ impl<L: Log> Leader<L> {
             && let Some((job, cx)) = self.job(&job)
         {
             job.note_end(&cx);
+        }
+    }
+
+    fn update_copies(&mut self, after: &Aftermath, answer: &Answer) {
+        if let Some(node) = &after.node {
+            self.copies.node_changed(node);
+            self.inputs.node_changed();
+            // Not for a repeated request, or a script that repeats it would never see the end.
+            let is_draining = self
+                .cluster
+                .node(node)
+                .is_some_and(|known| known.drains().is_some());
+            if is_draining && *answer == Ok(Outcome::Done) {
+                self.copies.inventory.verify_partners(node);
+            }
+        }
+        let job = after.job.as_ref().filter(|_| after.reach == Reach::Decided);
+        let Some(id) = job else {
+            return;
+        };
+        if let Some(job) = self.cluster.job(id) {
+            self.copies.job_changed(job);
+        }
+        if let Some(live) = self.jobs.get_mut(id).filter(|_| after.is_copy_loss) {
+            live.copy_lost();
+        }
+        if let Some((node, step)) = &after.copied {
+            self.copies.settled(node, id, *step);
+            self.copies
+                .sweep(&self.cluster, &self.sessions, self.clock.now());
         }
     }
 

@@ -9,7 +9,7 @@ use convoy_state_machine::node::Withheld;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Answer, Command};
 
-use super::copies::CopyOutcome;
+use super::copies::{Copied, CopyOutcome};
 use super::jobs::check_life;
 use super::proposals::Waiting;
 use super::sessions::{AgentSession, Peer, WorkerSession, agent_name};
@@ -88,6 +88,7 @@ impl<L: Log> Leader<L> {
             allows_chaos: hello.allows_chaos,
             finds_checkpoints: hello.epoch.is_some(),
             cleans: hello.cleans,
+            verifies_copies: hello.verifies_copies,
             offer,
             load: None,
             leaves: None,
@@ -144,15 +145,8 @@ impl<L: Log> Leader<L> {
                 let cleanings = &mut self.clients.cleanings;
                 cleanings.answered(node, session, request, reply);
             }
-            AgentReport::Copied(mut copied) => {
-                if let CopyOutcome::Kept { is_shared, .. } = &mut copied.outcome {
-                    *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
-                }
-                if let Some(command) = self.copies.copied(agent, session, copied, now) {
-                    self.proposals.propose(command, Waiting::Nobody);
-                }
-                self.attention = true;
-            }
+            AgentReport::Copied(copied) => self.copied(agent, session, copied),
+            AgentReport::CopiesVerified(problems) => self.copies_verified(node, problems),
             AgentReport::CheckpointFound { job, newest } => {
                 self.checkpoint_found(agent, job, newest)
             }
@@ -161,6 +155,27 @@ impl<L: Log> Leader<L> {
                 self.sessions
                     .agent_leaves(agent, &reason, &self.cluster, &mut self.proposals);
             }
+        }
+    }
+
+    fn copied(&mut self, agent: AgentRef, session: SessionId, mut copied: Copied) {
+        if let CopyOutcome::Kept { is_shared, .. } = &mut copied.outcome {
+            *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
+        }
+        self.views.mark(&copied.job);
+        if let Some(command) = self.copies.copied(agent, session, copied, self.clock.now()) {
+            self.proposals.propose(command, Waiting::Nobody);
+        }
+        self.attention = true;
+    }
+
+    fn copies_verified(&mut self, node: &NodeId, problems: Vec<String>) {
+        let Some(agent) = self.sessions.agent(node) else {
+            return;
+        };
+        let (inventory, now) = (&mut self.copies.inventory, self.clock.now());
+        for command in inventory.verified(node, agent, problems, &self.cluster, now) {
+            self.proposals.propose(command, Waiting::Nobody);
         }
     }
 

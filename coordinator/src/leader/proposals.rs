@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::ids::{JobId, WorkerRef};
+use convoy_common::ids::{JobId, NodeId, WorkerRef};
 use convoy_consensus::MembershipChange;
 use convoy_state_machine::command::Formation;
 use convoy_state_machine::{Command, Envelope};
@@ -152,6 +152,12 @@ impl<L: Log + ?Sized> Proposals<L> {
         pending.chain(again).map(|envelope| &envelope.command)
     }
 
+    /// Whether the state still lists a copy on this node that is known to be lost.
+    pub(super) fn has_copy_loss(&self, node: &NodeId) -> bool {
+        self.under_way()
+            .any(|command| matches!(command, Command::CopyLost(loss) if loss.node == *node))
+    }
+
     /// This leadership is over. The log rejects what still waits for it.
     pub(super) fn end_term(&mut self) {
         self.deciding.clear();
@@ -166,8 +172,6 @@ impl<L: Log + ?Sized> Proposals<L> {
 
 #[cfg(test)]
 mod tests {
-    use convoy_common::ids::NodeId;
-
     use super::*;
     use crate::command_log::InMemoryLog;
 

@@ -62,6 +62,7 @@ pub(super) struct AgentSession {
     /// Whether its build knows [`AgentDirective::FindCheckpoint`].
     pub(super) finds_checkpoints: bool,
     pub(super) cleans: bool,
+    pub(super) verifies_copies: bool,
     /// What it offers, of which clusters of an older version don't keep all.
     pub(super) offer: NodeOffer,
     /// How busy its node is, as it said last.

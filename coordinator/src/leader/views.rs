@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use convoy_common::ids::JobId;
-use convoy_state_machine::command::AgentRef;
+use convoy_common::ids::{JobId, NodeId};
+use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::view::{JobView, Live, job_view};
-use convoy_state_machine::{Cluster, Command};
 use tokio::sync::watch;
 
 use super::jobs::LiveJob;
@@ -94,29 +93,6 @@ impl Views {
         });
     }
 
-    /// Before a command about a node: the jobs that have workers there.
-    pub(super) fn mark_node(&mut self, command: &Command, cluster: &Cluster) {
-        if let Command::RegisterNode {
-            agent: AgentRef { node, .. },
-            ..
-        }
-        | Command::NodeLost {
-            agent: AgentRef { node, .. },
-            ..
-        }
-        | Command::AgentLeaves {
-            agent: AgentRef { node, .. },
-            ..
-        }
-        | Command::DrainNode { node, .. }
-        | Command::RemoveNode { node } = command
-        {
-            for (_, worker) in cluster.holders_on(node) {
-                self.mark(&worker.job);
-            }
-        }
-    }
-
     /// After a new plan: the queued jobs that somebody watches.
     pub(super) fn mark_queued(&mut self, cluster: &Cluster) {
         let watched = self
@@ -147,6 +123,17 @@ impl<L: Log> Leader<L> {
             } else if self.views.newest(&id).is_some() {
                 self.views.outdated.insert(id);
             }
+        }
+    }
+
+    /// Before a command about a node: marks the jobs that have workers or copies there.
+    pub(super) fn mark_node(&mut self, node: &NodeId) {
+        for (_, worker) in self.cluster.holders_on(node) {
+            self.views.mark(&worker.job);
+        }
+        let numbers = self.copies.inventory.jobs_on(node).iter();
+        for job in numbers.filter_map(|number| self.cluster.job_by_number(*number)) {
+            self.views.mark(&job.id);
         }
     }
 
@@ -190,6 +177,8 @@ impl<L: Log> Leader<L> {
         let live = self.jobs.get(&job.id).unwrap_or(&nothing);
         // No worker reports to a follower, and whoever asks one accepts an old step.
         let logged = job.progress.as_ref().filter(|_| !self.leadership.leads());
+        let slow = live.slow_worker(job).map(|(_, warning)| warning);
+        let warnings = &Vec::from_iter(self.job_copy_warning(job).into_iter().chain(slow));
         live.look_at(
             job,
             &self.sessions,
@@ -197,7 +186,11 @@ impl<L: Log> Leader<L> {
             &self.queue.plan,
             |live| {
                 let progress = live.progress.or(logged);
-                look(Live { progress, ..live })
+                look(Live {
+                    progress,
+                    warnings,
+                    ..live
+                })
             },
         )
     }

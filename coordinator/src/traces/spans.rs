@@ -14,12 +14,13 @@ use std::time::{Duration, SystemTime};
 use convoy_common::ids::{JobId, WorkerId};
 use convoy_state_machine::event::Event;
 use convoy_state_machine::event::EventKind::{
-    AttemptFailed, CheckpointSaved, ClusterRecovered, CoordinatorChanged, CoordinatorRemoved,
-    Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted, JobCancelled, JobChanged,
-    JobFailed, JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved, JobResized, JobRestored,
-    JobResumed, JobSubmitted, JoinTokenCreated, JoinTokensRevoked, LeaderElected, NodeBarred,
-    NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned, NodeRevoked, QuotaSet, UserAdded,
-    UserRevoked, VersionChanged, WorkerEnded, WorkerLost, WorkerPlaced, WorkerStarted,
+    AttemptFailed, CheckpointLost, CheckpointSaved, ClusterRecovered, CoordinatorChanged,
+    CoordinatorRemoved, Evaluated, GenerationFormed, GenerationPlanned, GenerationStarted,
+    JobCancelled, JobChanged, JobFailed, JobFinished, JobMoved, JobPaused, JobPlaced, JobRemoved,
+    JobResized, JobRestored, JobResumed, JobSubmitted, JoinTokenCreated, JoinTokensRevoked,
+    LeaderElected, NodeBarred, NodeDrains, NodeJoined, NodeLost, NodeRemoved, NodeReturned,
+    NodeRevoked, QuotaSet, UserAdded, UserRevoked, VersionChanged, WorkerEnded, WorkerLost,
+    WorkerPlaced, WorkerSlow, WorkerStarted,
 };
 use opentelemetry::trace::{
     Event as Mark, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState,
@@ -138,9 +139,9 @@ impl Trace {
             | WorkerEnded | AttemptFailed | GenerationPlanned | Evaluated | CheckpointSaved
             | NodeBarred | NodeJoined | NodeLost | NodeDrains | NodeReturned | NodeRemoved
             | LeaderElected | CoordinatorChanged | CoordinatorRemoved | VersionChanged
-            | JobChanged | JobResized | QuotaSet | JobPaused | JobResumed | JobRemoved
-            | JobMoved | ClusterRecovered | UserAdded | UserRevoked | JoinTokenCreated
-            | JoinTokensRevoked | NodeRevoked => {}
+            | JobChanged | JobResized | QuotaSet | CheckpointLost | WorkerSlow | JobPaused
+            | JobResumed | JobRemoved | JobMoved | ClusterRecovered | UserAdded | UserRevoked
+            | JoinTokenCreated | JoinTokensRevoked | NodeRevoked => {}
         }
         None
     }

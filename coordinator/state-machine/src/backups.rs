@@ -1,78 +1,152 @@
-//! Second copies of checkpoints that one node alone keeps: without them a job would wait for that node, or lose its state with it.
+//! Which checkpoints lack a copy, and which nodes could make one.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use convoy_common::ids::{JobId, NodeId};
+use convoy_common::ids::NodeId;
 
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::node::Node;
 use crate::records::{Checkpoint, Holder};
+use crate::retention::{Retention, superfluous};
 use crate::scheduler::{Fit, free_slots, missing_homes};
 
-/// So many nodes that stay keep the newest checkpoint of a job, where there are so many.
-const COPIES: usize = 2;
+/// Every kept checkpoint is on this many nodes that are neither lost nor draining.
+pub const COPIES: usize = 2;
 
-/// A copy of a checkpoint that another node is to make.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backup {
-    /// Of which job.
-    pub job: JobId,
-    /// What is copied.
-    pub checkpoint: Checkpoint,
-    /// Who makes it. That node may have it already, in a folder that it shares with others.
-    pub to: NodeId,
-    /// Who has it and is there; nobody, where the node can only look for it.
-    pub from: Vec<Holder>,
+/// Nodes that look for an idle job's checkpoint in a shared folder while all its holders are lost.
+const MAX_SEARCHING_NODES: usize = 8;
+
+/// A checkpoint that another node should have too.
+#[derive(Clone, Copy, Debug)]
+pub struct Shortfall<'a> {
+    cluster: &'a Cluster,
+    job: &'a Job,
+    /// One with a manifest and holders.
+    pub checkpoint: &'a Checkpoint,
+    /// See [`staying_holders`].
+    pub copies: usize,
+    /// Whether the job is to continue from it, and no holder can take a worker.
+    blocks_job: bool,
 }
 
-/// The copy that a job lacks; `may_ask` says of a node whether it could make one. Members on several nodes write their own copies.
-#[must_use]
-pub fn missing_backup(
-    cluster: &Cluster,
-    job: &Job,
-    may_ask: impl Fn(&NodeId, &Checkpoint) -> bool,
-) -> Option<Backup> {
-    let mut newest_first = job.checkpoints.iter().rev();
-    let newest = newest_first.find(|known| known.manifest_written)?;
-    let holders = &newest.holders;
-    let node = |holder: &&Holder| cluster.node(&holder.node);
-    let stay = holders
-        .iter()
-        .filter(|holder| node(holder).is_some_and(Node::stays));
-    let at_work = job.workers.values().filter(|worker| worker.is_live());
-    let at_work: BTreeSet<&NodeId> = at_work.map(|worker| &worker.node).collect();
-    let is_homeless = !job.is_resting() && !missing_homes(cluster, job).is_empty();
-    let is_safe = stay.count() >= COPIES || at_work.len() >= COPIES;
-    if holders.is_empty() || (is_safe && !is_homeless) {
-        return None;
-    }
-    let others = cluster.nodes().filter(|(id, node)| {
-        node.stays()
-            && job.barred(id).is_none()
-            && holders.iter().all(|holder| holder.node != **id)
-            && may_ask(id, newest)
-    });
-    let fit = Fit::new(cluster, job);
-    let room = |(id, node): &(&NodeId, &Node)| {
-        let free = fit
-            .allows(id, node)
-            .then(|| free_slots(cluster, id, node).len() / job.spec.slots_per_worker() as usize);
-        (at_work.contains(id), free.unwrap_or(0))
+/// The holders that are neither lost nor draining, and have the manifest. One whose worker is about
+/// to write that counts too, unless another holder is lost or draining.
+pub fn staying_holders<'a>(
+    cluster: &'a Cluster,
+    job: &'a Job,
+    checkpoint: &'a Checkpoint,
+) -> impl Iterator<Item = &'a Holder> {
+    let stays = |holder: &Holder| cluster.node(&holder.node).is_some_and(Node::stays);
+    let is_being_written = move |holder: &Holder| {
+        job.has_writer_on(&holder.node) && checkpoint.holders.iter().all(stays)
     };
-    // Where its workers are, or else there is most room, the job goes on soonest.
-    let (to, node_to) = others.min_by_key(|other| Reverse(room(other)))?;
-    if is_safe && room(&(to, node_to)) == (false, 0) {
-        return None;
-    }
-    let from = holders
-        .iter()
-        .filter(|holder| holder.manifest_written && node(holder).is_some_and(Node::is_alive));
-    Some(Backup {
-        job: job.id.clone(),
-        checkpoint: newest.clone(),
-        to: to.clone(),
-        from: from.cloned().collect(),
+    checkpoint.holders.iter().filter(move |holder| {
+        stays(holder) && (holder.manifest_written || is_being_written(holder))
     })
+}
+
+/// The checkpoints of a job that need another copy, the most urgent first.
+#[must_use]
+pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> {
+    let is_blocked = !is_idle(job) && !missing_homes(cluster, job).is_empty();
+    let awaited = job
+        .checkpoint_by(None)
+        .filter(|_| is_blocked)
+        .map(Checkpoint::id);
+    let tracked = job
+        .checkpoints
+        .iter()
+        .filter(|kept| kept.manifest_written && !kept.holders.is_empty());
+    let all = tracked.map(|checkpoint| Shortfall {
+        cluster,
+        job,
+        checkpoint,
+        copies: staying_holders(cluster, job, checkpoint).count(),
+        blocks_job: awaited == Some(checkpoint.id()),
+    });
+    let mut found = Vec::from_iter(all.filter(Shortfall::needs_copy));
+    if let Some(rule) = job.spec.retention().filter(|_| found.len() > 1) {
+        // Where checkpoints come faster than copies, those that will soon be deleted go without.
+        let rule = Retention { last: 1, ..rule };
+        let expiring = superfluous(&job.checkpoints, &job.evaluations, rule, []);
+        found.sort_by_key(|one| {
+            (
+                !one.blocks_job,
+                one.copies,
+                expiring.contains(&&one.checkpoint.key),
+            )
+        });
+    }
+    found
+}
+
+impl<'a> Shortfall<'a> {
+    fn needs_copy(&self) -> bool {
+        // Two nodes with one folder have one copy, so a third is asked. If that shares the folder
+        // too, it is on a file server, which has to keep it safe.
+        let may_be_single = self.copies == COPIES && self.holders().any(|holder| holder.is_shared);
+        self.copies < COPIES
+            || self.blocks_job
+            || (may_be_single && self.candidates().next().is_some())
+    }
+
+    /// See [`staying_holders`].
+    pub fn holders(&self) -> impl Iterator<Item = &'a Holder> + use<'a> {
+        staying_holders(self.cluster, self.job, self.checkpoint)
+    }
+
+    /// The holders from which it can be read now.
+    pub fn sources(&self) -> impl Iterator<Item = &'a Holder> {
+        self.checkpoint.holders.iter().filter(|holder| {
+            holder.manifest_written && self.cluster.node(&holder.node).is_some_and(Node::is_alive)
+        })
+    }
+
+    /// The nodes that could make the copy, each with a rank. The highest is where the job would
+    /// continue soonest: where its workers are, or else where most of them fit.
+    pub fn candidates(&self) -> impl Iterator<Item = (&'a NodeId, (bool, usize, bool))> {
+        let Self { cluster, job, .. } = *self;
+        let (fit, busy) = (Fit::new(cluster, job), job.busy_nodes());
+        let others = cluster.nodes().filter(move |(id, node)| {
+            node.stays()
+                && !node.offer.copies_address.is_empty()
+                && job.barred(id).is_none_or(|bar| bar.numerics.is_some())
+                && self.holders().all(|holder| holder.node != **id)
+        });
+        let ranked = others.map(move |(id, node)| {
+            let free = fit
+                .allows(id, node)
+                .then(|| free_slots(cluster, id, node).len());
+            let workers = free.unwrap_or(0) / job.spec.slots_per_worker() as usize;
+            (id, (busy.contains(id), workers, node.takes_workers()))
+        });
+        let is_only_for_workers = self.blocks_job && self.copies >= COPIES;
+        let is_search = is_idle(job) && self.sources().next().is_none();
+        ranked
+            .filter(move |(_, (is_busy, workers, _))| {
+                !is_only_for_workers || *is_busy || *workers > 0
+            })
+            .take(if is_search {
+                MAX_SEARCHING_NODES
+            } else {
+                usize::MAX
+            })
+    }
+}
+
+fn is_idle(job: &Job) -> bool {
+    job.phase.is_over() || job.is_resting()
+}
+
+impl Job {
+    /// The nodes of its live workers; none once it is over.
+    #[must_use]
+    pub fn busy_nodes(&self) -> BTreeSet<&NodeId> {
+        let live = self
+            .workers
+            .values()
+            .filter(|worker| worker.is_live() && !self.phase.is_over());
+        live.map(|worker| &worker.node).collect()
+    }
 }

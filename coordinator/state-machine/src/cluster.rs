@@ -178,6 +178,14 @@ impl Cluster {
         self.jobs.get(id)
     }
 
+    /// The job with this [`Job::number`].
+    #[must_use]
+    pub fn job_by_number(&self, number: u64) -> Option<&Job> {
+        self.jobs_from(number)
+            .next()
+            .filter(|job| job.number == number)
+    }
+
     /// All nodes by id, lost ones too.
     pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &Node)> {
         self.nodes.iter()

@@ -4,6 +4,7 @@ mod envelope;
 mod fence;
 mod formation;
 mod found;
+mod node_faults;
 mod reach;
 mod resize;
 mod since;
@@ -30,6 +31,7 @@ pub use envelope::{Answer, Envelope, Origin, Outcome};
 pub use fence::{AgentRef, Fence};
 pub use formation::{Formation, PlannedFormation};
 pub use found::FoundCheckpoint;
+pub use node_faults::{CopyLoss, NodeRemoval, Requeue, SlowWorker};
 pub use reach::Reach;
 pub use resize::Resize;
 
@@ -143,6 +145,12 @@ pub enum Command {
         /// Which.
         node: NodeId,
     },
+    /// The same, but guards the last copies of checkpoints and records their loss.
+    ForgetNode(NodeRemoval),
+    /// A job that has not trained gives up its slots because of their nodes.
+    RequeueJob(Requeue),
+    /// A worker has been slowing its group for some time. Only an event.
+    WorkerSlow(SlowWorker),
     /// Gives a waiting job its slots, one per worker, in the order of worker ids.
     PlaceWorkers {
         /// Which job.
@@ -258,6 +266,8 @@ pub enum Command {
         /// Its completed steps.
         step: StepIndex,
     },
+    /// A copy of a kept checkpoint is missing or damaged.
+    CopyLost(CopyLoss),
     /// The manifest of a committed checkpoint lies beside its slices.
     ManifestWritten {
         /// Who says so, with the generation of the checkpoint.

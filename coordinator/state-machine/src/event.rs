@@ -6,11 +6,12 @@
 //!
 //! **Invariant:** nothing is decided by an event.
 
+mod about;
 pub(crate) mod facts;
 mod words;
 
 use convoy_common::accounts::{HostRole, Role};
-use convoy_common::ids::{Generation, JobId, NodeId, ReplicaId, StepIndex, UserName, WorkerId};
+use convoy_common::ids::{ReplicaId, UserName, WorkerId};
 use convoy_common::scheduling::{Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ use crate::node::Withheld;
 use crate::shared_map::SharedMap;
 use crate::text::cut;
 use crate::version::ClusterVersion;
+
+pub use about::About;
 
 /// Clocks of hosts that are kept right differ by less.
 const CLOCKS_DIFFER_MS: u64 = 10_000;
@@ -95,26 +98,6 @@ impl Event {
 impl EventKind {
     /// Every kind, as it is shown.
     pub const NAMES: &[&str] = <Self as strum::VariantNames>::VARIANTS;
-}
-
-/// What an event is about, as far as that applies.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
-    /// A job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub job: Option<JobId>,
-    /// A machine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<NodeId>,
-    /// A worker of the job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub worker: Option<WorkerId>,
-    /// A generation of the job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub generation: Option<Generation>,
-    /// Completed steps of the job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub step: Option<StepIndex>,
 }
 
 /// What happened, with what its sentence needs beyond [`About`]. A new case waits for a cluster version: coordinators of an older build
@@ -275,6 +258,13 @@ pub enum Fact {
     QuotaSet {
         user: UserName,
         slots: u32,
+    },
+    /// Its last copy, on the node of [`About`].
+    CheckpointLost {
+        reason: String,
+    },
+    WorkerSlow {
+        percent: u32,
     },
 }
 

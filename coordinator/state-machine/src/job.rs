@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::curve::Curve;
 use crate::deaths::Deaths;
 use crate::hardware::Hardware;
+use crate::lost_copies::LostCopy;
 use crate::numerics::{Barred, NumericsClass};
 use crate::planned::Planned;
 use crate::records::{
@@ -123,6 +124,9 @@ pub struct Job {
     /// Checkpoints that are not kept, and whose files may still be there; at most [`crate::limits::MAX_CHECKPOINTS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<Checkpoint>,
+    /// Copies that are gone and were not replaced, by step.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost_copies: Vec<LostCopy>,
     /// Crashes of members that came one after the other without a step between them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crashes: Option<Crashes>,
@@ -260,7 +264,9 @@ impl Job {
     /// Epochs of the job: once it is finished, those that it trained, which may be fewer than its spec allows.
     #[must_use]
     pub fn epochs(&self) -> u32 {
-        let last = self.last_checkpoint().map(|last| last.key.epoch.0);
+        let lost = self.lost_copies.last().map(|lost| &lost.checkpoint);
+        let last = self.last_checkpoint().or(lost.filter(|lost| lost.key.last));
+        let last = last.map(|last| last.key.epoch.0);
         let removed = self.removed.as_ref().map(|removed| removed.epochs);
         last.or(removed).unwrap_or(self.spec.epochs())
     }

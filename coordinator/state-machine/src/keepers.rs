@@ -82,6 +82,14 @@ impl Job {
         })
     }
 
+    /// Whether a worker on this node writes the manifests of the copies there.
+    #[must_use]
+    pub fn has_writer_on(&self, node: &NodeId) -> bool {
+        let mut writers = self.keepers().map(|member| &member.worker);
+        !self.phase.is_over()
+            && writers.any(|worker| self.is_live(worker) && self.node_of(worker) == Some(node))
+    }
+
     /// Whether this machine keeps copies of its checkpoints.
     pub(crate) fn has_files_on(&self, node: &NodeId) -> bool {
         let mut all = self.checkpoints.iter().chain(&self.released);

@@ -30,6 +30,7 @@ pub mod history;
 pub mod job;
 mod keepers;
 pub mod limits;
+pub mod lost_copies;
 pub mod membership;
 pub mod node;
 pub mod numerics;

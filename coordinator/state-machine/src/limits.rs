@@ -2,8 +2,8 @@
 //!
 //! Replicas of two builds must decide alike: a limit that is changed takes effect with a new cluster version.
 
-pub use convoy_common::limits::MAX_LABELS;
 use convoy_common::limits::MAX_MESSAGE_BYTES;
+pub use convoy_common::limits::{MAX_EVALUATIONS, MAX_LABELS};
 
 /// Jobs that are not over: each plan of the scheduler looks at all of them.
 pub const MAX_OPEN_JOBS: usize = 20_000;
@@ -52,6 +52,8 @@ pub const MAX_PATH_BYTES: usize = 4 << 10;
 
 /// The reason in a summary, of which one message holds hundreds. Longer ones are cut.
 pub const MAX_SUMMARY_REASON_BYTES: usize = 400;
+/// Warnings of a job or node in a list, so that a page fits into a message.
+pub const MAX_SUMMARY_WARNINGS: usize = 3;
 
 /// What decides about the bits of a worker's results, in words: versions, instruction set, threads, formats.
 pub const MAX_CLASS_BYTES: usize = 256;
@@ -71,9 +73,6 @@ pub const MAX_OPEN_POLLS: usize = 8;
 
 /// Lives of a node's agent that are remembered as replaced, so that an old agent that comes back is told so.
 pub const MAX_RETIRED_AGENTS: usize = 16;
-
-/// Evaluations kept of a job. Older ones are in the workers' logs; a view with all of them would outgrow a message.
-pub const MAX_EVALUATIONS: usize = 1_000;
 
 /// Newest generations of a job of which the members are kept. Who speaks about an older one is not listened to.
 pub const MAX_MEMBERSHIPS: usize = 64;

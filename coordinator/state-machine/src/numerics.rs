@@ -70,6 +70,10 @@ pub struct Barred {
     /// That holds until its agent restarts, or the job is resumed or moves to this kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
+    /// Whether the job only could not start there. That holds until the job trains or is resumed,
+    /// or the node's agent restarts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_temporary: bool,
 }
 
 impl Barred {

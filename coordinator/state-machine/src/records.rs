@@ -362,6 +362,26 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
+    /// Identifies it within its job.
+    #[must_use]
+    pub fn id(&self) -> (Generation, StepIndex) {
+        (self.key.generation, self.key.step)
+    }
+
+    /// Its copy on this node.
+    #[must_use]
+    pub fn holder(&self, node: &NodeId) -> Option<&Holder> {
+        self.holders.iter().find(|holder| holder.node == *node)
+    }
+
+    pub(crate) fn noun(&self) -> &'static str {
+        if self.key.last {
+            "final model"
+        } else {
+            "checkpoint"
+        }
+    }
+
     /// Where it lies, in words.
     #[must_use]
     pub fn places(&self) -> String {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::job::PhaseName;
 use crate::limits::{MAX_ANNOTATIONS, MAX_LABELS, MAX_NODES, MAX_REPLICAS};
+use crate::lost_copies::CheckpointList;
 use crate::node::AgentIncarnation;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::text::Text;
@@ -144,6 +145,13 @@ pub enum Refusal {
         "{workers} of node {node} were not evicted yet, though its agent is lost: try again in a few seconds", workers = count_workers(*workers)
     )]
     NodeHasWorkers { node: NodeId, workers: usize },
+    #[error(
+        "node {node} has the only copy of {copies}: start its agent and run `convoy drain {node} --wait`, or accept the loss with `convoy forget {node} --force`"
+    )]
+    NodeHasLastCopies {
+        node: NodeId,
+        copies: CheckpointList,
+    },
     #[error("node {node} is lost: {reason}")]
     NodeIsLost { node: NodeId, reason: String },
     #[error("node {node} drains: {reason}")]

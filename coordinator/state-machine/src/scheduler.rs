@@ -30,6 +30,7 @@ use crate::command::Command;
 use crate::job::Job;
 use reserved::Reserved;
 
+pub use fit::fits_without;
 pub(crate) use fit::{Fit, free_slots};
 pub use homes::{homecomer, is_out_of_reach, missing_homes};
 pub use reasons::WaitReason;

@@ -16,6 +16,7 @@ mod hardware;
 mod kept;
 mod ledger;
 mod lists;
+mod lost_copies;
 mod machines;
 mod numerics;
 mod observed;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use convoy_common::ids::WorkerId;
 use convoy_common::limits::{MAX_LAST_LINE_BYTES, MAX_LAST_LINES};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,15 @@ use crate::refusal::Refusal;
 /// "1 node", "2 nodes".
 pub(crate) fn count(number: u32, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Describes a straggler; `percent` is that of [`crate::command::SlowWorker`].
+#[must_use]
+pub fn slow_worker(worker: WorkerId, node: &str, percent: u32) -> String {
+    let ratio = f64::from(percent) / 100.0;
+    format!(
+        "worker {worker} on node {node} is slow: it takes {ratio:.1} times as long for a data shard as the others"
+    )
 }
 
 /// A text that is refused when it has the wrong length.

@@ -31,8 +31,12 @@ impl ClusterVersion {
     /// a cluster can be recovered from a backup, and it has users. Jobs are resized and preempted.
     pub const PORTABLE: Self = Self(5);
 
+    /// Copies of checkpoints are verified, and their loss is recorded. A job is queued again after
+    /// a start on a bad node, slow workers are events, and a quota ends with its user.
+    pub const DURABLE: Self = Self(6);
+
     /// The newest one that this build knows.
-    pub const NEWEST: Self = Self::PORTABLE;
+    pub const NEWEST: Self = Self::DURABLE;
 }
 
 impl Default for ClusterVersion {

@@ -70,8 +70,12 @@ pub struct JobView {
     pub barred: Vec<Barred>,
     /// See [`Job::comparable_until`].
     pub comparable_until: Option<StepIndex>,
-    /// What somebody should do something about while it goes on.
+    /// What somebody should do something about.
     pub warnings: Vec<String>,
+    /// Whether a worker can't write a checkpoint.
+    pub cannot_save: bool,
+    /// See [`Job::lost_checkpoints`].
+    pub lost_checkpoints: BTreeMap<StepIndex, String>,
     /// See [`Live::repeated_breaks`].
     pub repeated_breaks: Option<String>,
     /// What it is bound to.
@@ -101,6 +105,8 @@ pub struct Live<'a> {
     pub paces: &'a BTreeMap<WorkerId, Pace>,
     /// What workers can't write at the moment, each in one sentence.
     pub unwritten: &'a BTreeMap<WorkerId, Vec<String>>,
+    /// About missing copies and slow workers.
+    pub warnings: &'a [String],
     /// Newer than what the state holds.
     pub progress: Option<&'a Progress>,
     /// What is known about its trouble.
@@ -152,13 +158,26 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
             .map(str::to_owned),
         comparable_until: job.comparable_until(),
         warnings: warnings(job, live),
+        cannot_save: !job.phase.is_over() && !live.unwritten.is_empty(),
+        lost_checkpoints: job.lost_checkpoints(),
         inputs: live.inputs.views(job),
         staging: live.inputs.staging_of(job),
     }
 }
 
-/// Checkpoints that the disks of workers don't take.
+/// The most serious first.
 fn warnings(job: &Job, live: Live<'_>) -> Vec<String> {
+    let mut lost = job.lost_checkpoints().into_values();
+    let newest_lost = lost.next_back().map(|newest| match lost.len() {
+        0 => newest,
+        older => format!("{newest}; older checkpoints lost: {older}"),
+    });
+    let all = newest_lost.into_iter().chain(unwritten(job, live));
+    all.chain(live.warnings.iter().cloned()).collect()
+}
+
+/// Checkpoints that the disks of workers don't take.
+fn unwritten(job: &Job, live: Live<'_>) -> Vec<String> {
     if job.phase.is_over() {
         return Vec::new();
     }

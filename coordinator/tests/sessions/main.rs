@@ -46,6 +46,7 @@ fn agent_hello(protocol_version: u32) -> v1::AgentHello {
         advertised_host: "127.0.0.1".to_owned(),
         allows_chaos: true,
         cleans: true,
+        verifies_copies: true,
         ..Default::default()
     }
 }

@@ -39,6 +39,8 @@ pub(crate) enum Mutation {
     AttemptsAreNotCompared,
     /// An agent says that it keeps a copy before it has one.
     CopiesAreReportedEarly,
+    /// A node counts as a holder whatever became of its disk.
+    CopiesAreNotVerified,
     /// A new leader bears no more silence than the one before, whom it takes time to leave.
     NoGrace,
     /// A node that is to await a pin starts on what it finds.
@@ -151,6 +153,8 @@ pub(crate) struct Plan {
     pub(crate) slots: u32,
     /// Each node keeps checkpoints on a disk of its own; else they share a folder.
     pub(crate) has_own_disks: bool,
+    /// So many times the disk of a node is replaced by an empty one.
+    pub(crate) replaced_disks: u64,
     /// A node whose agent ends may come back as a machine that computes other bits.
     pub(crate) has_kinds: bool,
     /// None: agents have no input store, as those of earlier releases.
@@ -220,6 +224,7 @@ impl Plan {
             slots: slots as u32,
             has_own_disks: may_have_own_disks
                 && Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
+            replaced_disks: 0,
             has_kinds: false,
             inputs: None,
             data_shards,
@@ -301,6 +306,20 @@ impl Plan {
         plan
     }
 
+    /// About a job whose nodes get empty disks, while it trains, is preempted, and after its end.
+    pub(crate) fn with_replaced_disks(seed: u64) -> Self {
+        let mut plan = Self::of_resizes(seed);
+        plan.coordinators.upgrade_every_us = None;
+        plan.coordinators.members_every_us = None;
+        plan.has_own_disks = true;
+        plan.nodes += 1;
+        plan.replaced_disks = plan.nodes + 1;
+        // A second loss leaves no time to repair, and a second administrator would undo drains.
+        plan.faults
+            .retain(|fault| !matches!(fault, Some(Fault::DamageCheckpoint | Fault::DrainNode)));
+        plan
+    }
+
     /// About a job whose data go from node to node, beside all other faults.
     pub(crate) fn of_transfers(seed: u64) -> Self {
         let mut plan = Self::draw(seed);
@@ -336,7 +355,7 @@ impl Plan {
     /// With one thing less that goes wrong, each.
     pub(crate) fn simpler(&self) -> Vec<Self> {
         let changes: [fn(&mut Self); 11] = [
-            |plan| plan.has_own_disks = false,
+            |plan| (plan.has_own_disks, plan.replaced_disks) = (false, 0),
             |plan| plan.cancelled_after_us = None,
             |plan| plan.disturbed_us = (plan.disturbed_us / 2).max(LEAST_DISTURBED_US),
             |plan| plan.ambush_permille = 0,

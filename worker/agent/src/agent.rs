@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_client::{AgentSide, Link, LinkEvent, Reporter};
+use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
@@ -59,6 +60,7 @@ enum Event {
     Inputs(InputReport),
     /// A worker was started to see whether it can.
     Tried(Result<(), String>),
+    DisksChecked(crate::disk::DiskStatus),
     /// It is to end. The first signal leaves jobs the time to go on without this node's workers, unless it is Ctrl-C.
     End(EndSignal),
     Leave(Departure),
@@ -227,6 +229,7 @@ impl Agent {
                 self.meter.look(self.processes.iter().map(pid).collect());
                 self.board.note(|_| ());
                 self.remember_cluster().await;
+                self.begin_disk_check();
                 self.offer_what_is_fit().await;
                 Vec::new()
             }
@@ -250,6 +253,7 @@ impl Agent {
                 self.tried(found).await;
                 Vec::new()
             }
+            Event::DisksChecked(status) => self.disks_checked(status).await,
             Event::End(signal) => self.end(signal).await,
             Event::Leave(departure) => self.leave(departure).await,
         };
@@ -383,6 +387,10 @@ impl Agent {
                 |started, process| tell(Event::Started(started, process)),
             )
             .await;
+            if matches!(obituary.cause, ExitCause::NotStarted | ExitCause::Failed) {
+                // First, so that the leader does not blame the job for a bad disk.
+                offering::check_disks(&workplace, &events).await;
+            }
             tell(Event::Ended(obituary));
         });
     }

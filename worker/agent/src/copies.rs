@@ -5,6 +5,7 @@
 
 mod serving;
 mod taking;
+mod verification;
 
 use std::path::PathBuf;
 
@@ -25,6 +26,7 @@ use crate::folders::checkpoints_claim;
 use crate::life::Workplace;
 
 pub(crate) use serving::Shelf;
+pub(crate) use verification::verify;
 
 /// What is done about copies, one thing after the other: two copies of one checkpoint would be in each other's way.
 /// It holds the folder of the last copy made here, which a new leader may ask for again.
@@ -82,6 +84,14 @@ impl Wanted {
         let found = read_manifest(&self.folder()).ok();
         found.filter(|found| self.is_of(found))
     }
+
+    async fn is_intact(&self) -> bool {
+        let (folder, Some(manifest)) = (self.folder(), self.found()) else {
+            return false;
+        };
+        let verify = move || verification::verify_slices(&folder, &manifest.slices, false);
+        matches!(tokio::task::spawn_blocking(verify).await, Ok(Ok(())))
+    }
 }
 
 /// Sees to it that this node keeps a checkpoint; what the coordinator is told.
@@ -92,9 +102,14 @@ pub(crate) async fn keep(workplace: &Workplace, order: v1::KeepCopy) -> Report {
     let mut is_shared = false;
     let kept = async {
         let mut last_made = TURN.lock().await;
-        let wanted = Wanted::parse(workplace, &which, |claim| claim.claim().map(Some))?;
-        let wanted = wanted.context("the job has no folder")?;
-        if wanted.found().is_none() {
+        let wanted = Wanted::parse(workplace, &which, |claim| match from.is_empty() {
+            true => claim.find(),
+            false => claim.claim().map(Some),
+        })?;
+        let wanted = wanted.context(
+            "the job has no folder here, and no node that has the checkpoint can be reached",
+        )?;
+        if !wanted.is_intact().await {
             taking::take(workplace, &wanted, from).await?;
             *last_made = Some(wanted.folder());
         }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::disk::DiskStatus;
+
 /// Between two trials while none succeeds: somebody may be mending it.
 const NONE_STARTS: Duration = Duration::from_secs(10);
 
@@ -28,6 +30,7 @@ pub(crate) struct Fitness {
     address: Result<(), String>,
     /// Why GPUs can't be used, one sentence each.
     gpus: Vec<String>,
+    pub(crate) disk: DiskStatus,
 }
 
 /// Workers that are started only to see whether they can.
@@ -56,6 +59,7 @@ impl Fitness {
             worker: Err("its agent is finding out whether workers can start".to_owned()),
             address: Ok(()),
             gpus: Vec::new(),
+            disk: DiskStatus::default(),
         }
     }
 
@@ -102,7 +106,12 @@ impl Fitness {
         if self.trials == Trials::None {
             return None;
         }
-        let whole = self.address.as_ref().err().or(self.worker.as_ref().err());
+        let whole = self
+            .address
+            .as_ref()
+            .err()
+            .or(self.disk.problem.as_ref())
+            .or(self.worker.as_ref().err());
         if let Some(reason) = whole {
             return Some(Withheld {
                 slots: self.slots,

@@ -16,6 +16,7 @@ mod chaos;
 mod cleaning;
 mod confinement;
 mod copies;
+mod disk;
 mod environment;
 mod exit_cause;
 mod fitness;

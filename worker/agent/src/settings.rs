@@ -110,6 +110,7 @@ fn hello(
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
         allows_chaos: config.allow_chaos,
         cleans: true,
+        verifies_copies: true,
         // Once it listens.
         copies_address: String::new(),
         withheld: None,

@@ -63,7 +63,11 @@ pub(crate) fn withheld(withheld: Option<&Withheld>) -> v1::Withheld {
     withheld.map(told).unwrap_or_default()
 }
 
-pub(crate) fn load(load: NodeLoad, held_back: Option<&Withheld>) -> Report {
+pub(crate) fn load(
+    load: NodeLoad,
+    disk_free_bytes: Option<u64>,
+    held_back: Option<&Withheld>,
+) -> Report {
     let workers = load.workers.iter().map(|(worker, load)| v1::WorkerLoad {
         worker: Some(worker_ref(worker)),
         busy_processors: load.busy_processors as f32,
@@ -74,6 +78,7 @@ pub(crate) fn load(load: NodeLoad, held_back: Option<&Withheld>) -> Report {
         busy_processors: load.busy_processors as f32,
         memory_bytes: load.memory_bytes,
         memory_used_bytes: load.memory_used_bytes,
+        disk_free_bytes,
         workers: workers.collect(),
         devices: load.devices.into_iter().map(device).collect(),
     };

@@ -47,7 +47,7 @@ pub use slice::{SliceIdentity, SliceRecord, write_slice};
 pub use spool::Spool;
 pub use stored::StoredCheckpoint;
 pub use tensor::{Dtype, TensorView};
-pub use verified::{check_slice, verify};
+pub use verified::{check_slice, receive_slice, verify, verify_slice};
 pub use weights::{WeightsHasher, weights_sha256};
 pub use weights_file::{OwnedTensor, TensorDescription, WeightsFile, write_weights};
 

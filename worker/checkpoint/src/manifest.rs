@@ -61,6 +61,13 @@ pub struct Holder {
 }
 
 impl Manifest {
+    /// Whether both are equal but for their holders, which change as copies are made and lost.
+    #[must_use]
+    pub fn is_same_checkpoint(&self, other: Self) -> bool {
+        let holders = self.holders.clone();
+        *self == Self { holders, ..other }
+    }
+
     /// What is wrong with a manifest of the right version, if anything.
     pub fn check(&self) -> Result<(), String> {
         if self.slices.is_empty() {
@@ -116,7 +123,8 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
         Created::New => Ok(path),
         Created::AlreadyThere => {
             let found = read(&path)?;
-            if found == json {
+            if serde_json::from_slice(&found).is_ok_and(|found| manifest.is_same_checkpoint(found))
+            {
                 return Ok(path);
             }
             if !may_replace(&found, manifest) {

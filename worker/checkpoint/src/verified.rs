@@ -3,13 +3,13 @@
 //! **Invariant:** what is returned was compared with the manifest; no file is opened a second time, in which something else might stand.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use convoy_files::FileError;
+use convoy_files::{Created, FileError};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
@@ -32,6 +32,43 @@ const MAX_READERS: usize = 8;
 /// For the first slice, in the order of ranks, that is missing, is no file, has another length or another digest, naming both values.
 pub fn verify(folder: &Path, manifest: &Manifest) -> Result<(), CheckpointError> {
     each_slice(manifest, |slice| read(folder, slice, |_| ())).map(|_| ())
+}
+
+/// The same for one slice.
+///
+/// # Errors
+/// As [`verify`].
+pub fn verify_slice(folder: &Path, slice: &SliceRecord) -> Result<(), CheckpointError> {
+    read(folder, slice, |_| ())
+}
+
+/// Writes a slice that arrives in parts. It appears, or replaces a damaged file of its name, only
+/// if it has the right length and digest.
+///
+/// # Errors
+/// If it has not, or can't be written.
+pub fn receive_slice(
+    folder: &Path,
+    slice: &SliceRecord,
+    parts: impl Iterator<Item = Vec<u8>>,
+) -> Result<Created, FileError> {
+    let path = folder.join(&slice.file);
+    let write = |file: &mut dyn Write| {
+        let mut hasher = blake3::Hasher::new();
+        for part in parts {
+            if hasher.update(&part).count() > slice.bytes {
+                break;
+            }
+            file.write_all(&part)?;
+        }
+        check_length(&path, slice, hasher.count())
+            .and_then(|()| check_digest(path.clone(), slice, &hasher))
+            .map_err(io::Error::other)
+    };
+    match path.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        true => convoy_files::replace(&path, write).map(|()| Created::AlreadyThere),
+        false => convoy_files::create_new(&path, write),
+    }
 }
 
 /// The bytes of every slice, in the order of ranks.

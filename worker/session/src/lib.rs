@@ -5,10 +5,12 @@
 
 pub mod agent;
 mod instruction;
+mod manifest;
 mod report;
 mod sent_reports;
 
 pub use instruction::{Instruction, parse_instruction};
+pub use manifest::parse_manifest;
 pub use sent_reports::{SentReports, tells_progress_first};
 
 use std::time::Duration;

@@ -25,6 +25,7 @@ pub(crate) struct Narrator {
     ended: BTreeSet<(u32, u64)>,
     /// Those that hold.
     warnings: Vec<String>,
+    cannot_save: bool,
     repeated_breaks: Option<String>,
     comparable_until: Option<u64>,
 }
@@ -40,6 +41,7 @@ impl Narrator {
             started: BTreeSet::new(),
             ended: BTreeSet::new(),
             warnings: Vec::new(),
+            cannot_save: false,
             repeated_breaks: None,
             comparable_until: None,
         }
@@ -65,7 +67,8 @@ impl Narrator {
         let mut lines: Vec<String> = new
             .map(|warning| format!("warning: {}", one_line(warning)))
             .collect();
-        if view.warnings.is_empty() && !told.is_empty() {
+        let cannot_save = view.cannot_save.unwrap_or(!view.warnings.is_empty());
+        if std::mem::replace(&mut self.cannot_save, cannot_save) && !cannot_save {
             lines.push("checkpoints can be written again".to_owned());
         }
         lines

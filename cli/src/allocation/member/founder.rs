@@ -71,7 +71,9 @@ impl Member {
             let name = NodeId::try_from(node.node_id)?;
             if node.lost.is_some() {
                 // Refused for one that alone has the checkpoint; the job then says that it waits.
-                let _ = NodesClient::of(self.caller.clone()).remove(&name).await;
+                let _ = NodesClient::of(self.caller.clone())
+                    .remove(&name, false)
+                    .await;
             } else if node.drains.is_some() {
                 jobs.drain_node(&name, None).await?;
             }

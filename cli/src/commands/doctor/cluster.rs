@@ -2,7 +2,7 @@
 
 use convoy_access::tls::Credentials;
 use convoy_cli::moment::now_unix_ms;
-use convoy_cli::words::count;
+use convoy_cli::words::{count, one_line, size};
 use convoy_client::{AccountsClient, Caller, Endpoints, JobsClient, agents};
 use convoy_common::accounts::Role;
 use convoy_proto::v1;
@@ -80,6 +80,14 @@ async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, 
 /// Reports on a node; whether its links can be measured.
 fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, String>) -> bool {
     let name = &node.node_id;
+    for warning in &node.warnings {
+        let found = format!("{name}: {}", one_line(warning));
+        report.note(
+            "node",
+            &found,
+            "`convoy ps --all` has the warning of each job, with its cause",
+        );
+    }
     if let Some(reason) = &node.lost {
         report.problem(
             "node",
@@ -88,16 +96,20 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
         );
         return false;
     }
+    let free = node.load.as_ref().and_then(|load| load.disk_free_bytes);
+    let free = free.map_or_else(String::new, |bytes| {
+        format!("; {} free on its disk", size(bytes))
+    });
     match &node.withheld {
         Some(withheld) => report.problem(
             "node",
-            &format!("{name}: {}", withheld.reason),
+            &format!("{name}: {}{free}", withheld.reason),
             "run `convoy doctor` there; a service needs `convoy setup --system`",
         ),
         None => report.fine(
             "node",
             &format!(
-                "{name}: {}, version {}",
+                "{name}: {}, version {}{free}",
                 count(node.slots.into(), "slot"),
                 node.build
             ),

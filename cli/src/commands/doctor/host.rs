@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use convoy_cli::words::size;
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
 use convoy_setup::commands;
 
@@ -20,6 +21,8 @@ const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// A disk is measured by so many writes, or for so long.
 const MOST_SYNCS: u64 = 100;
 const SYNC_LIMIT: Duration = Duration::from_secs(2);
+/// Room for a few checkpoints of a ResNet-50.
+const LOW_SPACE_BYTES: u64 = 1_000_000_000;
 
 pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
     let folder = arguments
@@ -41,6 +44,7 @@ pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
         .map_or(USUAL_PORT, |config| config.listen.port());
     ports(report, "listen", "convoy-coordinator", [listen; 2]);
     if let Some(agent) = agent {
+        free_space(report, &agent.work_dir);
         let ranges = [
             ("copy_port", Some([agent.copy_port; 2])),
             (
@@ -133,7 +137,21 @@ fn clock(report: &Report) {
     }
 }
 
-fn disk(report: &Report, folder: &Path) {
+fn free_space(report: &mut Report, folder: &Path) {
+    let Some(bytes) = convoy_files::free_bytes(folder) else {
+        return;
+    };
+    let found = format!("{} free in {}", size(bytes), folder.display());
+    let hint = "make room, for example with `convoy prune`";
+    match bytes {
+        0 => report.problem("space", &found, hint),
+        1..LOW_SPACE_BYTES => report.note("space", &found, hint),
+        LOW_SPACE_BYTES.. => report.fine("space", &found),
+    }
+}
+
+fn disk(report: &mut Report, folder: &Path) {
+    free_space(report, folder);
     let shown = folder.display();
     let times = match sync_times(folder) {
         Ok(times) => times,

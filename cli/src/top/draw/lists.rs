@@ -121,8 +121,8 @@ fn details(job: &JobSummary, now_unix_ms: u64) -> String {
         parts.extend(queue::expected_start(scheduling, now_unix_ms));
     }
     one_line(&match parts.is_empty() {
-        true => job.reason.clone(),
-        false => format!("{}: {}", parts.join(", "), job.reason),
+        true => job.reason_with_warnings(),
+        false => format!("{}: {}", parts.join(", "), job.reason_with_warnings()),
     })
 }
 

@@ -1,15 +1,16 @@
-//! Copies of checkpoints that agents make and delete.
+//! Checkpoints, and the copies that agents make, verify and delete.
 
-use convoy_common::ids::{EpochIndex, Generation, StepIndex};
+use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_proto::v1;
 use convoy_proto::v1::copied::Outcome;
-use convoy_state_machine::records::CheckpointKey;
+use convoy_state_machine::limits::MAX_REASON_BYTES;
+use convoy_state_machine::records::{Checkpoint, CheckpointKey, Holder, Slice};
 use convoy_wire as words;
 use convoy_wire::owner::{job_owner, owner_or_assumed};
 use tonic::Status;
 
 use super::incoming::{job_id, malformed};
-use crate::leader::{Copied, CopyOutcome, CopySource, KeptCheckpoint};
+use crate::leader::{AgentReport, Copied, CopyOutcome, CopySource, ExpectedCopy, KeptCheckpoint};
 
 pub(super) fn which(which: &KeptCheckpoint) -> v1::KeptCheckpoint {
     v1::KeptCheckpoint {
@@ -68,4 +69,57 @@ fn kept(which: v1::KeptCheckpoint) -> Result<KeptCheckpoint, Status> {
             last: false,
         },
     })
+}
+
+pub(super) fn verify(copies: &[ExpectedCopy]) -> v1::VerifyCopies {
+    let copies = copies.iter().map(|copy| v1::ExpectedCopy {
+        checkpoint: Some(manifest(&copy.job, &copy.checkpoint)),
+        has_manifest: copy.checkpoint.manifest_written,
+        rehash: copy.rehash,
+        write_manifest: copy.write_manifest,
+    });
+    v1::VerifyCopies {
+        copies: copies.collect(),
+    }
+}
+
+pub(super) fn verified(v1::CopiesVerified { mut problems }: v1::CopiesVerified) -> AgentReport {
+    for problem in &mut problems {
+        problem.truncate(problem.floor_char_boundary(MAX_REASON_BYTES));
+    }
+    AgentReport::CopiesVerified(problems)
+}
+
+pub(super) fn manifest(job: &JobId, checkpoint: &Checkpoint) -> v1::Manifest {
+    let key = &checkpoint.key;
+    v1::Manifest {
+        job_id: job.to_string(),
+        step: key.step.0,
+        epoch: key.epoch.0,
+        generation: key.generation.0,
+        attempt: Some(words::attempt(key.attempt)),
+        slices: checkpoint.slices.iter().map(slice).collect(),
+        weights_sha256: checkpoint.weights_sha256.0.clone(),
+        folder: key.folder.clone(),
+        r#final: key.last,
+        holders: checkpoint.holders.iter().map(holder).collect(),
+        best: false,
+    }
+}
+
+fn holder(holder: &Holder) -> v1::Holder {
+    v1::Holder {
+        node_id: holder.node.to_string(),
+        folder: holder.folder.clone(),
+        is_shared: holder.is_shared,
+    }
+}
+
+fn slice(slice: &Slice) -> v1::Slice {
+    v1::Slice {
+        rank: slice.rank.0,
+        file: slice.file.clone(),
+        bytes: slice.bytes,
+        blake3: slice.blake3.0.clone(),
+    }
 }

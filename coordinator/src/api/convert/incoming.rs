@@ -109,6 +109,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),
         cleans: hello.cleans,
+        verifies_copies: hello.verifies_copies,
     })
 }
 
@@ -154,6 +155,7 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
                 reply: cleaned.failure.map_or(Ok(cleaned.reply), Err),
             },
             FromAgent::Copied(copied) => AgentReport::Copied(copies::copied(copied)?),
+            FromAgent::CopiesVerified(verified) => copies::verified(verified),
             FromAgent::LogRead(v1::LogRead { request, outcome }) => AgentReport::LogRead {
                 request,
                 part: logs::outcome(outcome.ok_or_else(|| missing("outcome"))?)?,

@@ -87,6 +87,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         owner: super::accounts::user(job.owner.as_ref()),
         state: job_state(job.phase).into(),
         reason: job.reason,
+        warnings: job.warnings,
         workers_wanted: job.wanted,
         scheduling: Some(super::scheduling::scheduling(&job.scheduling)),
         workers_live: job.live,
@@ -111,6 +112,9 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         silent_ms,
         load,
         takes_uploads,
+        warnings,
+        drain_waits_for,
+        would_lose,
     } = listed;
     v1::NodeView {
         node_id: node.id.to_string(),
@@ -131,6 +135,9 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         load: load.as_ref().and_then(load::shown),
         silent_ms,
         is_drained: node.is_drained,
+        warnings,
+        drain_waits_for,
+        would_lose,
         takes_uploads,
     }
 }

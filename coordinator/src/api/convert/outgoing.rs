@@ -8,15 +8,14 @@ use convoy_proto::v1::worker_directive::Directive as ToWorker;
 use convoy_state_machine::Refusal;
 use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::membership::{Plan, Start, Succession};
-use convoy_state_machine::records::{
-    Checkpoint, ClassResult, Evaluation, Holder, Member, Progress, Slice,
-};
+use convoy_state_machine::records::{ClassResult, Evaluation, Member, Progress};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{WorkerStage, WorkerView};
 use convoy_wire as words;
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
+use super::copies::manifest;
 use super::{chaos, copies, inputs, load, logs, numerics, recovery, slices};
 use crate::api::removals;
 use crate::leader::{AgentDirective, DesiredWorker, NumberedView, Refused, WorkerDirective};
@@ -108,6 +107,7 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         AgentDirective::KeepCopy { which, from } => ToAgent::KeepCopy(copies::keep(&which, from)),
         AgentDirective::Inputs(orders) => ToAgent::Inputs(words::inputs::orders(&orders)),
         AgentDirective::Clean(clean) => ToAgent::Clean(removals::directive(clean)),
+        AgentDirective::VerifyCopies(expected) => ToAgent::VerifyCopies(copies::verify(&expected)),
         AgentDirective::DeleteCopy(which) => ToAgent::DeleteCopy(copies::which(&which)),
     };
     v1::AgentDirective {
@@ -220,40 +220,6 @@ fn member(member: &Member) -> v1::Member {
     }
 }
 
-fn manifest(job: &JobId, checkpoint: &Checkpoint) -> v1::Manifest {
-    let key = &checkpoint.key;
-    v1::Manifest {
-        job_id: job.to_string(),
-        step: key.step.0,
-        epoch: key.epoch.0,
-        generation: key.generation.0,
-        attempt: Some(words::attempt(key.attempt)),
-        slices: checkpoint.slices.iter().map(slice).collect(),
-        weights_sha256: checkpoint.weights_sha256.0.clone(),
-        folder: key.folder.clone(),
-        r#final: key.last,
-        holders: checkpoint.holders.iter().map(holder).collect(),
-        best: false,
-    }
-}
-
-fn holder(holder: &Holder) -> v1::Holder {
-    v1::Holder {
-        node_id: holder.node.to_string(),
-        folder: holder.folder.clone(),
-        is_shared: holder.is_shared,
-    }
-}
-
-fn slice(slice: &Slice) -> v1::Slice {
-    v1::Slice {
-        rank: slice.rank.0,
-        file: slice.file.clone(),
-        bytes: slice.bytes,
-        blake3: slice.blake3.0.clone(),
-    }
-}
-
 pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
     let view = &numbered.view;
     let best = best_checkpoint(&view.checkpoints, &view.evaluations);
@@ -287,6 +253,12 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         scheduling: Some(super::scheduling::scheduling(&view.scheduling)),
         data_shards: view.data_shards,
         warnings: view.warnings.clone(),
+        cannot_save: Some(view.cannot_save),
+        lost_checkpoints: view
+            .lost_checkpoints
+            .iter()
+            .map(|(step, lost)| (step.0, lost.clone()))
+            .collect(),
         inputs: view.inputs.iter().map(inputs::view).collect(),
         best_step: best_step(&view.checkpoints, &view.evaluations).map(|step| step.0),
         staging: view.staging.as_ref().map(words::inputs::staging),

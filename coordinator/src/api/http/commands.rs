@@ -225,12 +225,22 @@ pub(super) async fn undrain(
     set_drain(&api, node, None, sender).await
 }
 
+/// How a node is taken off the list.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct RemovalOptions {
+    /// Also if it has the only copy of a checkpoint.
+    force: Option<bool>,
+}
+
 /// Take a node off the list whose machine is gone
 ///
-/// Refused while its agent is heard, or workers there may still belong to jobs.
-#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id")), responses((status = 204), Refusals))]
+/// Refused while its agent is heard, workers there may still belong to jobs, or it has the only
+/// copy of a checkpoint.
+#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes", params(("node" = String, Path, description = "Its id"), RemovalOptions), responses((status = 204), Refusals))]
 pub(super) async fn remove_node(
     State(api): State<Api>,
+    Checked(Query(options)): Checked<Query<RemovalOptions>>,
     Checked(Path(node)): Checked<Path<String>>,
     sender: Sender,
 ) -> Result<StatusCode, Refusal> {
@@ -238,6 +248,7 @@ pub(super) async fn remove_node(
     api.ask(|reply| {
         Event::Client(ClientRequest::RemoveNode {
             node,
+            force: options.force.unwrap_or(false),
             origin,
             reply,
         })

@@ -99,6 +99,9 @@ fn coordinator(registry: &mut Registry, status: &v1::StatusReply, leads: bool) {
 async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
     let by_state = Family::<Labels, Whole>::default();
     let (slots, used) = (Whole::default(), Whole::default());
+    let warnings = Whole::default();
+    let help = "Warnings of all nodes: checkpoints that lack a copy, and slow workers";
+    registry.register("node_warnings", help, warnings.clone());
     let mut after = None;
     loop {
         let most = None;
@@ -121,6 +124,7 @@ async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
             by_state
                 .get_or_create(&vec![("state", state.to_owned())])
                 .inc();
+            warnings.inc_by(node.warnings.len() as i64);
             if node.state != NodeState::Lost {
                 slots.inc_by(node.slots.into());
             }
@@ -275,6 +279,7 @@ struct OfJobs {
     time: Family<Labels, Real>,
     shard: Family<Labels, Real>,
     warnings: Family<Labels, Whole>,
+    cannot_save: Family<Labels, Whole>,
 }
 
 impl OfJobs {
@@ -290,6 +295,7 @@ impl OfJobs {
             .filter(|worker| worker.state == "training");
         whole(&self.generation, job.generation);
         whole(&self.workers, members.clone().count() as u64);
+        whole(&self.cannot_save, job.cannot_save.into());
         whole(&self.warnings, job.warnings.len() as u64);
         if let Some(progress) = &job.progress {
             whole(&self.step, progress.step);
@@ -340,6 +346,8 @@ impl OfJobs {
         let help =
             "What somebody should do something about, such as checkpoints that can't be written";
         registry.register("job_warnings", help, self.warnings);
+        let help = "1 while a worker can't write a checkpoint";
+        registry.register("job_cannot_save", help, self.cannot_save);
         registry.register("job_loss", "Loss of the newest step", self.loss);
         registry.register(
             "job_images_per_second",

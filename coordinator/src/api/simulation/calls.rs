@@ -82,6 +82,18 @@ impl<D: Disk> Coordinator<D> {
         self.call(call, now)
     }
 
+    /// Resumes a job.
+    pub fn resume(&mut self, request: v1::ResumeRequest, now: Moment) -> Call<v1::ResumeReply> {
+        let call = |api: Api| async move { api.resume(Request::new(request)).await };
+        self.call(call, now)
+    }
+
+    /// Lists the nodes.
+    pub fn list_nodes(&mut self, now: Moment) -> Call<v1::ListNodesReply> {
+        let request = Request::new(v1::ListNodesRequest::default());
+        self.call(|api: Api| async move { api.list_nodes(request).await }, now)
+    }
+
     /// Looks at a job.
     pub fn describe(&mut self, request: v1::DescribeRequest, now: Moment) -> Call<v1::JobView> {
         let call = |api: Api| async move { api.describe(Request::new(request)).await };

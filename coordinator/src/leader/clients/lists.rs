@@ -7,6 +7,7 @@ use convoy_common::scheduling::JobRequest;
 use convoy_state_machine::Refusal;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::job::{Job, PhaseName};
+use convoy_state_machine::limits::MAX_SUMMARY_WARNINGS;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::view::{JobSummary, NodeView, job_summary, node_view};
@@ -39,6 +40,9 @@ pub(crate) struct ListedNode {
     pub(crate) load: Option<WireLoad>,
     /// Whether a job may pin what is uploaded to it.
     pub(crate) takes_uploads: bool,
+    pub(crate) warnings: Vec<String>,
+    pub(crate) drain_waits_for: Option<String>,
+    pub(crate) would_lose: Option<String>,
 }
 
 /// What was submitted.
@@ -140,10 +144,22 @@ impl<L: Log> Leader<L> {
         let session = self.sessions.agent(id);
         let silent_ms = session.and_then(|_| self.sessions.silent_ms(id, self.clock.now()));
         let mut view = node_view(&self.cluster, id, node);
-        view.is_drained &= !self.inputs.needs(id);
+        let drain_waits_for = view.is_drained.then(|| self.drain_waits_for(id)).flatten();
+        view.is_drained &= drain_waits_for.is_none();
+        let would_lose = view.is_drained.then(|| self.would_lose(id)).flatten();
+        view.is_drained &= would_lose.is_none();
+        let slow = self.cluster.holders_on(id).filter_map(|(_, worker)| {
+            let job = self.cluster.job(&worker.job)?;
+            let (slow, warning) = self.jobs.get(&job.id)?.slow_worker(job)?;
+            (slow == worker).then(|| format!("in job {}, {warning}", job.id))
+        });
+        let warnings = self.node_copy_warning(id).into_iter().chain(slow);
         let pins_uploads = self.cluster.version() >= ClusterVersion::PORTABLE;
         ListedNode {
             view,
+            warnings: warnings.take(MAX_SUMMARY_WARNINGS).collect(),
+            drain_waits_for,
+            would_lose,
             takes_uploads: pins_uploads && self.inputs.has_store(id),
             silent_ms,
             load: session.and_then(|session| session.load.clone()),

@@ -43,6 +43,7 @@ pub(crate) enum ClientRequest {
     },
     RemoveNode {
         node: NodeId,
+        force: bool,
         origin: Option<Origin>,
         reply: Reply<()>,
     },

@@ -10,7 +10,7 @@ use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::Moment;
 
-use super::{Inputs, nodes_of, source};
+use super::{Inputs, source};
 use crate::leader::AgentDirective;
 use crate::leader::sessions::{Sessions, Unsent};
 
@@ -60,7 +60,7 @@ impl Inputs {
             {
                 orders.entry(node.clone()).or_default().pinned.insert(*id);
             }
-            let mut nodes = nodes_of(job);
+            let mut nodes = job.busy_nodes();
             nodes.retain(|node| self.has_store(node));
             if nodes.is_empty() {
                 continue;
@@ -111,7 +111,7 @@ impl Inputs {
             .flat_map(|id| self.holders_of(id).take(MAX_INPUT_SOURCES));
         let mut nodes: BTreeSet<&NodeId> = holders.collect();
         if unpinned.contains(&InputKind::Data) {
-            let others = nodes_of(job).into_iter().chain(self.stores.keys());
+            let others = job.busy_nodes().into_iter().chain(self.stores.keys());
             nodes.extend(
                 others
                     .filter(|node| self.has_store(node))

@@ -1,5 +1,6 @@
 //! Keeps the inputs of open jobs on two nodes, whichever nodes are lost or leave.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{JobId, NodeId};
@@ -11,11 +12,10 @@ use convoy_state_machine::job::Job;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::time::Moment;
 
-use super::{Inputs, nodes_of, source};
+use super::{Inputs, source};
+use crate::leader::planner::Planner;
 use crate::leader::sessions::Sessions;
 
-/// Before a node is given a repair again that it failed at.
-const RETRY_MS: u64 = 30_000;
 /// For an agent to find the leader and report on its store. One of an earlier release never does.
 const REPORT_MS: u64 = 10_000;
 
@@ -30,10 +30,9 @@ pub(super) struct Unreported {
 
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
-    /// One at a time for each node.
-    under_way: BTreeMap<NodeId, Repair>,
-    /// Until when a node is not asked.
-    failed: BTreeMap<(Subject, NodeId), Moment>,
+    pub(super) planner: Planner<Subject, Repair>,
+    /// Inputs that are on no node that stays, and why they can't be copied.
+    obstacles: BTreeMap<Subject, String>,
     /// Nodes that leave, and have to stay until a repair is done.
     needed: BTreeSet<NodeId>,
     /// The SHA-256 of each job's network, if its spec has one: parsed once.
@@ -42,7 +41,7 @@ pub(super) struct Repairs {
 
 impl Repairs {
     pub(super) fn under_way(&self) -> impl Iterator<Item = (&NodeId, &Repair)> {
-        self.under_way.iter()
+        self.planner.orders()
     }
 
     pub(super) fn needs(&self, node: &NodeId) -> bool {
@@ -51,21 +50,19 @@ impl Repairs {
 
     pub(super) fn failed(&mut self, node: &NodeId, subject: &Subject, why: &str, now: Moment) {
         if self
-            .under_way
-            .get(node)
+            .planner
+            .order(node)
             .is_some_and(|repair| repair.subject == *subject)
         {
             tracing::warn!(%node, ?subject, why, "an input was not copied");
-            self.under_way.remove(node);
-            let until = now.plus_ms(RETRY_MS);
-            self.failed.insert((subject.clone(), node.clone()), until);
+            self.planner.fail(node, why, now);
         }
     }
 
     /// The network of a job without workers that only the coordinators have.
     fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<Subject> {
         let is_unpinned = cluster.unpinned_inputs(job).contains(&InputKind::Network);
-        if !is_unpinned || !nodes_of(job).is_empty() {
+        if !is_unpinned || !job.busy_nodes().is_empty() {
             return None;
         }
         let parse = || {
@@ -114,7 +111,6 @@ impl Inputs {
         if self.stores.is_empty() {
             return;
         }
-        repairs.failed.retain(|_, until| now < *until);
         repairs
             .networks
             .retain(|job, _| cluster.job(job).is_some_and(|job| !job.phase.is_over()));
@@ -128,12 +124,13 @@ impl Inputs {
                     .chain(repairs.unpinned_network(job, cluster)),
             );
         }
-        repairs.under_way.retain(|node, repair| {
+        repairs.planner.retain(|node, repair| {
             stays(node) && lacking.contains(&repair.subject) && !self.holds(node, &repair.subject)
         });
         repairs.needed.clear();
+        repairs.obstacles.clear();
         for subject in lacking {
-            self.assign(&mut repairs, subject, stays, sessions);
+            self.assign(&mut repairs, subject, stays, sessions, now);
         }
         self.repairs = repairs;
     }
@@ -155,7 +152,7 @@ impl Inputs {
         };
         self.holders.contains_key(id)
             && copies < INPUT_COPIES
-            && (copies == 0 || !nodes_of(job).iter().any(fetches))
+            && (copies == 0 || !job.busy_nodes().iter().any(fetches))
     }
 
     fn holds(&self, node: &NodeId, subject: &Subject) -> bool {
@@ -179,36 +176,52 @@ impl Inputs {
         subject: Subject,
         stays: impl Fn(&NodeId) -> bool,
         sessions: &Sessions,
+        now: Moment,
     ) {
-        let may_take = |node: &&NodeId| {
-            let has_failed = repairs
-                .failed
-                .contains_key(&(subject.clone(), (*node).clone()));
-            stays(node) && !has_failed && !self.holds(node, &subject)
+        let candidates = || {
+            let others = self
+                .stores
+                .iter()
+                .filter(|(node, _)| stays(node) && !self.holds(node, &subject));
+            others.map(|(node, store)| (node, Reverse(store.report.held.len())))
         };
-        let is_under_way = repairs
-            .under_way
-            .values()
-            .any(|repair| repair.subject == subject);
         let holders = || self.holders_of_subject(&subject);
-        if !holders().any(&stays) && self.stores.keys().any(|node| may_take(&node)) {
-            repairs.needed.extend(holders().cloned());
-        }
-        if is_under_way {
-            return;
-        }
-        let idle = self
-            .stores
-            .keys()
-            .filter(|node| !repairs.under_way.contains_key(*node));
-        let least_filled = |node: &&NodeId| self.stores[*node].report.held.len();
-        if let Some(node) = idle.filter(may_take).min_by_key(least_filled) {
+        let planner = &mut repairs.planner;
+        if let Some(node) = planner.choose(&subject, candidates(), now) {
             let sources = holders().filter_map(|holder| source(holder, sessions));
             let sources = sources.take(MAX_INPUT_SOURCES).collect();
             tracing::info!(%node, ?subject, "asks for a copy of an input");
-            repairs
-                .under_way
-                .insert(node.clone(), Repair { subject, sources });
+            let subject = subject.clone();
+            planner.start(node, subject.clone(), Repair { subject, sources });
         }
+        if !holders().any(&stays) {
+            match planner
+                .obstacle(&subject, candidates())
+                .filter(|_| !planner.is_running(&subject))
+            {
+                Some(obstacle) => drop(repairs.obstacles.insert(subject, obstacle)),
+                None => repairs.needed.extend(holders().cloned()),
+            }
+        }
+    }
+
+    /// An upload of an open job that would be lost with the node's disk, and why it is not copied.
+    pub(in crate::leader) fn would_lose(&self, node: &NodeId, cluster: &Cluster) -> Option<String> {
+        let mut uploads = cluster.open_jobs().flat_map(|job| {
+            job.spec
+                .uploads()
+                .values()
+                .map(|id| (&job.id, Subject::Input(*id)))
+        });
+        uploads.find_map(|(job, subject)| {
+            let obstacle = self
+                .repairs
+                .obstacles
+                .get(&subject)
+                .filter(|_| self.holds(node, &subject))?;
+            Some(format!(
+                "the uploaded files of job {job} would be lost with its disk: {obstacle}"
+            ))
+        })
     }
 }

@@ -231,7 +231,7 @@ impl LiveJob {
 }
 
 /// Whether the manifest of a newer checkpoint is recorded by now, or on its way to the state. An attempt knows only those from before
-/// it began, and going back abandons all later checkpoints.
+/// it began, and going back abandons all later checkpoints. True also if the last one was lost.
 fn skips_checkpoint(cx: &Context<'_>, back: &Back) -> bool {
     let recorded = cx.job.checkpoint_by(None).map(|known| known.key.step);
     let under_way = cx.proposals.under_way().filter_map(|command| {
@@ -240,7 +240,7 @@ fn skips_checkpoint(cx: &Context<'_>, back: &Back) -> bool {
         };
         (by.worker.job == cx.job.id).then_some(*step)
     });
-    under_way.chain(recorded).max() > back.checkpoint
+    under_way.chain(recorded).max() > back.checkpoint || cx.job.has_lost_state()
 }
 
 /// Has the log decide about a group. First it has to be recorded that the generation before began, as long as one of its members is

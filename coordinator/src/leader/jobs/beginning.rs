@@ -1,19 +1,30 @@
 //! Before a job has its first generation: workers that don't get going are tried on other nodes, as long as there are some.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::command::Resize;
+use convoy_state_machine::command::{Requeue, Resize};
 use convoy_state_machine::crew::MAX_FAILED_STARTS;
 use convoy_state_machine::job::{AssignedWorker, JobPhase, WorkerProcess};
+use convoy_state_machine::limits::MAX_BARRED_NODES;
 use convoy_state_machine::node::{Node, NodeState};
+use convoy_state_machine::scheduler::fits_without;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::{Context, LiveJob};
 use crate::config::ms;
+
+/// In the errors of a disk that is full, over its quota or read-only: ENOSPC, EDQUOT, EROFS, and the
+/// input store's own check. Agents and workers of all releases report them only as text.
+const DISK_ERRORS: [&str; 4] = [
+    "(os error 28)",
+    "(os error 122)",
+    "(os error 30)",
+    "don't fit on the disk",
+];
 
 impl LiveJob {
     /// Begins an attempt once all workers of a forming job have loaded it.
@@ -81,6 +92,9 @@ impl LiveJob {
         let stuck = workers.filter(|(id, known)| !known.is_live() || culprits.contains(id));
         let stuck: BTreeMap<WorkerId, &AssignedWorker> =
             stuck.map(|(id, known)| (*id, known)).collect();
+        if let Some(command) = avoid_bad_nodes(cx, &stuck, reason) {
+            return Some(command);
+        }
         let lives = |known: &&AssignedWorker| known.failed_starts + 1;
         if stuck
             .values()
@@ -146,6 +160,31 @@ impl LiveJob {
         let worker = *worker;
         Some(Cause::Unfit { worker, reason })
     }
+}
+
+/// Queues the job again if its nodes are at fault: they take no workers any more, or their disks
+/// refuse its files while other nodes have not been tried.
+fn avoid_bad_nodes(
+    cx: &Context<'_>,
+    stuck: &BTreeMap<WorkerId, &AssignedWorker>,
+    reason: &str,
+) -> Option<Command> {
+    if cx.is_run || cx.cluster.version() < ClusterVersion::DURABLE {
+        return None;
+    }
+    let mut nodes = BTreeSet::from_iter(stuck.values().map(|worker| worker.node.clone()));
+    nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::takes_workers));
+    let avoid = Vec::from_iter(nodes);
+    let can_avoid = DISK_ERRORS.iter().any(|error| reason.contains(error))
+        && cx.job.barred.len() + avoid.len() <= MAX_BARRED_NODES
+        && fits_without(cx.cluster, cx.job, &avoid);
+    (avoid.is_empty() || can_avoid).then(|| {
+        Command::RequeueJob(Requeue {
+            job: cx.job.id.clone(),
+            avoid,
+            reason: reason.lines().next().unwrap_or_default().to_owned(),
+        })
+    })
 }
 
 /// A job with a range takes the idle slots, so none is left when it loses a node. It starts again

@@ -1,6 +1,6 @@
-//! What workers say about collectives that break and checkpoints that can't be read, and what follows from it.
+//! What workers say about collectives that break, and what follows from it.
 
-use convoy_common::ids::{Attempt, Generation, Rank, StepIndex, WorkerRef};
+use convoy_common::ids::{Attempt, Generation, Rank, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::membership::Back;
@@ -117,37 +117,6 @@ impl LiveJob {
             self.recovery.breaks(reason);
             cx.changed();
         }
-    }
-
-    /// A checkpoint can't be read: the job goes back to the one before it.
-    pub(super) fn restore_failed(
-        &mut self,
-        cx: &mut Context<'_>,
-        worker: &WorkerRef,
-        attempt: Attempt,
-        step: StepIndex,
-        reason: &str,
-    ) {
-        let job = cx.job;
-        // Others may have said first that the attempt broke, as the reader left it.
-        let is_current = match self.attempts.current() {
-            Some(forming) => forming.attempt() == attempt,
-            None => attempt > job.newest_attempt(),
-        };
-        if !is_current {
-            return tracing::info!(%worker, %attempt, reason, "a checkpoint that is not needed any more could not be read");
-        }
-        let mut newest_first = job.checkpoints.iter().rev();
-        let older = newest_first.find(|known| known.manifest_written && known.key.step < step);
-        let checkpoint = older.map(|known| known.key.step);
-        let instead = match checkpoint {
-            Some(older) => format!("the checkpoint of step {older}"),
-            None => "the job's beginning, as there is no older one".to_owned(),
-        };
-        let reason = format!(
-            "{worker} could not read the checkpoint of step {step} ({reason}): goes back to {instead}"
-        );
-        self.go_back(cx, attempt, Back { checkpoint, reason });
     }
 
     /// Proposes to go back to a checkpoint, or to the job's beginning.

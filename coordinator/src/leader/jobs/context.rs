@@ -28,6 +28,8 @@ pub(in crate::leader) struct Context<'a> {
     /// None unless it is current.
     pub(super) plan: Option<&'a Plan>,
     pub(super) now: Moment,
+    /// See [`crate::leader::Beginning::is_run`].
+    pub(super) is_run: bool,
     pub(super) sessions: &'a mut Sessions,
     pub(super) copies: &'a mut Copies,
     pub(super) inputs: &'a mut Inputs,
@@ -47,6 +49,7 @@ impl<L: Log> Leader<L> {
             timings: &self.timings,
             plan: self.queue.is_current.then_some(&self.queue.plan),
             now: self.clock.now(),
+            is_run: self.is_run,
             sessions: &mut self.sessions,
             copies: &mut self.copies,
             inputs: &mut self.inputs,

@@ -154,9 +154,11 @@ impl LiveJob {
         if self.results.unrecorded_evaluations(cx).next().is_some() {
             return None;
         }
-        // Whoever writes manifests and deletes checkpoints ends with the job.
-        let is_deleting = || cx.copies.is_deleting(job, cx.cluster, cx.sessions);
-        let is_tidy = self.ending.overdue(cx).is_some() || (job.is_tidy() && !is_deleting());
+        // Whoever writes manifests and deletes checkpoints ends with the job. A user who sees the
+        // end may switch a node off, so it also waits for a copy that is being made.
+        let is_busy =
+            || cx.copies.is_busy(&job.id) || cx.copies.is_deleting(job, cx.cluster, cx.sessions);
+        let is_tidy = self.ending.overdue(cx).is_some() || (job.is_tidy() && !is_busy());
         let last = job.last_checkpoint();
         let last = last.filter(|last| last.manifest_written && is_tidy)?;
         let evaluation = job.evaluations.last().map(|last| last.step);

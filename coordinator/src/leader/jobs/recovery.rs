@@ -1,7 +1,7 @@
 //! Keeps a job going whose workers come and go: who is given up on, who is replaced, when the next generation is formed.
 //!
 //! - A broken ring is acted on at once: everyone who responds is told to stop. Whoever is silent comes back or is given up on first, since it may hold the state.
-//! - If nobody holds the state, `RestoreFrom` goes back to the newest checkpoint that can be read, or to the beginning.
+//! - If nobody holds the state, `RestoreFrom` goes back to the newest checkpoint that can be read ([`super::restores`]).
 //! - A worker may respond and yet be stuck ([`super::activity`]). If others wait for it, it is evicted. If all wait for each other, the group forms anew. If nobody waits,
 //!   nobody is ended: all may be slow.
 //! - Attempts that fail although everyone responds are counted in the state, with who could not be reached. After three, the one that was named most is left out.
@@ -23,6 +23,7 @@ use convoy_state_machine::time::{Moment, Seconds};
 use super::activity::Standstill;
 use super::comparisons::stranger;
 use super::poison::poisoned;
+use super::restores::release_slots;
 use super::{Context, LiveJob};
 use crate::config::ms;
 
@@ -183,6 +184,7 @@ impl LiveJob {
         let decision = self
             .recovery
             .unheard(cx)
+            .or_else(|| release_slots(cx.job))
             .or_else(|| self.hardware.due_move(cx))
             .or_else(|| stranger(cx))
             .or_else(|| self.attempts.overdue(cx))
@@ -255,6 +257,7 @@ impl LiveJob {
         let is_pausing = self
             .breaks
             .is_pausing(|| self.group_state(job, cx.sessions), cx.now);
+        let awaits_verification = self.awaits_verification(cx);
         let recovery = &mut self.recovery;
         if is_forming || is_pausing || cx.now < recovery.retry_at || !self.evidence.is_empty() {
             return false;
@@ -274,7 +277,7 @@ impl LiveJob {
         if crew.holds_state() {
             return true;
         }
-        if is_out_of_reach(job) {
+        if is_out_of_reach(job) || awaits_verification {
             return false;
         }
         let since = *recovery.gathering_since.get_or_insert(cx.now);

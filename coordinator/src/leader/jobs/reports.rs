@@ -48,7 +48,7 @@ impl LiveJob {
                 reason,
             } => self.restore_failed(cx, worker, attempt, step, &reason),
             WorkerReport::Progress(progress) => self.progress.reported(cx, worker, progress),
-            WorkerReport::Activity(activity) => self.activities.heard(worker, activity, cx.now),
+            WorkerReport::Activity(activity) => self.activity_reported(cx, worker, activity),
             WorkerReport::Evaluated {
                 generation,
                 evaluation,

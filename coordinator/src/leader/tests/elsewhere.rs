@@ -205,3 +205,20 @@ fn job_with_a_range_that_loses_a_node_before_it_trains_starts_with_fewer_workers
     });
     assert_eq!((scene.phase(), size(&scene)), (JobPhase::Forming, 1));
 }
+
+#[test]
+fn job_avoids_a_disk_that_refuses_its_files_and_fails_once_all_do() {
+    const FULL: &str = "could not be started: No space left on device (os error 28)";
+    for (other_slots, is_failed) in [(2, false), (0, true)] {
+        let mut scene = Scene::attached();
+        scene.leader.is_run = false;
+        if other_slots > 0 {
+            scene.attach_agent("n2", other_slots);
+        }
+        scene.dies(1, FULL);
+        scene.pass_ms(1_000, &[0]);
+        let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
+        assert_eq!(job.phase.is_over(), is_failed);
+        assert_eq!(job.barred(&node("n1")).is_none(), is_failed);
+    }
+}

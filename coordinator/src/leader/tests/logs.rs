@@ -36,6 +36,7 @@ fn requests<L: Log>(scene: &mut Scene<L>) -> Vec<u64> {
         | AgentDirective::Clean(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
+        | AgentDirective::VerifyCopies(_)
         | AgentDirective::Inputs(_)
         | AgentDirective::Shutdown { .. } => None,
     });

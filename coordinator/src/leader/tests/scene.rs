@@ -70,6 +70,7 @@ pub(super) fn beginning<L>(log: L) -> Beginning<L> {
         introduction: (ReplicaId(1), own),
         timings: Timings::default(),
         shutdown_ends_agents: true,
+        is_run: true,
         failure: Failure::default(),
         newest_event: watch::Sender::new(0),
         accounts: watch::Sender::default(),

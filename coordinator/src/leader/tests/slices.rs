@@ -41,6 +41,7 @@ fn asked(scene: &mut Scene<InMemoryLog>) -> Option<(u64, SliceFile)> {
         | AgentDirective::Clean(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
+        | AgentDirective::VerifyCopies(_)
         | AgentDirective::Inputs(_)
         | AgentDirective::Shutdown { .. } => None,
     });

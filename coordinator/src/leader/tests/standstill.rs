@@ -57,3 +57,43 @@ fn workers_that_wait_for_each_other_form_anew_and_nobody_is_evicted() {
     assert_eq!(scene.generation().number, Generation(2));
     assert_eq!(scene.generation().members.len(), 2);
 }
+
+#[test]
+fn worker_that_stays_slow_gets_one_event_and_a_warning_until_it_is_fast_again() {
+    let mut scene = Scene::training();
+    let mut warning_after = |seconds, times: [u64; 2]| {
+        for moves in 0..seconds {
+            for (index, shard_us) in (0..).zip(times) {
+                let activity = Activity {
+                    position: position(1, 5, Phase::Train),
+                    waits_for_others: false,
+                    moves,
+                    reductions: 0,
+                    shard_us,
+                    step_times: None,
+                };
+                scene.report(index, WorkerReport::Activity(activity));
+            }
+            scene.pass_ms(1_000, &[0, 1]);
+        }
+        scene
+            .leader
+            .view_here(job_id("talk-1"))
+            .unwrap()
+            .view
+            .warnings
+            .concat()
+    };
+    assert_eq!(warning_after(5, [100, 1_500]), "");
+    let warning = warning_after(30, [100, 1_500]);
+    assert!(
+        warning.starts_with("worker 1 on node n1 is slow: it takes 15.0 times"),
+        "{warning}"
+    );
+    assert_eq!(warning_after(25, [100, 110]), "");
+    let events = scene.leader.cluster.events().after(0);
+    assert_eq!(
+        events.filter(|(_, event)| event.text() == warning).count(),
+        1
+    );
+}

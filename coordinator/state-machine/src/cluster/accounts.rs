@@ -18,6 +18,7 @@ impl Cluster {
 
     pub(super) fn change_accounts(&mut self, change: AccountChange) -> Answer {
         self.accounts.apply(change).map_err(Refusal::Account)?;
+        self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)
     }
 

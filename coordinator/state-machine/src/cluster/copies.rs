@@ -6,7 +6,7 @@ use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerRef};
 
 use super::Cluster;
 use super::results::check_reach;
-use crate::command::{AgentRef, Answer, Fence, Outcome};
+use crate::command::{AgentRef, Answer, CopyLoss, Fence, Outcome};
 use crate::job::Job;
 use crate::records::{Checkpoint, CheckpointKey, CopyReport, Holder, Member};
 use crate::refusal::Refusal;
@@ -62,24 +62,46 @@ impl Cluster {
         is_shared: bool,
     ) -> Answer {
         self.current_agent(&agent)?;
-        let is_it = |known: &Checkpoint| {
-            (known.key.generation, known.key.step) == (generation, step)
-                && !known.holders.is_empty()
-                && known.holders.iter().all(|holder| holder.node != agent.node)
+        let known = self
+            .known_job(id)?
+            .checkpoints
+            .iter()
+            .find(|known| known.id() == (generation, step));
+        // Older versions don't complete a copy whose writer left no manifest.
+        if self.version < ClusterVersion::DURABLE
+            && known.is_some_and(|known| known.holder(&agent.node).is_some())
+        {
+            return Ok(Outcome::Unchanged);
+        }
+        let holder = Holder {
+            node: agent.node,
+            folder: cut_path(folder),
+            manifest_written: true,
+            is_shared,
         };
-        let place = self.known_job(id)?.checkpoints.iter().position(is_it);
-        let Some(place) = place else {
+        Ok(
+            match self.changed_job(id)?.add_copy((generation, step), holder) {
+                true => Outcome::Done,
+                false => Outcome::Unchanged,
+            },
+        )
+    }
+
+    pub(super) fn copy_lost(&mut self, loss: &CopyLoss) -> Answer {
+        let is_meant = |known: &Checkpoint| {
+            known.id() == (loss.generation, loss.step)
+                && (known.holders.is_empty() || known.holder(&loss.node).is_some())
+        };
+        let Some(index) = self
+            .known_job(&loss.job)?
+            .checkpoints
+            .iter()
+            .position(is_meant)
+        else {
             return Ok(Outcome::Unchanged);
         };
-        let checkpoints = &mut self.changed_job(id)?.checkpoints;
-        if let Some(checkpoint) = checkpoints.get_mut(place) {
-            checkpoint.holders.push(Holder {
-                node: agent.node,
-                folder: cut_path(folder),
-                manifest_written: true,
-                is_shared,
-            });
-        }
+        self.changed_job(&loss.job)?
+            .lose_copy(index, &loss.node, &loss.reason);
         Ok(Outcome::Done)
     }
 

@@ -35,6 +35,10 @@ impl Cluster {
             Command::AgentLeaves { agent, reason } => self.agent_leaves(&agent, reason),
             Command::DrainNode { node, reason } => self.drain_node(node, reason),
             Command::RemoveNode { node } => self.remove_node(node),
+            Command::ForgetNode(removal) => self.forget_node(removal),
+            Command::RequeueJob(requeue) => self.requeue_job(requeue),
+            Command::WorkerSlow(slow) => self.current_worker(&slow.worker).map(|_| Outcome::Done),
+            Command::CopyLost(loss) => self.copy_lost(&loss),
             Command::PlaceWorkers { job, slots } => self.place_workers(&job, &slots),
             Command::WorkerStarted {
                 agent,

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId};
 
 use super::Cluster;
-use super::kept::release;
+use super::kept::forget_abandoned;
 use crate::command::{Answer, Fence, Formation, Outcome};
 use crate::job::{Job, JobPhase, PhaseName};
 use crate::limits::MAX_MEMBERSHIPS;
 use crate::numerics::NumericsClass;
-use crate::records::{Checkpoint, GenerationRecord, Member};
+use crate::records::{GenerationRecord, Member};
 use crate::refusal::Refusal;
 use crate::text::cut_reason;
 
@@ -350,20 +350,10 @@ pub(super) fn go_back(
 pub(super) fn add_generation(job: &mut Job, generation: GenerationRecord) {
     let start = generation.start;
     job.suspicion = None;
+    job.barred.retain(|barred| !barred.is_temporary);
     job.generations.push(generation);
     forget_abandoned(job, start);
     forget_memberships(job);
-}
-
-/// What was recorded beyond the point from which a job goes on is no part of its history. The files of such checkpoints go.
-fn forget_abandoned(job: &mut Job, start: StepIndex) {
-    job.forget_epochs_after(start);
-    job.evaluations
-        .retain(|evaluation| evaluation.step <= start);
-    let is_void = |checkpoint: &mut Checkpoint| checkpoint.key.step > start;
-    let void: Vec<Checkpoint> = job.checkpoints.extract_if(.., is_void).collect();
-    release(job, void);
-    job.verified = job.verified.min(Some(start));
 }
 
 fn forget_memberships(job: &mut Job) {

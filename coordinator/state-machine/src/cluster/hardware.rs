@@ -41,8 +41,10 @@ impl Cluster {
 
     /// Open jobs try nodes again that they barred for their kind: this one, or all.
     pub(super) fn retry_other_kinds(&mut self, node: Option<&NodeId>) {
-        let lapses =
-            |barred: &Barred| barred.is_for_its_kind() && node.is_none_or(|id| barred.node == *id);
+        let lapses = |barred: &Barred| {
+            (barred.is_for_its_kind() || barred.is_temporary)
+                && node.is_none_or(|id| barred.node == *id)
+        };
         let concerned = self.open_jobs().filter(|job| job.barred.iter().any(lapses));
         let concerned: Vec<JobId> = concerned.map(|job| job.id.clone()).collect();
         for id in concerned {

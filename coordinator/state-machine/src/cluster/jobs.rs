@@ -179,6 +179,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32, request: JobRe
         classes: None,
         checkpoints: Vec::new(),
         released: Vec::new(),
+        lost_copies: Vec::new(),
         crashes: None,
         deaths: None,
         suspicion: None,

@@ -8,6 +8,7 @@ use crate::job::Job;
 use crate::limits::MAX_CHECKPOINTS;
 use crate::records::Checkpoint;
 use crate::refusal::Refusal;
+use crate::retention::best_step;
 
 impl Cluster {
     pub(super) fn release_checkpoint(&mut self, id: &JobId, step: StepIndex) -> Answer {
@@ -30,7 +31,9 @@ impl Cluster {
         }
         let job = self.changed_job(id)?;
         let released = job.checkpoints.remove(place);
-        release(job, [released]);
+        let best = best_step(&job.checkpoints, &job.evaluations);
+        let lost = job.abandon_lost(|lost| lost == step || (lost < step && Some(lost) != best));
+        release(job, lost.into_iter().chain([released]));
         Ok(Outcome::Done)
     }
 
@@ -88,4 +91,16 @@ pub(super) fn release(job: &mut Job, checkpoints: impl IntoIterator<Item = Check
     job.released.extend(checkpoints);
     let forgotten = job.released.len().saturating_sub(MAX_CHECKPOINTS);
     job.released.drain(..forgotten);
+}
+
+/// What was recorded beyond the point from which a job goes on is no part of its history. The files of such checkpoints go.
+pub(super) fn forget_abandoned(job: &mut Job, start: StepIndex) {
+    job.forget_epochs_after(start);
+    job.evaluations
+        .retain(|evaluation| evaluation.step <= start);
+    let is_void = |checkpoint: &mut Checkpoint| checkpoint.key.step > start;
+    let void: Vec<Checkpoint> = job.checkpoints.extract_if(.., is_void).collect();
+    let lost = job.abandon_lost(|step| step > start);
+    release(job, lost.into_iter().chain(void));
+    job.verified = job.verified.min(Some(start));
 }

@@ -7,12 +7,12 @@ use convoy_common::ids::{JobId, NodeId, WorkerRef};
 use convoy_common::limits::MAX_SLOTS;
 
 use super::Cluster;
-use crate::backups::missing_backup;
-use crate::command::{AgentRef, Answer, Outcome};
+use crate::command::{AgentRef, Answer, NodeRemoval, Outcome};
 use crate::job::Obituary;
 use crate::limits::{MAX_LABELS, MAX_NODES, MAX_RETIRED_AGENTS};
+use crate::lost_copies::CheckpointList;
 use crate::node::{AgentIncarnation, Node, NodeOffer, NodeState};
-use crate::records::{Checkpoint, Holder};
+use crate::records::Holder;
 use crate::refusal::Refusal;
 use crate::text::{Text, cut_reason};
 use crate::version::ClusterVersion;
@@ -36,34 +36,15 @@ impl Cluster {
         cluster
     }
 
-    /// Whether a job still needs something that is on this machine alone: a worker, or a state that another one could have. Where none does,
-    /// the machine can be switched off.
+    /// Whether a worker still holds a slot of this node.
     #[must_use]
-    pub fn needs_node(&self, id: &NodeId) -> bool {
+    pub fn has_workers_on(&self, id: &NodeId) -> bool {
         let is_alive = self.nodes.get(id).is_some_and(Node::is_alive);
         match is_alive {
-            true => self.holders_on(id).next().is_some() || self.has_only_state(id),
+            true => self.holders_on(id).next().is_some(),
             // Nobody will report the ends of those who were given up on.
             false => self.working_on(id).next().is_some(),
         }
-    }
-
-    /// Whether a state is to be copied from this machine to another one.
-    fn has_only_state(&self, id: &NodeId) -> bool {
-        let copies = |other: &NodeId, _: &Checkpoint| {
-            let known = self.nodes.get(other);
-            known.is_some_and(|known| !known.offer.copies_address.is_empty())
-        };
-        let mut missing = self
-            .open_jobs()
-            .filter_map(|job| missing_backup(self, job, copies));
-        let stays = |holder: &Holder| {
-            let other = self.nodes.get(&holder.node).filter(|_| holder.node != *id);
-            other.is_some_and(Node::stays)
-        };
-        missing.any(|missing| {
-            missing.from.iter().any(|holder| holder.node == *id) && !missing.from.iter().any(stays)
-        })
     }
 
     /// Workers on this machine that may work for a job.
@@ -222,16 +203,42 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    fn check_removable(&self, id: &NodeId) -> Result<(), Refusal> {
+        let (node, workers) = (id.clone(), self.working_on(id).count());
+        match self.nodes.get(id) {
+            None => Err(Refusal::UnknownNode { node }),
+            Some(known) if known.is_alive() => Err(Refusal::NodeIsHeard { node }),
+            Some(_) if workers > 0 => Err(Refusal::NodeHasWorkers { node, workers }),
+            Some(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn forget_node(&mut self, NodeRemoval { node, force }: NodeRemoval) -> Answer {
+        self.check_removable(&node)?;
+        let (mut held, mut copies) = (Vec::new(), CheckpointList::default());
+        let is_elsewhere = |holder: &Holder| holder.node != node && holder.manifest_written;
+        for job in self.jobs_from(0) {
+            // Backwards, so that the indexes stay valid while checkpoints are removed.
+            let checkpoints = job.checkpoints.iter().enumerate().rev();
+            for (index, kept) in checkpoints.filter(|(_, kept)| kept.holder(&node).is_some()) {
+                held.push((job.id.clone(), index));
+                if kept.manifest_written && !kept.holders.iter().any(is_elsewhere) {
+                    copies.push(&job.id, kept);
+                }
+            }
+        }
+        if !force && !copies.is_empty() {
+            return Err(Refusal::NodeHasLastCopies { node, copies });
+        }
+        for (job, index) in held {
+            self.changed_job(&job)?
+                .lose_copy(index, &node, "the node was forgotten");
+        }
+        self.remove_node(node)
+    }
+
     pub(super) fn remove_node(&mut self, id: NodeId) -> Answer {
-        match self.nodes.get(&id) {
-            None => return Err(Refusal::UnknownNode { node: id }),
-            Some(known) if known.is_alive() => return Err(Refusal::NodeIsHeard { node: id }),
-            Some(_) => {}
-        }
-        let workers = self.working_on(&id).count();
-        if workers > 0 {
-            return Err(Refusal::NodeHasWorkers { node: id, workers });
-        }
+        self.check_removable(&id)?;
         let holders = self.jobs.holders_on(&id);
         let holders: Vec<WorkerRef> = holders.map(|(_, worker)| worker.clone()).collect();
         for worker in holders {

@@ -45,6 +45,7 @@ impl Cluster {
             node,
             reason,
             numerics,
+            is_temporary: false,
         });
         if barred.len() > MAX_BARRED_NODES {
             barred.remove(0);

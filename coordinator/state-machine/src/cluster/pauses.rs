@@ -65,6 +65,7 @@ impl Cluster {
         let queues = self.version >= ClusterVersion::PORTABLE && (is_over || job.paused.is_some());
         let job = self.changed_job(id)?;
         (job.paused, job.deaths) = (None, None);
+        job.barred.retain(|barred| !barred.is_temporary);
         if may_move {
             job.hardware.is_move_requested = true;
             job.barred.retain(|barred| !barred.is_for_its_kind());

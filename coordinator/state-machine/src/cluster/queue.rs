@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use super::numerics::check_not_barred;
-use crate::command::{Answer, Outcome, Resize};
+use crate::command::{Answer, Outcome, Requeue, Resize};
 use crate::job::{Job, JobPhase};
-use crate::limits::MAX_LABELS;
+use crate::limits::{MAX_BARRED_NODES, MAX_BARRED_REASON_BYTES, MAX_LABELS};
+use crate::numerics::Barred;
 use crate::refusal::Refusal;
 use crate::spec::StoredSpec;
-use crate::text::{Text, cut_reason};
+use crate::text::{Text, cut, cut_reason};
 use crate::version::ClusterVersion;
 
 /// What the scheduler keeps about a user.
@@ -45,7 +46,12 @@ impl Cluster {
     }
 
     pub(super) fn set_quota(&mut self, user: UserName, quota: u32) -> Answer {
-        if !self.accounts.users().any(|(name, _)| *name == user) {
+        let may_be_revoked = self.version < ClusterVersion::DURABLE || quota == 0;
+        if !self
+            .accounts
+            .users()
+            .any(|(name, known)| *name == user && (may_be_revoked || !known.is_revoked))
+        {
             return Err(Refusal::Account(AccountError::UnknownUser { name: user }));
         }
         let share = self.shares.get(&user).copied().unwrap_or_default();
@@ -54,6 +60,14 @@ impl Cluster {
         }
         self.shares.insert(user, Share { quota, ..share });
         Ok(Outcome::Done)
+    }
+
+    pub(super) fn end_quotas_of_revoked_users(&mut self) {
+        if self.version >= ClusterVersion::DURABLE {
+            for (name, _) in self.accounts.users().filter(|(_, user)| user.is_revoked) {
+                self.shares.remove(name);
+            }
+        }
     }
 
     pub(super) fn change_job(
@@ -107,6 +121,23 @@ impl Cluster {
         } else {
             job.release(|worker| workers.contains(&worker), reason);
         }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn requeue_job(&mut self, requeue: Requeue) -> Answer {
+        let job = self.open_job(&requeue.job)?;
+        let has_room = job.barred.len() + requeue.avoid.len() <= MAX_BARRED_NODES;
+        check_size(job, job.phase == JobPhase::Forming && has_room)?;
+        let workers = Vec::from_iter(job.current_workers().map(|(id, _)| *id));
+        let reason = cut(requeue.reason, MAX_BARRED_REASON_BYTES);
+        self.shrink_job(&requeue.job, &workers, &reason)?;
+        let avoided = requeue.avoid.into_iter().map(|node| Barred {
+            node,
+            reason: reason.clone(),
+            numerics: None,
+            is_temporary: true,
+        });
+        self.changed_job(&requeue.job)?.barred.extend(avoided);
         Ok(Outcome::Done)
     }
 

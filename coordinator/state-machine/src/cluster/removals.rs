@@ -39,6 +39,8 @@ impl Cluster {
         job.checkpoints
             .retain(|known| kept.contains(&known.key.step));
         job.released.clear();
+        job.lost_copies
+            .retain(|lost| removed.keeps_models && lost.checkpoint.key.last);
         job.removed = Some(removed);
         Ok(Outcome::Done)
     }

@@ -170,7 +170,7 @@ impl Cluster {
 impl Job {
     /// Beyond [`MAX_CHECKPOINTS`] the oldest is forgotten; with `keeps_best`, the oldest that is not
     /// among the best. Its files stay.
-    pub(super) fn list_checkpoint(&mut self, new: Checkpoint, keeps_best: bool) {
+    pub(crate) fn list_checkpoint(&mut self, new: Checkpoint, keeps_best: bool) {
         self.checkpoints.push(new);
         self.checkpoints.sort_by_key(|known| known.key.step);
         if self.checkpoints.len() > MAX_CHECKPOINTS {

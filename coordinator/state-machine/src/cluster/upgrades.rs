@@ -59,6 +59,7 @@ impl Cluster {
             self.retry_other_kinds(None);
         }
         self.version = version;
+        self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)
     }
 

@@ -21,6 +21,7 @@ impl Command {
             | Self::RecordProgress { .. }
             | Self::RecordVerified { .. }
             | Self::RecordClasses { .. }
+            | Self::WorkerSlow(_)
             | Self::ChangeAccounts(_)
             | Self::SetClusterVersion { .. }
             | Self::SetCoordinator { .. }
@@ -57,6 +58,9 @@ impl Command {
             | Self::AgentLeaves { .. }
             | Self::DrainNode { .. }
             | Self::RemoveNode { .. }
+            | Self::ForgetNode(_)
+            | Self::CopyLost(_)
+            | Self::RequeueJob(_)
             | Self::PlaceWorkers { .. }
             | Self::ReplaceWorkers { .. }
             | Self::WorkerEnded { .. }

@@ -11,6 +11,9 @@ impl Command {
         match self {
             // Always: how else would the version rise.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
+            Self::CopyLost(_) | Self::ForgetNode(_) | Self::RequeueJob(_) | Self::WorkerSlow(_) => {
+                ClusterVersion::DURABLE
+            }
             Self::AdoptCheckpoint(_) => ClusterVersion::PORTABLE,
             Self::PinInputs { .. } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if !spec.uploads().is_empty() => ClusterVersion::PORTABLE,

@@ -1,10 +1,34 @@
-//! Which job a command is about.
+//! Which job or node a command is about.
 
-use convoy_common::ids::JobId;
+use convoy_common::ids::{JobId, NodeId};
 
-use super::Command;
+use super::{AgentRef, Command, NodeRemoval};
 
 impl Command {
+    /// The node whose state it changes.
+    #[must_use]
+    pub fn node(&self) -> Option<&NodeId> {
+        let (Self::RegisterNode {
+            agent: AgentRef { node, .. },
+            ..
+        }
+        | Self::NodeLost {
+            agent: AgentRef { node, .. },
+            ..
+        }
+        | Self::AgentLeaves {
+            agent: AgentRef { node, .. },
+            ..
+        }
+        | Self::DrainNode { node, .. }
+        | Self::RemoveNode { node }
+        | Self::ForgetNode(NodeRemoval { node, .. })) = self
+        else {
+            return None;
+        };
+        Some(node)
+    }
+
     /// The job it is about; none for a submission, whose job has no id yet, and for commands about the cluster.
     #[must_use]
     pub fn job(&self) -> Option<&JobId> {
@@ -15,6 +39,7 @@ impl Command {
             | Self::AgentLeaves { .. }
             | Self::DrainNode { .. }
             | Self::RemoveNode { .. }
+            | Self::ForgetNode(_)
             | Self::ChangeAccounts(_)
             | Self::SetQuota { .. }
             | Self::SetClusterVersion { .. }
@@ -52,6 +77,9 @@ impl Command {
             | Self::RecordEvaluation { by, .. }
             | Self::RecordClasses { by, .. }
             | Self::ManifestWritten { by, .. } => Some(&by.worker.job),
+            Self::CopyLost(loss) => Some(&loss.job),
+            Self::RequeueJob(requeue) => Some(&requeue.job),
+            Self::WorkerSlow(slow) => Some(&slow.worker.job),
             Self::FormGeneration(formation) => Some(&formation.job),
             Self::AdoptCheckpoint(found) => Some(&found.job),
             Self::PlanGeneration(formation) => Some(&formation.job),

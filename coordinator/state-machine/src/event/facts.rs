@@ -1,7 +1,7 @@
 //! What a command that was carried out amounts to, as an event.
 
 use convoy_common::accounts::AccountChange;
-use convoy_common::ids::{Generation, JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
+use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
 use super::{About, Fact};
@@ -194,6 +194,30 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             (fact, About::node(node))
         }
         Command::RemoveNode { node } => (Fact::NodeRemoved, About::node(node)),
+        Command::ForgetNode(removal) => (Fact::NodeRemoved, About::node(&removal.node)),
+        Command::RequeueJob(requeue) => {
+            let reason = Some(line(&requeue.reason));
+            (
+                Fact::JobResized { workers: 0, reason },
+                About::job(&requeue.job),
+            )
+        }
+        Command::WorkerSlow(slow) => {
+            let (_, assigned) = cluster.current_worker(&slow.worker).ok()?;
+            let percent = slow.percent;
+            (
+                Fact::WorkerSlow { percent },
+                About::worker(&slow.worker, &assigned.node),
+            )
+        }
+        Command::CopyLost(loss) => {
+            // A replaced disk may have held thousands of copies, so only a last one is an event.
+            cluster.job(&loss.job)?.lost_checkpoints().get(&loss.step)?;
+            let mut about = About::job(&loss.job).at(loss.step);
+            about.node = Some(loss.node.clone());
+            let reason = line(&loss.reason);
+            (Fact::CheckpointLost { reason }, about)
+        }
         Command::ChangeAccounts(change) => account_fact(change)?,
         Command::LeaderElected { replica, term } => {
             let fact = Fact::LeaderElected {
@@ -238,45 +262,6 @@ fn account_fact(change: &AccountChange) -> Option<Found> {
         AccountChange::ReserveCoordinator { .. } => return None,
     };
     Some((fact, About::default()))
-}
-
-impl About {
-    fn job(job: &JobId) -> Self {
-        Self {
-            job: Some(job.clone()),
-            ..Self::default()
-        }
-    }
-
-    fn node(node: &NodeId) -> Self {
-        Self {
-            node: Some(node.clone()),
-            ..Self::default()
-        }
-    }
-
-    fn worker(worker: &WorkerRef, node: &NodeId) -> Self {
-        Self {
-            job: Some(worker.job.clone()),
-            node: Some(node.clone()),
-            worker: Some(worker.worker),
-            ..Self::default()
-        }
-    }
-
-    fn generation(job: &JobId, generation: Generation) -> Self {
-        Self {
-            generation: Some(generation),
-            ..Self::job(job)
-        }
-    }
-
-    fn at(self, step: StepIndex) -> Self {
-        Self {
-            step: Some(step),
-            ..self
-        }
-    }
 }
 
 fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::{About, Fact};
 use crate::crew::names;
-use crate::text::count;
+use crate::text::{count, slow_worker};
 
 /// What happened, with subject and numbers.
 #[expect(clippy::too_many_lines, reason = "one arm for each fact")]
@@ -106,6 +106,10 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
             )
         }
         Fact::CheckpointSaved => format!("checkpoint of step {step} saved"),
+        Fact::CheckpointLost { reason } => format!(
+            "job {job} lost the last copy of its checkpoint of step {step}, on node {node}: {reason}"
+        ),
+        Fact::WorkerSlow { percent } => slow_worker(worker, node, *percent),
         Fact::NodeBarred { reason } => format!("job {job} avoids node {node}: {reason}"),
         Fact::NodeJoined {
             slots,

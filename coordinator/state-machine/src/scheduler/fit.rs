@@ -120,6 +120,14 @@ impl<'a> Fit<'a> {
     }
 }
 
+/// Whether the job could start without these nodes, once the others are free.
+#[must_use]
+pub fn fits_without(cluster: &Cluster, job: &Job, excluded: &[NodeId]) -> bool {
+    let fit = Fit::new(cluster, job);
+    let others = fit.nodes().filter(|(id, _)| !excluded.contains(id));
+    others.map(|(_, node)| fit.capacity_of(node)).sum::<u32>() >= job.worker_range().least()
+}
+
 pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<SlotIndex> {
     let taken: Vec<SlotIndex> = cluster.holders_on(id).map(|(slot, _)| slot).collect();
     let slots = (0..node.offer.slots).map(SlotIndex);

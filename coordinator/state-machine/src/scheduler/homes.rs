@@ -26,16 +26,14 @@ pub(super) fn homes(job: &Job) -> Vec<&NodeId> {
 /// anew: they wait for a worker there, or for a copy.
 #[must_use]
 pub fn is_out_of_reach(job: &Job) -> bool {
-    !homes(job).is_empty()
+    job.has_lost_state() || !homes(job).is_empty()
 }
 
-/// Whether all those machines are lost, so that slots elsewhere would be of no use.
+/// Whether all those machines are lost, or the state is, so that slots elsewhere would be of no use.
 pub(super) fn is_stranded(cluster: &Cluster, job: &Job) -> bool {
     let homes = homes(job);
-    !homes.is_empty()
-        && !homes
-            .iter()
-            .any(|id| cluster.node(id).is_some_and(Node::is_alive))
+    let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
+    job.has_lost_state() || (!homes.is_empty() && !homes.iter().any(is_alive))
 }
 
 /// The machines of which one has to take a worker, since only they keep the state that the job goes on from, and none can, or nobody is left to

@@ -183,3 +183,24 @@ fn coordinator_id_is_reserved_once() {
     assert_eq!(change(&mut cluster, reserve.clone()), Ok(Outcome::Done));
     assert!(change(&mut cluster, reserve).is_err());
 }
+
+#[test]
+fn quota_ends_with_its_user_also_if_that_was_revoked_before_the_upgrade() {
+    let revoke = Command::ChangeAccounts(AccountChange::RevokeUser { name: name("one") });
+    let upgrade = Command::SetClusterVersion {
+        version: ClusterVersion::DURABLE,
+    };
+    let quota = Command::SetQuota {
+        user: name("one"),
+        slots: 4,
+    };
+    for [first, second] in [[&revoke, &upgrade], [&upgrade, &revoke]] {
+        let mut cluster = submitted();
+        cluster.apply(quota.clone()).unwrap();
+        cluster.apply(first.clone()).unwrap();
+        assert_eq!(cluster.quota(&name("one")), 4);
+        cluster.apply(second.clone()).unwrap();
+        assert_eq!(cluster.quota(&name("one")), 0);
+        assert!(cluster.apply(quota.clone()).is_err());
+    }
+}

@@ -3,18 +3,21 @@
 use convoy_common::ids::{Generation, NodeId, SlotIndex, StepIndex, WorkerId};
 
 use super::fixtures::*;
-use crate::backups::missing_backup;
+use crate::backups::shortfalls;
 use crate::command::{Command, Outcome};
 use crate::scheduler::{homecomer, is_out_of_reach, missing_homes};
 
 /// Who is to copy from whom.
-fn backup(story: &Story) -> Option<(NodeId, Vec<NodeId>)> {
-    let missing = missing_backup(&story.cluster, story.job(), |_, _| true)?;
-    let from = missing.from.into_iter().map(|holder| holder.node);
-    Some((missing.to, from.collect()))
+pub(super) fn backup(story: &Story) -> Option<(NodeId, Vec<NodeId>)> {
+    let first = *shortfalls(&story.cluster, story.job()).first()?;
+    let (to, _) = first
+        .candidates()
+        .min_by_key(|(_, rank)| std::cmp::Reverse(*rank))?;
+    let from = first.sources().map(|holder| holder.node.clone());
+    Some((to.clone(), from.collect()))
 }
 
-fn kept(story: &Story, name: &str, incarnation: u64) -> Command {
+pub(super) fn kept(story: &Story, name: &str, incarnation: u64) -> Command {
     Command::CopyKept {
         agent: agent(name, incarnation),
         job: story.id.clone(),
@@ -25,7 +28,7 @@ fn kept(story: &Story, name: &str, incarnation: u64) -> Command {
     }
 }
 
-fn lose_workers(story: &mut Story) {
+pub(super) fn lose_workers(story: &mut Story) {
     for index in [0, 1] {
         let worker = story.job().worker_ref(WorkerId(index)).unwrap();
         let reason = "its node is lost".to_owned();

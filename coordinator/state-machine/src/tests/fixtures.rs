@@ -54,6 +54,7 @@ pub(super) fn with_nobody<T>(look: impl FnOnce(Live<'_>) -> T) -> T {
         loaded: &nobody,
         broken: None,
         repeated_breaks: None,
+        warnings: &[],
         trained: &nobody,
         forming: None,
         planning: None,

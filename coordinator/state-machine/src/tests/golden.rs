@@ -202,6 +202,7 @@ fn golden_commands() {
         vec![super::removals::remove(true)],
         vec![portable::skipping_evaluation()],
         queue::commands(),
+        super::lost_copies::commands(),
     ]
     .concat();
     let mut goldens = of_each_case(commands, |command: Command| {
@@ -226,7 +227,12 @@ fn golden_answers() {
         encode_answer(Ok(outcome))
     });
     goldens.extend(of_each_case(
-        [refusals::all(), queue::refusals()].concat(),
+        [
+            refusals::all(),
+            queue::refusals(),
+            vec![super::lost_copies::refusal()],
+        ]
+        .concat(),
         |refusal: Refusal| encode_answer(Err(refusal)),
     ));
     check("answers.txt", &goldens, |bytes| {
@@ -252,6 +258,7 @@ fn golden_snapshots() {
         ("staged", inputs::state_with("slots_per_worker", 2)),
         ("with users", super::accounts::state()),
         ("scheduled", queue::state()),
+        ("lost", super::lost_copies::lost().cluster),
         ("removed", super::removals::state()),
     ];
     let goldens = states.map(|(name, state)| {

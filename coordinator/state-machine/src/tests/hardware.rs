@@ -3,7 +3,6 @@
 use convoy_common::ids::{SlotIndex, WorkerId};
 
 use super::fixtures::*;
-use crate::backups::missing_backup;
 use crate::command::Command;
 use crate::version::ClusterVersion;
 
@@ -45,6 +44,8 @@ fn checkpoint_is_copied_from_a_node_of_another_kind_before_workers_start_elsewhe
         numerics: Some(class(2)),
     });
     assert_eq!(replacements(&story.cluster, story.job()), []);
-    let copy = missing_backup(&story.cluster, story.job(), |_, _| true).unwrap();
-    assert_eq!((&copy.from[0].node, &copy.to), (&node("a"), &node("b")));
+    assert_eq!(
+        super::backups::backup(&story),
+        Some((node("b"), vec![node("a")]))
+    );
 }

@@ -7,10 +7,10 @@ use convoy_common::ids::{
 };
 use convoy_common::inputs::StagingView;
 
-use super::{Live, Scheduling, progress, reason};
+use super::{Live, Scheduling, progress, reason, warnings};
 use crate::cluster::Cluster;
 use crate::job::{Job, JobTimes, PhaseName};
-use crate::limits::MAX_SUMMARY_REASON_BYTES;
+use crate::limits::{MAX_SUMMARY_REASON_BYTES, MAX_SUMMARY_WARNINGS};
 use crate::node::{Node, NodeState, Withheld};
 use crate::records::Evaluation;
 use crate::text::cut;
@@ -30,6 +30,8 @@ pub struct JobSummary {
     pub phase: PhaseName,
     /// One sentence with subject and numbers, in every phase; cut to [`MAX_SUMMARY_REASON_BYTES`].
     pub reason: String,
+    /// The first [`MAX_SUMMARY_WARNINGS`], cut likewise.
+    pub warnings: Vec<String>,
     /// The most workers that it may have.
     pub wanted: u32,
     /// Its priority and its place in the queue.
@@ -69,7 +71,7 @@ pub struct NodeView {
     pub lost: Option<String>,
     /// Why its workers leave it and no others are placed on it; none while that is not so.
     pub drains: Option<String>,
-    /// Whether it drains, and no job needs it any more: it can be switched off.
+    /// Whether it drains, and no worker is left. The leader also waits for copies of its files.
     pub is_drained: bool,
     /// Workers that it can run at the same time.
     pub slots: u32,
@@ -107,6 +109,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
     let (progress, staging) = (progress.as_ref(), live.inputs.staging_of(job));
     let scheduling = Scheduling::new(cluster, job, live.plan);
     let reason = reason(cluster, job, live);
+    let warnings = warnings(job, live).into_iter().take(MAX_SUMMARY_WARNINGS);
     let sentence = reason.lines().next().unwrap_or_default().to_owned();
     let live = u32::try_from(job.live_workers().count()).unwrap_or(u32::MAX);
     let training = job.members().filter(|member| job.is_live(&member.worker));
@@ -117,6 +120,9 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
         owner: job.owner_name().cloned(),
         phase: job.state(),
         reason: cut(sentence, MAX_SUMMARY_REASON_BYTES),
+        warnings: warnings
+            .map(|warning| cut(warning, MAX_SUMMARY_REASON_BYTES))
+            .collect(),
         wanted: job.wanted,
         scheduling,
         live,
@@ -163,7 +169,7 @@ pub fn node_view(cluster: &Cluster, id: &NodeId, node: &Node) -> NodeView {
             NodeState::Lost { reason } => Some(reason.clone()),
         },
         drains: node.drains().map(str::to_owned),
-        is_drained: node.drains().is_some() && !cluster.needs_node(id),
+        is_drained: node.drains().is_some() && !cluster.has_workers_on(id),
         slots: offer.slots,
         used,
         advertised_host: offer.advertised_host.clone(),

@@ -28,6 +28,7 @@ pub(super) fn reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
 fn phase_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     let trouble = live.evidence.waits_for(job);
     match &job.phase {
+        JobPhase::Training if job.has_lost_state() => format!("waits, as {}", lost_state(job)),
         JobPhase::Waiting => queue_reason(cluster, job, live.plan),
         JobPhase::Training if job.is_queued() => preempted_reason(cluster, job, live),
         JobPhase::Forming => trouble.unwrap_or_else(|| forming_reason(job, live)),
@@ -87,7 +88,17 @@ fn preempted_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> String {
     }
 }
 
+fn lost_state(job: &Job) -> String {
+    format!(
+        "its state is lost: bring back a disk with its checkpoint, or give that up with `convoy resume {} --from-start`",
+        job.id
+    )
+}
+
 fn rest_reason(job: &Job, why: &str) -> String {
+    if job.has_lost_state() {
+        return format!("paused: {why}; {}", lost_state(job));
+    }
     let cure = match why {
         RUN_ENDED => format!(
             "the command that began it, with --resume={} or as a sweep without --halving,",
@@ -151,7 +162,9 @@ fn recovery_reason(cluster: &Cluster, job: &Job, live: Live<'_>) -> Option<Strin
     let waits = if !homes.is_empty() {
         let homes: Vec<&str> = homes.iter().map(|node| node.as_str()).collect();
         let homes = homes.join(" or ");
-        format!("waits for a slot on node {homes}, where its newest checkpoint is kept")
+        format!(
+            "waits for a slot on node {homes}, where its newest checkpoint is kept, or for a copy of that"
+        )
     } else if !crew.absent.is_empty() {
         format!("waits for {} to reconnect", crew::names(&crew.absent))
     } else if present < least as usize {

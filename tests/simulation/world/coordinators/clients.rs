@@ -570,6 +570,34 @@ impl World {
         self.after_turn(leader)
     }
 
+    pub(crate) fn ask_for_nodes(
+        &mut self,
+    ) -> Result<Option<Call<v1::ListNodesReply>>, crate::record::Violation> {
+        let Some(leader) = self.coordinators.leader() else {
+            return Ok(None);
+        };
+        let process = self.coordinators.process(leader, self.now_us);
+        let call = process.map(|(running, now)| running.coordinator.list_nodes(now));
+        self.after_turn(leader).map(|()| call)
+    }
+
+    /// As `convoy resume --from-start`.
+    pub(crate) fn ask_to_start_again(&mut self) -> Checked {
+        let Some(leader) = self.coordinators.leader() else {
+            return Ok(());
+        };
+        let request = v1::ResumeRequest {
+            job_id: self.job().id.to_string(),
+            from_start: true,
+            ..v1::ResumeRequest::default()
+        };
+        if let Some((running, now)) = self.coordinators.process(leader, self.now_us) {
+            let call = running.coordinator.resume(request, now);
+            running.open.push(call.into());
+        }
+        self.after_turn(leader)
+    }
+
     /// Proposes something that no coordinator decided.
     pub(crate) fn propose_by_nobody(&mut self, command: Command) {
         let Some(leader) = self.coordinators.leader() else {

@@ -55,7 +55,7 @@ struct Life {
 
 impl Agent {
     /// `copies`: whether it copies checkpoints, which others read at an address that says nothing here.
-    pub(crate) fn hello(&self, slots: u32, copies: bool) -> Report {
+    pub(crate) fn hello(&self, slots: u32, copies: bool, verifies_copies: bool) -> Report {
         let copies_address = copies.then(|| "127.0.0.1:1".to_owned());
         Report::Hello(v1::AgentHello {
             protocol_version: PROTOCOL_VERSION,
@@ -65,6 +65,7 @@ impl Agent {
             slots,
             advertised_host: "127.0.0.1".to_owned(),
             copies_address: copies_address.unwrap_or_default(),
+            verifies_copies,
             ..v1::AgentHello::default()
         })
     }
@@ -241,6 +242,7 @@ impl World {
             Directive::Revocations(_) => panic!("nobody has a certificate"),
             Directive::Clean(_) => panic!("nobody removes jobs"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),
+            Directive::VerifyCopies(request) => self.verify_copies(process, request),
             Directive::KeepCopy(order) => self.order_copy(process, Order::Keep(order)),
             Directive::DeleteCopy(which) => self.order_copy(process, Order::Delete(which)),
         }

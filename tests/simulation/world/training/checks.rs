@@ -235,7 +235,10 @@ impl Checks {
     pub(crate) fn stored(job: &Job, storage: &Storage) -> Checked {
         for checkpoint in &job.checkpoints {
             for slice in &checkpoint.slices {
-                let is_missing = |node: &u64| !storage.holds(*node, &slice.file, &slice.blake3.0);
+                let is_missing = |node: &u64| {
+                    !storage.holds(*node, &slice.file, &slice.blake3.0)
+                        && !storage.wiped.contains(&(*node, slice.file.clone()))
+                };
                 if let Some(node) = holders(checkpoint).find(is_missing) {
                     return violated(format!(
                         "slice {} of a committed checkpoint is gone from node {node}, or another",
@@ -331,6 +334,10 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::AgentLeaves { .. }
         | Command::DrainNode { .. }
         | Command::RemoveNode { .. }
+        | Command::ForgetNode(_)
+        | Command::CopyLost(_)
+        | Command::RequeueJob(_)
+        | Command::WorkerSlow(_)
         | Command::FinishJob { .. }
         | Command::EvictWorker { .. }
         | Command::BarNode { .. }

@@ -94,7 +94,10 @@ impl World {
     fn keep_copy(&mut self, process: u64, node: u64, order: v1::KeepCopy) {
         let v1::KeepCopy { which, from } = order;
         let which = which.expect("something is to be copied");
-        let is_there = self.storage.found(node, &which).is_some();
+        let is_there = self
+            .storage
+            .found(node, &which)
+            .is_some_and(|found| self.storage.read(node, found).is_some());
         let mut sources = from.iter().map(|source| node_number(&source.node_id));
         let outcome = if is_there || sources.any(|from| self.take_copy(&which, from, node)) {
             self.see("copies kept");
@@ -118,6 +121,34 @@ impl World {
         }
         let manifest = self.storage.found(from, which).cloned();
         manifest.is_some_and(|manifest| self.storage.copy(manifest, from, to))
+    }
+
+    pub(crate) fn verify_copies(&mut self, process: u64, request: v1::VerifyCopies) {
+        let node = self.agents[&process].node;
+        let problem = |copy: v1::ExpectedCopy| {
+            let expected = copy.checkpoint.expect("something is to be verified");
+            let has_manifest = || {
+                self.storage
+                    .keepers(expected.generation, expected.step)
+                    .any(|keeper| keeper == node || !self.plan.has_own_disks)
+            };
+            let is_intact = self.storage.read(node, &expected).is_some()
+                && (!copy.has_manifest || has_manifest());
+            if is_intact && copy.write_manifest {
+                self.storage.write_manifest(node, expected);
+            }
+            if is_intact {
+                ""
+            } else {
+                "it is missing or damaged"
+            }
+            .to_owned()
+        };
+        let problems = request.copies.into_iter().map(problem).collect();
+        self.say(
+            process,
+            Up::Agent(Report::CopiesVerified(v1::CopiesVerified { problems })),
+        );
     }
 
     fn delete_copy(&mut self, process: u64, node: u64, which: &v1::KeptCheckpoint) {

@@ -7,20 +7,38 @@ use convoy_state_machine::Command;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::node::Node;
 
-use super::World;
 use super::copies::node_number;
+use super::{Event, World};
 use crate::record::{Checked, violated};
+
+/// How often the owner looks at a job that has lost checkpoints.
+const OWNER_POLL_US: u64 = 1_000_000;
 
 /// The checkpoints that were committed so far.
 #[derive(Default)]
 pub(crate) struct Committed {
     /// Generations and steps of those with a manifest, before the newest command.
     complete: Vec<(u64, u64)>,
+    has_lost_any: bool,
 }
 
 impl World {
     /// A command was applied.
     pub(crate) fn check_disks(&mut self, command: &Command, is_done: bool) -> Checked {
+        if !self.committed.has_lost_any && !self.job().lost_checkpoints().is_empty() {
+            self.committed.has_lost_any = true;
+            self.after(OWNER_POLL_US, Event::GiveUpLostState);
+        }
+        if let (
+            Command::RestoreFrom {
+                checkpoint: None, ..
+            },
+            true,
+        ) = (command, is_done)
+            && self.committed.complete.iter().any(|(_, step)| *step > 0)
+        {
+            return violated("the job had a checkpoint, and starts again unasked");
+        }
         if !self.plan.has_own_disks {
             return Ok(());
         }
@@ -41,6 +59,18 @@ impl World {
         let complete = checkpoints.filter(|known| known.manifest_written);
         let complete = complete.map(|known| (known.key.generation.0, known.key.step.0));
         self.committed.complete = complete.collect();
+        Ok(())
+    }
+
+    pub(crate) fn give_up_lost_state(&mut self) -> Checked {
+        if !self.storage.is_damaged && self.storage.wiped.is_empty() {
+            return violated("an intact checkpoint counts as lost");
+        }
+        self.after(OWNER_POLL_US, Event::GiveUpLostState);
+        if self.is_training() && self.job().has_lost_state() {
+            self.see("lost states given up");
+            return self.ask_to_start_again();
+        }
         Ok(())
     }
 

@@ -362,6 +362,9 @@ impl World {
         self.tell(|| "faults are over".to_owned());
         self.calm_since_us = Some(self.now_us);
         self.calm_coordinators()?;
+        if self.plan.replaced_disks > 0 {
+            return Ok(());
+        }
         self.end_drains()
     }
 

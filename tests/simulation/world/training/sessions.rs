@@ -148,8 +148,9 @@ impl World {
             (known.session, known.is_open) = (Some(id), false);
         }
         let copies = self.plan.has_own_disks || self.plan.inputs.is_some();
+        let verifies = !self.is_mutated(super::plan::Mutation::CopiesAreNotVerified);
         let hello = match self.agents.get(&process) {
-            Some(agent) => Up::Agent(agent.hello(self.plan.slots, copies)),
+            Some(agent) => Up::Agent(agent.hello(self.plan.slots, copies, verifies)),
             None => match self.workers.get(&process) {
                 Some(worker) => Up::Worker(worker.hello(process)),
                 None => return,

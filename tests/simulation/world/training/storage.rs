@@ -1,7 +1,7 @@
 //! Where checkpoints lie: slices that are created once and never replaced, and manifests. All nodes share a folder, or each has a disk of
 //! its own, which outlives agents and machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Attempt, Rank, StepIndex};
 use convoy_common::order::spread;
@@ -33,6 +33,8 @@ pub(crate) struct Storage {
     /// By node; the first one has what all share.
     disks: Vec<Disk>,
     mutation: Option<Mutation>,
+    /// Nodes and files of the slices that went with a disk.
+    pub(crate) wiped: BTreeSet<(u64, String)>,
     /// Whether a slice was damaged on purpose.
     pub(crate) is_damaged: bool,
 }
@@ -64,6 +66,7 @@ impl Storage {
         Self {
             disks: vec![Disk::default(); disks as usize],
             mutation: plan.mutation,
+            wiped: BTreeSet::new(),
             is_damaged: false,
         }
     }
@@ -156,7 +159,7 @@ impl Storage {
             let copied = self.disk(from).slices.get(&slice.file).copied();
             let slices = &mut self.disk_mut(to).slices;
             if let Some(copied) = copied {
-                slices.entry(slice.file.clone()).or_insert(copied);
+                slices.insert(slice.file.clone(), copied);
             }
         }
         self.read(to, &manifest).is_some() && self.write_manifest(to, manifest)
@@ -185,6 +188,11 @@ impl Storage {
         let before = slices.len();
         slices.retain(|file, _| !file.starts_with(&own));
         slices.len() < before
+    }
+
+    pub(crate) fn wipe(&mut self, node: u64) {
+        let files = std::mem::take(self.disk_mut(node)).slices.into_keys();
+        self.wiped.extend(files.map(|file| (node, file)));
     }
 
     /// Damages one of the slices, the newest for 0.

@@ -67,13 +67,17 @@ impl Agent {
         });
     }
 
-    /// Deletes on a thread of its own. Only this session is answered: the next leader did not ask.
     pub(super) fn clean(&self, directive: v1::Clean) {
-        let (workplace, reporter) = (Arc::clone(&self.workplace), self.reporter.clone());
+        let workplace = Arc::clone(&self.workplace);
+        self.answer_in_session(move || cleaning::clean(&workplace, &directive));
+    }
+
+    /// Works on a thread of its own. Only this session is answered: the next leader did not ask.
+    pub(super) fn answer_in_session(&self, work: impl FnOnce() -> Report + Send + 'static) {
+        let reporter = self.reporter.clone();
         tokio::spawn(async move {
-            let clean = move || cleaning::clean(&workplace, &directive);
             if let (Ok(report), Some(reporter)) =
-                (tokio::task::spawn_blocking(clean).await, reporter)
+                (tokio::task::spawn_blocking(work).await, reporter)
                 && let Err(error) = reporter.send(report).await
             {
                 tracing::debug!(%error, "not reported");
@@ -143,7 +147,11 @@ impl Agent {
     pub(super) fn report_load(&self, load: NodeLoad) {
         if let Some(reporter) = &self.reporter
             && !matches!(
-                reporter.try_send(wire::load(load, self.withheld.as_ref())),
+                reporter.try_send(wire::load(
+                    load,
+                    self.fitness.disk.free_bytes,
+                    self.withheld.as_ref()
+                )),
                 Ok(true)
             )
         {

@@ -38,6 +38,10 @@ impl Agent {
                 self.delete_copy(which);
                 Vec::new()
             }
+            Directive::VerifyCopies(request) => {
+                self.answer_in_session(|| crate::copies::verify(request));
+                Vec::new()
+            }
             Directive::Clean(directive) => {
                 self.clean(directive);
                 Vec::new()

@@ -5,11 +5,14 @@ use std::time::Instant;
 
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_session::agent::Obituary;
+use convoy_session::agent::{Action, Obituary};
+use tokio::sync::mpsc;
 
 use super::{Agent, Event};
+use crate::disk::{self, DiskStatus};
 use crate::fitness::{Fitness, Withheld};
 use crate::interface::check_listen;
+use crate::life::Workplace;
 use crate::status::Board;
 use crate::trial::try_worker;
 use crate::wire;
@@ -28,7 +31,29 @@ pub(super) fn begin(
     (fitness, withheld)
 }
 
+pub(super) async fn check_disks(workplace: &Workplace, events: &mpsc::UnboundedSender<Event>) {
+    if let Some(status) = disk::check(workplace).await {
+        // Nobody needs to know once the agent has ended.
+        let _ = events.send(Event::DisksChecked(status));
+    }
+}
+
 impl Agent {
+    pub(super) fn begin_disk_check(&self) {
+        let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
+        tokio::spawn(async move { check_disks(&workplace, &events).await });
+    }
+
+    pub(super) async fn disks_checked(&mut self, status: DiskStatus) -> Vec<Action> {
+        if self.fitness.disk.problem.is_some() && status.problem.is_none() {
+            // The last trial may have failed for the same cause.
+            self.begin_trial();
+        }
+        self.fitness.disk = status;
+        self.offer_what_is_fit().await;
+        Vec::new()
+    }
+
     /// Has a worker started to see whether it can, unless one is under way.
     pub(super) fn begin_trial(&mut self) {
         if !self.fitness.begin_trial() {
@@ -37,6 +62,7 @@ impl Agent {
         let (workplace, events) = (Arc::clone(&self.workplace), self.events.clone());
         tokio::spawn(async move {
             let found = try_worker(&workplace).await;
+            check_disks(&workplace, &events).await;
             // Nobody needs to know once the agent has ended.
             let _ = events.send(Event::Tried(found));
         });

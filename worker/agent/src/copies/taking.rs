@@ -1,12 +1,11 @@
 //! Copies a checkpoint from another node.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use convoy_checkpoint::{Manifest, SliceRecord, verify, write_manifest};
+use convoy_checkpoint::{Manifest, SliceRecord, receive_slice, write_manifest};
 use convoy_client::agents;
 use convoy_files::Created;
 use convoy_proto::v1;
@@ -17,6 +16,7 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::Wanted;
+use super::verification::verify_slices;
 use crate::life::Workplace;
 
 /// For the next part of a file; a disk that takes longer is in trouble.
@@ -73,12 +73,14 @@ async fn take_from(
     let is_right = wanted.is_of(&manifest) && manifest.check().is_ok();
     ensure!(is_right, "another checkpoint lies there");
     let folder = wanted.folder();
+    let bytes = manifest.slices.iter().map(|slice| slice.bytes).sum();
+    crate::disk::check_room(&wanted.root, bytes)?;
     convoy_files::ensure_folder(&folder)?;
     let (mut taken, mut own) = (Ok(()), Vec::new());
     for slice in &manifest.slices {
         let path = folder.join(&slice.file);
         let written = match client.read(asked(&slice.file)).await {
-            Ok(parts) => write(path.clone(), slice.clone(), parts.into_inner()).await,
+            Ok(parts) => write(folder.clone(), slice.clone(), parts.into_inner()).await,
             Err(status) => Err(status).with_context(|| format!("no slice {}", slice.file)),
         };
         match written {
@@ -95,29 +97,13 @@ async fn take_from(
 
 /// Writes a slice as it comes, no more of it than the manifest says.
 async fn write(
-    path: PathBuf,
+    folder: PathBuf,
     slice: SliceRecord,
     mut parts: Streaming<v1::SlicePart>,
 ) -> anyhow::Result<Created> {
     let (sender, mut received) = mpsc::channel::<Vec<u8>>(PARTS_AHEAD);
-    let bytes = slice.bytes;
-    let writing = spawn_blocking(move || {
-        convoy_files::create_new(&path, |file| {
-            let mut left = bytes;
-            while let Some(part) = received.blocking_recv() {
-                left = left.checked_sub(part.len() as u64).ok_or_else(|| {
-                    io::Error::other(format!("more than the {bytes} bytes of the slice came"))
-                })?;
-                file.write_all(&part)?;
-            }
-            match left {
-                0 => Ok(()),
-                _ => Err(io::Error::other(format!(
-                    "{left} of {bytes} bytes did not come"
-                ))),
-            }
-        })
-    });
+    let received = std::iter::from_fn(move || received.blocking_recv());
+    let writing = spawn_blocking(move || receive_slice(&folder, &slice, received));
     let mut broken: anyhow::Result<()> = Ok(());
     loop {
         match timeout(PART_LIMIT, parts.message()).await {
@@ -151,7 +137,7 @@ fn finish(
     own: &[PathBuf],
 ) -> anyhow::Result<()> {
     let finished = taken
-        .and_then(|()| Ok(verify(folder, manifest)?))
+        .and_then(|()| verify_slices(folder, &manifest.slices, false))
         .and_then(|()| Ok(write_manifest(folder, manifest).map(drop)?));
     if finished.is_err() {
         for path in own {

@@ -35,6 +35,7 @@ pub(in crate::leader::tests) fn agent_hello(name: &str, slots: u32) -> AgentHell
         epoch: None,
         allows_chaos: true,
         cleans: true,
+        verifies_copies: true,
     }
 }
 

@@ -1,0 +1,87 @@
+//! Warns of a worker that keeps slowing its group.
+
+use convoy_common::balance::straggler;
+use convoy_common::ids::WorkerRef;
+use convoy_state_machine::Command;
+use convoy_state_machine::command::SlowWorker;
+use convoy_state_machine::job::Job;
+use convoy_state_machine::text::slow_worker;
+use convoy_state_machine::time::Moment;
+use convoy_state_machine::version::ClusterVersion;
+
+use super::{Activity, Context, LiveJob};
+
+/// Between two samples of the workers' times.
+const SAMPLE_MS: u64 = 1_000;
+/// A slow sample adds this to a worker's score, and any other takes one away: a worker that is slow
+/// in bursts counts too.
+const SLOW_SAMPLE_SCORE: u32 = 2;
+/// The warning begins at this score, after ten slow samples at the least, and ends at 0.
+const WARNING_SCORE: u32 = 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Stragglers {
+    next_sample: Moment,
+    suspect: Option<SlowWorker>,
+    score: u32,
+    is_reported: bool,
+}
+
+impl Stragglers {
+    /// Returns the worker when its warning begins.
+    fn sample(&mut self, slowest: Option<SlowWorker>) -> Option<SlowWorker> {
+        let is_suspect = |slow: &SlowWorker| {
+            self.suspect
+                .as_ref()
+                .is_none_or(|known| known.worker == slow.worker)
+        };
+        let Some(slow) = slowest.filter(is_suspect) else {
+            self.score = self.score.saturating_sub(1);
+            if self.score == 0 {
+                (self.suspect, self.is_reported) = (None, false);
+            }
+            return None;
+        };
+        self.score = (self.score + SLOW_SAMPLE_SCORE).min(WARNING_SCORE);
+        if self.is_reported {
+            return None;
+        }
+        (self.suspect, self.is_reported) = (Some(slow), self.score == WARNING_SCORE);
+        self.suspect.clone().filter(|_| self.is_reported)
+    }
+}
+
+impl LiveJob {
+    pub(super) fn activity_reported(
+        &mut self,
+        cx: &mut Context<'_>,
+        worker: &WorkerRef,
+        activity: Activity,
+    ) {
+        self.activities.heard(worker, activity, cx.now);
+        if cx.now < self.stragglers.next_sample {
+            return;
+        }
+        self.stragglers.next_sample = cx.now.plus_ms(SAMPLE_MS);
+        let members = cx.job.members().map(|member| &member.worker);
+        let times = members.map(|member| (member, self.activities.shard_us(member.worker) as f64));
+        let slowest = straggler(times.filter(|(_, time)| *time > 0.0));
+        let slowest = slowest.map(|(worker, ratio)| SlowWorker {
+            worker: worker.clone(),
+            percent: (100.0 * ratio) as u32,
+        });
+        if let Some(slow) = self.stragglers.sample(slowest)
+            && cx.cluster.version() >= ClusterVersion::DURABLE
+        {
+            cx.propose(Command::WorkerSlow(slow));
+        }
+    }
+
+    /// The worker that is warned of, and the warning.
+    pub(in crate::leader) fn slow_worker(&self, job: &Job) -> Option<(&WorkerRef, String)> {
+        let SlowWorker { worker, percent } = self.stragglers.suspect.as_ref()?;
+        let node = job.workers.get(&worker.worker)?.node.as_str();
+        let is_slow = self.stragglers.is_reported && job.is_live(worker) && !job.phase.is_over();
+        is_slow.then(|| (worker, slow_worker(worker.worker, node, *percent)))
+    }
+}

@@ -1,0 +1,131 @@
+//! Chooses the node that makes the next copy of a checkpoint or an input, and backs off from nodes
+//! that fail to.
+//!
+//! **Invariant:** a node has one order at a time, and so has a subject.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use convoy_common::ids::NodeId;
+use convoy_state_machine::limits::MAX_SUMMARY_REASON_BYTES;
+use convoy_state_machine::time::Moment;
+
+/// Before a node is asked again for a copy that it failed to make; multiplied by its failures.
+const RETRY_MS: u64 = 10_000;
+/// The longest such delay.
+const MAX_RETRY_MS: u64 = 60_000;
+
+/// The running and failed copies of subjects `S`; `O` is what the owner keeps about an order.
+#[derive(Debug)]
+pub(super) struct Planner<S, O> {
+    running: BTreeMap<NodeId, (S, O)>,
+    failures: BTreeMap<(S, NodeId), Failure>,
+}
+
+#[derive(Debug)]
+struct Failure {
+    count: u64,
+    retry_at: Moment,
+    reason: String,
+}
+
+impl<S, O> Default for Planner<S, O> {
+    fn default() -> Self {
+        Self {
+            running: BTreeMap::new(),
+            failures: BTreeMap::new(),
+        }
+    }
+}
+
+impl<S: Clone + Ord, O> Planner<S, O> {
+    /// The idle candidate with the fewest failures, and of those the one with the highest rank.
+    pub(super) fn choose<'a>(
+        &self,
+        subject: &S,
+        candidates: impl Iterator<Item = (&'a NodeId, impl Ord)>,
+        now: Moment,
+    ) -> Option<&'a NodeId> {
+        if self.is_running(subject) {
+            return None;
+        }
+        let ready = candidates.filter_map(|(node, rank)| {
+            let failure = self.failure(subject, node);
+            let is_due = failure.is_none_or(|failure| now >= failure.retry_at);
+            let failures = failure.map_or(0, |failure| failure.count);
+            (is_due && self.order(node).is_none()).then_some((failures, Reverse(rank), node))
+        });
+        ready.min().map(|(.., node)| node)
+    }
+
+    /// Why no copy can be made: there is no candidate, or each has failed.
+    pub(super) fn obstacle<'a>(
+        &self,
+        subject: &S,
+        candidates: impl Iterator<Item = (&'a NodeId, impl Ord)>,
+    ) -> Option<String> {
+        let mut obstacle = "no other node is available".to_owned();
+        for (node, _) in candidates {
+            let reason = &self.failure(subject, node)?.reason;
+            obstacle = format!("node {node} could not make a copy: {reason}");
+        }
+        Some(obstacle)
+    }
+
+    pub(super) fn start(&mut self, node: &NodeId, subject: S, order: O) {
+        self.running.insert(node.clone(), (subject, order));
+    }
+
+    pub(super) fn order(&self, node: &NodeId) -> Option<&O> {
+        self.running.get(node).map(|(_, order)| order)
+    }
+
+    pub(super) fn orders(&self) -> impl Iterator<Item = (&NodeId, &O)> {
+        self.running.iter().map(|(node, (_, order))| (node, order))
+    }
+
+    pub(super) fn is_running(&self, subject: &S) -> bool {
+        self.running.values().any(|(running, _)| running == subject)
+    }
+
+    /// Ends the orders for which `goes_on` is false.
+    pub(super) fn retain(&mut self, goes_on: impl Fn(&NodeId, &O) -> bool) {
+        self.running.retain(|node, (_, order)| goes_on(node, order));
+    }
+
+    /// Ends the node's order. Returns how often the node has failed at its subject.
+    pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: Moment) -> u64 {
+        let Some((subject, _)) = self.running.remove(node) else {
+            return 0;
+        };
+        let count = self
+            .failure(&subject, node)
+            .map_or(0, |before| before.count)
+            + 1;
+        // What was not retried long after it was due is no longer needed.
+        self.failures
+            .retain(|_, failure| now.ms_since(failure.retry_at) < MAX_RETRY_MS);
+        let failure = Failure {
+            count,
+            retry_at: now.plus_ms((count * RETRY_MS).min(MAX_RETRY_MS)),
+            reason: reason[..reason.floor_char_boundary(MAX_SUMMARY_REASON_BYTES)].to_owned(),
+        };
+        self.failures.insert((subject, node.clone()), failure);
+        count
+    }
+
+    /// Whether some node waits to retry this subject.
+    pub(super) fn has_failed(&self, subject: &S, now: Moment) -> bool {
+        let mut failures = self.failures.iter();
+        failures.any(|((failed, _), failure)| failed == subject && now < failure.retry_at)
+    }
+
+    /// Call when a node has changed: a source may be back, or a disk have room.
+    pub(super) fn forget_failures(&mut self) {
+        self.failures.clear();
+    }
+
+    fn failure(&self, subject: &S, node: &NodeId) -> Option<&Failure> {
+        self.failures.get(&(subject.clone(), node.clone()))
+    }
+}

@@ -1,0 +1,107 @@
+//! Compares copies on this node with their committed hashes.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use convoy_checkpoint::{
+    CheckpointError, Digest, SliceRecord, read_manifest, verify_slice, write_manifest,
+};
+use convoy_proto::v1;
+use convoy_proto::v1::agent_report::Report;
+use convoy_session::parse_manifest;
+
+/// A file that seems unchanged is hashed again after this time, as disks also corrupt silently.
+const REHASH_PERIOD: Duration = Duration::from_secs(24 * 3_600);
+
+/// The result of hashing a slice.
+struct Hashed {
+    /// The file's inode, size and change time, and the expected digest.
+    stamp: Option<(u64, u64, i64, i64, Digest)>,
+    at: Instant,
+    result: Result<(), String>,
+}
+
+fn cache() -> MutexGuard<'static, BTreeMap<PathBuf, Hashed>> {
+    static CACHE: Mutex<BTreeMap<PathBuf, Hashed>> = Mutex::new(BTreeMap::new());
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Answers the leader's request. Blocks on the file system.
+pub(crate) fn verify(request: v1::VerifyCopies) -> Report {
+    cache().retain(|_, hashed| hashed.at.elapsed() < REHASH_PERIOD);
+    let errors = request
+        .copies
+        .into_iter()
+        .map(|copy| verify_copy(copy).err());
+    let problems = errors.map(|error| error.map_or_else(String::new, |error| error.to_string()));
+    Report::CopiesVerified(v1::CopiesVerified {
+        problems: problems.collect(),
+    })
+}
+
+fn verify_copy(copy: v1::ExpectedCopy) -> anyhow::Result<()> {
+    let checkpoint = copy.checkpoint.context("no checkpoint is named")?;
+    let folder = &PathBuf::from(&checkpoint.folder);
+    let manifest = parse_manifest(checkpoint)?;
+    // A deletion must not come between the check of the slices and the manifest.
+    let _turn = copy.write_manifest.then(|| super::TURN.blocking_lock());
+    ensure!(folder.is_dir(), "{} is missing", folder.display());
+    verify_slices(folder, &manifest.slices, copy.rehash)?;
+    if copy.write_manifest {
+        write_manifest(folder, &manifest)?;
+    } else if copy.has_manifest {
+        let is_same = manifest.is_same_checkpoint(read_manifest(folder)?);
+        ensure!(
+            is_same,
+            "the manifest in {} is not the committed one",
+            folder.display()
+        );
+    }
+    Ok(())
+}
+
+/// Without `rehash`, reads only the slices that have changed since they were last hashed.
+pub(super) fn verify_slices(
+    folder: &Path,
+    slices: &[SliceRecord],
+    rehash: bool,
+) -> anyhow::Result<()> {
+    for slice in slices {
+        let path = folder.join(&slice.file);
+        let stamp = path.symlink_metadata().ok();
+        let stamp = stamp.map(|file| {
+            (
+                file.ino(),
+                file.len(),
+                file.ctime(),
+                file.ctime_nsec(),
+                slice.blake3,
+            )
+        });
+        let is_current = |hashed: &&Hashed| hashed.stamp == stamp && !rehash;
+        let known = cache()
+            .get(&path)
+            .filter(is_current)
+            .map(|hashed| hashed.result.clone());
+        if let Some(result) = known {
+            result.map_err(anyhow::Error::msg)?;
+            continue;
+        }
+        cache().remove(&path);
+        let verified = verify_slice(folder, slice);
+        // Other errors may pass, and cost little to find again.
+        if let Ok(()) | Err(CheckpointError::SliceDigest { .. }) = &verified {
+            let (at, result) = (
+                Instant::now(),
+                verified.as_ref().copied().map_err(ToString::to_string),
+            );
+            cache().insert(path, Hashed { stamp, at, result });
+        }
+        verified?;
+    }
+    Ok(())
+}

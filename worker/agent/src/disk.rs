@@ -1,0 +1,91 @@
+//! Whether the agent's folders can be written to, and how much room they have.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::life::Workplace;
+
+/// A disk with less free space counts as full: specs and logs must still fit.
+const RESERVE_BYTES: u64 = 64_000_000;
+/// On a small disk the reserve is this fraction of it.
+const RESERVE_DIVISOR: u64 = 50;
+/// A disk that takes longer to answer keeps its last status.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The state of the disks of `work_dir`, `log_dir` and `input_dir`.
+#[derive(Debug, Default)]
+pub(crate) struct DiskStatus {
+    /// On the fullest of them.
+    pub(crate) free_bytes: Option<u64>,
+    /// Why no worker can start. It has no changing numbers, as each change is committed.
+    pub(crate) problem: Option<String>,
+}
+
+/// None if a disk does not answer in time.
+pub(crate) async fn check(workplace: &Workplace) -> Option<DiskStatus> {
+    // A file server that hangs must not take one thread after another.
+    static ONE_AT_A_TIME: Semaphore = Semaphore::const_new(1);
+    let mut folders = vec![
+        workplace.work_dir.clone(),
+        workplace.store.folder().to_owned(),
+    ];
+    folders.extend(workplace.log_dir.clone());
+    let checked = async {
+        let permit = ONE_AT_A_TIME.acquire().await.ok()?;
+        let check = move || {
+            let _permit = permit;
+            check_folders(&folders)
+        };
+        spawn_blocking(check).await.ok()
+    };
+    timeout(CHECK_TIMEOUT, checked).await.ok()?
+}
+
+fn check_folders(folders: &[PathBuf]) -> DiskStatus {
+    let mut folders = Vec::from_iter(folders.iter().map(|folder| existing_ancestor(folder)));
+    folders.dedup();
+    let checked = folders.iter().try_for_each(|folder| {
+        check_room(folder, 0)?;
+        // Not synced: that would keep a shared file server busy.
+        let written = tempfile::tempfile_in(folder).and_then(|mut file| file.write_all(&[0]));
+        written.map_err(|error| anyhow!("cannot write to {}: {}", folder.display(), error.kind()))
+    });
+    DiskStatus {
+        free_bytes: folders
+            .into_iter()
+            .filter_map(convoy_files::free_bytes)
+            .min(),
+        problem: checked.err().map(|error| error.to_string()),
+    }
+}
+
+/// Fails unless `bytes` fit on the folder's disk without making it full.
+pub(crate) fn check_room(folder: &Path, bytes: u64) -> anyhow::Result<()> {
+    let disk = rustix::fs::statvfs(existing_ancestor(folder));
+    // Some file systems report no size; a write shows whether they have room.
+    let Some(disk) = disk.ok().filter(|disk| disk.f_blocks > 0) else {
+        return Ok(());
+    };
+    let reserve = RESERVE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR);
+    let needed = bytes.saturating_add(reserve);
+    ensure!(
+        disk.f_bavail.saturating_mul(disk.f_frsize) >= needed,
+        "the disk of {} is full, with less than {} MB free: make room, for example with `convoy prune`",
+        folder.display(),
+        needed.div_ceil(1_000_000)
+    );
+    Ok(())
+}
+
+fn existing_ancestor(folder: &Path) -> &Path {
+    folder
+        .ancestors()
+        .find(|path| path.exists())
+        .unwrap_or(folder)
+}
