@@ -240,6 +240,43 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
 }
 
 #[test]
+fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_ones() {
+    let Some(mut team) = Team::new(2) else { return };
+    team.start(1, INIT);
+    let join = format!("{} --name gpu --slots 1", team.printed(1, ".node."));
+    team.printed(1, "coordinator listens");
+    team.start(2, &join);
+    await_members(&team, 1, 1, 1);
+    team.run(2, &team.run(1, "convoy user add ada"));
+    write_job(&team, 2, ENDLESS);
+    for _ in 0..3 {
+        team.run(2, "convoy submit tiny.toml --workers 1");
+    }
+    goes_on(&team, 1, 1);
+    team.run(1, "convoy resubmit tiny-1 --as-admin --priority low");
+    let listed = |line| team.json(1, line)["jobs"].as_array().unwrap().len();
+    assert_eq!(listed("convoy ps --owner ada"), 3);
+    let denied = team.try_run(2, "convoy cancel --owner admin").unwrap_err();
+    assert!(denied.contains("tiny-4"), "{denied}");
+    let mixed = team
+        .try_run(1, "convoy cancel tiny-4 --owner ada")
+        .unwrap_err();
+    assert!(mixed.contains("cannot be used with"), "{mixed}");
+
+    let revoked = team.run(1, "convoy user revoke ada");
+    let jobs = "  tiny-1 (training)\n  tiny-2 (waiting)\n  tiny-3 (waiting)\n`";
+    assert!(revoked.contains(jobs), "{revoked}");
+    let command = revoked.split('`').nth(1).unwrap();
+    let cancelled = team.run(1, command);
+    let order = Vec::from_iter(cancelled.lines().filter_map(|line| line.split(' ').nth(1)));
+    assert_eq!(order, ["tiny-3", "tiny-2", "tiny-1"]);
+    assert_eq!(listed("convoy ps --owner ada"), 0);
+    assert_eq!(listed("convoy ps --owner ada --all"), 3);
+    assert_eq!(listed("convoy ps"), 1);
+    assert!(team.run(1, command).contains("no open job belongs to ada"));
+}
+
+#[test]
 fn cluster_is_recovered_with_its_authority_and_its_users_from_a_backup() {
     let Some(mut team) = Team::new(1) else { return };
     team.start(1, INIT);

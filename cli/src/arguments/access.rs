@@ -82,7 +82,7 @@ pub(crate) enum UserCommand {
         #[arg(short, long, value_enum, default_value_t = OutputForm::Table)]
         output: OutputForm,
     },
-    /// End all tokens and open sessions of a user.
+    /// End all tokens, sessions and the quota of a user, and list their open jobs.
     Revoke {
         /// Their name.
         #[arg(value_parser = user_name)]

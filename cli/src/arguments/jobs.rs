@@ -2,10 +2,11 @@
 
 use clap::Args;
 use convoy_cli::arguments::{Coordinators, job_id, label};
-use convoy_common::ids::{InvalidId, JobId, NodeId};
+use convoy_common::ids::{InvalidId, JobId, NodeId, UserName};
 use convoy_common::limits::MAX_TAIL_LINES;
 use convoy_common::scheduling::{Priority, WorkerRange};
 
+use super::access::user_name;
 use super::{ListForm, OutputForm};
 use crate::job_place::JobPlace;
 use crate::spec_source::SpecSource;
@@ -46,6 +47,9 @@ pub(crate) struct PsArguments {
     /// Include jobs that have ended.
     #[arg(short, long)]
     pub(crate) all: bool,
+    /// Only the jobs of this user.
+    #[arg(long, value_name = "USER", value_parser = user_name)]
+    pub(crate) owner: Option<UserName>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = ListForm::Table)]
     pub(crate) output: ListForm,
@@ -107,8 +111,11 @@ pub(crate) struct DescribeArguments {
 #[derive(Debug, Args)]
 pub(crate) struct CancelArguments {
     /// Job ids, as `convoy ps` prints them.
-    #[arg(value_name = "JOB", required = true, value_parser = job_id)]
+    #[arg(value_name = "JOB", required_unless_present = "owner", value_parser = job_id)]
     pub(crate) jobs: Vec<JobId>,
+    /// Cancel all open jobs of this user.
+    #[arg(long, value_name = "USER", conflicts_with = "jobs", value_parser = user_name)]
+    pub(crate) owner: Option<UserName>,
     /// Reason, shown to everyone who looks at it later.
     #[arg(long, value_name = "TEXT", default_value = "as `convoy cancel` asked")]
     pub(crate) reason: String,

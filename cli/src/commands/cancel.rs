@@ -1,10 +1,12 @@
 //! `convoy cancel`.
 
+use std::cmp::Reverse;
 use std::process::ExitCode;
 
 use convoy_cli::words::one_line;
 use convoy_client::JobsClient;
-use convoy_common::ids::JobId;
+use convoy_common::ids::{InvalidId, JobId, UserName};
+use convoy_output::answer;
 use convoy_proto::v1;
 use convoy_status::JobState;
 
@@ -21,8 +23,36 @@ pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
             Ok(view) => Ok(outcome(&view)),
             Err(error) => Err(explained(&jobs, job, error).await),
         };
-        Ok(for_each_job(&arguments.jobs, cancel).await)
+        let Some(owner) = &arguments.owner else {
+            return Ok(for_each_job(&arguments.jobs, cancel).await);
+        };
+        let ids = cancellation_order(open_jobs(&jobs, owner).await?)?;
+        if ids.is_empty() {
+            answer(format_args!(
+                "no open job belongs to {owner}; `convoy ps` shows the owners"
+            ));
+        }
+        Ok(for_each_job(&ids, cancel).await)
     })
+}
+
+/// The jobs of `owner` that have not ended, in the order of their submission.
+pub(super) async fn open_jobs(
+    jobs: &JobsClient,
+    owner: &UserName,
+) -> anyhow::Result<Vec<v1::JobSummary>> {
+    let mut open = jobs.list_jobs(true).await?;
+    open.retain(|job| job.owner == owner.as_str());
+    Ok(open)
+}
+
+/// The queue from its end, then the other jobs: no cancellation lets one of them start.
+fn cancellation_order(mut jobs: Vec<v1::JobSummary>) -> Result<Vec<JobId>, InvalidId> {
+    jobs.sort_by_key(|job| {
+        let position = job.scheduling.as_ref().and_then(|queue| queue.position);
+        (job.workers_live > 0, Reverse(position))
+    });
+    jobs.into_iter().map(|job| job.job_id.try_into()).collect()
 }
 
 async fn cancelled(

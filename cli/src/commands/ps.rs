@@ -56,13 +56,18 @@ const COLUMNS: [Column<Line>; 12] = [
         let until = until.saturating_sub(job.idle_ms);
         known(job.started_unix_ms.map(|since| age(since, until)))
     }),
-    Column::always("REASON", |line| Cell::new(one_line(&line.job.reason))),
+    Column::always("REASON", |line| {
+        Cell::new(one_line(&line.job.reason_with_warnings()))
+    }),
 ];
 
 /// Lists jobs in the order of their submission.
 pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
     let jobs = JobsClient::of(arguments.coordinators.caller()?);
-    let jobs = block_on(async { Ok(jobs.list_jobs(!arguments.all).await?) })?;
+    let mut jobs = block_on(async { Ok(jobs.list_jobs(!arguments.all).await?) })?;
+    if let Some(owner) = &arguments.owner {
+        jobs.retain(|job| job.owner == owner.as_str());
+    }
     let jobs: Vec<JobSummary> = jobs.into_iter().map(JobSummary::from).collect();
     let by_user = queue::slots_by_user(&jobs).filter(|_| arguments.output != ListForm::Json);
     match arguments.output {

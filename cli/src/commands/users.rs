@@ -9,15 +9,17 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::failure::Misuse;
 use convoy_cli::moment::utc;
 use convoy_cli::words::one_line;
-use convoy_client::{AccountsClient, Caller, CoordinatorAddress};
+use convoy_client::{AccountsClient, Caller, CoordinatorAddress, JobsClient};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::UserName;
 use convoy_output::{answer, notice};
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
+use convoy_status::JobState;
 use serde::Serialize;
 
 use super::block_on;
+use super::cancel::open_jobs;
 use crate::arguments::{OutputForm, UserArguments, UserCommand};
 
 /// A line of `convoy user ls`.
@@ -61,12 +63,31 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
                     .await?;
                 answer(format_args!(
-                    "user {name} is revoked, with all their tokens; their jobs continue"
+                    "user {name} is revoked, with all their tokens"
                 ));
+                print_open_jobs(&caller, name).await;
             }
         }
         Ok(ExitCode::SUCCESS)
     })
+}
+
+/// The revocation has succeeded, so a failure here is only a warning.
+async fn print_open_jobs(caller: &Caller, owner: &UserName) {
+    match open_jobs(&JobsClient::of(caller.clone()), owner).await {
+        Ok(jobs) if jobs.is_empty() => answer("they have no open jobs"),
+        Ok(jobs) => {
+            answer("their jobs continue:");
+            for job in jobs {
+                let state = JobState::from(job.state());
+                answer(format_args!("  {} ({state})", job.job_id));
+            }
+            answer(format_args!("`convoy cancel --owner {owner}` cancels them"));
+        }
+        Err(error) => notice(format_args!(
+            "warning: their jobs continue, and can't be listed: {error}; try `convoy ps --owner {owner}`"
+        )),
+    }
 }
 
 /// `convoy cluster token`.
