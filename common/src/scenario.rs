@@ -221,6 +221,13 @@ impl Scenario {
         self.faults().any(|fault| fault.action == Action::FillDisk)
     }
 
+    /// Whether a node gets an empty disk at some time.
+    #[must_use]
+    pub fn replaces_disks(&self) -> bool {
+        self.faults()
+            .any(|fault| fault.action == Action::ReplaceDisk)
+    }
+
     /// The short form; the whole scenario where it has none. Faults at a step stay in it, since only the job knows how many steps an
     /// epoch has.
     #[must_use]

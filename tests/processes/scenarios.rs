@@ -156,6 +156,31 @@ fn long_scenario_of_nodes_that_come_and_go_loses_nothing() {
 }
 
 #[test]
+#[ignore = "a minute"]
+fn long_scenario_of_replaced_disks_keeps_the_weights_of_finished_paused_and_training_jobs() {
+    let figures = play_short("disks-replaced", &["replace_disk"; 3]);
+    assert_formed_anew(&figures);
+    for name in ["finished job", "paused job"] {
+        let mut checks = figures["checks"].as_array().unwrap().iter();
+        let check = checks.find(|check| check["name"] == name).unwrap();
+        assert_eq!(check["passed"], true, "{check}");
+    }
+}
+
+#[test]
+fn disks_of_a_cluster_that_runs_already_are_never_replaced() {
+    let cluster = Cluster::of(Coordinators::that_allow_chaos());
+    let (folder, endpoints) = (
+        tempfile::tempdir().unwrap(),
+        cluster.coordinators.endpoints(),
+    );
+    let arguments = ["--job", "calm-1", "--coordinators", &endpoints];
+    let ended = start("disks-replaced", folder.path(), &arguments).wait();
+    assert_eq!(ended.code, Some(2), "{}", ended.text);
+    assert!(ended.text.contains("own cluster"), "{}", ended.text);
+}
+
+#[test]
 fn scenario_that_is_interrupted_leaves_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let mut run = start("leader-lost", folder.path(), &[]);
@@ -257,6 +282,7 @@ fn long_scenarios_lose_nothing() {
         "node-cut-off",
         "slow-link",
         "disk-full",
+        "disks-replaced",
         "nodes-replaced",
         "transfer-broken",
     ] {

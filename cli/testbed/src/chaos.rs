@@ -12,7 +12,9 @@ mod arguments;
 mod checks;
 mod conductor;
 mod course;
+mod disk_replacement;
 mod drains;
+mod idle_jobs;
 mod job;
 mod network;
 mod orders;
@@ -44,9 +46,10 @@ use convoy_output::{answer, notice};
 use convoy_proto::v1;
 
 pub use self::arguments::ChaosArguments;
-use self::checks::{Outcome, Reference, check};
+use self::checks::{Check, Outcome, Reference, check};
 use self::conductor::Conductor;
 use self::course::Course;
+use self::idle_jobs::IdleJobs;
 use self::own_cluster::OwnCluster;
 use self::record::Record;
 use self::report::Report;
@@ -86,11 +89,22 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
     })
 }
 
+/// Starts the scenario's own cluster, or takes the one that the command line names.
+async fn connect(scenario: &Scenario, arguments: &ChaosArguments) -> anyhow::Result<Conductor> {
+    let is_own = job::starts_cluster(scenario, arguments);
+    let Some(size) = scenario.cluster.filter(|_| is_own) else {
+        return Ok(Conductor::new(arguments.coordinators.caller()?, None));
+    };
+    let own = OwnCluster::start(arguments, scenario, size).await?;
+    Ok(Conductor::new(own.coordinators.caller(), Some(own)))
+}
+
 /// What there is to clear away.
 #[derive(Default)]
 struct Stage {
     conductor: Option<Conductor>,
     submission: Submission,
+    idle_jobs: Option<IdleJobs>,
 }
 
 impl Stage {
@@ -101,18 +115,7 @@ impl Stage {
         arguments: &ChaosArguments,
     ) -> anyhow::Result<bool> {
         let started = Instant::now();
-        let size = scenario
-            .cluster
-            .filter(|_| job::starts_cluster(scenario, arguments));
-        let own = match size {
-            Some(size) => Some(OwnCluster::start(arguments, scenario, size).await?),
-            None => None,
-        };
-        let caller = match &own {
-            Some(own) => own.coordinators.caller(),
-            None => arguments.coordinators.caller()?,
-        };
-        let conductor = self.conductor.insert(Conductor::new(caller, own));
+        let conductor = self.conductor.insert(connect(scenario, arguments).await?);
         conductor.wait_for_nodes(scenario).await?;
         conductor.mend().await?;
         let folder = current_dir().context("the working directory is gone")?;
@@ -123,8 +126,13 @@ impl Stage {
             Some(job) => job.clone(),
             None => {
                 let spec = job::ship(scenario, conductor, arguments.plain, &screen).await?;
+                let workers = scenario.job.workers;
+                if scenario.replaces_disks() {
+                    screen.say("before the faults, one job trains to its end and one is paused");
+                    self.idle_jobs = Some(IdleJobs::prepare(conductor, &spec, workers).await?);
+                }
                 conductor.before_job(&mut course, &screen).await?;
-                let (jobs, workers) = (&conductor.jobs, scenario.job.workers);
+                let jobs = &conductor.jobs;
                 let request = JobRequest {
                     min_workers: scenario.job.min_workers,
                     ..JobRequest::default()
@@ -139,12 +147,26 @@ impl Stage {
             record.end_at(progress.steps);
         }
         conductor.calm().await;
+        let idle_checks = match &self.idle_jobs {
+            Some(idle_jobs) => {
+                screen.say("the finished job is fetched, and the paused one resumed");
+                idle_jobs.check(conductor).await
+            }
+            None => Vec::new(),
+        };
         let reference = self
             .reference(&job, &view, &scenario.checks, &mut screen)
             .await?;
         screen.close();
-        self.judge((scenario, arguments), &job, &view, &record, reference)
-            .await
+        self.judge(
+            (scenario, arguments),
+            &job,
+            &view,
+            &record,
+            reference,
+            idle_checks,
+        )
+        .await
     }
 
     /// What the weights are to be compared with: those of another run of the same spec, to which nothing happens.
@@ -180,6 +202,9 @@ impl Stage {
                 "not compared: only the job's owner and admins may see all of its spec",
             ));
         }
+        if let Some(IdleJobs { finished, .. }) = &self.idle_jobs {
+            return Ok(Reference::Weights(finished.weights_sha256.clone()));
+        }
         screen.say("the same once more without faults, to compare the weights");
         let (jobs, spec) = (&conductor.jobs, submitted.spec_json);
         let request = convoy_client::parse_request(submitted.request)?;
@@ -205,6 +230,7 @@ impl Stage {
         view: &v1::JobView,
         record: &Record,
         reference: Reference,
+        idle_checks: Vec<Check>,
     ) -> anyhow::Result<bool> {
         let conductor = self.conductor.as_ref().context("there is no cluster")?;
         let audit = judged(&conductor.jobs, job).await;
@@ -219,7 +245,7 @@ impl Stage {
             reference,
             crashes: conductor.own.as_ref().map(OwnCluster::crashes),
         };
-        let checks = check(&outcome, &scenario.checks);
+        let checks = [check(&outcome, &scenario.checks), idle_checks].concat();
         let report = Report {
             scenario: &scenario.name,
             seed: scenario.seed,

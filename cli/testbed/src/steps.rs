@@ -197,7 +197,14 @@ impl Followed {
         format: Format,
         completions: &mut Vec<Completion>,
     ) -> anyhow::Result<()> {
-        let mut file = File::open(path)?;
+        let mut file = match File::open(path) {
+            // The node's disk was replaced.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                *self = Self::from_start(self.process);
+                return Ok(());
+            }
+            opened => opened?,
+        };
         file.seek(SeekFrom::Start(self.read))?;
         let mut bytes = Vec::new();
         self.read += file.read_to_end(&mut bytes)? as u64;

@@ -97,6 +97,9 @@ pub enum Action {
     /// Submits the same spec with high priority once all workers train, and cancels that job when
     /// it has trained for `for_s`.
     UrgentJob,
+    /// Drains a node, restarts it with an empty disk and ends the drain, one node at a time. Only
+    /// in a cluster that was started for the scenario.
+    ReplaceDisk,
 }
 
 /// Whom it happens to.
@@ -148,6 +151,7 @@ impl fmt::Display for Action {
             Self::Drain => "drain",
             Self::Add => "add",
             Self::UrgentJob => "urgent_job",
+            Self::ReplaceDisk => "replace_disk",
         })
     }
 }

@@ -117,6 +117,9 @@ fn fits(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Vec<Finding> {
                 .note("set action = \"partition\" for a node of which nothing arrives"),
         );
     }
+    if fault.action == Action::ReplaceDisk {
+        findings.extend(fits_disk_replacement(fault, scenario, at));
+    }
     let is_slow = fault.action == Action::Slow;
     if is_slow && fault.delay_ms.is_none() && fault.bytes_per_s.is_none() {
         findings.push(
@@ -142,7 +145,7 @@ fn lasts(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
                     .note("set for_s, in seconds: nobody may be there to end it, and the job may wait for that")
             })
         }
-        Action::Kill | Action::Resume | Action::DamageCheckpoint | Action::Add => {
+        Action::Kill | Action::Resume | Action::DamageCheckpoint | Action::Add | Action::ReplaceDisk => {
             let key = || Finding::key(at.key("for_s"), format!("{action} does not last"));
             fault.for_s.is_some().then(key)
         }
@@ -198,6 +201,17 @@ fn misplaced(fault: &FaultSpec, at: &KeyPath) -> Vec<Finding> {
         .collect()
 }
 
+fn fits_disk_replacement(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Option<Finding> {
+    if fault.target == Target::AllWorkers {
+        let finding = Finding::value(at.key("target"), "disks are replaced one at a time");
+        return Some(finding.note("write one fault for each node"));
+    }
+    scenario.fills_disk().then(|| {
+        let reason = "replace_disk needs a disk for each node, and with fill_disk they share one";
+        Finding::value(at.key("action"), reason).note("use two scenarios")
+    })
+}
+
 fn fits_coordinator(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Option<Finding> {
     match fault.action {
         Action::Kill | Action::Pause | Action::Partition => {}
@@ -207,6 +221,7 @@ fn fits_coordinator(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Opt
         | Action::FillDisk
         | Action::Drain
         | Action::UrgentJob
+        | Action::ReplaceDisk
         | Action::Add => {
             let reason = format!("{} happens to nodes, not to coordinators", fault.action);
             return Some(Finding::value(at.key("target"), reason));

@@ -189,3 +189,16 @@ fn scenario_without_faults_is_refused() {
 fn the_shape_check_understands_the_schema() {
     assert!(Shape::of(&json_schema::<Scenario>()).is_known());
 }
+
+#[test]
+fn disks_are_neither_replaced_all_at_once_nor_when_they_are_shared() {
+    let replace = "name = 'x'\n[[fault]]\nat_s = 1\naction = 'replace_disk'\n";
+    let fill = "[[fault]]\nat_s = 1\naction = 'fill_disk'\nfor_s = 1";
+    for (more, reason) in [
+        ("target = 'all_workers'", "one at a time"),
+        (fill, "share one"),
+    ] {
+        let error = Scenario::parse(&format!("{replace}{more}"), "chaos.toml").unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}

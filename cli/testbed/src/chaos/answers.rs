@@ -44,7 +44,9 @@ impl Answer {
 /// Has somebody else do it; none where nobody else has to.
 pub(super) async fn ask(jobs: &JobsClient, chaos: &ChaosClient, order: &Order) -> Option<Answer> {
     let asked = match order {
-        Order::StartNode | Order::CutLink(_) | Order::UrgentJob { .. } => return None,
+        Order::StartNode | Order::CutLink(_) | Order::ReplaceDisk(_) | Order::UrgentJob { .. } => {
+            return None;
+        }
         Order::Node(node, fault) => chaos.disturb_node(node, fault.clone()).await,
         Order::Coordinator(address, fault) => chaos.disturb_coordinator(address, *fault).await,
         Order::Drain(node) => {

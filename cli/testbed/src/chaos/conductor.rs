@@ -20,6 +20,7 @@ use futures::future::{join, join_all};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::course::{Course, Waiting};
+use super::disk_replacement::DiskReplacement;
 use super::drains::Drains;
 use super::job::check_reachable;
 use super::own_cluster::{OwnCluster, tending};
@@ -47,6 +48,7 @@ pub(super) struct Conductor {
     pub(super) own: Option<OwnCluster>,
     drains: Drains,
     urgent: UrgentJobs,
+    replacement: Option<DiskReplacement>,
 }
 
 impl Conductor {
@@ -59,6 +61,7 @@ impl Conductor {
             own,
             drains: Drains::default(),
             urgent: UrgentJobs::default(),
+            replacement: None,
         }
     }
 
@@ -179,8 +182,13 @@ impl Conductor {
                     standstill.check(completions.len(), Instant::now(), &view)?;
                     let progress = progress(completions, &view);
                     self.cause_due(&mut waiting, progress, Some(job), &mut record, screen).await?;
+                    self.advance_replacement(&mut record).await?;
                 }
             }
+        }
+        while self.replacement.is_some() {
+            ticks.tick().await;
+            self.advance_replacement(&mut record).await?;
         }
         record.completions = steps.look()?.to_vec();
         record.urgent_starts_s = std::mem::take(&mut self.urgent.starts_s);
@@ -189,6 +197,18 @@ impl Conductor {
             .missed
             .extend(waiting.into_iter().map(Waiting::missed));
         Ok((view, record))
+    }
+
+    async fn advance_replacement(&mut self, record: &mut Record) -> anyhow::Result<()> {
+        if let Some(replacement) = self.replacement.take() {
+            self.replacement = replacement.advance(&self.jobs, &mut self.own).await?;
+            // A stall at any point of the replacement counts as its recovery time.
+            let mut faults = record.caused.iter_mut();
+            if let Some(fault) = faults.rfind(|fault| fault.action == Action::ReplaceDisk) {
+                fault.there = now();
+            }
+        }
+        Ok(())
     }
 
     async fn cause_due(

@@ -36,6 +36,7 @@ macro_rules! built_in {
 /// Name and text of the scenarios that come with the program.
 const BUILT_IN: &[(&str, &str)] = &built_in!(
     "disk-full",
+    "disks-replaced",
     "leader-lost",
     "node-cut-off",
     "nodes-replaced",
@@ -73,6 +74,10 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
     let has_job = arguments.job.is_some() || scenario.job.spec.is_some();
     if !has_job && !starts_cluster(&scenario, arguments) {
         return Err(no_job());
+    }
+    if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
+        let reason = "replace_disk deletes the files of nodes, so it needs the scenario's own cluster: write a [cluster], and leave out --attach and --job";
+        return Err(Misuse(reason.to_owned()).into());
     }
     Ok(scenario)
 }
@@ -149,7 +154,7 @@ fn spec(scenario: &Scenario, own: Option<&OwnCluster>) -> anyhow::Result<JobSpec
         (Some(path), Some(own)) => {
             let mut spec: JobSpec = convoy_documents::read(path)?;
             // Job ids begin anew in a new cluster, and checkpoints are never replaced.
-            spec.checkpoints.folder = own.checkpoints();
+            spec.checkpoints.folder = own.checkpoints(scenario);
             spec
         }
         (Some(path), None) => convoy_documents::read_as_written(path)?,
@@ -173,7 +178,7 @@ fn made_up(scenario: &Scenario, own: &OwnCluster) -> anyhow::Result<JobSpec> {
         checkpoint_every_epochs: 1,
         workers: scenario.job.workers,
     };
-    let spec = JobSpec::from_json(&job.spec(&own.checkpoints(), &dataset));
+    let spec = JobSpec::from_json(&job.spec(&own.checkpoints(scenario), &dataset));
     spec.context("the job on made-up images is wrong")
 }
 

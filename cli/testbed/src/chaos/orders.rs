@@ -44,6 +44,7 @@ pub(super) enum Order {
     Coordinator(CoordinatorAddress, CoordinatorFault),
     Drain(NodeId),
     EndDrain(NodeId),
+    ReplaceDisk(NodeId),
     StartNode,
     CutLink(NodeId),
     UrgentJob { workers: u32 },
@@ -64,6 +65,7 @@ impl Hit {
             Order::Coordinator(_, fault) => matches!(fault, CoordinatorFault::Kill(_)),
             Order::Drain(_)
             | Order::EndDrain(_)
+            | Order::ReplaceDisk(_)
             | Order::StartNode
             | Order::CutLink(_)
             | Order::UrgentJob { .. } => false,
@@ -95,6 +97,7 @@ pub(super) fn orders(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Vec<
         | Action::Slow
         | Action::DamageCheckpoint
         | Action::FillDisk
+        | Action::ReplaceDisk
         | Action::Drain => {
             let nodes = nodes(fault, draw, known)?;
             nodes
@@ -142,6 +145,7 @@ fn coordinator(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Hit, Strin
         | Action::FillDisk
         | Action::Drain
         | Action::UrgentJob
+        | Action::ReplaceDisk
         | Action::Add => return Err("this does not happen to coordinators".to_owned()),
     };
     Ok(Hit {
@@ -256,6 +260,8 @@ fn node_id(name: &str) -> Result<NodeId, String> {
 fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String> {
     let for_ms = fault.lasts_ms();
     let job_id = known.job.job_id.clone();
+    let subject = Some(Subject::Node(node.to_string()));
+    let hit = |order| Ok(Hit { subject, order });
     let links = |condition| {
         NodeFault::Links(v1::Links {
             peers: match fault.links {
@@ -271,10 +277,7 @@ fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String
     let what = match fault.action {
         Action::Kill => NodeFault::KillAgent(v1::KillAgent {}),
         Action::Partition if fault.links == Links::All && known.linked.contains(&node) => {
-            return Ok(Hit {
-                subject: Some(Subject::Node(node.to_string())),
-                order: Order::CutLink(node),
-            });
+            return hit(Order::CutLink(node));
         }
         Action::Partition => links(Condition::Cut(v1::Cut {})),
         Action::Slow => links(Condition::Slow(v1::Slow {
@@ -292,21 +295,16 @@ fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String
             for_ms,
             leave_bytes: fault.leave_mib.unwrap_or(0) << 20,
         }),
-        Action::Drain if drains(&node, known) => return Err(format!("{node} drains already")),
-        Action::Drain => {
-            return Ok(Hit {
-                subject: Some(Subject::Node(node.to_string())),
-                order: Order::Drain(node),
-            });
+        Action::Drain | Action::ReplaceDisk if drains(&node, known) => {
+            return Err(format!("{node} drains already"));
         }
+        Action::Drain => return hit(Order::Drain(node)),
+        Action::ReplaceDisk => return hit(Order::ReplaceDisk(node)),
         Action::Pause | Action::Resume | Action::Add | Action::UrgentJob => {
             return Err("this does not happen to nodes".to_owned());
         }
     };
-    Ok(Hit {
-        subject: Some(Subject::Node(node.to_string())),
-        order: Order::Node(node, what),
-    })
+    hit(Order::Node(node, what))
 }
 
 /// Everything that lasts on the nodes that could be meant is ended.

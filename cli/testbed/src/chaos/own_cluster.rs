@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::notice;
@@ -113,9 +114,12 @@ impl OwnCluster {
         self.folder.path()
     }
 
-    /// Where jobs save their checkpoints.
-    pub(super) fn checkpoints(&self) -> PathBuf {
-        self.folder().join(CHECKPOINTS)
+    /// Where jobs save their checkpoints. A relative path lies in the folder of each node.
+    pub(super) fn checkpoints(&self, scenario: &Scenario) -> PathBuf {
+        match scenario.replaces_disks() {
+            true => PathBuf::from(CHECKPOINTS),
+            false => self.folder().join(CHECKPOINTS),
+        }
     }
 
     /// Its files stay when it ends.
@@ -151,6 +155,25 @@ impl OwnCluster {
             folder: self.folder.path(),
         };
         node.start(&self.spawner, &self.coordinators, &["--allow-chaos"])
+    }
+
+    /// Kills the agent of a node and deletes its folder; [`Self::tend`] starts it again.
+    pub(super) fn empty_disk(&mut self, node: &NodeId) -> anyhow::Result<()> {
+        // The path is made only of names that this process chose.
+        let started = self.agents.get_key_value(node.as_str());
+        let (name, agent) =
+            started.with_context(|| format!("node {node} was not started by this scenario"))?;
+        self.expected.insert(Ended::Agent(name.clone()));
+        agent.kill()?;
+        let folder = self.folder().join(name);
+        std::fs::remove_dir_all(&folder)
+            .with_context(|| format!("can't remove {}", folder.display()))
+    }
+
+    /// Whether the process of the node's agent exists.
+    pub(super) fn is_running(&self, node: &NodeId) -> bool {
+        let agent = self.agents.get(node.as_str());
+        agent.is_some_and(|agent| agent.check().is_ok())
     }
 
     /// Nodes whose links can be cut here.

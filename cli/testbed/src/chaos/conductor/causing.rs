@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_client::ClientError;
 use convoy_common::ids::JobId;
+use convoy_common::scenario::Action;
 use convoy_proto::v1;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use futures::future::join_all;
@@ -12,6 +13,7 @@ use tokio::time::timeout;
 
 use super::Conductor;
 use crate::chaos::answers::{Answer, ask};
+use crate::chaos::disk_replacement::DiskReplacement;
 use crate::chaos::orders::{Hit, Known, Order, Subject, orders};
 use crate::chaos::own_cluster::{OwnCluster, tending};
 use crate::chaos::record::Caused;
@@ -36,9 +38,7 @@ impl Conductor {
         planned: &Planned,
         job: Option<&JobId>,
     ) -> anyhow::Result<Result<Tried, String>> {
-        let known = self.known(job).await?;
-        let hits = known.and_then(|known| orders(&planned.fault, planned.draw, &known));
-        let hits = match hits {
+        let hits = match self.hits(planned, job).await? {
             Ok(hits) => hits,
             Err(reason) => return Ok(Err(reason)),
         };
@@ -96,6 +96,21 @@ impl Conductor {
         }))
     }
 
+    /// Whom the fault would hit now, or what it has to wait for.
+    async fn hits(
+        &mut self,
+        planned: &Planned,
+        job: Option<&JobId>,
+    ) -> anyhow::Result<Result<Vec<Hit>, String>> {
+        if planned.fault.action == Action::ReplaceDisk
+            && let Some(replacement) = &self.replacement
+        {
+            return Ok(Err(replacement.to_string()));
+        }
+        let known = self.known(job).await?;
+        Ok(known.and_then(|known| orders(&planned.fault, planned.draw, &known)))
+    }
+
     /// The cluster as it is now, or why nobody tells.
     async fn known(&mut self, job: Option<&JobId>) -> anyhow::Result<Result<Known, String>> {
         let is_own = self.own.is_some();
@@ -149,6 +164,11 @@ impl Conductor {
                 if let Some(own) = &mut self.own {
                     own.heal(Some(node))?;
                 }
+            }
+            Order::ReplaceDisk(node) => {
+                self.replacement = Some(DiskReplacement::new(node.clone()));
+                let what = format!("{node} drains and gets an empty disk");
+                return Ok(Some((Subject::Node(node.to_string()), what)));
             }
             Order::Drain(node) => self.drains.begin(node, lasts_ms),
             Order::Node(..)

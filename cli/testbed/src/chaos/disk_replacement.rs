@@ -1,0 +1,84 @@
+//! Replaces the disk of a node as an administrator would, while the job is being followed.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use convoy_client::{JobsClient, NodesClient};
+use convoy_common::ids::NodeId;
+use convoy_status::Node;
+
+use super::own_cluster::{OwnCluster, tending};
+
+/// For workers to leave, checkpoints to be copied within this machine, and the agent to return.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A replacement in progress.
+pub(super) struct DiskReplacement {
+    node: NodeId,
+    is_emptied: bool,
+    started: Instant,
+    /// The node's latest status, or why it is unknown.
+    status: String,
+}
+
+impl DiskReplacement {
+    pub(super) fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            is_emptied: false,
+            started: Instant::now(),
+            status: "it is not drained yet".to_owned(),
+        }
+    }
+
+    /// Takes the next step if the node is ready for it; returns `None` after the last. A request
+    /// that fails is repeated by the next call, since other faults may hit the coordinators.
+    pub(super) async fn advance(
+        mut self,
+        jobs: &JobsClient,
+        own: &mut Option<OwnCluster>,
+    ) -> anyhow::Result<Option<Self>> {
+        ensure!(
+            self.started.elapsed() < TIMEOUT,
+            "after {TIMEOUT:?}, {self}"
+        );
+        let nodes = NodesClient::of(jobs.caller().clone());
+        let view = match tending(own, nodes.describe(&self.node)).await? {
+            Ok(view) => view,
+            Err(error) => {
+                self.status = error.to_string();
+                return Ok(Some(self));
+            }
+        };
+        self.status = Node::from(view.clone()).reason;
+        let cluster = own
+            .as_mut()
+            .context("the scenario has no cluster of its own")?;
+        cluster.tend()?;
+        let is_connected =
+            cluster.is_running(&self.node) && view.lost.is_none() && view.silent_ms.is_some();
+        let drain_reason = match (self.is_emptied, view.drains.is_some()) {
+            (false, false) => Some("a chaos scenario replaces its disk"),
+            (false, true) if view.is_drained => {
+                cluster.empty_disk(&self.node)?;
+                self.is_emptied = true;
+                return Ok(Some(self));
+            }
+            (true, true) if is_connected => None,
+            (true, false) => return Ok(None),
+            (_, true) => return Ok(Some(self)),
+        };
+        if let Err(error) = tending(own, jobs.drain_node(&self.node, drain_reason)).await? {
+            self.status = error.to_string();
+        }
+        Ok(Some(self))
+    }
+}
+
+impl fmt::Display for DiskReplacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, status, .. } = self;
+        write!(f, "the disk of {node} was still being replaced: {status}")
+    }
+}

@@ -1,0 +1,185 @@
+//! A finished and a paused job, whose only state is on the disks that a scenario replaces.
+//!
+//! Both have the spec of the scenario's job, so all three must end with the same weights.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context, bail, ensure};
+use convoy_access::TOKEN_VARIABLE;
+use convoy_checkpoint::WeightsFile;
+use convoy_cli::display::Screen;
+use convoy_cli::failure;
+use convoy_client::JobsClient;
+use convoy_common::ids::JobId;
+use convoy_proto::v1;
+use convoy_status::JobState;
+use tokio::process::Command;
+
+use super::checks::Check;
+use super::conductor::Conductor;
+use super::course::Course;
+use super::job;
+
+pub(super) struct IdleJobs {
+    pub(super) finished: SavedJob,
+    paused: SavedJob,
+    is_bitwise: bool,
+}
+
+/// A job's newest checkpoint.
+pub(super) struct SavedJob {
+    id: JobId,
+    step: u64,
+    pub(super) weights_sha256: String,
+}
+
+impl IdleJobs {
+    /// Trains one job to its end, and pauses another at its first reported step.
+    pub(super) async fn prepare(
+        conductor: &mut Conductor,
+        spec_json: &str,
+        workers: u32,
+    ) -> anyhow::Result<Self> {
+        let jobs = conductor.jobs.clone();
+        let first = jobs.submit(spec_json.to_owned(), workers).await?;
+        let finished = finish(conductor, &first).await?;
+        let second = jobs.submit(spec_json.to_owned(), workers).await?;
+        Ok(Self {
+            finished,
+            paused: pause(&jobs, &second).await?,
+            is_bitwise: job::is_bitwise(spec_json)?,
+        })
+    }
+
+    /// Fetches the models of both jobs, and trains the paused one to its end.
+    pub(super) async fn check(&self, conductor: &mut Conductor) -> Vec<Check> {
+        let check = |name, result: anyhow::Result<String>| Check {
+            name,
+            passed: Some(result.is_ok()),
+            found: result.unwrap_or_else(|error| failure::sentence(&error)),
+        };
+        vec![
+            check("finished job", self.finished.fetch(conductor).await),
+            check("paused job", self.resume(conductor).await),
+        ]
+    }
+
+    async fn resume(&self, conductor: &mut Conductor) -> anyhow::Result<String> {
+        let SavedJob { id, step, .. } = &self.paused;
+        // First, because a job whose state is lost would wait for ever.
+        self.paused.fetch(conductor).await?;
+        let before = conductor.jobs.ledger(id).await?.generations.len();
+        conductor.jobs.resume(id, false).await?;
+        let found = finish(conductor, id).await?.weights_sha256;
+        let generations = conductor.jobs.ledger(id).await?.generations;
+        for start in generations.iter().skip(before).map(|one| one.start_step) {
+            ensure!(
+                start >= *step,
+                "{id} was paused at step {step}, and went back to step {start}"
+            );
+        }
+        let resumed = format!("{id} resumed from step {step}");
+        if !self.is_bitwise {
+            return Ok(resumed);
+        }
+        let expected = &self.finished.weights_sha256;
+        ensure!(
+            found == *expected,
+            "{resumed} and ended with SHA-256 {found}, without faults {expected}"
+        );
+        Ok(format!(
+            "{resumed} and ended with the same bits as without faults"
+        ))
+    }
+}
+
+impl SavedJob {
+    fn from_view(view: &v1::JobView) -> anyhow::Result<Self> {
+        let id = JobId::try_from(view.job_id.clone())?;
+        let saved = view.checkpoints.last().zip(job::weights(view));
+        let (checkpoint, weights_sha256) =
+            saved.with_context(|| format!("job {id} has no checkpoint: {}", view.reason))?;
+        Ok(Self {
+            id,
+            step: checkpoint.step,
+            weights_sha256,
+        })
+    }
+
+    /// Runs `convoy fetch`, which hashes the weights that it downloads, and compares that digest.
+    async fn fetch(&self, conductor: &Conductor) -> anyhow::Result<String> {
+        let Self {
+            id, weights_sha256, ..
+        } = self;
+        let own = conductor.own.as_ref().context("there is no cluster")?;
+        let file = own.folder().join(format!("{id}.safetensors"));
+        let output = Command::new(std::env::current_exe()?)
+            .args(["fetch", id.as_str(), "--coordinator"])
+            .arg(own.coordinators.endpoints().to_string())
+            .arg("--out")
+            .arg(&file)
+            // These would be the credentials of another cluster.
+            .env_remove(TOKEN_VARIABLE)
+            .env_remove("CONVOY_CLUSTER_KEY")
+            .kill_on_drop(true)
+            .output()
+            .await
+            .context("can't start `convoy fetch`")?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success(),
+            "convoy fetch {id}: {}",
+            Vec::from_iter(error.split_whitespace()).join(" ")
+        );
+        let model = WeightsFile::open(&file)?;
+        let found = model.metadata("weights_sha256").unwrap_or("none");
+        ensure!(
+            found == weights_sha256,
+            "{id} has SHA-256 {found}, before the faults {weights_sha256}"
+        );
+        Ok(format!(
+            "{id} was fetched with the same bits as before the faults"
+        ))
+    }
+}
+
+async fn finish(conductor: &mut Conductor, id: &JobId) -> anyhow::Result<SavedJob> {
+    // A screen follows one job, and the visible one is for the job that suffers the faults.
+    let mut screen = Screen::new(true, PathBuf::new(), Instant::now());
+    screen.set_silent(true);
+    let no_faults = Course::new(Vec::new(), false);
+    let (view, _) = conductor.follow(id, no_faults, &mut screen).await?;
+    ensure!(
+        view.state() == v1::JobState::Finished,
+        "job {id} did not finish: {}",
+        view.reason
+    );
+    SavedJob::from_view(&view)
+}
+
+async fn pause(jobs: &JobsClient, id: &JobId) -> anyhow::Result<SavedJob> {
+    let mut watch = jobs.watch(id).await?;
+    let mut is_requested = false;
+    loop {
+        let view = watch
+            .next()
+            .await?
+            .context("the coordinators no longer answer")?;
+        let state = JobState::from(view.state());
+        if state == JobState::Paused {
+            return SavedJob::from_view(&view);
+        }
+        if state.is_over() {
+            bail!(
+                "job {id} ended before it was paused: {}; job.epochs makes it longer",
+                view.reason
+            );
+        }
+        if !is_requested && view.progress.is_some_and(|progress| progress.samples > 0) {
+            jobs.pause(id, "until the faults of a chaos scenario are over")
+                .await?;
+            is_requested = true;
+        }
+    }
+}
