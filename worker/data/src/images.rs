@@ -27,6 +27,7 @@ mod reader;
 mod recognition;
 mod remote;
 mod samples;
+mod shards;
 mod sheet;
 mod sources;
 pub(crate) mod tasks;
@@ -228,7 +229,7 @@ impl Files {
         task: Option<&Task>,
         is_new: bool,
     ) -> Result<(Splits, Vec<String>), DataError> {
-        let files = self.audited().strict(is_new);
+        let files = self.audited(is_new).strict(is_new);
         let splits = files.open(spec, classes, task)?;
         Ok((splits, files.take_notes()))
     }

@@ -14,6 +14,9 @@ use zip::{CompressionMethod, ZipArchive};
 
 /// Folders within folders; nobody's data are deeper.
 const MAX_DEPTH: usize = 64;
+const TAR_BLOCK_BYTES: u64 = 512;
+/// Two blocks of zeros end a tar archive, and writers pad it to a record of 20.
+const MAX_TAR_END_BYTES: u64 = 22 * TAR_BLOCK_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -82,7 +85,7 @@ impl Archive {
         };
         match format {
             Format::Zip => archive.index_zip(file)?,
-            Format::Tar => archive.index_tar(file)?,
+            Format::Tar => archive.index_tar(&file)?,
         }
         Ok(archive)
     }
@@ -124,28 +127,17 @@ impl Archive {
         Ok(())
     }
 
-    fn index_tar(&mut self, file: File) -> io::Result<()> {
-        let damaged = |error| {
-            io::Error::other(format!(
-                "it is no tar archive ({error}); if it is compressed, gunzip it first"
-            ))
-        };
-        let mut tar = tar::Archive::new(file);
-        for entry in tar.entries_with_seek().map_err(damaged)? {
-            super::advance()?;
-            let entry = entry.map_err(damaged)?;
-            if entry.header().entry_type().is_file() {
-                let member = Member {
-                    offset: entry.raw_file_position(),
-                    stored_bytes: entry.size(),
-                    bytes: entry.size(),
-                    is_deflated: false,
-                    crc: None,
-                };
-                self.insert(Path::new(OsStr::from_bytes(&entry.path_bytes())), member)?;
-            }
-        }
-        Ok(())
+    fn index_tar(&mut self, file: &File) -> io::Result<()> {
+        each_tar_file(file, &self.located.clone(), &mut |entry| {
+            let member = Member {
+                offset: entry.raw_file_position(),
+                stored_bytes: entry.size(),
+                bytes: entry.size(),
+                is_deflated: false,
+                crc: None,
+            };
+            self.insert(Path::new(OsStr::from_bytes(&entry.path_bytes())), member)
+        })
     }
 
     fn insert(&mut self, name: &Path, member: Member) -> io::Result<()> {
@@ -200,6 +192,54 @@ impl Archive {
         };
         Ok((Box::new(checked), member.bytes))
     }
+}
+
+/// Visits the regular files of a tar archive, and warns if it does not end as a whole one does.
+pub(crate) fn each_tar_file(
+    mut file: &File,
+    path: &Path,
+    visit: &mut dyn FnMut(&mut tar::Entry<'_, &File>) -> io::Result<()>,
+) -> io::Result<()> {
+    let (length, mut end) = (file.metadata()?.len(), 0);
+    for entry in tar::Archive::new(file).entries_with_seek()? {
+        super::advance()?;
+        let mut entry = entry.map_err(|error| {
+            io::Error::other(match end {
+                0 => {
+                    format!("it is no tar archive ({error}); if it is compressed, gunzip it first")
+                }
+                _ => {
+                    format!("it is cut off or damaged after {end} bytes ({error}): fetch it again")
+                }
+            })
+        })?;
+        let is_file = entry.header().entry_type().is_file();
+        let bytes = if is_file {
+            entry.size()
+        } else {
+            entry.header().entry_size()?
+        };
+        end = entry.raw_file_position().saturating_add(bytes);
+        if end > length {
+            return Err(io::Error::other("it is cut off: fetch it again"));
+        }
+        if is_file {
+            visit(&mut entry)?;
+        }
+    }
+    let mut rest = Vec::new();
+    file.seek(SeekFrom::Start(end.next_multiple_of(TAR_BLOCK_BYTES)))?;
+    file.take(MAX_TAR_END_BYTES + 1).read_to_end(&mut rest)?;
+    if (rest.len() as u64) < TAR_BLOCK_BYTES {
+        super::audit::note(format!(
+            "{path:?} ends after {length} bytes without tar's end marker, so it is probably cut off and lacks files: fetch or write it again"
+        ));
+    } else if rest.len() as u64 > MAX_TAR_END_BYTES || rest.iter().any(|byte| *byte != 0) {
+        super::audit::note(format!(
+            "{path:?} ends early, after {end} of its {length} bytes: fetch it again, or unpack joined archives with `tar --ignore-zeros -xf`"
+        ));
+    }
+    Ok(())
 }
 
 struct Checked {

@@ -26,13 +26,19 @@ pub(crate) struct Audit {
     /// By singular noun and reason.
     counts: Mutex<BTreeMap<(String, String), Tally>>,
     notes: Mutex<Vec<String>>,
+    /// Whether no job has begun with the data.
+    is_new: bool,
 }
 
 impl Files {
     /// The same files, with a record of what readers use and leave out.
-    pub(crate) fn audited(&self) -> Self {
+    pub(crate) fn audited(&self, is_new: bool) -> Self {
+        let audit = Audit {
+            is_new,
+            ..Audit::default()
+        };
         Self {
-            audit: Some(Arc::default()),
+            audit: Some(Arc::new(audit)),
             ..self.clone()
         }
     }
@@ -149,4 +155,13 @@ pub(crate) fn refuse<E: Display>(error: E) -> Result<(), E> {
             Ok(())
         }
     }
+}
+
+/// As [`refuse`], of data that released builds accepted with `data.layout` too.
+pub(crate) fn refuse_new_job<E: Display>(error: E) -> Result<(), E> {
+    if with_audit(|audit| audit.is_new) == Some(true) {
+        return Err(error);
+    }
+    note(error.to_string());
+    Ok(())
 }

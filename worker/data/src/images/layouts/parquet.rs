@@ -21,6 +21,7 @@ use crate::images::error::{ImagesError, listed};
 use crate::images::listing::Listing;
 use crate::images::recognition::{Part, Survey};
 use crate::images::samples::SampleList;
+use crate::images::shards;
 use crate::images::sheet::{LABELS, column_name};
 use crate::images::sources::{self, Source};
 
@@ -50,6 +51,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     let Source::Tables(tables) = sources::find(request.key, request.path)? else {
         return Err(wrong(request.path, "it names no Parquet files".to_owned()));
     };
+    shards::check(request.path, &tables)?;
     let path = tables.first().cloned().unwrap_or_default();
     if is_manifest(&path)? {
         let path = &path;

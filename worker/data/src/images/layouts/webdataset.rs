@@ -9,15 +9,17 @@ use std::path::{Path, PathBuf};
 use convoy_common::document::text_of;
 use convoy_common::spec::DataLayout;
 use serde_json::Value;
-use tar::{Archive, Builder, Header};
+use tar::{Builder, Header};
 
 use super::Request;
+use crate::files::archive::each_tar_file;
 use crate::files::{self, audit};
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{is_image, is_left_behind, is_split};
 use crate::images::listing::{Listing, Place};
 use crate::images::recognition::{Part, Survey};
 use crate::images::samples::SampleList;
+use crate::images::shards;
 use crate::images::sheet::{LABELS, MAX_BYTES, scalar};
 use crate::images::sources::{self, Source};
 
@@ -59,6 +61,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     let Source::Shards(archives) = &sources::find(key, request.path)? else {
         return Err(unusable(request.path, "it names no tar archives"));
     };
+    shards::check(request.path, archives)?;
     let mut images = Vec::new();
     for (number, archive) in (0..).zip(archives) {
         scan(archive, number, &mut images)?;
@@ -130,25 +133,15 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
 
 /// Adds the images of one archive. Only headers and labels are read.
 pub(crate) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result<(), ImagesError> {
-    let wrong = |reason: String| ImagesError::Unusable {
-        path: path.to_path_buf(),
-        reason,
-    };
-    let unreadable = |error: io::Error| wrong(format!("it is no tar archive: {error}"));
-    let (mut archive, length) = open(path)?;
     let mut samples: HashMap<PathBuf, usize> = HashMap::new();
     let mut labels = Vec::new();
-    for entry in archive.entries_with_seek().map_err(unreadable)? {
-        let mut entry = files::advance().and(entry).map_err(unreadable)?;
-        let name = entry.path().map_err(unreadable)?.into_owned();
+    let scanned = each_tar_file(&open(path)?, path, &mut |entry| {
+        let name = entry.path()?.into_owned();
         let mut parts = name.iter().map(OsStr::to_string_lossy);
-        if !entry.header().entry_type().is_file() || parts.any(|part| is_left_behind(&part)) {
-            continue;
+        if parts.any(|part| is_left_behind(&part)) {
+            return Ok(());
         }
         let (offset, bytes) = (entry.raw_file_position(), entry.size());
-        if offset.saturating_add(bytes) > length {
-            return Err(wrong("it is cut off: fetch it again".to_owned()));
-        }
         let (sample, ending) = sample(&name);
         if is_image(&name) {
             samples.entry(sample).or_insert(images.len());
@@ -172,10 +165,13 @@ pub(crate) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result
                 .by_ref()
                 .take(MOST_LABEL_BYTES)
                 .read_to_string(&mut text);
-            read_all.map_err(|error| wrong(format!("{name:?} can't be read: {error}")))?;
+            read_all
+                .map_err(|error| io::Error::other(format!("{name:?} can't be read: {error}")))?;
             labels.push((sample, read(&text), ending.contains('.')));
         }
-    }
+        Ok(())
+    });
+    scanned.map_err(|error| unusable(path, error))?;
     for (sample, label, has_dots) in labels {
         let image = samples
             .get(&sample)
@@ -201,17 +197,15 @@ pub(crate) fn append(
     archive.append_data(&mut header, name, bytes)
 }
 
-/// An archive and its length in bytes.
-fn open(path: &Path) -> Result<(Archive<File>, u64), ImagesError> {
+fn open(path: &Path) -> Result<File, ImagesError> {
     let opened = || {
         let mut file = File::open(files::locate(path)?)?;
-        let length = file.metadata()?.len();
         let mut beginning = [0; GZIP.len()];
         let read = file.read(&mut beginning)?;
         file.seek(SeekFrom::Start(0))?;
-        Ok((file, length, beginning[..read] == GZIP))
+        Ok((file, beginning[..read] == GZIP))
     };
-    let (file, length, is_compressed) = opened().map_err(|source| ImagesError::Io {
+    let (file, is_compressed) = opened().map_err(|source| ImagesError::Io {
         path: path.to_path_buf(),
         source,
     })?;
@@ -222,7 +216,7 @@ fn open(path: &Path) -> Result<(Archive<File>, u64), ImagesError> {
                 .to_owned(),
         });
     }
-    Ok((Archive::new(file), length))
+    Ok(file)
 }
 
 /// The name up to its first dot, which all files of a sample share, and what follows.
