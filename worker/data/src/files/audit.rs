@@ -131,6 +131,7 @@ pub(crate) fn count(noun: &str, reason: &str, example: impl FnOnce() -> String) 
         *count += 1;
         if examples.len() < MAX_EXAMPLES {
             examples.push(example());
+            examples.dedup();
         }
     });
 }

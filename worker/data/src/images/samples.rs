@@ -5,6 +5,7 @@ pub(crate) mod boxes;
 pub(crate) mod cells;
 pub(crate) mod classes;
 pub(crate) mod regions;
+pub(crate) mod rotation;
 pub(crate) mod values;
 
 use std::collections::HashMap;

@@ -11,16 +11,16 @@ use convoy_common::spec::DataLayout;
 use convoy_common::task::Kind;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use self::file::{Category, Coco, Crowd, Object, Outline, Presence, Segmentation};
+use self::file::{Category, Coco, Crowd, Object, Outline, Presence, Rotation, Segmentation};
 use super::{Request, is_mask};
 use crate::files;
 use crate::images::error::{ImagesError, cut, unusable};
 use crate::images::lookup::{Lookup, parent, stem};
 use crate::images::recognition::names::shown;
 use crate::images::recognition::{Content, Fit, Part, Survey, spread};
-use crate::images::samples::SampleList;
 use crate::images::samples::annotation::{Annotated, Annotation};
 use crate::images::samples::boxes::Unit;
+use crate::images::samples::{SampleList, rotation};
 use crate::images::sheet;
 
 /// What labelling tools call it beside its images.
@@ -140,7 +140,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     match coco
         .annotations
         .iter()
-        .all(|object| object.bbox.0.is_some())
+        .all(|object| object.bbox.0.is_some() && !matches!(object.rotation, Rotation::Degrees(_)))
     {
         true => samples(request, coco),
         false => samples(request, parse::<Segmentation>(request.path)?),
@@ -220,10 +220,21 @@ fn annotation(unit: Unit, mut objects: Vec<Annotated>, request: &Request<'_>) ->
 
 fn annotated<S: Outline>(object: Object<S>, label: u32, request: &Request<'_>) -> Annotated {
     let format = request.spec.labels.box_format.unwrap_or_default();
+    let mut edges = object.bbox.0.map(|bbox| format.edges(bbox));
+    let shapes = object.segmentation.shapes();
+    match object.rotation {
+        Rotation::None => {}
+        Rotation::Degrees(degrees) if shapes.is_empty() => {
+            edges = edges.map(|edges| rotation::enclosing(edges, degrees));
+        }
+        // An outline, and the box around it, may be rotated already.
+        Rotation::Degrees(_) => rotation::report("attributes.rotation", request.path),
+        Rotation::UnknownKey(key) => rotation::report(&key, request.path),
+    }
     Annotated {
         label,
-        edges: object.bbox.0.map(|bbox| format.edges(bbox)),
-        shapes: object.segmentation.shapes(),
+        edges,
+        shapes,
         is_crowd: object.iscrowd == Crowd::Yes
             || (object.iscrowd == Crowd::Loosely && request.is_declared()),
     }

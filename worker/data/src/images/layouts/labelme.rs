@@ -6,10 +6,10 @@ use serde::Deserialize;
 
 use crate::files::audit;
 use crate::images::recognition::Content;
-use crate::images::samples::Labels;
 use crate::images::samples::annotation::{Annotated, Annotation};
 use crate::images::samples::boxes::{Unit, around};
 use crate::images::samples::regions::Shape;
+use crate::images::samples::{Labels, rotation};
 
 /// Marks what is not labelled.
 const IGNORE: &str = "__ignore__";
@@ -31,6 +31,8 @@ struct Drawn {
     shape_type: Option<String>,
     /// Shapes of one group and label are one object.
     group_id: Option<i64>,
+    #[serde(flatten)]
+    other_keys: serde_json::Value,
 }
 
 /// What label files with these texts hold, if they are LabelMe's.
@@ -65,6 +67,9 @@ pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, Strin
             );
             continue;
         };
+        if drawn.shape_type.as_deref() == Some("rectangle") && drawn.points.len() == 2 {
+            rotation::check(&drawn.other_keys, &labels.file);
+        }
         let label = labels.add(drawn.label.trim());
         let group = drawn
             .group_id

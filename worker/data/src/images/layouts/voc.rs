@@ -1,5 +1,6 @@
 //! Pascal VOC: an XML file of boxes for each image.
 
+use convoy_common::spec::BoxFormat;
 use serde::Deserialize;
 
 use super::Request;
@@ -9,7 +10,7 @@ use crate::images::folders::has_extension;
 use crate::images::recognition::Content;
 use crate::images::samples::annotation::{Annotated, Annotation};
 use crate::images::samples::boxes::Unit;
-use crate::images::samples::{Labels, SampleList};
+use crate::images::samples::{Labels, SampleList, rotation};
 
 #[derive(Deserialize)]
 struct Voc {
@@ -29,7 +30,56 @@ struct Size {
 #[derive(Deserialize)]
 struct Object {
     name: String,
-    bndbox: Edges,
+    bndbox: Option<Edges>,
+    robndbox: Option<RotatedBox>,
+    #[serde(default)]
+    attributes: Vec<Attributes>,
+}
+
+/// Of roLabelImg, with the angle in radians.
+#[derive(Deserialize)]
+struct RotatedBox {
+    cx: f64,
+    cy: f64,
+    w: f64,
+    h: f64,
+    angle: f64,
+}
+
+/// Of CVAT, whose `rotation` is in degrees.
+#[derive(Deserialize)]
+struct Attributes {
+    #[serde(default)]
+    attribute: Vec<Attribute>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Attribute {
+    name: String,
+    value: String,
+}
+
+impl Object {
+    fn edges(&self) -> Option<[f64; 4]> {
+        if let Some(RotatedBox {
+            cx,
+            cy,
+            w,
+            h,
+            angle,
+        }) = self.robndbox
+        {
+            let upright = BoxFormat::Cxcywh.edges([cx, cy, w, h]);
+            return Some(rotation::enclosing(upright, angle.to_degrees()));
+        }
+        let mut attributes = self.attributes.iter().flat_map(|all| &all.attribute);
+        let degrees = attributes.find(|one| one.name == "rotation");
+        let degrees = degrees.and_then(|one| one.value.trim().parse().ok());
+        let own = self.bndbox.as_ref()?;
+        let edges = [own.xmin, own.ymin, own.xmax, own.ymax];
+        Some(rotation::enclosing(edges, degrees.unwrap_or(0.0)))
+    }
 }
 
 #[derive(Deserialize)]
@@ -49,12 +99,23 @@ pub(crate) fn content(texts: &[String]) -> Option<Content> {
 pub(crate) fn parse(text: &str, labels: &mut Labels) -> Result<Annotation, String> {
     let Voc { object, size } = quick_xml::de::from_str(text)
         .map_err(|error| format!("it is no annotation of Pascal VOC: {error}"))?;
-    let annotated = |Object { name, bndbox }| {
-        let edges = [bndbox.xmin, bndbox.ymin, bndbox.xmax, bndbox.ymax];
-        Annotated::from_box(labels.add(name.trim()), edges)
+    if audit::is_active() && object.iter().all(|one| one.robndbox.is_none()) {
+        // Other tools put an angle anywhere.
+        for (tag, content) in text.split('<').filter_map(|piece| piece.split_once('>')) {
+            rotation::check(&serde_json::json!({ tag: content.trim() }), &labels.file);
+        }
+    }
+    let annotated = |object: Object| {
+        let edges = object
+            .edges()
+            .ok_or("it is no annotation of Pascal VOC: an object has no bndbox")?;
+        Ok(Annotated::from_box(labels.add(object.name.trim()), edges))
     };
     let sides = [size.width, size.height].map(|side| side.trim().parse().unwrap_or_default());
-    let objects = object.into_iter().map(annotated).collect();
+    let objects = object
+        .into_iter()
+        .map(annotated)
+        .collect::<Result<_, String>>()?;
     Ok(Annotation::new(Unit::Pixels(sides), objects))
 }
 

@@ -5,10 +5,10 @@ use convoy_common::task::{Kind, MISSING, encode};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Labels;
 use super::annotation::{Annotated, Annotation};
 use super::boxes::Unit;
 use super::cells::{Cell, whole};
+use super::{Labels, rotation};
 use crate::files::audit;
 use crate::images::error::cut;
 use crate::images::layouts::{label_studio, paired};
@@ -82,6 +82,7 @@ impl ValueReader<'_> {
     /// Apple's Create ML has the centre and the size of each box.
     fn create_ml(&mut self, objects: &[Value]) -> Result<Annotation, String> {
         let object = |object: &Value| {
+            rotation::check(object, &self.labels.file);
             let numbers =
                 ["x", "y", "width", "height"].map(|key| object["coordinates"][key].as_f64());
             let [Some(x), Some(y), Some(width), Some(height)] = numbers else {

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::images::error::cut;
 use crate::images::samples::regions::{Runs, Shape};
+use crate::images::samples::rotation::angle_key;
 
 /// `S` is what is kept of each segmentation.
 #[derive(Deserialize)]
@@ -50,6 +51,27 @@ pub(super) struct Object<S> {
     pub(super) iscrowd: Crowd,
     #[serde(default)]
     pub(super) segmentation: S,
+    #[serde(flatten)]
+    pub(super) rotation: Rotation,
+}
+
+/// What the other keys of an object say of its angle.
+#[derive(Deserialize)]
+#[serde(from = "Value")]
+pub(super) enum Rotation {
+    None,
+    /// CVAT's, about the centre of the box.
+    Degrees(f64),
+    UnknownKey(Box<str>),
+}
+
+impl From<Value> for Rotation {
+    fn from(keys: Value) -> Self {
+        match Number::from(keys["attributes"]["rotation"].clone()).0 {
+            0.0 => angle_key(&keys).map_or(Self::None, |key| Self::UnknownKey(key.into())),
+            degrees => Self::Degrees(degrees),
+        }
+    }
 }
 
 #[derive(Deserialize)]

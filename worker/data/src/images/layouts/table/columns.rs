@@ -11,6 +11,7 @@ use crate::images::samples::annotation::{Annotated, Annotation};
 use crate::images::samples::boxes::Unit;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::regions::{Runs, Shape};
+use crate::images::samples::rotation;
 use crate::images::samples::values::{ValueReader, has_thousands, items, number, text};
 use crate::images::sheet::{LABELS, Sheet, column_name, scalar};
 
@@ -157,6 +158,7 @@ impl Column {
                 reader.cell(&names.iter().map(|name| row[name].clone()).collect(), kind)?
             }
             Self::Box { class, edges } => {
+                rotation::check(row, &reader.labels.file);
                 let edges = box_edges(row, edges, reader.spec)?;
                 let object = edges.map(|edges| move |label| Annotated::from_box(label, edges));
                 objects(row, class.as_deref(), object, kind, reader)?
