@@ -30,6 +30,7 @@ mod samples;
 mod shards;
 mod sheet;
 mod sources;
+mod stray_masks;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;

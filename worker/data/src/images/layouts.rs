@@ -226,6 +226,7 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
         return Err(unusable(&list.path, reason));
     }
     if audit::is_active() {
+        super::stray_masks::check(&list.files);
         (0..list.files.len()).for_each(|index| audit::mark_used(&list.files.path(index)));
         for cell in &list.cells {
             if let Cell::File(name) = cell {

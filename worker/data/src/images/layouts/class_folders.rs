@@ -131,7 +131,7 @@ fn why_not_classes(folders: &[PathBuf]) -> Option<&'static str> {
 /// All images below the folder, or those that a list names. Classes are sorted by name.
 pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     request.check_only_classes()?;
-    let (root, images) = match files::is_dir(request.path) {
+    let (root, mut images) = match files::is_dir(request.path) {
         true => all_images(request)?,
         false => {
             let root = request.lookup().folder;
@@ -140,11 +140,10 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         }
     };
     let mut list = request.list(&root);
-    let masks = request.spec.labels.label_name.as_deref();
-    for image in images
-        .into_iter()
-        .filter(|image| !masks.is_some_and(|name| paired::is_label_file(name, image)))
-    {
+    if let Some(pattern) = &request.spec.labels.label_name {
+        paired::remove_masks(pattern, &mut images);
+    }
+    for image in images {
         let class = image.parent().and_then(|folder| folder.iter().next());
         let reason = || format!("{image:?} lies in no folder of a class in {root:?}");
         let class = class.ok_or_else(|| unusable(request.path, reason()))?;

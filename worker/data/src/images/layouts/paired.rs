@@ -43,8 +43,28 @@ pub(crate) fn is_of_images(folder: &Path) -> bool {
     IMAGES.iter().any(|one| name.eq_ignore_ascii_case(one))
 }
 
+/// What the `*` of `data.labels.label_name` stands for. The pattern may end in the extension of an
+/// image.
+fn label_stem(pattern: &str, file: &Path) -> Option<String> {
+    let (stem, name) = (stem(file), file_name(file));
+    let by_extension = || wildcard(pattern, &name).filter(|_| is_image(Path::new(pattern)));
+    wildcard(pattern, &stem)
+        .or_else(by_extension)
+        .map(str::to_owned)
+}
+
+/// Removes the masks that `pattern` names from a list of images.
+pub(crate) fn remove_masks(pattern: &str, images: &mut Vec<PathBuf>) {
+    images.retain(|file| !is_label_file(pattern, file));
+    // Where it fits every image, `*.png` is meant for label files such as `a.png.txt`.
+    let is_photo = |file: &PathBuf| label_stem(pattern, file).is_none();
+    if images.iter().any(is_photo) {
+        images.retain(is_photo);
+    }
+}
+
 /// Whether its name marks a file as a mask; `a_mask_1` is another mask of `a`.
-pub(crate) fn is_label_file(pattern: &str, file: &Path) -> bool {
+fn is_label_file(pattern: &str, file: &Path) -> bool {
     let name = stem(file);
     let unnumbered = name
         .trim_end_matches(char::is_numeric)
@@ -206,7 +226,7 @@ impl<'a> Reader<'a> {
             let extension = extensions
                 .iter()
                 .position(|one| has_extension(file, &[one]))?;
-            let is_exact = wildcard(pattern, &stem(file)) == Some(shared.unwrap_or(&own));
+            let is_exact = label_stem(pattern, file).as_deref() == Some(shared.unwrap_or(&own));
             (is_exact || is_declared).then_some((!is_exact, extension, file))
         });
         Ok(ranked.min().map(|(.., file)| key.0.join(file)))
@@ -312,7 +332,7 @@ fn by_shared_name(
     let keep =
         |name: &Path, is_folder: bool| !is_folder && !is_left_behind(&name.to_string_lossy());
     for (name, _) in files::entries(folder, keep).map_err(ImagesError::io(folder))? {
-        if let Some(shared) = wildcard(pattern, &stem(&name)).map(folded) {
+        if let Some(shared) = label_stem(pattern, &name).as_deref().map(folded) {
             files.entry(shared).or_default().push(name);
         }
     }

@@ -15,6 +15,9 @@ use crate::images::layouts;
 use crate::images::lookup::file_name;
 use crate::images::unused::{LABEL_FILES, is_for_people};
 
+/// Begins the last clause of an error, which stays as a note when the other task is taken.
+pub(super) const FOLDERS_INSTEAD: &str = "to take the folders as classes instead";
+
 pub(super) enum Refusal {
     /// A folder above may have more.
     Nothing(String),
@@ -47,10 +50,13 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
             if one.train.layout == DataLayout::ClassFolders && labels_most(other, one) =>
         {
             let classes = listed(&Vec::from_iter(one.train.classes.iter().cloned()));
-            let folders = format!(
-                "; to take the folders as classes instead ({classes}), add --layout class_folders"
-            );
-            Err(other_task(survey, other, &folders))
+            let folders = format!("; {FOLDERS_INSTEAD} ({classes}), add --layout class_folders");
+            let are_several = one.train.classes.len() > 1;
+            Err(other_task(
+                survey,
+                other,
+                if are_several { &folders } else { "" },
+            ))
         }
         ([one], _) => Ok(without_masks((*one).clone(), &all)),
         ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {

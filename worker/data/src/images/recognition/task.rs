@@ -6,6 +6,7 @@ use std::path::Path;
 use convoy_common::spec::{DataLayout, MasksSpec, ModelName, ModelSpec, TaskName};
 use convoy_common::task::Task;
 
+use super::choice::FOLDERS_INSTEAD;
 use super::{Choices, LabelKind, Recognised};
 use crate::batch::Split;
 use crate::files::Files;
@@ -96,9 +97,14 @@ impl Files {
             }
             Err(ImagesError::Unrecognised {
                 other: Some(labels),
+                reason,
                 ..
             }) => {
                 let (mut found, data) = read_for(labels.task())?;
+                let folders = reason
+                    .find(FOLDERS_INSTEAD)
+                    .map(|start| reason[start..].to_owned());
+                found.notes.extend(folders);
                 if labels == LabelKind::BoxesAndMasks {
                     let note = "objects are taken as boxes; to learn their outlines, add --task segmentation";
                     found.notes.push(note.to_owned());

@@ -1,15 +1,16 @@
 //! The files of a survey in groups of one folder, type and form of name, and which group of images
 //! the files of another are named after.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 
-use super::is_of_images;
+use super::{is_of_images, label_stem};
 use crate::images::folders::{has_extension, is_image};
 use crate::images::lookup::{file_name, folded, parent, stem};
 use crate::images::recognition::Survey;
 use crate::images::recognition::names::{Role, has_label_word, own_names};
 use crate::images::sources::wildcard;
+use crate::images::stray_masks::format_rank;
 
 /// Of a group, by which its images are looked for.
 const FILES_TRIED: usize = 256;
@@ -49,6 +50,14 @@ pub(super) struct Pair<'s> {
 
 fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
     let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
+    let twins = survey
+        .images
+        .chunk_by(|a, b| stem(a) == stem(b) && parent(a) == parent(b));
+    // `a.png` beside `a.jpg` may be its mask.
+    let twins = twins.filter(|files| files.len() > 1);
+    let twins: HashSet<_> = twins
+        .filter_map(|files| files.iter().max_by_key(|file| format_rank(file)))
+        .collect();
     for file in survey.images.iter().chain(&survey.others) {
         let file_type = match file {
             _ if is_image(file) => FileType::Image,
@@ -58,7 +67,9 @@ fn groups<'s>(survey: &'s Survey<'_>) -> Vec<Group<'s>> {
             _ => continue,
         };
         let affix = (file_type == FileType::Image).then(|| label_affix(&stem(file)));
-        let key = (parent(file), file_type, affix.flatten());
+        let by_extension = || Some(format!("*.{}", twins.get(file)?.extension()?.display()));
+        let affix = affix.flatten().or_else(by_extension);
+        let key = (parent(file), file_type, affix);
         groups.entry(key).or_default().push(file);
     }
     let group = |((folder, file_type, affix), files)| Group {
@@ -99,6 +110,9 @@ impl Group<'_> {
         if self.files.len() == 1 && self.file_type != FileType::Image {
             return vec!["*".to_owned()];
         }
+        if let Some(affix) = self.affix.as_ref().filter(|own| is_image(Path::new(own))) {
+            return vec![affix.clone()];
+        }
         let first = stem(self.files[0]);
         let suffixes = first.rmatch_indices(SEPARATORS).take(2);
         let suffixes = Vec::from_iter(suffixes.map(|(start, _)| &first[start..]));
@@ -122,7 +136,7 @@ impl Group<'_> {
     }
 
     fn shared_name(pattern: &str, file: &Path) -> String {
-        folded(wildcard(pattern, &stem(file)).unwrap_or_default())
+        folded(&label_stem(pattern, file).unwrap_or_default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! From folders of label files to the parts of a dataset.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
@@ -12,21 +12,18 @@ use crate::images::decode;
 use crate::images::layouts::{
     is_mask, labelme, main_target, names_of, takes_only_classes, voc, yolo,
 };
-use crate::images::lookup::{file_name, parent, stem};
+use crate::images::lookup::{file_name, parent};
 use crate::images::recognition::names::{
     Role, common_folder, generalised, has_label_word, own_names, shown, words,
 };
 use crate::images::recognition::{Content, Fit, Part, Survey, spread};
 use crate::images::sheet::{self, column_name};
-use crate::images::sources::fits;
+use crate::images::stray_masks;
 
 /// Of a part, by which its format is told.
 const TEXTS_TRIED: usize = 64;
 /// LabelMe may put the image into its file. A longer one describes a whole dataset.
 const MAX_TRIED_BYTES: u64 = 16 << 20;
-const MASKS_TRIED: usize = 3;
-/// So many colours cover nearly all of a mask, also of one that was saved as JPEG.
-const MASK_COLOURS: usize = 24;
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
     // Folders below a split mirror each other: `images/train/aachen` and `masks/train/aachen`.
@@ -144,12 +141,11 @@ fn with_masks(survey: &Survey<'_>, mut part: Part) -> Option<Part> {
         target.is_some_and(|main| matches!(main.kind, Kind::Instances { .. }) != is_of_instances);
     let is_named = is_usual || marks(&own) + marks(std::slice::from_ref(&pattern)) > of_images;
     part.examples.retain(|file| {
-        !file.starts_with(labels) || (part.path.starts_with(labels) && !fits(&pattern, &stem(file)))
+        !file.starts_with(labels)
+            || (part.path.starts_with(labels) && super::label_stem(&pattern, file).is_none())
     });
     let are_masks = |files: &[PathBuf]| {
-        let tried =
-            Vec::from_iter(spread(files, MASKS_TRIED).map(|file| is_flat(&survey.root.join(file))));
-        2 * tried.iter().filter(|is_flat| **is_flat).count() > tried.len()
+        stray_masks::are_masks(files, |file| decode::read(&survey.root.join(file)))
     };
     let is_mask_by_content =
         || are_masks(&part.masks) && (is_named || (of_images == 0 && !are_masks(&part.examples)));
@@ -159,23 +155,6 @@ fn with_masks(survey: &Survey<'_>, mut part: Part) -> Option<Part> {
         None => is_mask_by_content().then_some(Content::MASKS.fit(survey.task, false))?,
     };
     Some(part)
-}
-
-fn is_flat(file: &Path) -> bool {
-    let Some(image) = decode::read(file)
-        .ok()
-        .and_then(|bytes| decode::decode(&bytes).ok())
-    else {
-        return false;
-    };
-    let mut counts: HashMap<[u8; 3], usize> = HashMap::new();
-    let pixels = image
-        .pixels()
-        .step_by(image.pixels().len().div_ceil(10_000).max(1));
-    pixels.for_each(|pixel| *counts.entry(pixel.0).or_default() += 1);
-    let mut counts = Vec::from_iter(counts.into_values());
-    counts.sort_unstable();
-    10 * counts.iter().rev().take(MASK_COLOURS).sum::<usize>() >= 9 * counts.iter().sum::<usize>()
 }
 
 /// One part for several whose folders differ in one name: `case-*/images` and `case-*/masks`.

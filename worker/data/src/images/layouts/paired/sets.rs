@@ -1,10 +1,11 @@
 //! The images of a split, folder by folder, and where their label files lie.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
 
-use super::{images_in, is_label_file, is_of_images, shared_name};
+use super::{images_in, is_of_images, remove_masks, shared_name};
 use crate::files;
 use crate::images::error::{ImagesError, unusable};
 use crate::images::folders::{entries, has_extension, images_within, is_left_behind};
@@ -80,13 +81,20 @@ pub(crate) fn sets(request: &Request<'_>) -> Result<Vec<ImageSet>, ImagesError> 
         return Ok(vec![set(&images, request.listed_images(&images)?)]);
     }
     if !files::is_dir(path) {
-        let of_match = |(text, images): (String, PathBuf)| {
-            let labels = request
-                .labels
-                .map(|labels| labels.to_string_lossy().replacen('*', &text, 1));
-            folder_set(request, images, labels.map(PathBuf::from))
+        let labels_of = |text: &str| {
+            Some(PathBuf::from(
+                request.labels?.to_string_lossy().replacen('*', text, 1),
+            ))
         };
-        return matching_folders(path)?.into_iter().map(of_match).collect();
+        let mut folders = matching_folders(path)?;
+        // The pattern may also fit the folders of the masks.
+        let masks = folders
+            .iter()
+            .filter_map(|(text, images)| labels_of(text).filter(|own| own != images));
+        let masks = BTreeSet::from_iter(masks);
+        folders.retain(|(_, images)| !masks.contains(images));
+        let of_match = |(text, images): (String, _)| folder_set(request, images, labels_of(&text));
+        return folders.into_iter().map(of_match).collect();
     }
     let is_guessed = labels.is_none() && request.spec.layout != Some(DataLayout::Labelme);
     let inner = if is_guessed { images_in(path)? } else { None };
@@ -120,13 +128,8 @@ fn folder_set(
         .as_ref()
         .and_then(|labels| labels.strip_prefix(&images).ok());
     let is_beside = inside.map_or(labels.is_none(), |inside| inside == Path::new(""));
-    let is_mask = |file: &PathBuf| match is_beside {
-        true => keys
-            .label_name
-            .as_ref()
-            .is_some_and(|name| is_label_file(name, file)),
-        false => inside.is_some_and(|inside| file.starts_with(inside)),
-    };
+    let is_mask =
+        |file: &PathBuf| !is_beside && inside.is_some_and(|inside| file.starts_with(inside));
     let is_named = |file: &PathBuf| {
         keys.image_name
             .as_ref()
@@ -134,6 +137,9 @@ fn folder_set(
     };
     let mut files = images_within(&images)?;
     files.retain(|file| is_named(file) && !is_mask(file));
+    if let Some(pattern) = keys.label_name.as_ref().filter(|_| is_beside) {
+        remove_masks(pattern, &mut files);
+    }
     Ok(ImageSet {
         images,
         files,

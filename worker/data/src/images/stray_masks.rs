@@ -1,0 +1,65 @@
+//! Tells masks from photos by their pixels, and warns of masks that are read as images.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+
+use super::decode;
+use super::folders::has_extension;
+use super::listing::Listing;
+use super::recognition::names::has_label_word;
+use super::recognition::spread;
+use crate::files::audit;
+
+const MASKS_TRIED: usize = 3;
+/// So many colours cover nearly all of a mask, also of one that was saved as JPEG.
+const MASK_COLOURS: usize = 24;
+
+/// Of two images with one name, that whose extension comes later here is likelier the mask.
+pub(super) fn format_rank(file: &Path) -> Option<usize> {
+    ["webp", "tiff", "tif", "bmp", "gif", "png"]
+        .iter()
+        .position(|own| has_extension(file, &[own]))
+}
+
+/// Suspects are named as masks, or have the name of an image in another format.
+pub(super) fn check(images: &Listing) {
+    let mut lowest = HashMap::new();
+    for name in (0..images.len()).map(|index| images.name(index)) {
+        let rank = lowest.entry(name.file_stem()).or_insert(format_rank(name));
+        *rank = format_rank(name).min(*rank);
+    }
+    let (suspects, others): (Vec<_>, Vec<_>) = (0..images.len()).partition(|index| {
+        let name = images.name(*index);
+        format_rank(name) > lowest[&name.file_stem()] || has_label_word(&name.to_string_lossy())
+    });
+    let read = |index: &usize| images.read(*index);
+    if others.is_empty() || !are_masks(&suspects, read) || are_masks(&others, read) {
+        return;
+    }
+    let reason = "with the name and the few colours of a mask, yet read as a photo (move masks away, or set data.labels.label_name to a pattern such as \"*_mask\" or \"*.png\")";
+    for index in suspects {
+        audit::count("image", reason, || format!("{:?}", images.name(index)));
+    }
+}
+
+/// Decodes only a few of the files.
+pub(super) fn are_masks<T>(files: &[T], read: impl Fn(&T) -> io::Result<Vec<u8>>) -> bool {
+    let is_mask = |file| read(file).is_ok_and(|bytes| is_flat(&bytes));
+    let tried = Vec::from_iter(spread(files, MASKS_TRIED).map(is_mask));
+    2 * tried.iter().filter(|is_mask| **is_mask).count() > tried.len()
+}
+
+fn is_flat(bytes: &[u8]) -> bool {
+    let Ok(image) = decode::decode(bytes) else {
+        return false;
+    };
+    let mut counts: HashMap<[u8; 3], usize> = HashMap::new();
+    let pixels = image
+        .pixels()
+        .step_by(image.pixels().len().div_ceil(10_000).max(1));
+    pixels.for_each(|pixel| *counts.entry(pixel.0).or_default() += 1);
+    let mut counts = Vec::from_iter(counts.into_values());
+    counts.sort_unstable();
+    10 * counts.iter().rev().take(MASK_COLOURS).sum::<usize>() >= 9 * counts.iter().sum::<usize>()
+}
