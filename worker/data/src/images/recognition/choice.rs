@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::DataLayout;
 
 use super::names::{is_conventional, shown};
-use super::part::{Fit, LabelKind, Part};
+use super::part::{Fit, LabelKind, Part, spread};
 use super::readings::{self, Reading};
 use super::survey::Survey;
 use crate::files;
 use crate::images::error::{ImagesError, listed};
 use crate::images::folders::has_extension;
 use crate::images::layouts;
-use crate::images::lookup::file_name;
+use crate::images::lookup::{file_name, folded, parent};
+use crate::images::sheet;
 use crate::images::unused::{LABEL_FILES, is_for_people};
 
 /// Begins the last clause of an error, which stays as a note when the other task is taken.
@@ -58,7 +59,12 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
                 if are_several { &folders } else { "" },
             ))
         }
-        ([one], _) => Ok(without_masks((*one).clone(), &all)),
+        ([one], _) => {
+            if one.train.layout == DataLayout::ClassFolders && !is_decided && !choices.is_exact {
+                check_label_files(survey, one, &all)?;
+            }
+            Ok(without_masks((*one).clone(), &all))
+        }
         ([first, ..], _) if choices.is_exact && !survey.task.is_classifier => {
             let paired = best.iter().find(|one| one.train.labels.is_some());
             let mut reading = (*paired.unwrap_or(first)).clone();
@@ -70,15 +76,7 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
             Ok(reading)
         }
         ([], Some(other)) => Err(other_task(survey, other, "")),
-        ([], None) if is_decided && !all.is_empty() => Err(Refusal::Final(format!(
-            "no labels that the network takes were found as the flags say; found: {}",
-            Vec::from_iter(all.iter().take(4).map(|one| format!(
-                "{} ({})",
-                one.train.layout.name(),
-                one.train.evidence
-            )))
-            .join("; ")
-        ))),
+        ([], None) if is_decided && !all.is_empty() => Err(not_as_chosen(&all)),
         ([], None) => Err(Refusal::Nothing(
             unusable.unwrap_or_else(|| nothing(survey)),
         )),
@@ -88,6 +86,49 @@ pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, R
             readings::offers(survey, several)
         ))),
     }
+}
+
+fn not_as_chosen(all: &[Reading]) -> Refusal {
+    let found = |one: &Reading| format!("{} ({})", one.train.layout.name(), one.train.evidence);
+    Refusal::Final(format!(
+        "no labels that the network takes were found as the flags say; found: {}",
+        Vec::from_iter(all.iter().take(4).map(found)).join("; ")
+    ))
+}
+
+/// Folders may be days or cameras, if most images have a label file that says something else.
+fn check_label_files(
+    survey: &Survey<'_>,
+    folders: &Reading,
+    all: &[Reading],
+) -> Result<(), Refusal> {
+    /// That are compared with their folder.
+    const FILES_TRIED: usize = 16;
+    let is_of_image = |file: &&PathBuf| {
+        has_extension(file, &LABEL_FILES)
+            && !survey
+                .index()
+                .matches(&file.with_extension("").to_string_lossy())
+                .is_empty()
+    };
+    let labels = Vec::from_iter(survey.others.iter().filter(is_of_image));
+    let names_its_folder = |file: &&PathBuf| {
+        let text = sheet::text(&survey.root.join(file));
+        text.is_ok_and(|text| folded(text.trim()) == folded(&file_name(parent(file))))
+    };
+    if 2 * labels.len() < folders.samples() || spread(&labels, FILES_TRIED).all(names_its_folder) {
+        return Ok(());
+    }
+    let hint = match all.iter().any(|one| one.train.fit == Fit::LastResort) {
+        true => "add --layout paired_files",
+        false => "list them in a metadata.csv with the columns file_name and label",
+    };
+    Err(Refusal::Final(format!(
+        "{} files such as {} are named after its images and may hold their labels; to use those, {hint}; to take the folders as classes ({}), add --layout class_folders",
+        labels.len(),
+        shown(labels[0]),
+        listed(&Vec::from_iter(folders.train.classes.iter().cloned()))
+    )))
 }
 
 /// Class folders count masks as images too.

@@ -1,6 +1,6 @@
 //! From folders of label files to the parts of a dataset.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
@@ -109,6 +109,10 @@ fn part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<Part> {
             part.masks = files;
             return with_masks(survey, part);
         }
+        FileType::Text if survey.task.is_classifier && are_class_names(&texts()) => {
+            part.fit = Fit::LastResort;
+            return Some(part);
+        }
         FileType::Text => (DataLayout::Yolo, yolo::content(&texts())?),
         FileType::Xml => (DataLayout::Voc, voc::content(&texts())?),
         FileType::Json => (DataLayout::Labelme, labelme::content(&texts())?),
@@ -119,6 +123,14 @@ fn part(survey: &Survey<'_>, pairs: &[Pair<'_>]) -> Option<Part> {
         fit,
         ..part
     })
+}
+
+/// Whether each text is one line, and they repeat as captions don't.
+fn are_class_names(texts: &[String]) -> bool {
+    let different = BTreeSet::from_iter(texts.iter().map(|text| text.trim()));
+    different.len() < texts.len()
+        && different.iter().all(|text| !text.contains('\n'))
+        && yolo::content(texts).is_none()
 }
 
 /// Names alone don't make masks: class folders may have files of the same names, and a class may
