@@ -35,6 +35,7 @@ pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 mod tiff;
+mod unsupported;
 mod unused;
 mod view;
 

@@ -223,7 +223,8 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
             .subset
             .map(|name| format!(" in the subset {name:?}"));
         let reason = format!("it has no samples{}", subset.unwrap_or_default());
-        return Err(unusable(&list.path, reason));
+        let error = unusable(&list.path, reason);
+        return Err(super::unsupported::explain(&path, error));
     }
     if audit::is_active() {
         super::stray_masks::check(&list.files);

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::error::{ImagesError, listed};
+use super::error::{ImagesError, listed, unusable};
 use super::folders::{self, Entries};
+use super::unsupported::describe;
 use crate::files;
 
 /// Names of a manifest beside its images.
@@ -40,9 +41,15 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
         true => vec![path.to_path_buf()],
         false => matching(path)?,
     };
+    let unsupported = || describe(&[path.to_path_buf()]).map(|reason| unusable(path, reason));
     let Some(first) = files.first() else {
-        let path = path.to_path_buf();
-        return Err(ImagesError::Missing { key, path });
+        let missing = ImagesError::Missing {
+            key,
+            path: path.to_path_buf(),
+        };
+        return Err(unsupported()
+            .filter(|_| !is_packed(&path.to_string_lossy()))
+            .unwrap_or(missing));
     };
     match Container::of(first) {
         Some(container) => Ok(container.source(files)),
@@ -50,7 +57,7 @@ pub(crate) fn find(key: &'static str, path: &Path) -> Result<Source, ImagesError
             key,
             path: first.clone(),
         }),
-        None => Ok(Source::Manifest(path.to_path_buf())),
+        None => unsupported().map_or(Ok(Source::Manifest(path.to_path_buf())), Err),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::images::lookup::{composed, file_name};
 use crate::images::recognition::names::{are_splits, has_label_word, shown};
 use crate::images::recognition::{Fit, Part, Survey};
 use crate::images::samples::{SampleList, classes};
+use crate::images::unsupported::explain;
 
 /// Folders that are read at a time: a file server takes its time for each.
 const THREADS: usize = 8;
@@ -166,7 +167,7 @@ fn all_images(request: &Request<'_>) -> Result<(PathBuf, Vec<PathBuf>), ImagesEr
         .filter(|(_, images)| !images.is_empty());
     let (classes, images): (Vec<PathBuf>, Vec<_>) = filled.unzip();
     if images.is_empty() {
-        return Err(ImagesError::NoImages { key, path });
+        return Err(explain(request.path, ImagesError::NoImages { key, path }));
     }
     if let Some(content) = why_not_classes(&classes).filter(|_| !request.is_declared()) {
         let names = Vec::from_iter(classes.iter().map(|name| name.display().to_string()));
@@ -222,7 +223,7 @@ fn find_classes(key: &'static str, folder: &Path) -> Result<(PathBuf, Vec<PathBu
     let path = folder.to_path_buf();
     if folders.is_empty() {
         return Err(match images.is_empty() {
-            true => ImagesError::NoImages { key, path },
+            true => explain(folder, ImagesError::NoImages { key, path }),
             false => ImagesError::NoClasses { key, path },
         });
     }

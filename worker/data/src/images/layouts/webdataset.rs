@@ -22,6 +22,7 @@ use crate::images::samples::SampleList;
 use crate::images::shards;
 use crate::images::sheet::{LABELS, MAX_BYTES, scalar};
 use crate::images::sources::{self, Source};
+use crate::images::unsupported::archive_per_class;
 
 /// Names of the classes, one in a line, beside shards whose labels are numbers.
 pub(crate) const CLASSES: &str = "classes.txt";
@@ -82,7 +83,11 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         image.label = None;
     }
     if images.iter().all(|image| image.label.is_none()) {
-        label_by_folder(key, &first(), &mut images)?;
+        label_by_folder(key, &first(), &mut images).map_err(|error| {
+            let reason = archive_per_class(archives)
+                .filter(|_| matches!(error, ImagesError::NoClasses { .. }));
+            reason.map_or(error, |reason| unusable(request.path, reason))
+        })?;
     }
     let mut list = request.list(request.path);
     list.class_names = names_beside(&first())?;

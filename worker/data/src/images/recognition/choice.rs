@@ -13,8 +13,8 @@ use crate::images::error::{ImagesError, listed};
 use crate::images::folders::has_extension;
 use crate::images::layouts;
 use crate::images::lookup::{file_name, folded, parent};
-use crate::images::sheet;
 use crate::images::unused::{LABEL_FILES, is_for_people};
+use crate::images::{sheet, unsupported};
 
 /// Begins the last clause of an error, which stays as a note when the other task is taken.
 pub(super) const FOLDERS_INSTEAD: &str = "to take the folders as classes instead";
@@ -244,7 +244,8 @@ fn other_task(survey: &Survey<'_>, reading: &Reading, alternative: &str) -> Refu
 
 fn nothing(survey: &Survey<'_>) -> String {
     let Some(first) = survey.images.first() else {
-        return "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)".to_owned();
+        let plain = "there are no images in it (JPEG, PNG, WebP, BMP, TIFF or GIF)";
+        return unsupported::describe(&survey.others).unwrap_or(plain.to_owned());
     };
     let cure = match layouts::takes_only_classes(survey.task) {
         true => {

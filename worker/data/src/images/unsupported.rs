@@ -1,0 +1,78 @@
+//! Formats of datasets that are not read, and how to convert them.
+
+use std::path::{Path, PathBuf};
+
+use super::error::{ImagesError, listed, unusable};
+use super::folders::all_files;
+use super::lookup::file_name;
+use crate::files::archive::Format;
+
+/// Extensions, the name of the format, and the hint.
+const FORMATS: [(&[&str], &str, &str); 5] = [
+    (
+        &["tfrecord", "tfrecords", "tfrec", "record"],
+        "TFRecord",
+        "read the records with tf.data.TFRecordDataset, and save the images in a folder for each class, or as WebDataset or Parquet",
+    ),
+    (
+        &["arrow", "feather"],
+        "Arrow",
+        "convert each split to Parquet, as with datasets.load_from_disk(FOLDER).to_parquet(\"train.parquet\") or pyarrow.parquet.write_table",
+    ),
+    (
+        &["h5", "hdf5", "npy", "npz", "pkl"],
+        "HDF5, NumPy or pickle",
+        "load the arrays in Python, and save each image as a PNG file in a folder for its class",
+    ),
+    (
+        &["mdb", "rec", "beton", "mds"],
+        "LMDB, RecordIO, FFCV or MDS",
+        "read it with the library that wrote it, and save the images in a folder for each class",
+    ),
+    (
+        &["tgz", "tar.gz", "tar.xz", "tar.bz2", "7z", "rar"],
+        "a compressed archive",
+        "unpack it, into a folder of its own if it holds one class",
+    ),
+];
+
+/// What one of these files is, and what to do with it.
+pub(super) fn describe(files: &[PathBuf]) -> Option<String> {
+    FORMATS.iter().find_map(|(extensions, format, hint)| {
+        let file = files.iter().find(|file| {
+            // As in `train.tfrecord-00000-of-00004`.
+            let name = file_name(file).to_lowercase().replace("-of-", "");
+            let name = name.trim_end_matches(|one: char| one.is_ascii_digit() || one == '*');
+            let names = [
+                name.trim_end_matches('-').to_owned(),
+                file_name(file).to_lowercase(),
+            ];
+            extensions
+                .iter()
+                .any(|own| names.iter().any(|name| name.ends_with(&format!(".{own}"))))
+        })?;
+        Some(format!(
+            "{:?} is {format}, which is not read; {hint}",
+            file_name(file)
+        ))
+    })
+}
+
+/// For archives whose images have neither labels nor folders.
+pub(super) fn archive_per_class(files: &[PathBuf]) -> Option<String> {
+    let archives = files
+        .iter()
+        .filter(|file| Format::from_path(file).is_some());
+    let names = Vec::from_iter(archives.map(|file| file_name(file).into_owned()));
+    (names.len() > 1).then(|| format!(
+        "its images lie in the archives {}, and an archive for each class is not read; unpack each into a folder named after its class, as with `tar -xf NAME.tar --one-top-level` or `unzip NAME.zip -d NAME`",
+        listed(&names)
+    ))
+}
+
+/// Replaces the `error` that no images were found at `path`, if its files show why.
+pub(super) fn explain(path: &Path, error: ImagesError) -> ImagesError {
+    let files = all_files(path).unwrap_or_else(|_| vec![path.to_path_buf()]);
+    let reason = describe(&files).or_else(|| archive_per_class(&files));
+    reason.map_or(error, |reason| unusable(path, reason))
+}
