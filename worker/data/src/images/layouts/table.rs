@@ -6,6 +6,7 @@ mod fields;
 mod guess;
 mod notation;
 mod profile;
+mod splits;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -15,6 +16,7 @@ use convoy_common::task::Kind;
 use serde_json::Value;
 
 use self::columns::Column;
+use self::splits::{UnusedColumns, selects};
 use super::Request;
 use crate::files::audit;
 use crate::images::error::{ImagesError, cut};
@@ -43,11 +45,13 @@ pub(crate) fn read_all(
         images,
         files: Lookup::new(request.labels.unwrap_or(parent(request.path))),
         samples: HashMap::new(),
+        unused: UnusedColumns::default(),
     };
     reader.list.folder.clone_from(&reader.files.folder);
     for table in tables {
         reader.add_table(table)?;
     }
+    reader.unused.report(request);
     Ok(reader.list)
 }
 
@@ -69,7 +73,7 @@ pub(crate) fn each_selected(
     ];
     sheet.each_row(&mut |line, row| {
         let value = text(&row[&column]).unwrap_or_default();
-        let is_in = |subset: &str| subset.eq_ignore_ascii_case(&value);
+        let is_in = |subset: &str| selects(subset, &value);
         if is_in(subset) {
             return take(line, row);
         }
@@ -90,6 +94,7 @@ struct Reader<'a> {
     files: Lookup,
     /// The first cell of each image, where an image has several rows.
     samples: HashMap<PathBuf, usize>,
+    unused: UnusedColumns,
 }
 
 impl Reader<'_> {
@@ -112,6 +117,29 @@ impl Reader<'_> {
         let is_last_read =
             image_column == last || columns.iter().any(|one| one.name() == last.as_ref());
         sheet.tolerates_extra_cells = !request.is_declared() && !is_last_read;
+        self.add_rows(&sheet, image_column.as_ref(), &columns)
+    }
+
+    fn add_rows(
+        &mut self,
+        sheet: &Sheet,
+        image_column: Option<&String>,
+        columns: &[Column],
+    ) -> Result<(), ImagesError> {
+        let (request, task, path) = (self.request, self.request.task, &sheet.path);
+        let is_checked =
+            audit::is_active() && request.subset.is_none() && request.key == "data.train";
+        let used = columns
+            .iter()
+            .flat_map(Column::names)
+            .chain(image_column.cloned());
+        let used = Vec::from_iter(used);
+        let unused = sheet
+            .header
+            .iter()
+            .map(|name| column_name(name))
+            .take(profile::COLUMNS_TRIED);
+        let unused = Vec::from_iter(unused.filter(|name| is_checked && !used.contains(name)));
         let are_tags = |kind: &Kind| matches!(kind, Kind::Classes | Kind::View);
         let merges = columns.iter().any(Column::has_row_for_each_object)
             || (request.is_declared() && task.fields().all(|field| are_tags(&field.kind)));
@@ -120,7 +148,8 @@ impl Reader<'_> {
         let presence = presence
             .map(|name| sheet.column(&[name], "presence_column"))
             .transpose()?;
-        each_selected(request, &sheet, &mut |line, row| {
+        each_selected(request, sheet, &mut |line, row| {
+            self.unused.add(row, &unused);
             if presence
                 .as_ref()
                 .is_some_and(|name| number(&row[name], None) == Ok(0.0))
@@ -130,14 +159,14 @@ impl Reader<'_> {
                 });
                 return Ok(());
             }
-            let image = match &image_column {
+            let image = match image_column {
                 Some(column) => self.image(row, column)?,
                 None => Some(format!("{}:{line}", file_name(path)).into()),
             };
             let Some(image) = image else {
                 return Ok(());
             };
-            let cells = self.cells(row, &columns)?;
+            let cells = self.cells(row, columns)?;
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
                 let reason = format!("of {:?} without a label, left out", file_name(path));
                 audit::count("row", &reason, || format!("line {line}"));

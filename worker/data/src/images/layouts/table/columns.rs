@@ -118,6 +118,19 @@ impl Column {
         None
     }
 
+    /// All columns that it reads, that of the class first.
+    pub(super) fn names(&self) -> Vec<String> {
+        match self {
+            Self::None => Vec::new(),
+            Self::One(name) | Self::Verbatim(name) | Self::Unmarked(name) => vec![name.clone()],
+            Self::EachClass(all) | Self::Numbers(all) => {
+                all.iter().map(|name| column_name(name)).collect()
+            }
+            Self::Box { class, edges } => class.iter().chain(edges).cloned().collect(),
+            Self::Runs { class, runs, .. } => class.iter().chain([runs]).cloned().collect(),
+        }
+    }
+
     pub(super) fn class_names(&self) -> Option<&[String]> {
         if let Self::EachClass(names) = self {
             return Some(names);

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::fields::readings;
 use super::notation::notes;
 use super::profile::Profile;
+use super::splits::selects;
 use crate::images::error::{cut, listed};
 use crate::images::folders::{has_extension, is_image};
 use crate::images::layouts::{coco, label_studio, main_target, parquet};
@@ -76,9 +77,7 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
     let cell = |row: &Value, column: &String| text(&row[column_name(column)]).ok();
     let is_selected = |row: &&Value| match part.keys.split_column.as_ref().zip(part.subset.as_ref())
     {
-        Some((column, subset)) => {
-            cell(row, column).is_some_and(|own| own.eq_ignore_ascii_case(subset))
-        }
+        Some((column, subset)) => cell(row, column).is_some_and(|own| selects(subset, &own)),
         None => true,
     };
     let rows = Vec::from_iter(table.rows.iter().filter(is_selected));

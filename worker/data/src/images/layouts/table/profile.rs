@@ -7,6 +7,7 @@ use convoy_common::spec::{BoxFormat, RunOrder};
 use serde_json::Value;
 
 use super::columns::{box_numbers, run_lengths};
+use super::splits::SPLIT_WORDS;
 use crate::images::error::ImagesError;
 use crate::images::folders::is_image;
 use crate::images::lookup::parent;
@@ -18,7 +19,7 @@ use crate::images::sheet::{FILES, Sheet, column_name, scalar};
 /// By which a column is tried as that of the images.
 const NAMES_TRIED: usize = 50;
 /// Columns that are tried; one for each class may follow.
-const COLUMNS_TRIED: usize = 64;
+pub(super) const COLUMNS_TRIED: usize = 64;
 /// A column with more values names no splits.
 const MAX_SUBSETS: usize = 8;
 /// A column with one of these words in its name describes the row, not the image.
@@ -175,7 +176,7 @@ impl Profile {
             .map(|(_, column)| column)
     }
 
-    /// The column that says which split a row is in, and the role of each of its values.
+    /// The column that says which split a row is in, and its subset for each role.
     pub(super) fn split_column(&self) -> Option<(&String, Vec<(String, Role)>)> {
         self.header.iter().take(COLUMNS_TRIED).find_map(|column| {
             let values = self.distinct(column);
@@ -192,10 +193,16 @@ impl Profile {
             };
             let mut roles =
                 Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));
+            let are_most = values.len() <= 2 * roles.len();
+            roles.sort_by_key(|(value, role)| (*role, value.to_lowercase()));
             roles.dedup_by(|(a, _), (b, _)| a.eq_ignore_ascii_case(b));
+            let joined = |same: &[(String, Role)]| {
+                let spellings = Vec::from_iter(same.iter().map(|(value, _)| value.as_str()));
+                (spellings.join("|"), same[0].1)
+            };
+            let roles = Vec::from_iter(roles.chunk_by(|a, b| a.1 == b.1).map(joined));
             let trains = roles.iter().filter(|(_, role)| role.is_training()).count();
-            (trains > 0 && trains < roles.len() && values.len() <= 2 * roles.len())
-                .then_some((column, roles))
+            (trains > 0 && trains < roles.len() && are_most).then_some((column, roles))
         })
     }
 
@@ -206,7 +213,10 @@ impl Profile {
                 .iter()
                 .any(|word| BOOKKEEPING.contains(&&**word));
             let is_class_name = self.all(column, is_mark) && !column_name(column).contains("fold");
-            (!is_bookkeeping || is_class_name) && !column.is_empty() && !taken.contains(column)
+            (!is_bookkeeping || is_class_name)
+                && !column.is_empty()
+                && !SPLIT_WORDS.contains(&&*column_name(column))
+                && !taken.contains(column)
         };
         self.header.iter().filter(is_free).collect()
     }
