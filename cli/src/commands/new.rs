@@ -26,6 +26,8 @@ use crate::starting_weights;
 
 /// Fewer leave no test split, or no full batch.
 const LEAST_IMAGES: usize = 40;
+/// A repository may show a picture at its top, and have its shards in `config/train`.
+const ARCHIVE_DEPTH: u32 = 2;
 /// For recipes that must be sized, where `--workers` is not given.
 const DEFAULT_WORKERS: u32 = 2;
 /// Longer names of folders are cut.
@@ -212,17 +214,7 @@ fn check_enough_for(
 
 /// Those in archives and of manifests are counted when they are opened.
 fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
-    let has_archives = |entries: std::fs::ReadDir| {
-        let mut names = entries.flatten().map(|entry| entry.path());
-        names.any(|name| {
-            name.extension()
-                .is_some_and(|own| ["zip", "tar", "parquet"].iter().any(|one| own == *one))
-        })
-    };
-    let images = match folder
-        .read_dir()
-        .is_ok_and(|entries| !has_archives(entries))
-    {
+    let images = match folder.is_dir() && !has_archives(folder, ARCHIVE_DEPTH) {
         true => image_files(folder)?.len(),
         false => 0,
     };
@@ -233,6 +225,19 @@ fn check_enough_images(folder: &Path) -> anyhow::Result<()> {
         count(images as u64, "image")
     );
     Ok(())
+}
+
+fn has_archives(folder: &Path, depth: u32) -> bool {
+    let mut entries = folder.read_dir().into_iter().flatten().flatten();
+    entries.any(|entry| {
+        let path = entry.path();
+        let extension = path.extension().unwrap_or_default();
+        let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        let is_archive = ["zip", "tar", "parquet"]
+            .map(Some)
+            .contains(&extension.to_str());
+        is_archive || (is_folder && depth > 0 && has_archives(&path, depth - 1))
+    })
 }
 
 fn checked(text: &str, out: &Path) -> anyhow::Result<(JobSpec, Workload)> {

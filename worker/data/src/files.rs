@@ -51,7 +51,7 @@ pub struct Files {
 /// The archives that stand for folders, each indexed when it is first looked into.
 #[derive(Debug)]
 struct Archives {
-    /// Zip archives always do.
+    /// Zip archives always do, and those that a reader unpacked.
     includes_tar: bool,
     indexes: Mutex<BTreeMap<PathBuf, Arc<Archive>>>,
 }
@@ -161,10 +161,13 @@ impl Files {
     pub(crate) fn archive_around(&self, path: &Path) -> Option<(PathBuf, PathBuf)> {
         let archives = self.archives.as_ref()?;
         let is_archive = |above: &&Path| {
-            Format::from_path(above)
-                .is_some_and(|format| format == Format::Zip || archives.includes_tar)
-                && (locked(&archives.indexes).contains_key(*above)
-                    || self.look_outside(above) == Some(Seen::Unread))
+            let is_unpacked = || locked(&self.shared.unpacked).contains_key(*above);
+            Format::from_path(above).is_some_and(|format| {
+                is_unpacked()
+                    || (format == Format::Zip || archives.includes_tar)
+                        && (locked(&archives.indexes).contains_key(*above)
+                            || self.look_outside(above) == Some(Seen::Unread))
+            })
         };
         let archive = path.ancestors().filter(is_archive).last()?;
         let name = archive::normalised(path.strip_prefix(archive).ok()?)?;

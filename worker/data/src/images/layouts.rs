@@ -27,7 +27,7 @@ use super::folders::{self, has_extension};
 use super::lookup::{Lookup, parent};
 use super::recognition::names::Role;
 use super::samples::cells::Cell;
-use super::samples::{SampleList, classes};
+use super::samples::{SampleList, box_format, classes};
 use super::sheet::{self, FILES, LABELS, Sheet, column_name, filled_lines};
 use super::sources::{self, Source};
 use crate::files::{self, audit};
@@ -118,7 +118,12 @@ impl Request<'_> {
     }
 
     pub(crate) fn image_column(&self, sheet: &Sheet) -> Result<String, ImagesError> {
-        match &self.spec.labels.image_column {
+        let targets = Vec::from_iter(self.spec.labels.columns.values().flatten().cloned());
+        let named = self.spec.labels.image_column.as_ref();
+        let is_usable = |name: &&String| {
+            !sheet.types.has_images() || sheet.types.images.contains(&column_name(name))
+        };
+        match named.filter(is_usable).or(sheet.types.photos(&targets)) {
             Some(name) => sheet.column(&[name], "image_column"),
             None => sheet.column(&FILES, "image_column"),
         }
@@ -228,6 +233,11 @@ pub(crate) fn read(request: Request<'_>) -> Result<SampleList, ImagesError> {
     }
     if audit::is_active() {
         super::stray_masks::check(&list.files);
+        if matches!(layout, DataLayout::Table | DataLayout::Parquet)
+            && request.spec.labels.box_format.is_none()
+        {
+            box_format::check_default(&list);
+        }
         (0..list.files.len()).for_each(|index| audit::mark_used(&list.files.path(index)));
         for cell in &list.cells {
             if let Cell::File(name) = cell {

@@ -109,6 +109,12 @@ fn recognise(
     if let Some(layout) =
         packed(local)?.filter(|layout| choices.layout.is_none_or(|own| own == *layout))
     {
+        if layout == DataLayout::Parquet
+            && let Source::Tables(tables) = sources::find("the data", local)?
+            && parquet::hold_images(&tables)
+        {
+            return of_parquet(path, local, &tables, task, choices);
+        }
         return Ok(alone(layout, "it holds images with their labels"));
     }
     check_archive(local)?;
@@ -122,12 +128,8 @@ fn recognise(
         let parts = parts(&mut survey)?;
         let reason = match choose(&survey, parts) {
             Ok(reading) => return described(&survey, reading, path, local),
-            Err(Refusal::Final(reason)) => return Err(unrecognised(path, reason, None)),
-            Err(Refusal::OtherTask(reason, labels)) => {
-                return Err(unrecognised(path, reason, Some(labels)));
-            }
-            Err(Refusal::Unreadable(error)) => return Err(error),
             Err(Refusal::Nothing(reason)) => reason,
+            Err(refusal) => return Err(refusal.into_error(path)),
         };
         refusal.get_or_insert(reason);
         let may_be_more = match files::is_file(local) {
@@ -143,16 +145,31 @@ fn recognise(
         let (layout, _) = layouts::implied("the data", local, task)?;
         return Ok(alone(layout, "it lists images"));
     }
-    Err(unrecognised(path, refusal.unwrap_or_default(), None))
+    Err(Refusal::Nothing(refusal.unwrap_or_default()).into_error(path))
 }
 
-fn unrecognised(path: &Path, reason: String, other: Option<LabelKind>) -> ImagesError {
-    let path = path.to_path_buf();
-    ImagesError::Unrecognised {
+/// Of one Parquet file with images, or a pattern of them.
+fn of_parquet(
+    path: &Path,
+    local: &Path,
+    tables: &[PathBuf],
+    task: &Task,
+    choices: &Choices,
+) -> Result<Recognised, ImagesError> {
+    let name = Path::new(local.file_name().unwrap_or_default());
+    let survey = Survey::unlisted(parent(local), Some(name.into()), task, choices);
+    let shards = Vec::from_iter(tables.iter().map(|table| survey.relative(table)));
+    let whole = Part {
+        role: None,
+        ..Part::new(DataLayout::Parquet, name, Fit::Named)
+    };
+    let reading = choose(&survey, table::embedded_parts(&survey, &whole, &shards));
+    described(
+        &survey,
+        reading.map_err(|refusal| refusal.into_error(path))?,
         path,
-        reason,
-        other,
-    }
+        local,
+    )
 }
 
 /// The layout of a pattern, or of one file that holds images with their labels.
@@ -223,7 +240,7 @@ fn described(
         true => path.to_path_buf(),
         false => written(&survey.root),
     });
-    let mut notes = train.notes.clone();
+    let mut notes = [train.notes.clone(), survey.notes.take()].concat();
     let classes = class_names::find(survey, &train, &mut notes);
     images.labels.class_names = classes.as_ref().map(|(path, _)| path.clone());
     let located = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
@@ -234,8 +251,9 @@ fn described(
     };
     let mask_count = conversion::suggest(&examples, survey.task, &mut images, &mut notes);
     let is_training_split = survey.named.is_none() && train.role.is_some_and(Role::is_training);
-    if is_remote(path) && survey.named.is_some() {
-        // Only the table and its images were downloaded.
+    let is_parquet_file = train.layout == DataLayout::Parquet && !files::is_dir(local);
+    if (is_remote(path) || is_parquet_file) && survey.named.is_some() {
+        // Nothing beside the table and its images belongs to the data.
         images.test = images.test.map(|_| path.into());
         (images.root, images.train, images.folders) = (None, path.into(), Box::default());
         images.validation = images.validation.map(|_| path.into());

@@ -1,9 +1,11 @@
 //! The plain list that every layout yields: an image and a cell for each field of the task.
 
 pub(crate) mod annotation;
+pub(crate) mod box_format;
 pub(crate) mod boxes;
 pub(crate) mod cells;
 pub(crate) mod classes;
+pub(crate) mod objects;
 pub(crate) mod regions;
 pub(crate) mod rotation;
 pub(crate) mod values;
@@ -40,6 +42,8 @@ pub(crate) struct Labels {
     /// Each with the first file that has it.
     pub(crate) written: Vec<(String, PathBuf)>,
     indexes: HashMap<String, u32>,
+    /// From the indexes of the shard that is being read to those of the split.
+    renumbered: HashMap<String, String>,
     /// The file that is being read.
     pub(crate) file: PathBuf,
     /// Whether the spec names a layout. Only then are labels in different Unicode forms one.
@@ -48,6 +52,7 @@ pub(crate) struct Labels {
 
 impl Labels {
     pub(crate) fn add(&mut self, label: &str) -> u32 {
+        let label = self.renumbered.get(label).map_or(label, String::as_str);
         let label = match self.is_declared {
             true => composed(label),
             false => label.into(),
@@ -77,11 +82,36 @@ impl SampleList {
             labels: Labels {
                 written: Vec::new(),
                 indexes: HashMap::new(),
+                renumbered: HashMap::new(),
                 file: path.to_path_buf(),
                 is_declared,
             },
             class_names: Vec::new(),
             are_names: false,
+        }
+    }
+
+    /// The labels that follow are indexes into `names`. Shards that were written at different
+    /// times may list other classes, so they are matched by name.
+    pub(crate) fn begin_shard(&mut self, path: &Path, names: &[String]) {
+        self.labels.renumbered.clear();
+        if self.class_names.is_empty() || self.class_names == names {
+            return names.clone_into(&mut self.class_names);
+        }
+        let reason = match names.is_empty() {
+            true => "without the list of classes that others have, read by theirs",
+            false => "with another list of classes than those before, matched by name",
+        };
+        crate::files::audit::count("shard", reason, || format!("{path:?}"));
+        let mut known: HashMap<_, _> = self.class_names.iter().cloned().zip(0..).collect();
+        for (own, name) in names.iter().enumerate() {
+            let index = known.entry(name.clone()).or_insert_with(|| {
+                self.class_names.push(name.clone());
+                self.class_names.len() - 1
+            });
+            self.labels
+                .renumbered
+                .insert(own.to_string(), index.to_string());
         }
     }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::error::{ImagesError, cut, listed, unusable, wrong};
 use super::folders::{has_extension, is_image};
-use super::layouts::parquet;
+use super::layouts::parquet::{self, ColumnTypes};
 use crate::files::{self, audit};
 
 /// What people call the column with the files. The first is Hugging Face's name.
@@ -43,6 +43,7 @@ pub(crate) struct Sheet {
     pub(crate) header: Vec<String>,
     /// Whether a row with more cells than columns is only counted.
     pub(crate) tolerates_extra_cells: bool,
+    pub(crate) types: ColumnTypes,
     columns: BTreeSet<String>,
     body: Body,
 }
@@ -89,8 +90,10 @@ pub(crate) fn text(path: &Path) -> Result<String, ImagesError> {
 
 impl Sheet {
     pub(crate) fn open(path: &Path, has_header: bool) -> Result<Self, ImagesError> {
+        let mut types = ColumnTypes::default();
         let (header, body) = if has_extension(path, &["parquet"]) {
-            let (header, rows) = parquet::rows(path)?;
+            let (header, rows, declared) = parquet::rows(path)?;
+            types = declared;
             Ok((header, Body::Rows(rows)))
         } else {
             let text = text(path)?;
@@ -110,6 +113,7 @@ impl Sheet {
             columns: header.iter().map(|name| column_name(name)).collect(),
             header,
             tolerates_extra_cells: false,
+            types,
             body,
         })
     }

@@ -58,7 +58,10 @@ fn count_below(root: &Path, shown_root: &str, folder: &Path) -> Result<(), Image
         let path = root.join(&file);
         if !audit::is_used(&path) {
             count_file(root, shown_root, &file);
-        } else if Format::from_path(&file).is_some() && files::is_dir(&path) {
+        } else if Format::from_path(&file).is_some()
+            && !file_name(&file).ends_with(".parquet.tar")
+            && files::is_dir(&path)
+        {
             count_below(root, shown_root, &file)?;
         }
     }

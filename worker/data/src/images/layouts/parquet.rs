@@ -2,13 +2,16 @@
 //!
 //! Images in them are compressed together, so that none can be read alone. They are unpacked once into a tar archive beside the file.
 
+mod rows;
+mod schema;
+
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
-use parquet::basic::{ConvertedType, Type};
 use parquet::column::reader::ColumnReader;
 use parquet::errors::ParquetError;
 use parquet::file::reader::{FileReader, SerializedFileReader};
@@ -17,28 +20,32 @@ use tar::Builder;
 
 use super::{Request, table, webdataset};
 use crate::files;
-use crate::images::error::{ImagesError, listed};
+use crate::images::error::ImagesError;
 use crate::images::listing::Listing;
+use crate::images::lookup::{file_name, parent};
 use crate::images::recognition::{Part, Survey};
 use crate::images::samples::SampleList;
 use crate::images::shards;
-use crate::images::sheet::{LABELS, column_name};
 use crate::images::sources::{self, Source};
+
+pub(crate) use schema::ColumnTypes;
 
 /// Images that are in memory at a time.
 const IMAGES_AT_A_TIME: usize = 16;
-/// What people call a column of images.
-const IMAGES: [&str; 6] = ["image", "img", "bytes", "image_bytes", "data", "content"];
-/// Labels and names.
-const VALUES_AT_A_TIME: usize = 1 << 16;
 
 struct Table {
     path: PathBuf,
     reader: SerializedFileReader<File>,
+    /// The indexes of the columns with images, in the order in which they are unpacked.
+    images: Vec<usize>,
 }
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
-    survey.packed_parts(DataLayout::Parquet, &["parquet"], hold_images)
+    let series = survey.packed_parts(DataLayout::Parquet, &["parquet"], hold_images);
+    series
+        .iter()
+        .flat_map(|(whole, files)| table::embedded_parts(survey, whole, files))
+        .collect()
 }
 
 pub(crate) fn hold_images(tables: &[PathBuf]) -> bool {
@@ -57,8 +64,24 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         let path = &path;
         return table::read_all(&Request { path, ..*request }, &tables);
     }
-    request.check_only_classes()?;
-    guarded(&path, || read_trusted(request, &tables))
+    let (images, labels) = (Some(parent(&path)), Some(parent(&path)));
+    let mut list = table::read_all(
+        &Request {
+            images,
+            labels,
+            ..*request
+        },
+        &tables,
+    )?;
+    if list.labels.texts().any(|label| label == rows::NO_CLASS) {
+        let note =
+            "the label -1 is taken as a class; if it marks rows without a label, write null for it";
+        files::audit::note(note.to_owned());
+    }
+    if !request.task.without_image {
+        list.files = with_offsets(&list.files, &tables)?;
+    }
+    Ok(list)
 }
 
 /// The reader of Parquet files is others' code, and files may be anything.
@@ -73,53 +96,60 @@ fn guarded<T>(
     })
 }
 
-fn read_trusted(request: &Request<'_>, tables: &[PathBuf]) -> Result<SampleList, ImagesError> {
-    let tables: Vec<Table> = tables
-        .iter()
-        .map(|path| Table::open(path))
-        .collect::<Result<_, _>>()?;
-    let Some(first) = tables.first() else {
-        unreachable!("a source has files");
-    };
-    let named = request.spec.labels.columns.values().flatten().next();
-    let wanted = named.map_or(LABELS.to_vec(), |name| vec![name.as_str()]);
-    let mut labels = Vec::new();
-    for table in &tables {
-        labels.push(table.values(table.column(&wanted)?)?);
-    }
-    let mut list = request.list(request.path);
-    list.class_names = first.class_names(&wanted);
-    let archives: Vec<PathBuf> = tables
-        .iter()
-        .map(Table::unpacked)
-        .collect::<Result<_, _>>()?;
-    list.files = Listing::of_archives(&archives).map_err(ImagesError::io(&first.path))?;
-    for ((number, archive), (table, labels)) in (0..).zip(&archives).zip(tables.iter().zip(&labels))
-    {
-        let mut images = Vec::new();
-        webdataset::scan(archive, number, &mut images)?;
-        if images.len() != labels.len() {
-            let (images, labels) = (images.len(), labels.len());
-            let reason =
-                format!("{images} images were unpacked from {labels} rows: delete {archive:?}");
-            return Err(table.wrong(reason));
-        }
-        list.labels.file.clone_from(&table.path);
-        for (image, label) in images.iter().zip(labels) {
-            list.push_class(label, request.task);
-            list.files.push_packed(&image.name, 0, image.place);
+/// The images that rows name, by their offsets, so that workers keep no index of the archives.
+fn with_offsets(named: &Listing, tables: &[PathBuf]) -> Result<Listing, ImagesError> {
+    let archives = Vec::from_iter(tables.iter().map(|table| table.with_added_extension("tar")));
+    let mut listing = Listing::of_archives(&archives).map_err(ImagesError::io(named.folder()))?;
+    let mut names = (0..named.len()).map(|index| named.name(index)).peekable();
+    for (number, archive) in (0..).zip(&archives) {
+        let mut members = Vec::new();
+        webdataset::scan(archive, number, &mut members)?;
+        let places: HashMap<_, _> = members.iter().map(|one| (&*one.name, one.place)).collect();
+        while let Some(name) = names.next_if(|name| name.starts_with(&*file_name(archive))) {
+            let name = Path::new(name.file_name().unwrap_or_default());
+            let lacks = || {
+                wrong(
+                    archive,
+                    format!("{name:?} was not unpacked into it: delete it"),
+                )
+            };
+            listing.push_packed(name, 0, *places.get(name).ok_or_else(lacks)?);
         }
     }
-    Ok(list)
+    match names.next() {
+        Some(name) => Err(wrong(
+            name,
+            "other shards hold their images, and this one is only named".to_owned(),
+        )),
+        None => Ok(listing),
+    }
+}
+
+/// Makes the files readable that the cells of the first `columns` of [`ColumnTypes::images`] name.
+pub(crate) fn unpack(path: &Path, columns: usize) -> Result<(), ImagesError> {
+    guarded(path, || {
+        let mut table = Table::open(path)?;
+        table.images.truncate(columns);
+        table.unpacked().map(drop)
+    })
+}
+
+/// Of the image of a row in the archive. Whatever its format: decoders go by the bytes.
+fn member_name(row: usize, rank: usize) -> String {
+    match rank {
+        0 => format!("{row:08}.jpg"),
+        _ => format!("{row:08}-{rank}.png"),
+    }
 }
 
 /// Whether the file lists images, and holds none.
 pub(crate) fn is_manifest(path: &Path) -> Result<bool, ImagesError> {
-    guarded(path, || Ok(Table::open(path)?.images().is_none()))
+    guarded(path, || Ok(Table::open(path)?.images.is_empty()))
 }
 
-/// The header and the rows of a file that lists images.
-pub(crate) fn rows(path: &Path) -> Result<(Vec<String>, Vec<Value>), ImagesError> {
+/// The header and the rows. The cell of an image has its path from the folder of the file, once
+/// [`unpack`] has run.
+pub(crate) fn rows(path: &Path) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
     guarded(path, || Table::open(path)?.rows())
 }
 
@@ -134,110 +164,26 @@ impl Table {
             SerializedFileReader::new(file).map_err(|error| wrong(path, error.to_string()))?;
         Ok(Self {
             path: path.to_path_buf(),
+            images: schema::image_columns(&reader),
             reader,
         })
     }
 
     fn wrong(&self, reason: impl ToString) -> ImagesError {
-        wrong(&self.path, reason.to_string())
-    }
-
-    /// The names of all columns, with dots where they lie within others.
-    fn columns(&self) -> Vec<String> {
-        let schema = self.reader.metadata().file_metadata().schema_descr();
-        schema
-            .columns()
-            .iter()
-            .map(|column| column.path().string())
-            .collect()
-    }
-
-    /// The column with the bytes of images, if there is one: within another as Hugging Face has it, or by itself.
-    fn images(&self) -> Option<usize> {
-        let schema = self.reader.metadata().file_metadata().schema_descr();
-        schema.columns().iter().position(|column| {
-            let name = column.path().string();
-            let are_bytes = column.physical_type() == Type::BYTE_ARRAY
-                && column.converted_type() == ConvertedType::NONE;
-            are_bytes && (name.ends_with(".bytes") || IMAGES.contains(&&*name.to_lowercase()))
-        })
-    }
-
-    /// The first column of one of these names.
-    fn column(&self, wanted: &[&str]) -> Result<usize, ImagesError> {
-        let columns = self.columns();
-        let mut found = wanted.iter().filter_map(|wanted| {
-            let is_wanted = |name: &String| name.eq_ignore_ascii_case(wanted);
-            columns.iter().position(is_wanted)
-        });
-        found.next().ok_or_else(|| {
-            self.wrong(format!(
-                "there is no column {:?}; the columns are {}",
-                wanted[0],
-                listed(&columns)
-            ))
-        })
-    }
-
-    /// Of the columns that have one value in each row.
-    fn rows(&self) -> Result<(Vec<String>, Vec<Value>), ImagesError> {
-        let schema = self.reader.metadata().file_metadata().schema_descr();
-        let (mut header, mut rows) = (Vec::new(), Vec::new());
-        for (index, written) in self.columns().into_iter().enumerate() {
-            let is_other = [Type::INT96, Type::FIXED_LEN_BYTE_ARRAY]
-                .contains(&schema.column(index).physical_type());
-            if is_other || schema.column(index).max_rep_level() > 0 {
-                continue;
-            }
-            let (name, cells) = (column_name(&written), self.cells(index)?);
-            rows.resize(cells.len(), Value::Null);
-            for (row, cell) in rows.iter_mut().zip(cells) {
-                row[&name] = cell.into();
-            }
-            header.push(written);
+        let mut reason = reason.to_string();
+        if reason.contains("Disabled feature") {
+            reason += "; write it again with compression=\"snappy\" or \"gzip\"";
         }
-        Ok((header, rows))
+        wrong(&self.path, reason)
     }
 
-    /// What Hugging Face says that labels stand for.
-    fn class_names(&self, columns: &[&str]) -> Vec<String> {
-        let metadata = self.reader.metadata().file_metadata().key_value_metadata();
-        let entry = metadata
-            .into_iter()
-            .flatten()
-            .find(|entry| entry.key == "huggingface");
-        let text = entry
-            .and_then(|entry| entry.value.as_deref())
-            .unwrap_or_default();
-        let known: Value = serde_json::from_str(text).unwrap_or_default();
-        let features = &known["info"]["features"];
-        let names = columns
-            .iter()
-            .find_map(|label| features[*label]["names"].as_array());
-        let names = names.into_iter().flatten().filter_map(Value::as_str);
-        names.map(str::to_owned).collect()
-    }
-
-    /// The whole column as texts; none where it is null.
-    fn cells(&self, column: usize) -> Result<Vec<Option<String>>, ImagesError> {
-        let schema = self.reader.metadata().file_metadata().schema_descr();
-        let (mut all, filled) = (Vec::new(), schema.column(column).max_def_level());
-        for group in 0..self.reader.num_row_groups() {
-            let group = self.reader.get_row_group(group);
-            let read = group.and_then(|group| cells(group.get_column_reader(column)?, filled));
-            all.extend(read.map_err(|error| self.wrong(error))?);
-        }
-        Ok(all)
-    }
-
-    /// The same of a column that every row must have.
-    fn values(&self, column: usize) -> Result<Vec<String>, ImagesError> {
-        let all = Vec::from_iter(self.cells(column)?.into_iter().flatten());
-        if all.len() as i64 != self.reader.metadata().file_metadata().num_rows() {
-            let name = &self.columns()[column];
-            return Err(self.wrong(format!("some rows have no {name:?}")));
-        }
-        Ok(all)
+    /// Whether an archive has all columns that are wanted now. Each has the first.
+    fn is_complete(&self, archive: &Path) -> bool {
+        let (mut members, rank) = (Vec::new(), self.images.len().saturating_sub(1));
+        let wanted = PathBuf::from(member_name(0, rank));
+        rank == 0
+            || (webdataset::scan(archive, 0, &mut members).is_ok()
+                && members.iter().any(|member| member.name == wanted))
     }
 
     /// The archive with the images, made anew where the file has changed since.
@@ -259,7 +205,7 @@ impl Table {
             .map_err(io)?;
         let unpacked = archive.metadata().and_then(|known| known.modified());
         // Files that are copied may be older than what they replace.
-        if !unpacked.is_ok_and(|unpacked| unpacked == modified) {
+        if !unpacked.is_ok_and(|unpacked| unpacked == modified && self.is_complete(&name)) {
             tracing::info!(archive = %archive.display(), "images are unpacked");
             convoy_files::replace(&archive, |writer| {
                 self.unpack(writer).map_err(io::Error::other)
@@ -272,11 +218,26 @@ impl Table {
     }
 
     fn unpack(&self, writer: &mut dyn Write) -> Result<(), ParquetError> {
-        let Some(column) = self.images() else {
-            return Ok(());
-        };
         let mut archive = Builder::new(writer);
-        let mut number = 0;
+        for (rank, column) in self.images.iter().enumerate() {
+            self.each_image(*column, &mut |row, image| {
+                webdataset::append(
+                    &mut archive,
+                    &member_name(row, rank),
+                    image.unwrap_or_default(),
+                )
+            })?;
+        }
+        Ok(archive.finish()?)
+    }
+
+    /// Visits the index of each row, with its image unless that is null.
+    fn each_image(
+        &self,
+        column: usize,
+        visit: &mut impl FnMut(usize, Option<&[u8]>) -> io::Result<()>,
+    ) -> Result<(), ParquetError> {
+        let (filled, mut row) = (self.schema().column(column).max_def_level(), 0);
         for group in 0..self.reader.num_row_groups() {
             let group = self.reader.get_row_group(group)?;
             let ColumnReader::ByteArrayColumnReader(mut reader) =
@@ -292,19 +253,20 @@ impl Table {
                 if read.0 == 0 {
                     break;
                 }
-                if images.len() < read.0 {
-                    let reason = format!("one of the rows from {number} on has no image");
-                    return Err(ParquetError::General(reason));
+                if row + read.0 > self.row_count() {
+                    return Err(ParquetError::General(
+                        "it has more images than rows".to_owned(),
+                    ));
                 }
-                for image in &images {
-                    // Whatever it is: decoders go by the bytes.
-                    let name = format!("{number:08}.jpg");
-                    webdataset::append(&mut archive, &name, image.data())?;
-                    number += 1;
+                levels.resize(read.0, filled);
+                let mut images = images.iter().map(|image| image.data());
+                for level in levels {
+                    visit(row, (level == filled).then(|| images.next()).flatten())?;
+                    row += 1;
                 }
             }
         }
-        Ok(archive.finish()?)
+        Ok(())
     }
 }
 
@@ -312,43 +274,5 @@ fn wrong(path: &Path, reason: String) -> ImagesError {
     ImagesError::Unusable {
         path: path.to_path_buf(),
         reason,
-    }
-}
-
-/// A row has a value where its definition level is `filled`.
-fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, ParquetError> {
-    macro_rules! texts {
-        ($reader:ident, $text:expr) => {{
-            let mut texts = Vec::new();
-            loop {
-                let (mut levels, mut values) = (Vec::new(), Vec::new());
-                let read =
-                    $reader.read_records(VALUES_AT_A_TIME, Some(&mut levels), None, &mut values)?;
-                if read.0 == 0 {
-                    break Ok(texts);
-                }
-                levels.resize(read.0, filled);
-                let mut values = values.iter().map($text);
-                texts.extend(
-                    levels
-                        .iter()
-                        .map(|level| (*level == filled).then(|| values.next())?),
-                );
-            }
-        }};
-    }
-    match reader {
-        ColumnReader::ByteArrayColumnReader(mut reader) => {
-            texts!(reader, |value| String::from_utf8_lossy(value.data())
-                .into_owned())
-        }
-        ColumnReader::Int64ColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
-        ColumnReader::Int32ColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
-        ColumnReader::BoolColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
-        ColumnReader::FloatColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
-        ColumnReader::DoubleColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
-        ColumnReader::Int96ColumnReader(_) | ColumnReader::FixedLenByteArrayColumnReader(_) => Err(
-            ParquetError::General("labels and names must be texts or numbers".to_owned()),
-        ),
     }
 }

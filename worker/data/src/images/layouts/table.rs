@@ -2,11 +2,13 @@
 //! Studio's, and the `metadata.csv` of Hugging Face.
 
 pub(super) mod columns;
+mod embedded;
 mod fields;
 mod guess;
 mod notation;
 mod profile;
 mod splits;
+mod types;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -19,13 +21,14 @@ use self::columns::Column;
 use self::splits::{UnusedColumns, selects};
 use super::Request;
 use crate::files::audit;
-use crate::images::error::{ImagesError, cut};
+use crate::images::error::{ImagesError, cut, unusable};
 use crate::images::lookup::{Lookup, file_name, parent};
 use crate::images::samples::SampleList;
 use crate::images::samples::cells::Cell;
 use crate::images::samples::values::{ValueReader, number, text};
 use crate::images::sheet::{FILES, Sheet, column_name, scalar};
 
+pub(crate) use embedded::parts as embedded_parts;
 pub(crate) use guess::recognise;
 
 /// Samples have the order of their rows.
@@ -46,10 +49,18 @@ pub(crate) fn read_all(
         files: Lookup::new(request.labels.unwrap_or(parent(request.path))),
         samples: HashMap::new(),
         unused: UnusedColumns::default(),
+        unlabelled_rows: 0,
     };
     reader.list.folder.clone_from(&reader.files.folder);
     for table in tables {
         reader.add_table(table)?;
+    }
+    if reader.unlabelled_rows > 0 && reader.list.files.len() == 0 {
+        let (rows, key) = (reader.unlabelled_rows, request.key);
+        let reason = format!(
+            "it has no samples, since none of its {rows} rows has a label; name a labelled split in {key}"
+        );
+        return Err(unusable(request.path, reason));
     }
     reader.unused.report(request);
     Ok(reader.list)
@@ -95,6 +106,7 @@ struct Reader<'a> {
     /// The first cell of each image, where an image has several rows.
     samples: HashMap<PathBuf, usize>,
     unused: UnusedColumns,
+    unlabelled_rows: usize,
 }
 
 impl Reader<'_> {
@@ -117,6 +129,15 @@ impl Reader<'_> {
         let is_last_read =
             image_column == last || columns.iter().any(|one| one.name() == last.as_ref());
         sheet.tolerates_extra_cells = !request.is_declared() && !is_last_read;
+        if sheet.types.has_images() {
+            embedded::prepare(
+                &sheet,
+                image_column.as_ref(),
+                &columns,
+                request,
+                &mut self.list,
+            )?;
+        }
         self.add_rows(&sheet, image_column.as_ref(), &columns)
     }
 
@@ -160,6 +181,7 @@ impl Reader<'_> {
                 return Ok(());
             }
             let image = match image_column {
+                Some(column) if sheet.types.has_images() => Some(embedded::image(&row[column])?),
                 Some(column) => self.image(row, column)?,
                 None => Some(format!("{}:{line}", file_name(path)).into()),
             };
@@ -168,6 +190,7 @@ impl Reader<'_> {
             };
             let cells = self.cells(row, columns)?;
             if task.is_classifier && matches!(cells[..], [Cell::Missing]) {
+                self.unlabelled_rows += 1;
                 let reason = format!("of {:?} without a label, left out", file_name(path));
                 audit::count("row", &reason, || format!("line {line}"));
                 audit::mark_used(&self.images.folder.join(image));

@@ -11,7 +11,7 @@ use convoy_common::spec::DataLayout;
 use serde_json::Value;
 use tar::{Builder, Header};
 
-use super::Request;
+use super::{Request, takes_only_classes};
 use crate::files::archive::each_tar_file;
 use crate::files::{self, audit};
 use crate::images::error::{ImagesError, unusable};
@@ -40,7 +40,11 @@ pub(crate) struct Member {
 }
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
-    survey.packed_parts(DataLayout::Webdataset, &["tar"], are_shards)
+    if !takes_only_classes(survey.task) {
+        return Vec::new();
+    }
+    let series = survey.packed_parts(DataLayout::Webdataset, &["tar"], are_shards);
+    series.into_iter().map(|(part, _)| part).collect()
 }
 
 /// Whether archives have a label beside each image, or are several with class folders. Any other

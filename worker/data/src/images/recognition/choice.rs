@@ -28,6 +28,23 @@ pub(super) enum Refusal {
     Unreadable(ImagesError),
 }
 
+impl Refusal {
+    /// `path` is what the user named.
+    pub(super) fn into_error(self, path: &Path) -> ImagesError {
+        let (reason, other) = match self {
+            Self::Nothing(reason) | Self::Final(reason) => (reason, None),
+            Self::OtherTask(reason, labels) => (reason, Some(labels)),
+            Self::Unreadable(error) => return error,
+        };
+        let path = path.to_path_buf();
+        ImagesError::Unrecognised {
+            path,
+            reason,
+            other,
+        }
+    }
+}
+
 pub(super) fn choose(survey: &Survey<'_>, parts: Vec<Part>) -> Result<Reading, Refusal> {
     let unusable = why_unusable(survey, &parts);
     let all = Vec::from_iter(
@@ -215,7 +232,11 @@ fn is_chosen(survey: &Survey<'_>, reading: &Reading) -> bool {
         .layout
         .is_none_or(|layout| layout == reading.train.layout)
         && choices.labels.as_ref().is_none_or(is_source)
-        && (choices.columns.is_empty() || reading.train.layout == DataLayout::Table)
+        && (choices.columns.is_empty()
+            || matches!(
+                reading.train.layout,
+                DataLayout::Table | DataLayout::Parquet
+            ))
 }
 
 /// `alternative` ends the sentence.

@@ -12,7 +12,8 @@ use crate::images::layouts::yolo;
 use crate::images::lookup::{parent, stem};
 
 /// What such files are called, without extension and `_`.
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 11] = [
+    "id2label",
     "classes",
     "classnames",
     "classdict",

@@ -17,7 +17,6 @@ use crate::files;
 use crate::files::archive::{Format, normalised};
 use crate::images::error::ImagesError;
 use crate::images::folders::{all_files, has_extension, is_image};
-use crate::images::layouts::takes_only_classes;
 use crate::images::located::check_archive;
 use crate::images::lookup::{NameIndex, file_name, parent, stem};
 
@@ -49,6 +48,8 @@ pub(crate) struct Survey<'a> {
     index: OnceCell<NameIndex>,
     /// Files that look like labels and can't be read.
     pub(super) errors: RefCell<Vec<(PathBuf, ImagesError)>>,
+    /// For the user, whichever reading is taken.
+    pub(crate) notes: RefCell<Vec<String>>,
 }
 
 /// Where the files lie that a document names.
@@ -65,7 +66,19 @@ impl<'a> Survey<'a> {
         task: &'a Task,
         choices: &'a Choices,
     ) -> Result<Self, ImagesError> {
-        let mut survey = Self {
+        let mut survey = Self::unlisted(root, named, task, choices);
+        survey.add(Path::new(""))?;
+        Ok(survey)
+    }
+
+    /// For files that need nothing beside them.
+    pub(super) fn unlisted(
+        root: &Path,
+        named: Option<PathBuf>,
+        task: &'a Task,
+        choices: &'a Choices,
+    ) -> Self {
+        Self {
             root: root.to_path_buf(),
             task,
             choices,
@@ -75,9 +88,8 @@ impl<'a> Survey<'a> {
             children: BTreeMap::new(),
             index: OnceCell::new(),
             errors: RefCell::default(),
-        };
-        survey.add(Path::new(""))?;
-        Ok(survey)
+            notes: RefCell::default(),
+        }
     }
 
     /// Takes the archives in it as folders.
@@ -291,7 +303,7 @@ impl<'a> Survey<'a> {
         layout: DataLayout,
         extensions: &[&str],
         are_such: fn(&[PathBuf]) -> bool,
-    ) -> Vec<Part> {
+    ) -> Vec<(Part, Vec<PathBuf>)> {
         let is_unpacked = |file: &Path| has_extension(Path::new(&*stem(file)), &["parquet"]);
         let mut groups: BTreeMap<_, Vec<&Path>> = BTreeMap::new();
         for file in self
@@ -308,13 +320,14 @@ impl<'a> Survey<'a> {
             let path =
                 generalised(&files).map_or_else(|| files[0].to_path_buf(), |(pattern, _)| pattern);
             let located = Vec::from_iter(files.iter().map(|file| self.root.join(file)));
-            (takes_only_classes(self.task) && are_such(&located)).then(|| Part {
+            let part = Part {
                 role,
                 // Enough to outweigh some loose images beside them.
                 samples: files.len() * MAX_EXAMPLES,
                 evidence: format!("{} holds images with their labels", shown(&path)),
                 ..Part::new(layout, &path, Fit::Named)
-            })
+            };
+            are_such(&located).then(|| (part, files.into_iter().map(PathBuf::from).collect()))
         };
         groups.into_iter().filter_map(part).collect()
     }

@@ -121,7 +121,7 @@ pub(crate) fn checked(objects: Vec<Object>) -> Result<Vec<Object>, String> {
             && object.edges[2].fract() > 0.0
     };
     if !objects.is_empty() && objects.iter().all(is_share) {
-        return Err("its boxes lie within the first pixels: give them in pixels, not as shares of the image".to_owned());
+        return Err("its boxes lie within the first pixels: give them in pixels, not as shares of the image, or for a table set data.labels.normalized_boxes = true".to_owned());
     }
     Ok(objects)
 }

@@ -8,11 +8,15 @@ use serde_json::Value;
 use super::annotation::{Annotated, Annotation};
 use super::boxes::Unit;
 use super::cells::{Cell, whole};
+use super::objects::{CLASS_KEYS, OBJECT, Objects};
 use super::{Labels, rotation};
 use crate::files::audit;
 use crate::images::error::cut;
 use crate::images::layouts::{label_studio, paired};
 use crate::images::lookup::Lookup;
+
+const OBJECTS_FORM: &str =
+    r#"write {"bbox": [[left, top, width, height], ...], "category": [...]}"#;
 
 pub(crate) struct ValueReader<'a> {
     pub(crate) spec: &'a LabelsSpec,
@@ -61,6 +65,9 @@ impl ValueReader<'_> {
 
     /// Of JSON, also as text in a cell, or of the file that the cell names.
     fn objects(&mut self, value: &Value, kind: &Kind) -> Result<Cell, String> {
+        if let Some(objects) = Objects::new(value, &Value::Null) {
+            return self.listed(&objects, kind);
+        }
         let written = value.as_str().filter(|text| text.starts_with(['[', '{']));
         let parsed: Option<Value> = written.and_then(|text| serde_json::from_str(text).ok());
         let annotation = match parsed.as_ref().unwrap_or(value) {
@@ -68,7 +75,7 @@ impl ValueReader<'_> {
                 label_studio::regions(regions, self.labels)?
             }
             Value::Array(objects) => self.create_ml(objects)?,
-            listed @ Value::Object(_) => self.listed(listed)?,
+            Value::Object(_) => return Err(format!("it has no list `bbox`; {OBJECTS_FORM}")),
             name @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => {
                 let name = self.files.find(&text(name)?)?;
                 let path = self.files.folder.join(&name);
@@ -102,39 +109,41 @@ impl ValueReader<'_> {
         ))
     }
 
-    /// COCO's boxes as Hugging Face's datasets list them.
-    fn listed(&mut self, value: &Value) -> Result<Annotation, String> {
-        #[derive(Deserialize)]
-        struct Listed {
-            bbox: Vec<[f64; 4]>,
-            #[serde(
-                alias = "categories",
-                alias = "label",
-                alias = "labels",
-                alias = "category_id"
-            )]
-            category: Vec<Value>,
-            #[serde(default)]
-            iscrowd: Vec<Value>,
-            #[serde(default)]
-            image_size: [f64; 2],
+    pub(crate) fn listed(&mut self, objects: &Objects, kind: &Kind) -> Result<Cell, String> {
+        rotation::check(&objects.0, &self.labels.file);
+        let (boxes, unnamed) = (objects.boxes().unwrap_or_default(), Value::from(OBJECT));
+        let classes = objects.list(&CLASS_KEYS).unwrap_or_else(|| {
+            let reason = "with boxes and no list `category` or `label`, so with one class";
+            audit::count("row", reason, || cut(&objects.0.to_string()));
+            vec![&unnamed; boxes.len()]
+        });
+        if boxes.len() != classes.len() {
+            return Err(format!(
+                "it has {} boxes and {} categories",
+                boxes.len(),
+                classes.len()
+            ));
         }
-        let form = r#"write {"bbox": [[left, top, width, height], ...], "category": [...]}"#;
-        let listed = Listed::deserialize(value).map_err(|error| format!("{error}; {form}"))?;
-        let (boxes, categories) = (listed.bbox.len(), listed.category.len());
-        if boxes != categories {
-            return Err(format!("it has {boxes} boxes and {categories} categories"));
-        }
+        let crowds = objects.list(&["iscrowd", "is_crowd"]).unwrap_or_default();
         let format = self.spec.box_format.unwrap_or_default();
-        let object = |(index, bbox): (usize, &[f64; 4])| {
-            let mark = listed.iscrowd.get(index);
+        let object = |(index, bbox): (usize, &Value)| {
+            let bbox = Deserialize::deserialize(bbox)
+                .map_err(|error| format!("{error}; {OBJECTS_FORM}"))?;
             Ok(Annotated {
-                is_crowd: mark.is_some_and(|mark| *mark == 1 || *mark == true),
-                ..Annotated::from_box(self.label(&listed.category[index])?, format.edges(*bbox))
+                is_crowd: crowds
+                    .get(index)
+                    .is_some_and(|mark| **mark == 1 || **mark == true),
+                ..Annotated::from_box(self.label(classes[index])?, format.edges(bbox))
             })
         };
-        let objects: Result<_, String> = listed.bbox.iter().enumerate().map(object).collect();
-        Ok(Annotation::new(Unit::Pixels(listed.image_size), objects?))
+        let all: Result<_, String> = boxes.into_iter().enumerate().map(object).collect();
+        let unit = match self.spec.normalized_boxes {
+            true => Unit::Shares,
+            false => {
+                Unit::Pixels(Deserialize::deserialize(&objects.0["image_size"]).unwrap_or_default())
+            }
+        };
+        Annotation::new(unit, all?).cell(kind, &self.labels.file)
     }
 
     /// The classes that are present, or a mark for each class.

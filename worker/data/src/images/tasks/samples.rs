@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use convoy_common::task::{Field, Kind, Task};
@@ -128,7 +128,7 @@ impl Samples {
             ));
         }
         if task.inputs.is_empty() {
-            let files: BTreeSet<&Path> = (0..all).map(|index| self.files.name(index)).collect();
+            let files: BTreeSet<PathBuf> = (0..all).map(|index| self.files.path(index)).collect();
             notes.push((
                 all - files.len(),
                 "repeat the image of another: all labels of an image belong into one row"

@@ -6,17 +6,16 @@ use serde_json::Value;
 
 use crate::files::audit;
 use crate::images::error::{ImagesError, cut, wrong};
-use crate::images::layouts::{Request, is_mask, names_of};
+use crate::images::layouts::{Request, is_mask, names_of, takes_only_classes};
+use crate::images::recognition::names::has_label_word;
 use crate::images::samples::annotation::{Annotated, Annotation};
 use crate::images::samples::boxes::Unit;
 use crate::images::samples::cells::Cell;
+use crate::images::samples::objects::{OBJECT, Objects};
 use crate::images::samples::regions::{Runs, Shape};
 use crate::images::samples::rotation;
 use crate::images::samples::values::{ValueReader, has_thousands, items, number, text};
 use crate::images::sheet::{LABELS, Sheet, column_name, scalar};
-
-/// The class of objects in a table that names none.
-const OBJECT: &str = "object";
 
 /// Columns are named as rows have them.
 pub(super) enum Column {
@@ -31,7 +30,7 @@ pub(super) enum Column {
     EachClass(Vec<String>),
     /// A column for each number.
     Numbers(Vec<String>),
-    /// A row for each box, with its four numbers in one column or in four.
+    /// A row for each box, with its four numbers in one column or in four; or [`Objects`].
     Box {
         class: Option<String>,
         edges: Vec<String>,
@@ -54,7 +53,13 @@ impl Column {
         if field.kind == Kind::View {
             return Ok(Self::None);
         }
-        if let Some(written) = keys.columns.get(&field.name) {
+        // Where a file holds its images, the column of the class may have any key.
+        let any = keys
+            .columns
+            .values()
+            .next()
+            .filter(|_| sheet.types.has_images() && takes_only_classes(task));
+        if let Some(written) = keys.columns.get(&field.name).or(any) {
             let names = written.iter().map(|name| sheet.column(&[name], "columns"));
             let column = Self::named(&field.kind, written, names.collect::<Result<_, _>>()?, keys);
             let reason = || {
@@ -65,7 +70,20 @@ impl Column {
             };
             return column.ok_or_else(|| wrong(&sheet.path, 1, reason()));
         }
-        let (names, classes) = (names_of(field, task), &task.class_names);
+        let (mut names, classes) = (names_of(field, task), &task.class_names);
+        if is_mask(&field.kind) && sheet.types.has_images() {
+            names.retain(|name| {
+                sheet.types.images.contains(name) || *name == column_name(&field.name)
+            });
+            names.extend(
+                sheet
+                    .types
+                    .images
+                    .iter()
+                    .filter(|name| has_label_word(name))
+                    .cloned(),
+            );
+        }
         let has_each_class = || {
             let mut classes = classes.iter();
             classes.all(|name| sheet.find_column(&[name]).is_some())
@@ -74,7 +92,13 @@ impl Column {
             && keys.decimal_mark.is_none()
             && sheet.is_comma_separated();
         match sheet.column(&names, "columns") {
-            Ok(name) if task.is_classifier && !request.is_declared() => Ok(Self::Verbatim(name)),
+            Ok(name)
+                if task.is_classifier
+                    && !request.is_declared()
+                    && sheet.types.class_names.is_empty() =>
+            {
+                Ok(Self::Verbatim(name))
+            }
             Ok(name) if is_unmarked => Ok(Self::Unmarked(name)),
             Ok(name) => Ok(Self::One(name)),
             Err(_) if field.kind == Kind::Classes && !classes.is_empty() && has_each_class() => {
@@ -171,7 +195,18 @@ impl Column {
                 reader.cell(&names.iter().map(|name| row[name].clone()).collect(), kind)?
             }
             Self::Box { class, edges } => {
-                rotation::check(row, &reader.labels.file);
+                let classes = class.as_ref().map_or(&Value::Null, |class| &row[class]);
+                let listed = Objects::new(&row[&edges[0]], classes);
+                // Angles within the objects are reported with them.
+                if listed
+                    .as_ref()
+                    .is_none_or(|own| rotation::angle_key(&own.0).is_none())
+                {
+                    rotation::check(row, &reader.labels.file);
+                }
+                if let Some(listed) = listed {
+                    return reader.listed(&listed, kind);
+                }
                 let edges = box_edges(row, edges, reader.spec)?;
                 let object = edges.map(|edges| move |label| Annotated::from_box(label, edges));
                 objects(row, class.as_deref(), object, kind, reader)?

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::notation::notation;
 use super::profile::Profile;
+use super::types::{by_type, other_type};
 use crate::images::error::listed;
 use crate::images::folders::{has_extension, is_image};
 use crate::images::layouts::{is_mask, main_target, names_of};
@@ -17,7 +18,7 @@ use crate::images::samples::values::{is_mark, number};
 use crate::images::sheet::{LABELS, column_name};
 
 /// Beside [`LABELS`], what the column with the class of an image or an object is called.
-const MORE_LABELS: [&str; 8] = [
+pub(super) const MORE_LABELS: [&str; 9] = [
     "labels",
     "choice",
     "class_id",
@@ -26,13 +27,14 @@ const MORE_LABELS: [&str; 8] = [
     "labelname",
     "category_id",
     "category_name",
+    "cls",
 ];
 
 /// The columns of a field.
-struct Guess {
-    columns: Vec<String>,
+pub(super) struct Guess {
+    pub(super) columns: Vec<String>,
     /// Whether their names say that they hold it.
-    is_named: bool,
+    pub(super) is_named: bool,
 }
 
 /// The keys of each way in which the table gives all fields, or why it gives none.
@@ -43,7 +45,8 @@ pub(super) fn readings(
 ) -> Vec<(LabelsSpec, Fit)> {
     let task = survey.task;
     let is_chosen = !survey.choices.columns.is_empty();
-    if let Some(content) = other_task(survey, table, keys).filter(|_| !is_chosen) {
+    let by_names = other_task(survey, table, keys).filter(|_| !is_chosen);
+    if let Some(content) = other_type(survey, table, keys).or(by_names) {
         return vec![(keys.clone(), Fit::OtherTask(content))];
     }
     let mut readings = vec![(keys.clone(), Fit::Named)];
@@ -164,18 +167,13 @@ fn guesses(survey: &Survey<'_>, table: &Profile, field: &Field, keys: &LabelsSpe
     if let Some(columns) = of_objects(table, field, &free) {
         return named(columns);
     }
-    let mut names = names_of(field, survey.task);
-    if matches!(field.kind, Kind::Class | Kind::Classes) && is_main {
-        names.extend(
-            LABELS
-                .iter()
-                .chain(&MORE_LABELS)
-                .map(|name| (*name).to_owned()),
-        );
-    }
-    let own = table
-        .find(&names)
+    let own = by_name(survey, table, field, is_main)
         .filter(|own| keys.image_column.as_ref() != Some(own));
+    let typed = by_type(survey, table, field, keys, own);
+    let needs_type = is_mask(&field.kind) && table.types.has_images();
+    if !typed.is_empty() || needs_type {
+        return typed;
+    }
     let second = free
         .first()
         .copied()
@@ -194,6 +192,24 @@ fn guesses(survey: &Survey<'_>, table: &Profile, field: &Field, keys: &LabelsSpe
         .into_iter()
         .filter(|column| may_hold(table, column, &field.kind));
     possible.map(guess).collect()
+}
+
+fn by_name<'t>(
+    survey: &Survey<'_>,
+    table: &'t Profile,
+    field: &Field,
+    is_main: bool,
+) -> Option<&'t String> {
+    let mut names = names_of(field, survey.task);
+    if matches!(field.kind, Kind::Class | Kind::Classes) && is_main {
+        names.extend(
+            LABELS
+                .iter()
+                .chain(&MORE_LABELS)
+                .map(|name| (*name).to_owned()),
+        );
+    }
+    table.find(&names)
 }
 
 /// The columns of a table with a row for each box or region, that of the class first.

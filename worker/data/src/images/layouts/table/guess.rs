@@ -8,15 +8,16 @@ use convoy_common::task::Kind;
 use serde_json::Value;
 
 use super::fields::readings;
-use super::notation::notes;
+use super::notation::{listed_boxes, notes};
 use super::profile::Profile;
 use super::splits::selects;
+use super::types::other_labels;
 use crate::images::error::{cut, listed};
 use crate::images::folders::{has_extension, is_image};
-use crate::images::layouts::{coco, label_studio, main_target, parquet};
+use crate::images::layouts::{coco, label_studio, main_target, parquet, takes_only_classes};
 use crate::images::lookup::{composed, file_name, parent};
 use crate::images::recognition::names::{Role, shown};
-use crate::images::recognition::{Fit, Part, Survey};
+use crate::images::recognition::{Fit, LabelKind, Part, Survey};
 use crate::images::samples::cells::whole;
 use crate::images::samples::values::text;
 use crate::images::sheet::{column_name, scalar};
@@ -32,7 +33,10 @@ pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
     };
     let tables = survey.documents(&extensions).into_iter().filter(is_table);
     let profiles = tables.filter_map(|path| survey.readable(path, Profile::read(survey, path)));
-    profiles.flat_map(|table| parts(survey, &table)).collect()
+    let whole = |table: &Profile| Part::new(DataLayout::Table, &table.path, Fit::Guessed);
+    profiles
+        .flat_map(|table| parts(survey, &table, &whole(&table)))
+        .collect()
 }
 
 fn is_list_of_objects(json: &str) -> bool {
@@ -40,7 +44,8 @@ fn is_list_of_objects(json: &str) -> bool {
     items.is_some_and(|items| items.trim_start().starts_with('{'))
 }
 
-fn parts(survey: &Survey<'_>, table: &Profile) -> Vec<Part> {
+/// `whole` has the layout and the role of the table.
+pub(super) fn parts(survey: &Survey<'_>, table: &Profile, whole: &Part) -> Vec<Part> {
     let image_column = table.image_column(survey);
     if table.rows.is_empty() || (image_column.is_none() && !survey.task.without_image) {
         return Vec::new();
@@ -57,7 +62,7 @@ fn parts(survey: &Survey<'_>, table: &Profile) -> Vec<Part> {
             .into_iter()
             .map(|(value, role)| (Some(value), Some(role)))
             .collect(),
-        None => vec![(None, Role::from_path(&table.path))],
+        None => vec![(None, whole.role)],
     };
     let readings = readings(survey, table, &keys);
     let of_subset = |(subset, role): (Option<String>, Option<Role>)| {
@@ -65,7 +70,8 @@ fn parts(survey: &Survey<'_>, table: &Profile) -> Vec<Part> {
             subset: subset.clone(),
             role,
             keys: keys.clone(),
-            ..Part::new(DataLayout::Table, &table.path, fit.clone())
+            fit: fit.clone(),
+            ..whole.clone()
         });
         Vec::from_iter(parts.filter_map(|part| filled(survey, table, part)))
     };
@@ -82,7 +88,7 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
     };
     let rows = Vec::from_iter(table.rows.iter().filter(is_selected));
     let values = |column| rows.iter().filter_map(move |row| cell(row, column));
-    part.samples = table.all_rows * rows.len() / table.rows.len();
+    part.samples = table.all_rows.max(part.samples) * rows.len() / table.rows.len();
     let target = main_target(survey.task);
     let columns = target
         .and_then(|target| part.keys.columns.get(&target.name))
@@ -93,33 +99,91 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
         part.classes = values(column)
             .map(|label| composed(whole(&label)).into())
             .collect();
-        let names = Vec::from_iter(values(column).filter(|name| is_image(Path::new(name))));
-        let masks = survey.locate_labels(&names, parent(&table.path));
-        (part.labels, part.masks) =
-            masks.map_or((None, Vec::new()), |at| (Some(at.folder), at.files));
-    }
-    let image_column = part.keys.image_column.clone();
-    if let Some(column) = &image_column {
-        let names = Vec::from_iter(values(column));
-        part = part.with_images(survey, &names)?;
     }
     // A competition's test rows have no labels, or all the same.
-    let is_blank = |row: &&Value| columns.iter().all(|name| row[column_name(name)].is_null());
+    let is_blank = |row: &&Value| columns.iter().all(|name| is_empty(&row[column_name(name)]));
     let is_held_out = part.role.is_some_and(|role| !role.is_training());
     let is_constant = is_class && columns.len() == 1 && part.classes.len() < 2 && rows.len() > 5;
     // A table in each class folder has one class.
-    let is_of_one_class =
-        is_constant && parent(&table.path) != Path::new("") && survey.named.is_none();
+    let is_of_one_class = is_constant
+        && parent(&table.path) != Path::new("")
+        && survey.named.is_none()
+        && !table.types.has_images();
     if !columns.is_empty()
         && (is_of_one_class || (is_held_out && (is_constant || rows.iter().all(is_blank))))
     {
         return None;
+    }
+    part = with_files(survey, table, part, &rows, &columns)?;
+    if let Some(column) = columns
+        .last()
+        .filter(|one| table.label_kind(one) == Some(LabelKind::Boxes))
+    {
+        listed_boxes(survey, &rows, column, &mut part);
     }
     let is_by_folder = part.fit == Fit::Guessed && agrees_with_folders(&part, &rows, &columns);
     if is_by_folder && is_class {
         part.fit = Fit::Named;
     }
     (part.evidence, part.notes) = (evidence(&part), notes(&part.keys));
+    let others = other_labels(table, &part.keys);
+    if !others.is_empty() {
+        part.notes.push(format!(
+            "other labels may be in {}; --column chooses them",
+            listed(&others)
+        ));
+    }
+    Some(part)
+}
+
+/// Null, or without any class or object.
+fn is_empty(cell: &Value) -> bool {
+    cell.is_null()
+        || cell.as_array().is_some_and(Vec::is_empty)
+        || cell
+            .as_object()
+            .is_some_and(|lists| lists.values().all(is_empty))
+}
+
+/// Finds the images and masks that the rows name.
+fn with_files(
+    survey: &Survey<'_>,
+    table: &Profile,
+    mut part: Part,
+    rows: &[&Value],
+    columns: &[String],
+) -> Option<Part> {
+    let values = |column: &String| {
+        Vec::from_iter(
+            rows.iter()
+                .filter_map(|row| text(&row[column_name(column)]).ok()),
+        )
+    };
+    let mut masks = columns
+        .first()
+        .filter(|_| columns.len() == 1)
+        .map_or(Vec::new(), values);
+    masks.retain(|name| is_image(Path::new(name)));
+    let (images, folder) = (
+        part.keys.image_column.as_ref().map(values),
+        parent(&table.path),
+    );
+    if !table.types.has_images() {
+        if let Some(found) = survey.locate_labels(&masks, folder) {
+            (part.labels, part.masks) = (Some(found.folder), found.files);
+        }
+        return match images {
+            Some(names) => part.with_images(survey, &names),
+            None => Some(part),
+        };
+    }
+    // Only masks and boxes need a look at the images.
+    if part.fit < Fit::LastResort && !takes_only_classes(survey.task) {
+        let unpack = |shard| parquet::unpack(&survey.root.join(shard), table.types.images.len());
+        survey.readable(&table.path, table.shards.iter().try_for_each(unpack))?;
+        [part.examples, part.masks] = [images.unwrap_or_default(), masks]
+            .map(|names| names.iter().map(|name| folder.join(name)).collect());
+    }
     Some(part)
 }
 
@@ -131,6 +195,14 @@ fn evidence(part: &Part) -> String {
             shown(folder),
             cut(column)
         );
+    }
+    if let Some(column) = part
+        .keys
+        .image_column
+        .as_ref()
+        .filter(|_| part.layout == DataLayout::Parquet)
+    {
+        evidence += &format!(" holds images in the column {}", cut(column));
     }
     for (field, columns) in &part.keys.columns {
         evidence += &format!(", with {field} in {}", listed(columns));

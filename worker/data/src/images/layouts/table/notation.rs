@@ -7,8 +7,12 @@ use convoy_common::task::{Field, Kind};
 use serde_json::Value;
 
 use super::profile::Profile;
-use crate::images::recognition::Survey;
+use crate::images::decode;
+use crate::images::recognition::{Part, Survey, spread};
+use crate::images::samples::box_format::{self, IMAGES_MEASURED, WrittenBox};
+use crate::images::samples::objects::Objects;
 use crate::images::samples::values::{has_thousands, is_mark, items, number};
+use crate::images::sheet::column_name;
 
 /// Sets the keys that say how the cells of these columns are written.
 pub(super) fn notation(
@@ -64,6 +68,48 @@ pub(super) fn notation(
         | Kind::Numbers { .. }
         | Kind::Image
         | Kind::View => {}
+    }
+}
+
+/// Sets the format of the boxes in a column of [`Objects`], by the sizes of their images.
+pub(super) fn listed_boxes(survey: &Survey<'_>, rows: &[&Value], column: &str, part: &mut Part) {
+    // With missing images, rows and examples don't line up.
+    let pairs = rows
+        .iter()
+        .zip(&part.examples)
+        .filter(|_| rows.len() == part.examples.len());
+    let pairs = pairs.filter_map(|(row, image)| {
+        Some((
+            Objects::new(&row[column_name(column)], &Value::Null)?,
+            image,
+        ))
+    });
+    let pairs = Vec::from_iter(pairs.filter(|(own, _)| {
+        own.boxes().is_some_and(|all| !all.is_empty()) && own.0["image_size"].is_null()
+    }));
+    let mut boxes = Vec::new();
+    for (objects, image) in spread(&pairs, IMAGES_MEASURED) {
+        let bytes = decode::read(&survey.root.join(image)).unwrap_or_default();
+        let size = decode::decode(&bytes).ok().map(|image| image.dimensions());
+        let areas = objects.list(&["area"]).unwrap_or_default();
+        boxes.extend(
+            objects
+                .boxes()
+                .into_iter()
+                .flatten()
+                .enumerate()
+                .filter_map(|(index, numbers)| {
+                    Some(WrittenBox {
+                        numbers: serde_json::from_value(numbers.clone()).ok()?,
+                        area: areas.get(index).and_then(|area| area.as_f64()),
+                        image_size: size?,
+                    })
+                }),
+        );
+    }
+    if !boxes.is_empty() {
+        let (format, are_shares) = box_format::guess(&boxes);
+        (part.keys.box_format, part.keys.normalized_boxes) = (Some(format), are_shares);
     }
 }
 

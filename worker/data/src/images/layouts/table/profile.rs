@@ -10,9 +10,11 @@ use super::columns::{box_numbers, run_lengths};
 use super::splits::SPLIT_WORDS;
 use crate::images::error::ImagesError;
 use crate::images::folders::is_image;
+use crate::images::layouts::parquet::ColumnTypes;
 use crate::images::lookup::parent;
 use crate::images::recognition::names::{Role, has_label_word, words};
-use crate::images::recognition::{Spread, Survey};
+use crate::images::recognition::{LabelKind, Spread, Survey};
+use crate::images::samples::objects::{CLASS_KEYS, Objects};
 use crate::images::samples::values::{is_mark, number, text};
 use crate::images::sheet::{FILES, Sheet, column_name, scalar};
 
@@ -60,6 +62,7 @@ const BOX_COLUMNS: [([&str; 4], BoxFormat); 14] = [
     (["left", "top", "w", "h"], BoxFormat::Xywh),
 ];
 
+#[derive(Default)]
 pub(super) struct Profile {
     pub(super) path: PathBuf,
     /// As they are written.
@@ -68,6 +71,9 @@ pub(super) struct Profile {
     pub(super) is_comma_separated: bool,
     pub(super) rows: Vec<Value>,
     pub(super) all_rows: usize,
+    pub(super) types: ColumnTypes,
+    /// The files, if they hold their images.
+    pub(super) shards: Vec<PathBuf>,
 }
 
 impl Profile {
@@ -95,7 +101,55 @@ impl Profile {
             has_header,
             all_rows: rows.offered,
             rows: rows.items,
+            ..Self::default()
         })
+    }
+
+    /// Of Parquet files that `path` names together. They may be sorted by class or split.
+    pub(super) fn read_shards(
+        survey: &Survey<'_>,
+        path: &Path,
+        shards: &[PathBuf],
+    ) -> Result<Self, ImagesError> {
+        let (mut table, mut rows) = (Self::default(), Spread::default());
+        for shard in shards {
+            let sheet = Sheet::open(&survey.root.join(shard), true)?;
+            sheet.each_row(&mut |_, row| {
+                rows.offer(|| row.clone());
+                Ok(())
+            })?;
+            if table.header.is_empty() {
+                (table.header, table.types) = (sheet.header, sheet.types);
+            }
+        }
+        Ok(Self {
+            path: path.to_path_buf(),
+            has_header: true,
+            all_rows: rows.offered,
+            rows: rows.items,
+            shards: shards.to_vec(),
+            ..table
+        })
+    }
+
+    /// What the type of a column says that it holds.
+    pub(super) fn label_kind(&self, column: &str) -> Option<LabelKind> {
+        let name = column_name(column);
+        let has_names = self.types.class_names.contains_key(&name);
+        let is_of_classes = has_names || CLASS_KEYS.contains(&&*name) || name == "tags";
+        let has_objects = |cell: &Value| {
+            (name.contains("box") || !cell[0].is_array())
+                && Objects::new(cell, &Value::Null).is_some()
+        };
+        if self.types.images.contains(&name) {
+            Some(LabelKind::Masks)
+        } else if self.cells(column).any(has_objects) {
+            Some(LabelKind::Boxes)
+        } else if self.all(column, |cell| cell.is_array() || cell.is_object()) {
+            is_of_classes.then_some(LabelKind::SeveralClasses)
+        } else {
+            has_names.then_some(LabelKind::Class)
+        }
     }
 
     /// The cells of a column that are not empty.
@@ -131,6 +185,9 @@ impl Profile {
 
     /// The column that names the most images of the survey.
     pub(super) fn image_column(&self, survey: &Survey<'_>) -> Option<&String> {
+        if self.types.has_images() {
+            return self.types.photos(&survey.choices.columns);
+        }
         let scored = self
             .header
             .iter()
@@ -185,11 +242,13 @@ impl Profile {
             }
             let of_marks = Role::from_name(column).filter(|_| self.all(column, is_mark));
             let of_marks = of_marks.filter(|_| words(column).len() > 1 || self.header.len() <= 3);
+            let names = self.types.class_names.get(&column_name(column));
+            let name_of = |value: &str| names?.get(value.parse::<usize>().ok()?);
             let role = |value: &String| match of_marks {
                 Some(role) if number(&value.as_str().into(), None) == Ok(1.0) => Some(role),
                 Some(Role::Train) => Some(Role::Test),
                 Some(_) => Some(Role::Train),
-                None => Role::from_name(value),
+                None => Role::from_name(name_of(value).unwrap_or(value)),
             };
             let mut roles =
                 Vec::from_iter(values.iter().filter_map(|v| Some((v.clone(), role(v)?))));

@@ -1,0 +1,204 @@
+//! The rows of a Parquet file as JSON objects.
+
+use parquet::basic::Type;
+use parquet::column::reader::ColumnReader;
+use parquet::errors::ParquetError;
+use parquet::file::reader::FileReader;
+use parquet::schema::types::Type as Schema;
+use serde_json::Value;
+
+use super::{ColumnTypes, Table, member_name};
+use crate::files;
+use crate::images::error::ImagesError;
+use crate::images::lookup::file_name;
+use crate::images::sheet::column_name;
+
+/// Labels and names.
+const VALUES_AT_A_TIME: usize = 1 << 10;
+/// Of the rows of a file, and of the values in all lists of a column.
+const MAX_VALUES: usize = 50_000_000;
+/// A list with so many floats in each row is an embedding, which is slow to read and no label.
+const EMBEDDING_LENGTH: usize = 64;
+/// Hugging Face's class of a sample without a label.
+pub(super) const NO_CLASS: &str = "-1";
+
+impl Table {
+    /// Single values are texts, with dots in their names where they lie within other columns.
+    pub(super) fn rows(&self) -> Result<(Vec<String>, Vec<Value>, ColumnTypes), ImagesError> {
+        let (types, count) = (self.types(), self.row_count());
+        self.check_counts()?;
+        let (mut header, mut rows) = (Vec::new(), Vec::new());
+        let mut add = |written: String, cells: Vec<Value>| {
+            if cells.len() != count {
+                return Err(self.wrong(format!(
+                    "it has {count} rows, and {} in {written:?}: fetch it again",
+                    cells.len()
+                )));
+            }
+            let name = column_name(&written);
+            rows.resize(count, Value::Null);
+            for (row, cell) in rows.iter_mut().zip(cells) {
+                let is_unlabelled = cell == NO_CLASS && types.class_names.contains_key(&name);
+                row[&name] = if is_unlabelled { Value::Null } else { cell };
+            }
+            header.push(written);
+            Ok(())
+        };
+        let mut nested = Vec::new();
+        for (index, column) in self.schema().columns().iter().enumerate() {
+            let root = self.schema().get_column_root(index);
+            let is_other =
+                [Type::INT96, Type::FIXED_LEN_BYTE_ARRAY].contains(&column.physical_type());
+            let is_image =
+                self.images.contains(&index) || types.images.contains(&column_name(root.name()));
+            if column.max_rep_level() > 0 {
+                nested.push(index);
+            } else if !is_other && !is_image {
+                add(
+                    column.path().string(),
+                    self.cells(index)?.into_iter().map(Value::from).collect(),
+                )?;
+            }
+        }
+        let root = |index: &usize| self.schema().get_column_root_idx(*index);
+        for leaves in nested
+            .chunk_by(|a, b| root(a) == root(b))
+            .filter(|leaves| self.may_be_labels(leaves))
+        {
+            let name = self.schema().get_column_root(leaves[0]).name();
+            add(
+                name.to_owned(),
+                self.lists(leaves[0]).map_err(|error| self.wrong(error))?,
+            )?;
+        }
+        for (rank, name) in types.images.iter().enumerate() {
+            add(
+                name.clone(),
+                self.image_cells(rank).map_err(|error| self.wrong(error))?,
+            )?;
+        }
+        Ok((header, rows, types))
+    }
+
+    /// Memory is taken by what the footer claims.
+    fn check_counts(&self) -> Result<(), ImagesError> {
+        let rows = self.row_count();
+        let (_, bytes) = files::stream(&self.path).map_err(ImagesError::io(&self.path))?;
+        if rows > MAX_VALUES {
+            return Err(self.wrong(format!(
+                "it has {rows} rows, of at most {MAX_VALUES}: split it"
+            )));
+        }
+        match self
+            .images
+            .iter()
+            .all(|column| self.value_count(*column) == rows && rows as u64 <= bytes)
+        {
+            true => Ok(()),
+            false => Err(self.wrong(format!(
+                "it has {rows} rows, and not as many images: fetch it again"
+            ))),
+        }
+    }
+
+    fn value_count(&self, column: usize) -> usize {
+        let groups = self.reader.metadata().row_groups().iter();
+        groups
+            .map(|group| group.column(column).num_values() as usize)
+            .fold(0, usize::saturating_add)
+    }
+
+    /// Whether the column with these lists holds neither images nor embeddings.
+    fn may_be_labels(&self, leaves: &[usize]) -> bool {
+        leaves.iter().all(|index| {
+            let (column, values) = (self.schema().column(*index), self.value_count(*index));
+            let is_embedding = (leaves.len(), column.max_rep_level()) == (1, 1)
+                && [Type::FLOAT, Type::DOUBLE].contains(&column.physical_type())
+                && values >= EMBEDDING_LENGTH * self.row_count();
+            values <= MAX_VALUES && column.name() != "bytes" && !is_embedding
+        })
+    }
+
+    /// The whole column that `leaf` lies in.
+    fn lists(&self, leaf: usize) -> Result<Vec<Value>, ParquetError> {
+        let field = self.schema().get_column_root_ptr(leaf);
+        let projection =
+            Schema::group_type_builder(self.schema().name()).with_fields(vec![field.clone()]);
+        let rows = self.reader.get_row_iter(Some(projection.build()?))?;
+        rows.take(self.row_count())
+            .map(|row| {
+                files::advance()?;
+                Ok(row?.to_json_value()[field.name()].take())
+            })
+            .collect()
+    }
+
+    /// The images are read only if the statistics say that some are null.
+    fn image_cells(&self, rank: usize) -> Result<Vec<Value>, ParquetError> {
+        let (column, file) = (self.images[rank], file_name(&self.path));
+        let path = |row| Value::from(format!("{file}.tar/{}", member_name(row, rank)));
+        let mut cells = Vec::from_iter((0..self.row_count()).map(path));
+        let groups = self.reader.metadata().row_groups().iter();
+        let mut nulls =
+            groups.filter_map(|group| group.column(column).statistics()?.null_count_opt());
+        if nulls.any(|count| count > 0) {
+            self.each_image(column, &mut |row, image| {
+                if image.is_none() {
+                    cells[row] = Value::Null;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(cells)
+    }
+
+    /// The whole column as texts; none where it is null.
+    fn cells(&self, column: usize) -> Result<Vec<Option<String>>, ImagesError> {
+        let schema = self.reader.metadata().file_metadata().schema_descr();
+        let (mut all, filled) = (Vec::new(), schema.column(column).max_def_level());
+        for group in 0..self.reader.num_row_groups() {
+            let group = self.reader.get_row_group(group);
+            let read = group.and_then(|group| cells(group.get_column_reader(column)?, filled));
+            all.extend(read.map_err(|error| self.wrong(error))?);
+        }
+        Ok(all)
+    }
+}
+
+/// A row has a value where its definition level is `filled`.
+fn cells(reader: ColumnReader, filled: i16) -> Result<Vec<Option<String>>, ParquetError> {
+    macro_rules! texts {
+        ($reader:ident, $text:expr) => {{
+            let mut texts = Vec::new();
+            loop {
+                let (mut levels, mut values) = (Vec::new(), Vec::new());
+                let read =
+                    $reader.read_records(VALUES_AT_A_TIME, Some(&mut levels), None, &mut values)?;
+                if read.0 == 0 || texts.len() > MAX_VALUES {
+                    break Ok(texts);
+                }
+                levels.resize(read.0, filled);
+                let mut values = values.iter().map($text);
+                texts.extend(
+                    levels
+                        .iter()
+                        .map(|level| (*level == filled).then(|| values.next())?),
+                );
+            }
+        }};
+    }
+    match reader {
+        ColumnReader::ByteArrayColumnReader(mut reader) => {
+            texts!(reader, |value| String::from_utf8_lossy(value.data())
+                .into_owned())
+        }
+        ColumnReader::Int64ColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::Int32ColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::BoolColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::FloatColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::DoubleColumnReader(mut reader) => texts!(reader, |value| value.to_string()),
+        ColumnReader::Int96ColumnReader(_) | ColumnReader::FixedLenByteArrayColumnReader(_) => Err(
+            ParquetError::General("labels and names must be texts or numbers".to_owned()),
+        ),
+    }
+}

@@ -1,0 +1,117 @@
+//! Which columns of a Parquet file hold images, and which Hugging Face declares as classes.
+
+use std::collections::BTreeMap;
+
+use parquet::basic::{ConvertedType, Type};
+use parquet::column::reader::ColumnReader;
+use parquet::file::reader::FileReader;
+use parquet::schema::types::SchemaDescriptor;
+use serde_json::Value;
+
+use super::Table;
+use crate::images::recognition::names::has_label_word;
+use crate::images::samples::objects::CLASS_KEYS;
+use crate::images::sheet::{column_name, scalar};
+
+/// What people call a column of images.
+const IMAGES: [&str; 6] = ["image", "img", "bytes", "image_bytes", "data", "content"];
+/// Also called so, among several columns of images.
+const PHOTOS: [&str; 4] = ["pixel_values", "photo", "rgb", "jpg"];
+
+/// Empty for a table that holds no images. Columns are named as rows have them.
+#[derive(Debug, Default)]
+pub(crate) struct ColumnTypes {
+    pub(crate) images: Vec<String>,
+    /// What the indexes in a column, or in its objects, stand for.
+    pub(crate) class_names: BTreeMap<String, Vec<String>>,
+}
+
+impl ColumnTypes {
+    pub(crate) fn has_images(&self) -> bool {
+        !self.images.is_empty()
+    }
+
+    /// The column of images that is likeliest to be the network's input.
+    pub(crate) fn photos(&self, targets: &[String]) -> Option<&String> {
+        self.images.iter().min_by_key(|name| {
+            let usual = IMAGES.iter().chain(&PHOTOS).position(|one| one == name);
+            let is_target = targets.iter().any(|one| column_name(one) == **name);
+            (is_target, has_label_word(name), usual.unwrap_or(usize::MAX))
+        })
+    }
+}
+
+/// Those whose names say it come first, then other binary columns that begin with an image.
+pub(super) fn image_columns(reader: &impl FileReader) -> Vec<usize> {
+    let columns = reader.metadata().file_metadata().schema_descr().columns();
+    let binary = (0..columns.len()).filter(|index| {
+        let column = &columns[*index];
+        column.physical_type() == Type::BYTE_ARRAY
+            && column.converted_type() == ConvertedType::NONE
+            && column.max_rep_level() == 0
+    });
+    let (named, mut others): (Vec<_>, Vec<_>) = binary.partition(|index| {
+        let name = columns[*index].path().string();
+        name.ends_with(".bytes") || IMAGES.contains(&&*name.to_lowercase())
+    });
+    others.retain(|index| begins_with_image(reader, *index) == Some(true));
+    [named, others].concat()
+}
+
+fn begins_with_image(reader: &impl FileReader, column: usize) -> Option<bool> {
+    reader.metadata().row_groups().first()?;
+    let group = reader.get_row_group(0).ok()?;
+    let ColumnReader::ByteArrayColumnReader(mut reader) = group.get_column_reader(column).ok()?
+    else {
+        return None;
+    };
+    let mut values = Vec::new();
+    reader
+        .read_records(1, Some(&mut Vec::new()), None, &mut values)
+        .ok()?;
+    let bytes = values.first()?.data();
+    // Text such as "BMW" begins as an image does.
+    Some(image::guess_format(bytes).is_ok() && bytes.contains(&0))
+}
+
+impl Table {
+    pub(super) fn schema(&self) -> &SchemaDescriptor {
+        self.reader.metadata().file_metadata().schema_descr()
+    }
+
+    pub(super) fn row_count(&self) -> usize {
+        usize::try_from(self.reader.metadata().file_metadata().num_rows()).unwrap_or(0)
+    }
+
+    pub(super) fn types(&self) -> ColumnTypes {
+        let metadata = self.reader.metadata().file_metadata().key_value_metadata();
+        let entry = metadata
+            .into_iter()
+            .flatten()
+            .find(|entry| entry.key == "huggingface");
+        let text = entry
+            .and_then(|entry| entry.value.as_deref())
+            .filter(|_| !self.images.is_empty());
+        let known: Value = serde_json::from_str(text.unwrap_or_default()).unwrap_or_default();
+        let features = known["info"]["features"].as_object().into_iter().flatten();
+        let name = |index: &usize| {
+            let path = self.schema().column(*index).path().string();
+            column_name(path.strip_suffix(".bytes").unwrap_or(&path))
+        };
+        ColumnTypes {
+            images: self.images.iter().map(name).collect(),
+            class_names: features
+                .filter_map(|(name, feature)| Some((column_name(name), class_names(feature)?)))
+                .collect(),
+        }
+    }
+}
+
+/// Of a `ClassLabel`, also within a list or as the class of objects.
+fn class_names(feature: &Value) -> Option<Vec<String>> {
+    if let Some(names) = feature["names"].as_array() {
+        return names.iter().map(scalar).collect();
+    }
+    let class = CLASS_KEYS.iter().find_map(|key| feature.get(key));
+    class_names(feature.get("feature").or(feature.get(0)).or(class)?)
+}
