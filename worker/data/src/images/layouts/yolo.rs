@@ -1,11 +1,10 @@
 //! YOLO: a text file of boxes or polygons for each image, and a YAML file with classes and splits.
 
-use std::collections::BTreeMap;
+mod yaml;
+
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{BoxFormat, DataLayout, LabelsSpec};
-use yaml_rust2::ScanError;
-use yaml_rust2::parser::{Event, Parser};
 
 use super::Request;
 use super::paired::ImageSet;
@@ -95,10 +94,10 @@ pub(crate) fn is_config(path: &Path) -> bool {
     has_extension(path, &["yaml", "yml"])
 }
 
-/// The texts under each top-level key of a YAML file, and whether they are a map.
+/// A YAML file with classes and splits.
 pub(crate) struct Config {
     path: PathBuf,
-    keys: BTreeMap<String, (Vec<String>, bool)>,
+    keys: yaml::Keys,
 }
 
 impl Config {
@@ -108,7 +107,7 @@ impl Config {
 
     /// What follows the key `last` may be anything.
     pub(crate) fn read_up_to(path: &Path, last: Option<&str>) -> Result<Self, ImagesError> {
-        let keys = top_level(&sheet::text(path)?, last);
+        let keys = yaml::top_level(&sheet::text(path)?, last);
         Ok(Self {
             path: path.to_path_buf(),
             keys: keys.map_err(|error| unusable(path, format!("it is no YAML: {error}")))?,
@@ -129,7 +128,12 @@ impl Config {
             return Ok(words.clone());
         }
         let pairs = words.as_chunks().0.iter().cloned();
-        let names = by_index(pairs.map(|[index, name]| (index, name)).collect());
+        let plain = |index: String| {
+            index
+                .parse()
+                .map_or(index, |index: usize| index.to_string())
+        };
+        let names = by_index(pairs.map(|[index, name]| (plain(index), name)).collect());
         names.map_err(|reason| unusable(&self.path, reason))
     }
 
@@ -162,42 +166,6 @@ impl Config {
                 .components()
                 .collect(),
         )
-    }
-}
-
-/// Read as events, so that neither aliases nor nesting can take much memory.
-fn top_level(
-    text: &str,
-    last: Option<&str>,
-) -> Result<BTreeMap<String, (Vec<String>, bool)>, ScanError> {
-    let (mut parser, mut keys) = (
-        Parser::new_from_str(text),
-        BTreeMap::<String, (Vec<_>, bool)>::new(),
-    );
-    let (mut depth, mut key) = (0_usize, None::<String>);
-    loop {
-        if key.is_none() && last.is_some_and(|last| keys.contains_key(last)) {
-            return Ok(keys);
-        }
-        match (parser.next_token()?.0, depth, &key) {
-            (Event::StreamEnd, ..) => return Ok(keys),
-            (Event::Scalar(text, ..), 1, None) => key = Some(text),
-            (Event::Scalar(text, ..), 1 | 2, Some(own)) => {
-                keys.entry(own.clone()).or_default().0.push(text);
-                key.take_if(|_| depth == 1);
-            }
-            (Event::MappingStart(..), 1, Some(own)) => {
-                keys.entry(own.clone()).or_default().1 = true;
-                depth += 1;
-            }
-            (Event::MappingStart(..) | Event::SequenceStart(..), ..) => depth += 1,
-            (Event::MappingEnd | Event::SequenceEnd, ..) => {
-                depth = depth.saturating_sub(1);
-                key.take_if(|_| depth <= 1);
-            }
-            (Event::Alias(_), 1, _) => key = None,
-            _ => {}
-        }
     }
 }
 
