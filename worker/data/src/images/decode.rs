@@ -45,6 +45,7 @@ pub(super) fn decode_on(bytes: &[u8], background: Option<&Colour>) -> Result<Rgb
         let has_bands = format == ImageFormat::Tiff && tiff::has_bands(bytes);
         let needs_bands = has_bands
             && (tiff::has_overhanging_planes(bytes)
+                || tiff::is_fax(bytes)
                 || background.is_some() && !tiff::is_plain(bytes));
         if !needs_bands {
             match upright(bytes, format) {

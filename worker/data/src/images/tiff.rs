@@ -5,6 +5,7 @@
 //! and only decompresses strips and tiles; they are put together here.
 
 mod directory;
+mod fax;
 
 use std::io::Cursor;
 
@@ -14,6 +15,7 @@ use tiff::tags::Tag;
 use super::limits;
 use super::raster::{Alpha, Depth, Raster};
 use directory::Directory;
+use fax::Fax;
 
 const WHITE_IS_ZERO: u64 = 0;
 const BLACK_IS_ZERO: u64 = 1;
@@ -34,6 +36,11 @@ pub(super) fn has_overhanging_planes(bytes: &[u8]) -> bool {
     directory.first(Tag::PlanarConfiguration) == Some(SEPARATE_PLANES)
         && directory.first(Tag::SamplesPerPixel) > Some(1)
         && overhang > Some(0)
+}
+
+/// Whether it has a fax code that the image crate refuses or misreads.
+pub(super) fn is_fax(bytes: &[u8]) -> bool {
+    Fax::new(bytes).is_some()
 }
 
 /// Whether it is grey, RGB or has a palette. Other colour models are left to the image crate.
@@ -142,7 +149,7 @@ fn fill(raster: &mut Raster, plain: &[u8], stretch: u32, is_planar: bool) -> Res
     let chunk_height = chunk_height.min(if has_tiles { u32::MAX } else { height });
     limits::check_values((chunk_width, chunk_height), samples)?;
     let (across, down) = (width.div_ceil(chunk_width), height.div_ceil(chunk_height));
-    let mut chunk = Vec::new();
+    let (mut chunk, fax) = (Vec::new(), Fax::new(plain));
     for index in 0..across * down * (bands / samples) as u32 {
         let (left, top) = (
             index % across * chunk_width,
@@ -152,8 +159,13 @@ fn fill(raster: &mut Raster, plain: &[u8], stretch: u32, is_planar: bool) -> Res
         let columns = chunk_width.min(width - left) as usize;
         let row_bytes = (columns * samples * depth.bits() as usize).div_ceil(8);
         chunk.resize(row_bytes * chunk_height as usize, 0);
-        let read = decoder.read_chunk_bytes(index, &mut chunk);
-        read.map_err(damaged)?;
+        let size = (chunk_width, chunk_height.min(height - top));
+        match &fax {
+            Some(fax) => fax.read(index, size, row_bytes, &mut chunk)?,
+            None => decoder
+                .read_chunk_bytes(index, &mut chunk)
+                .map_err(damaged)?,
+        }
         for (y, row) in (top..height).zip(chunk.chunks_exact(row_bytes)) {
             let start = (y as usize * width as usize + left as usize) * bands + band;
             let targets = raster.values[start..].iter_mut().step_by(bands / samples);

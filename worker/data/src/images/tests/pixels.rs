@@ -386,3 +386,39 @@ fn packing_scales_down_only_what_jpeg_can_hold() {
             .all(|file| shard.windows(file.len()).any(|bytes| bytes == file))
     );
 }
+
+#[test]
+fn fax_codes_of_group_3_are_decoded() {
+    // Two rows of two white, three black and three white pixels.
+    let (row, eol) = ("0111101000", "000000000001");
+    for (compression, options, bits) in [
+        (2, 0, format!("{row}000000{row}")),
+        (3, 0, format!("{eol}{row}{eol}{row}")),
+        (3, 1, format!("{eol}1{row}{eol}0111")),
+    ] {
+        for (order, turn) in [
+            (1, std::convert::identity as fn(u8) -> u8),
+            (2, u8::reverse_bits),
+        ] {
+            let byte = |bits: &[u8]| {
+                (0..)
+                    .zip(bits)
+                    .map(|(at, bit)| (bit - b'0') << (7 - at))
+                    .sum()
+            };
+            let code = Vec::from_iter(bits.as_bytes().chunks(8).map(byte).map(turn));
+            let entries: [(u16, &[u16]); 6] = [
+                (258, &[1]),
+                (259, &[compression]),
+                (262, &[0]),
+                (266, &[order]),
+                (277, &[1]),
+                (292, &[options]),
+            ];
+            let file = |rows| crate::synthetic::tiff((8, rows), &code, &entries);
+            let grey = Vec::from_iter(decode(&file(2)).unwrap().pixels().map(|pixel| pixel[0]));
+            assert_eq!(grey, [255, 255, 0, 0, 0, 255, 255, 255].repeat(2));
+            assert!(decode(&file(3)).is_err());
+        }
+    }
+}
