@@ -14,13 +14,13 @@ use tar::{Builder, Header};
 use super::{Request, takes_only_classes};
 use crate::files::archive::each_tar_file;
 use crate::files::{self, audit};
-use crate::images::error::{ImagesError, unusable};
+use crate::images::error::{ImagesError, listed, unusable};
 use crate::images::folders::{is_image, is_left_behind, is_split};
 use crate::images::listing::{Listing, Place};
 use crate::images::recognition::{Part, Survey};
 use crate::images::samples::SampleList;
 use crate::images::shards;
-use crate::images::sheet::{LABELS, MAX_BYTES, scalar};
+use crate::images::sheet::{LABELS, MAX_BYTES, filled_lines, scalar};
 use crate::images::sources::{self, Source};
 use crate::images::unsupported::archive_per_class;
 
@@ -67,9 +67,10 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         return Err(unusable(request.path, "it names no tar archives"));
     };
     shards::check(request.path, archives)?;
-    let mut images = Vec::new();
+    let (mut images, mut inner_lists) = (Vec::new(), Vec::new());
     for (number, archive) in (0..).zip(archives) {
-        scan(archive, number, &mut images)?;
+        inner_lists.extend(scan(archive, number, &mut images)?.map(|names| (archive, names)));
+        inner_lists.dedup_by(|a, b| a.1 == b.1);
     }
     let first = || archives.first().cloned().unwrap_or_default();
     if images.is_empty() {
@@ -95,6 +96,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     }
     let mut list = request.list(request.path);
     list.class_names = names_beside(&first())?;
+    check_inner_lists(&inner_lists, &list.class_names)?;
     list.files = Listing::of_archives(archives).map_err(ImagesError::io(&first()))?;
     for Member {
         name, place, label, ..
@@ -114,6 +116,28 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         list.files.push_packed(&name, 0, place);
     }
     Ok(list)
+}
+
+/// `lists` has each archive whose own list of classes differs from that of the one before.
+fn check_inner_lists(
+    lists: &[(&PathBuf, Vec<String>)],
+    used: &[String],
+) -> Result<(), ImagesError> {
+    if let [(first, names), (second, others), ..] = lists {
+        let reason = format!(
+            "its {CLASSES} has {}, and that in {first:?} {}; write all shards with one list of classes",
+            listed(others),
+            listed(names)
+        );
+        return audit::refuse_new_job(unusable(second, reason));
+    }
+    if let Some((archive, names)) = lists.first().filter(|(_, names)| names != used) {
+        audit::note(format!(
+            "the {CLASSES} within {archive:?} ({}) is not used; put it beside the shards",
+            listed(names)
+        ));
+    }
+    Ok(())
 }
 
 fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
@@ -140,10 +164,15 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
     Ok(names.map(|name| name.trim().to_owned()).collect())
 }
 
-/// Adds the images of one archive. Only headers and labels are read.
-pub(crate) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result<(), ImagesError> {
+/// Adds the images of one archive, and returns its list of classes if it has one.
+/// Only headers and labels are read.
+pub(crate) fn scan(
+    path: &Path,
+    number: u32,
+    images: &mut Vec<Member>,
+) -> Result<Option<Vec<String>>, ImagesError> {
     let mut samples: HashMap<PathBuf, usize> = HashMap::new();
-    let mut labels = Vec::new();
+    let (mut labels, mut classes) = (Vec::new(), None);
     let scanned = each_tar_file(&open(path)?, path, &mut |entry| {
         let name = entry.path()?.into_owned();
         let mut parts = name.iter().map(OsStr::to_string_lossy);
@@ -168,6 +197,13 @@ pub(crate) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result
                 label: None,
                 has_dots: false,
             });
+        } else if name.ends_with(CLASSES) {
+            let text = io::read_to_string(entry.take(MOST_LABEL_BYTES)).unwrap_or_default();
+            classes = Some(
+                filled_lines(&text)
+                    .map(|(_, line)| line.to_owned())
+                    .collect(),
+            );
         } else if let Some((sample, read)) = label_file(&name, sample, &ending) {
             let mut text = String::new();
             let read_all = entry
@@ -191,7 +227,7 @@ pub(crate) fn scan(path: &Path, number: u32, images: &mut Vec<Member>) -> Result
             (image.label, image.has_dots) = (label, has_dots);
         }
     }
-    Ok(())
+    Ok(classes)
 }
 
 /// Adds a file to an archive.
