@@ -1,8 +1,11 @@
 //! Datasets are written in every layout, recognised, and read back.
 
 mod cases;
+mod hugging_face;
 mod notation;
+mod parquet_writer;
 mod property;
+mod shards;
 mod tasks;
 mod writers;
 

@@ -2,6 +2,7 @@
 
 mod annotations;
 mod folders;
+mod overlooked;
 mod tables;
 
 use serde_json::json;
