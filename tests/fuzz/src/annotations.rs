@@ -15,7 +15,7 @@ use zip::write::SimpleFileOptions;
 use crate::images::{spec, tiffs};
 
 /// Each file with something right to begin with.
-const FILES: [(&str, &str); 16] = [
+const FILES: [(&str, &str); 18] = [
     ("data.yaml", "nc: 2\nnames:\n  0: a\n  1: b\n"),
     ("masks/a.png", ""),
     ("labels/a.txt", "0 0.5 0.5 0.2 0.2\n"),
@@ -25,7 +25,7 @@ const FILES: [(&str, &str); 16] = [
     ),
     (
         "annotations.json",
-        r#"{"images":[{"id":1,"file_name":"a.png"}],"categories":[{"id":2,"name":"a"}],"annotations":[{"image_id":1,"category_id":2,"bbox":[1,1,2,2]}]}"#,
+        r#"{"images":[{"id":1,"file_name":"a.png"}],"categories":[{"id":2,"name":"a"}],"annotations":[{"image_id":1,"category_id":2,"bbox":[1,1,2,2],"attributes":{"rotation":30}}]}"#,
     ),
     (
         "metadata.jsonl",
@@ -64,6 +64,14 @@ const FILES: [(&str, &str); 16] = [
     (
         "data.yaml",
         "path: ..\ntrain: [images]\nval: images\nnames: [a, b]\n",
+    ),
+    (
+        "data.yaml",
+        "x: &x {names: [&a a, !!str b], train: images}# c\n<<: [*x]\ny: *a\n",
+    ),
+    (
+        "labels/a.xml",
+        "<annotation><object><name>a</name><robndbox><cx>2</cx><cy>2</cy><w>2</w><h>1</h><angle>1</angle></robndbox></object></annotation>",
     ),
 ];
 
@@ -108,6 +116,24 @@ pub(crate) fn annotation(bytes: &[u8]) {
         read(&spec(folder.path()), &task);
         read_as_recognised(folder.path(), &task);
     }
+}
+
+/// Reads a folder with a Parquet file for its boxes and its masks.
+pub(crate) fn embedded(path: &Path) {
+    let boxes = json!({"name": "boxes", "kind": "boxes", "length": 3, "nms_iou": 0.5});
+    for target in [
+        boxes,
+        json!({"name": "mask", "kind": "mask", "ignore": 255}),
+    ] {
+        read_as_recognised(path, &task(json!([target])));
+    }
+}
+
+pub(crate) fn embedded_seed() -> Vec<u8> {
+    let image = json!({"bytes": png()});
+    let row = json!({"image": image, "mask": image, "objects": {"bbox": [[1, 1, 2, 2]], "category": [0]}});
+    let features = json!({"objects": {"category": {"names": ["a"]}}});
+    crate::parquet_writer::parquet_file(&[row], &features).expect("memory")
 }
 
 fn task(targets: Value) -> Task {

@@ -94,6 +94,14 @@ pub(crate) fn encoded() -> Vec<Vec<u8>> {
 /// With a JPEG image that is large enough to be reduced.
 pub(crate) fn images() -> Vec<Vec<u8>> {
     let mut images = [encoded(), tiffs()].concat();
+    let fax: [(u16, &[u16]); 5] = [
+        (258, &[1]),
+        (259, &[3]),
+        (262, &[0]),
+        (277, &[1]),
+        (292, &[1]),
+    ];
+    images.push(tiff((8, 2), &[0x00, 0x1b, 0xd0, 0x00, 0x2e], &fax));
     let large = RgbImage::from_fn(50, 90, |x, y| Rgb([x as u8 * 5, y as u8 * 2, 90]));
     let mut png = Cursor::new(Vec::new());
     let written = large.write_to(&mut png, ImageFormat::Png);
@@ -156,8 +164,11 @@ fn packed(ending: &str, bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join(format!("images.{ending}"));
     fs::write(&path, bytes).expect("a file");
-    match open(&spec(&path), None) {
-        Ok(splits) => {
+    if ending == "parquet" {
+        crate::annotations::embedded(folder.path());
+    }
+    match Files::default().inspect(&spec(&path), None, None, false) {
+        Ok((splits, _)) => {
             let sample = splits.train.get(0, None);
             assert!(sample.is_err() || splits.train.label(0).is_ok());
         }
@@ -190,5 +201,36 @@ pub(crate) fn tables() -> Vec<Vec<u8>> {
             .map(|pair| 16 * pair[0] + pair[1])
             .collect()
     };
-    written.map(bytes).to_vec()
+    [
+        written.map(bytes).to_vec(),
+        vec![crate::annotations::embedded_seed()],
+    ]
+    .concat()
+}
+
+/// The first line has the names of shards, and the rest is the list beside them.
+pub(crate) fn shard_names(bytes: &[u8]) {
+    let (folder, text) = (
+        tempfile::tempdir().expect("a temporary folder"),
+        String::from_utf8_lossy(bytes),
+    );
+    let (names, info) = text.split_once('\n').unwrap_or((&text, ""));
+    for name in names.split('/').take(8) {
+        // The file system refuses some names.
+        let _ = fs::write(folder.path().join(format!("{name}.tar")), []);
+    }
+    fs::write(folder.path().join("_info.json"), info).expect("a file");
+    assert!(
+        Files::default()
+            .inspect(&spec(folder.path()), None, None, false)
+            .is_err()
+    );
+}
+
+pub(crate) fn shard_lists() -> Vec<Vec<u8>> {
+    let lists = [
+        "a-00000-of-00003-5f/a-2-of-2/b000001/b000003",
+        "a-0\n{\"splits\":{\"a\":{\"filenames\":[\"a-0.tar\",\"a-1.tar\"]}}}",
+    ];
+    lists.map(Vec::from).to_vec()
 }

@@ -18,6 +18,8 @@ mod inputs;
 mod journal;
 pub mod mutation;
 mod networks;
+#[path = "../../../worker/data/src/images/tests/layouts/parquet_writer.rs"]
+mod parquet_writer;
 mod replicas;
 mod ring;
 mod script;
@@ -94,7 +96,7 @@ const fn target_of(
 }
 
 /// All of them.
-pub const TARGETS: [Target; 39] = [
+pub const TARGETS: [Target; 40] = [
     target_of(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -304,6 +306,12 @@ pub const TARGETS: [Target; 39] = [
         "a Parquet file, with images in it or beside it; every sample that is found has a class, and what is wrong is told",
         images::table,
         images::tables,
+    ),
+    target_of(
+        "shard-names",
+        "the names of shards, and the list beside them",
+        images::shard_names,
+        images::shard_lists,
     ),
     target_of(
         "cifar",
