@@ -179,9 +179,12 @@ impl Stamps {
     }
 
     /// Keeps the stamps that were used, and forgets those of versions that are gone.
+    ///
+    /// Without any use it forgets nothing: data that are one address have no file on a disk, and
+    /// the records under their key are those of the download.
     pub fn finish(self) {
         let (used, unwritten) = std::mem::take(&mut *self.used());
-        let Some(path) = &self.path else {
+        let Some(path) = self.path.as_ref().filter(|_| !used.is_empty()) else {
             return;
         };
         let kept = fs::metadata(path).map_or(0, |file| file.len());
