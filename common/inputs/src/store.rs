@@ -162,6 +162,25 @@ impl Store {
         self.path(UNPACKED, digest)
     }
 
+    /// Where a reader keeps what it decompresses from `source`, if that is a link in a
+    /// [`Claim::view`]: in the same file as a job's workers. `beside` becomes a link to it.
+    #[must_use]
+    pub fn unpacked_in_view(source: &Path, beside: &Path) -> Option<PathBuf> {
+        let object = fs::read_link(source).ok()?;
+        let digest = object.file_name()?.to_str()?.parse().ok()?;
+        let store = Self::new(object.ancestors().nth(3)?.to_path_buf(), None);
+        if !beside.starts_with(store.folder.join(VIEWS)) {
+            return None;
+        }
+        let unpacked = store.unpacked(&digest);
+        if !fs::read_link(beside).is_ok_and(|target| target == unpacked) {
+            // Older builds left a copy there. Another process may be making the same link.
+            let _ = fs::remove_file(beside);
+            let _ = std::os::unix::fs::symlink(&unpacked, beside);
+        }
+        Some(unpacked)
+    }
+
     /// All inputs with a claim, the least recently used first.
     fn claimed(&self) -> Vec<Digest> {
         let dated = |entry: fs::DirEntry| {

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_common::spec::DataSpec;
 use convoy_common::task::Task;
-use convoy_inputs::{EntryKind, PinnedFiles, Progress, entry_name};
+use convoy_inputs::{EntryKind, PinnedFiles, Progress, Store, entry_name};
 
 use self::archive::{Archive, Format};
 use self::audit::Audit;
@@ -380,7 +380,7 @@ pub(crate) fn unpacked(source: &Path, beside: &Path) -> PathBuf {
         Some(pinned) => pinned.unpacked(source, beside),
         // No file can be made at an empty path.
         None if files.admit(beside).is_err() => PathBuf::new(),
-        None => beside.to_path_buf(),
+        None => Store::unpacked_in_view(source, beside).unwrap_or_else(|| beside.to_path_buf()),
     };
     locked(&files.shared.unpacked).insert(beside.to_path_buf(), path.clone());
     path
