@@ -38,13 +38,18 @@ fn interrupted_sweep_continues_and_its_best_trial_ends_as_a_plain_run_does() {
 }
 
 #[test]
-fn trials_that_pause_within_an_instant_are_ranked() {
+fn trials_that_pause_within_an_instant_are_ranked_and_listed_with_their_values() {
     let bench = Bench::new();
     let _ = bench.spec(3, |spec| spec);
     let sweep = format!("{SWEEP} --set training.global_batch=120");
     let trials = bench.json(&sweep)["trials"].take();
     let mut ranked = trials.as_array().unwrap().iter();
     assert!(ranked.all(|one| one["failure"].is_null()), "{trials:#}");
+    let listed = bench.start("runs").wait().text;
+    for value in ["1e-9", "0.05", "1e-8"] {
+        let setting = format!("optimizer.learning_rate={value}");
+        assert_eq!(listed.matches(&setting).count(), 1, "{listed}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! `convoy runs`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use comfy_table::Cell;
@@ -8,20 +9,21 @@ use convoy_cli::moment::{age, now_unix_ms};
 use convoy_cli::words::{grouped, printable};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_common::spec::JobSpec;
+use convoy_common::spec::{JobSpec, json_schema};
 use convoy_output::{answer, notice};
 use convoy_status::{JobPage, JobSummary};
 use serde_json::Value;
 
 use super::block_on;
+use super::sweep::swept_name;
 use crate::archive::Archive;
 use crate::arguments::{OutputForm, RunsArguments};
-use crate::differences::{Keys, keys};
+use crate::differences::{Keys, differing, keys};
 
 struct Run {
     job: JobSummary,
     spec: Keys,
-    /// What its spec says otherwise than that of the first run of its name.
+    /// What its spec says otherwise than that of the first run of its name, or of its sweep.
     changes: String,
 }
 
@@ -81,20 +83,54 @@ async fn read(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
             .unwrap_or_default();
         runs.push(Run { job, spec, changes });
     }
+    show_swept_values(&mut runs)?;
     Ok(runs)
 }
 
-/// As `--set` takes them; values of `[env]` may be secrets.
-fn changes(first: &Keys, spec: &Keys) -> String {
-    let keys = crate::differences::differing(&[first, spec]).into_iter();
-    let text = |key: &str| match spec.get(key) {
+/// Each trial has a name of its own. It shows every key that varies among the trials of its spec
+/// and the first plain run of that.
+fn show_swept_values(runs: &mut [Run]) -> anyhow::Result<()> {
+    let schema = serde_json::to_value(json_schema())?;
+    let mut sweeps = BTreeMap::<String, Vec<usize>>::new();
+    for (index, run) in runs.iter().enumerate() {
+        if let Some(name) = swept_name(&run.job.name).filter(|_| !run.spec.contains_key("fork.job"))
+        {
+            sweeps.entry(name.to_owned()).or_default().push(index);
+        }
+    }
+    for (name, trials) in sweeps {
+        let plain = runs.iter().position(|run| run.job.name == name);
+        let specs = Vec::from_iter(trials.iter().chain(&plain).map(|index| &runs[*index].spec));
+        let mut swept = BTreeSet::from_iter(differing(&specs).into_iter().map(str::to_owned));
+        swept.remove("name");
+        for index in trials {
+            let text = |key: &String| {
+                // A stored spec omits some keys that have their default.
+                let default = format!("/properties/{}/default", key.replace('.', "/properties/"));
+                let default = schema.pointer(&default).filter(|value| !value.is_null());
+                setting(key, runs[index].spec.get(key).or(default))
+            };
+            runs[index].changes = Vec::from_iter(swept.iter().map(text)).join(" ");
+        }
+    }
+    Ok(())
+}
+
+/// As `--set` takes it; values of `[env]` may be secrets.
+fn setting(key: &str, value: Option<&Value>) -> String {
+    match value {
         _ if key.starts_with("env.") => key.to_owned(),
         Some(value) => format!(
             "{key}={}",
             convoy_common::redaction::redacted(&value.to_string())
         ),
         None => format!("{key}="),
-    };
+    }
+}
+
+fn changes(first: &Keys, spec: &Keys) -> String {
+    let keys = differing(&[first, spec]).into_iter();
+    let text = |key: &str| setting(key, spec.get(key));
     let Some((parent, step)) = spec
         .get("fork.job")
         .and_then(Value::as_str)

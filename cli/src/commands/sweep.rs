@@ -30,6 +30,7 @@ use crate::spec_source::SpecSource;
 use cluster::Queue;
 pub(crate) use space::{Axis, MAX_TRIALS};
 use trial::Trial;
+pub(super) use trial::swept_name;
 
 /// For images without a validation split.
 const HOLD_OUT: &str = "data.validation_share=0.1";

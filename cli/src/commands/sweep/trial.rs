@@ -10,6 +10,7 @@ use convoy_status::{Evaluation, Job, JobState};
 
 /// What the longest name of a job leaves beside the digest.
 const MAX_STEM_BYTES: usize = 55;
+const DIGEST_DIGITS: usize = 8;
 
 pub(super) struct Trial {
     /// Its values of the keys of `--over`.
@@ -46,7 +47,7 @@ impl Trial {
         }
         let digest = blake3::hash(&[pinned.to_json()?.as_bytes(), &inputs].concat());
         spec.name = format!(
-            "{:.MAX_STEM_BYTES$}-{:.8}",
+            "{:.MAX_STEM_BYTES$}-{:.DIGEST_DIGITS$}",
             spec.name,
             digest.to_hex().as_str()
         );
@@ -124,6 +125,12 @@ impl Trial {
             .partial_cmp(&key(self))
             .unwrap_or(Ordering::Equal)
     }
+}
+
+/// The name of the spec that was swept, if `name` has the form of a trial's.
+pub(in crate::commands) fn swept_name(name: &str) -> Option<&str> {
+    let (stem, digest) = name.rsplit_once('-')?;
+    (digest.len() == DIGEST_DIGITS && u32::from_str_radix(digest, 16).is_ok()).then_some(stem)
 }
 
 /// The higher, the better.
