@@ -42,6 +42,11 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     if spec.model.freeze_batch_norm && model.init.is_none() && !file.network.is_trained {
         told += "; model.freeze_batch_norm keeps its statistics: see that they are trained ones";
     }
+    let trained = WeightsFile::open(path).and_then(|file| file.trained_model());
+    let has_other_classes = trained.is_ok_and(|trained| trained.classes != data.class_names);
+    if has_other_classes && model.init.is_none() && !data.class_names.is_empty() {
+        told += "; warning: it was trained for other classes, and its outputs start with their old meanings: name it in model.init, and the untrained network in model.file";
+    }
     let varying = Vec::from_iter(file.network.varying_on_gpus());
     if spec.training.reproducibility == Reproducibility::Bitwise && !varying.is_empty() {
         let names = varying.join(", ");
@@ -129,6 +134,7 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
     let unusable = "model.init can't be used";
     let path = convoy_hub::local_file(source).context(unusable)?;
     let file = WeightsFile::open(&path).context(unusable)?;
-    let fit = Fit::new(model, images, &file).context(unusable)?;
+    let mut fit = Fit::new(model, images, &file).context(unusable)?;
+    fit.match_classes(&file, &data.class_names);
     Ok(Some(format!("weights: start from {source}, {fit}")))
 }

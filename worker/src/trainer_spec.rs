@@ -42,6 +42,7 @@ pub(crate) fn trainer_spec(
         data_shards: spec.data_shards(),
         memory_format: training.memory_format,
         loss: LossFunction::of(training),
+        class_names: Vec::new(),
         class_weights: training.class_weights.clone(),
         optimizer: spec.optimizer.clone(),
         schedule: Schedule::of_job(spec, batches.steps_per_epoch),

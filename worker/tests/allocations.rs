@@ -159,6 +159,7 @@ fn trainer_spec(
         loss: LossFunction::CrossEntropy {
             label_smoothing: 0.1,
         },
+        class_names: Vec::new(),
         class_weights: Vec::new(),
         memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {

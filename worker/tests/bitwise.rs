@@ -97,6 +97,7 @@ fn trainer_spec(job: &Job, splits: &Splits) -> TrainerSpec {
         loss: LossFunction::CrossEntropy {
             label_smoothing: 0.1,
         },
+        class_names: Vec::new(),
         class_weights: vec![0.5, 1.0, 1.0, 1.5],
         memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {

@@ -108,6 +108,7 @@ impl Bench {
             loss: LossFunction::CrossEntropy {
                 label_smoothing: 0.1,
             },
+            class_names: Vec::new(),
             class_weights: Vec::new(),
             memory: convoy_training::MemorySpec::default(),
             schedule: Schedule {

@@ -4,6 +4,7 @@
 //! need not have the network's tensors exactly. **Invariant:** a layer starts from all that the file should have of it, or anew; and the
 //! layers that start from random weights are the last ones. Whatever else differs means another network.
 
+mod classes;
 mod names;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use convoy_common::spec::{ModelName, ModelSpec, NetworkSource, Stem};
 
 use crate::built_in::HEAD;
 use crate::{BuiltIn, NetworkError, NetworkFile, StateEntry};
+use classes::ClassMatch;
 use names::Names;
 
 /// Of differences and of names: a file of another network differs everywhere, and these are enough to tell which it is.
@@ -33,6 +35,8 @@ pub struct Fit {
     pub left_out: Vec<String>,
     /// Whether layers that don't come from the file keep weights from elsewhere, instead of random ones.
     pub keeps_others: bool,
+    head: Option<String>,
+    classes: Option<ClassMatch>,
 }
 
 /// A tensor of the file.
@@ -42,6 +46,8 @@ pub struct Source {
     pub name: String,
     /// Whether its kernels for red, green and blue are to be added up: the network gets grey pictures.
     pub is_summed: bool,
+    /// Where classes are matched by name: for each output its row in the file, if it has one.
+    pub rows: Option<Vec<Option<i64>>>,
 }
 
 /// Layers that don't come from the file.
@@ -54,6 +60,8 @@ pub enum Anew {
         /// Classes of the network.
         classes: usize,
     },
+    /// The last one, which is for as many classes of other names there.
+    OtherNames,
     /// The last one, which the file lacks.
     Last,
     /// This one and all after it, which the file lacks.
@@ -139,6 +147,8 @@ fn compare(
         anew: None,
         left_out: Vec::new(),
         keeps_others: false,
+        head: head.map(str::to_owned),
+        classes: None,
     };
     let mut differences = Vec::new();
     for layer in &layers[..there] {
@@ -246,6 +256,7 @@ fn source(
         return Ok(Source {
             name: found.name.to_owned(),
             is_summed,
+            rows: None,
         });
     }
     let there = match found.name == name {
@@ -342,6 +353,9 @@ impl fmt::Display for Fit {
                 f,
                 "; the last layer {one}, as the file has {found} classes and model.classes is {classes}"
             )?,
+            Some(Anew::OtherNames) => {
+                write!(f, "; the last layer {one}, as the file has other classes")?
+            }
             Some(Anew::Last) => write!(f, "; the last layer {one}, as the file has none")?,
             Some(Anew::From(layer)) => {
                 write!(
@@ -349,6 +363,9 @@ impl fmt::Display for Fit {
                     "; all layers from {layer} on {several}, as the file lacks them"
                 )?;
             }
+        }
+        if let Some(classes) = &self.classes {
+            write!(f, "; {classes}")?;
         }
         if self.left_out.is_empty() {
             return Ok(());

@@ -145,6 +145,7 @@ impl Config {
             loss: LossFunction::CrossEntropy {
                 label_smoothing: 0.0,
             },
+            class_names: Vec::new(),
             class_weights: Vec::new(),
             memory: convoy_training::MemorySpec::default(),
             optimizer: self.optimizer.clone(),

@@ -182,6 +182,7 @@ pub(super) fn trainer(
             .div_ceil(course.steps_per_epoch * u64::from(spec.data_shards())),
     };
     let mut trainer_spec = trainer_spec(spec, model, batches, processor);
+    trainer_spec.class_names = splits.train.class_names().to_vec();
     if spec.training.balance_classes == Balance::Weights {
         trainer_spec.class_weights = balanced_weights(&*splits.train)?;
     }

@@ -136,6 +136,7 @@ fn resnet18(memory_format: MemoryFormat, splits: &Splits) -> TrainerSpec {
         loss: LossFunction::CrossEntropy {
             label_smoothing: 0.0,
         },
+        class_names: Vec::new(),
         class_weights: Vec::new(),
         memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {

@@ -115,6 +115,7 @@ fn trainer_spec(
         loss: crate::LossFunction::CrossEntropy {
             label_smoothing: 0.1,
         },
+        class_names: Vec::new(),
         class_weights: Vec::new(),
         memory: crate::MemorySpec::default(),
         schedule: Schedule {

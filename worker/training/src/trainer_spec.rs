@@ -37,6 +37,8 @@ pub struct TrainerSpec {
     pub loss: LossFunction,
     /// Weight of each class in the training loss; none weigh all alike.
     pub class_weights: Vec<f32>,
+    /// Of the data, if they name their classes; the last layer of `model.init` is matched to them.
+    pub class_names: Vec<String>,
     /// How gradients become updates.
     pub optimizer: OptimizerSpec,
     /// The learning rate of each step.
@@ -60,7 +62,8 @@ impl TrainerSpec {
 
     /// The model, if all that is said of its last layer and its loss can be done. It lies on the CPU.
     pub(crate) fn build_model(&self) -> Result<Model, ModelError> {
-        let model = model::build(&self.model, self.shape, self.seed)?;
+        let names = Some(self.class_names.as_slice());
+        let model = model::build_for_classes(&self.model, self.shape, self.seed, names)?;
         let asks_for_last =
             self.model.freeze == Freeze::Backbone || self.optimizer.head_learning_rate.is_some();
         let has_last = model.registry.parameters.iter().any(|one| one.is_head);

@@ -29,8 +29,12 @@ fn saved(spec: &ModelSpec, images: [usize; 3]) -> Tensors {
 }
 
 fn write(tensors: &Tensors) -> (TempDir, WeightsFile) {
+    write_with_classes(tensors, &[])
+}
+
+fn write_with_classes(tensors: &Tensors, classes: &[&str]) -> (TempDir, WeightsFile) {
     let mut end = 0;
-    let entries: Vec<String> = tensors
+    let mut entries: Vec<String> = tensors
         .iter()
         .map(|(name, dtype, shape)| {
             let begin = end;
@@ -41,6 +45,11 @@ fn write(tensors: &Tensors) -> (TempDir, WeightsFile) {
             )
         })
         .collect();
+    if !classes.is_empty() {
+        let images = r#"{"size":8,"resize":8,"interpolation":"bicubic","mean":[0.5],"std":[0.5]}"#;
+        let model = format!(r#"{{"stem":"imagenet","classes":{classes:?},"images":{images}}}"#);
+        entries.push(format!(r#""__metadata__":{{"convoy_model":{model:?}}}"#));
+    }
     let header = format!("{{{}}}", entries.join(","));
     let mut bytes = (header.len() as u64).to_le_bytes().to_vec();
     bytes.extend(header.into_bytes());
@@ -252,4 +261,48 @@ fn a_detector_starts_from_a_classifier_or_from_a_detector_of_other_classes() {
         other.ends_with("the file has 5 classes and model.classes is 3"),
         "{other}"
     );
+}
+
+/// For data of the classes a, b, c and d.
+fn matched(spec: &ModelSpec, in_file: &[&str]) -> Fit {
+    let images = [3, 320, 320];
+    let (_folder, file) = write_with_classes(&saved(spec, images), in_file);
+    let mut fit = Fit::new(spec, images, &file).unwrap();
+    fit.match_classes(&file, &["a", "b", "c", "d"].map(str::to_owned));
+    fit
+}
+
+#[test]
+fn message_says_what_became_of_a_last_layer_for_as_many_classes() {
+    let spec = ModelSpec::new(ModelName::Resnet18, 4);
+    for (in_file, expected) in [
+        (&["a", "b", "c", "d"][..], "102 tensors"),
+        (&["d", "c", "b", "a"], "is matched by class name"),
+        (&["b", "c", "d", "e"], "and starts anew for a"),
+        (
+            &["e", "f", "g", "h"],
+            "newly initialised, as the file has other classes",
+        ),
+        (&[], "since the file names no classes"),
+    ] {
+        let text = matched(&spec, in_file).to_string();
+        assert!(text.ends_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn scores_of_every_task_follow_their_classes_and_the_four_edges_of_boxes_do_not() {
+    for (task, tensors) in [
+        (TaskName::Classification, 2),
+        (TaskName::Segmentation, 2),
+        (TaskName::Detection, 6),
+    ] {
+        let spec = ModelSpec {
+            task,
+            ..ModelSpec::new(ModelName::Resnet18, 4)
+        };
+        let sources = matched(&spec, &["b", "c", "d", "e"]).sources.into_values();
+        let rows = Vec::from_iter(sources.filter_map(|source| source.rows));
+        assert_eq!(rows, vec![[None, Some(0), Some(1), Some(2)]; tensors]);
+    }
 }

@@ -40,6 +40,7 @@ fn trainer() -> Trainer {
         loss: LossFunction::CrossEntropy {
             label_smoothing: 0.0,
         },
+        class_names: Vec::new(),
         class_weights: Vec::new(),
         memory: convoy_training::MemorySpec::default(),
         schedule: Schedule {

@@ -21,6 +21,16 @@ use super::{GENERATOR, Model, ModelError, signed, starting_weights};
 /// # Errors
 /// If the network does not fit the images, or the weights don't fit the network.
 pub fn build(spec: &ModelSpec, shape: ImageShape, seed: u64) -> Result<Model, ModelError> {
+    build_for_classes(spec, shape, seed, None)
+}
+
+/// With `class_names`, the last layer of `spec.init` is matched to them.
+pub(crate) fn build_for_classes(
+    spec: &ModelSpec,
+    shape: ImageShape,
+    seed: u64,
+    class_names: Option<&[String]>,
+) -> Result<Model, ModelError> {
     let images = [shape.channels, shape.height, shape.width];
     let mut model = match spec.network() {
         NetworkSource::BuiltIn(name) => {
@@ -31,7 +41,7 @@ pub fn build(spec: &ModelSpec, shape: ImageShape, seed: u64) -> Result<Model, Mo
         }
         NetworkSource::File(path) => from_file(spec, path, images, Kernels::Convoy)?,
     };
-    model.start = starting_weights::load(&model.registry, spec, images)?;
+    model.start = starting_weights::load(&model.registry, spec, images, class_names)?;
     Ok(model)
 }
 

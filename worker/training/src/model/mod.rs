@@ -25,6 +25,7 @@ use graph::Graph;
 
 pub(crate) use dropout::seed as dropout_seed;
 pub use load::build;
+pub(crate) use load::build_for_classes;
 pub use registry::{NamedTensor, Registry, StateEntry};
 pub use starting_weights::{StartError, StartingWeights};
 pub(crate) use trace::{Trace, TracedPass};

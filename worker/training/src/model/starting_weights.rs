@@ -54,6 +54,7 @@ pub(super) fn load(
     registry: &Registry,
     spec: &ModelSpec,
     images: [usize; 3],
+    class_names: Option<&[String]>,
 ) -> Result<Option<StartingWeights>, StartError> {
     let path = match &spec.init {
         None => return Ok(None),
@@ -61,7 +62,10 @@ pub(super) fn load(
         Some(WeightsSource::Hub(address)) => return Err(StartError::NotHere(address.clone())),
     };
     let mut file = WeightsFile::open(&path)?;
-    let fit = Fit::new(spec, images, &file)?;
+    let mut fit = Fit::new(spec, images, &file)?;
+    if let Some(names) = class_names {
+        fit.match_classes(&file, names);
+    }
     for named in registry.parameters.iter().chain(&registry.buffers) {
         let Some(source) = fit.sources.get(&named.name) else {
             continue;
@@ -76,10 +80,21 @@ pub(super) fn load(
                 tensor: source.name.clone(),
             });
         }
-        let mut place = named.tensor.shallow_clone();
-        tch::no_grad(|| place.f_copy_(&values))?;
+        tch::no_grad(|| copy(&values, source.rows.as_deref(), &named.tensor))?;
     }
     Ok(Some(StartingWeights { file: path, fit }))
+}
+
+fn copy(values: &Tensor, rows: Option<&[Option<i64>]>, to: &Tensor) -> Result<(), TchError> {
+    let Some(rows) = rows else {
+        return to.shallow_clone().f_copy_(values);
+    };
+    for (output, row) in (0..).zip(rows) {
+        if let Some(row) = row {
+            to.f_get(output)?.f_copy_(&values.f_get(*row)?)?;
+        }
+    }
+    Ok(())
 }
 
 fn all_finite(values: &Tensor) -> Result<bool, TchError> {
