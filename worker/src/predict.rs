@@ -2,6 +2,7 @@
 //! and reports a line of JSON for each.
 
 mod answers;
+mod divergence;
 mod exchange;
 mod pictures;
 mod review;
@@ -20,7 +21,7 @@ use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_metrics::Tally;
 use convoy_torch::Processor;
 use convoy_training::MetricSums;
-use convoy_training::model::{self, Model};
+use convoy_training::model::{self, Inference, Model};
 use tch::Tensor;
 
 use crate::line;
@@ -48,6 +49,9 @@ pub(crate) struct PredictArguments {
     /// What `convoy export` needs.
     #[arg(long)]
     exchange: Option<Exchange>,
+    /// Only check that the outputs are finite.
+    #[arg(long)]
+    probe: bool,
     /// Where masks, boxes and Grad-CAM are drawn.
     #[arg(long)]
     draw: Option<PathBuf>,
@@ -88,7 +92,10 @@ struct Predictor<'a> {
 
 /// Reports an error as the last line, for `convoy` to show.
 pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
-    let outcome = Predictor::load(arguments).and_then(Predictor::run);
+    let outcome = match arguments.probe {
+        true => divergence::probe(arguments),
+        false => Predictor::load(arguments).and_then(Predictor::run),
+    };
     outcome.or_else(|error| line::tell(&Reply::Failed(format!("{error:#}"))))
 }
 
@@ -106,7 +113,7 @@ impl<'a> Predictor<'a> {
             },
             None => ImageReader::new(&trained.images)?.shape(),
         };
-        let mut model = model::build(&spec, shape, 0)?;
+        let mut model = model::build(&spec, shape, 0).map_err(divergence::load_error)?;
         model.registry.move_to(processor.device())?;
         if !processor.is_gpu() {
             model.prefer_channels_last()?;
@@ -185,7 +192,16 @@ impl<'a> Predictor<'a> {
             .iter()
             .filter_map(|(index, sample)| Some((*index, sample.as_ref().ok()?)));
         let readable = Vec::from_iter(readable);
-        let rows = self.rows(&readable)?;
+        let Inference { rows, not_finite } = self.rows(&readable)?;
+        let not_finite = Vec::from_iter(not_finite.into_iter().map(|row| readable[row].0));
+        if let Some(index) = not_finite.first() {
+            self.check_on_noise()?;
+            ensure!(
+                !self.arguments.evaluate,
+                "the model's outputs are not finite for {:?}: check its values, or take an earlier checkpoint with --step or --best",
+                source.path(*index)
+            );
+        }
         let width = rows.len() / readable.len().max(1);
         let mut rows = rows.chunks(width.max(1));
         for (index, sample) in batch {
@@ -196,7 +212,10 @@ impl<'a> Predictor<'a> {
                 targets: BTreeMap::new(),
                 error: sample.as_ref().err().cloned(),
             };
-            if let Ok(sample) = sample {
+            if not_finite.contains(index) {
+                rows.next();
+                predicted.error = Some("the model's outputs are not finite for it".to_owned());
+            } else if let Ok(sample) = sample {
                 let row = rows.next().unwrap_or_default();
                 // An evaluation shows single samples only where they have a label.
                 if !self.arguments.evaluate || label.is_some() {
@@ -218,9 +237,9 @@ impl<'a> Predictor<'a> {
     }
 
     /// A row of predictions for each sample. An evaluation also adds them to its metrics.
-    fn rows(&mut self, samples: &[(usize, &Sample)]) -> anyhow::Result<Vec<f32>> {
+    fn rows(&mut self, samples: &[(usize, &Sample)]) -> anyhow::Result<Inference> {
         let Some((_, first)) = samples.first() else {
-            return Ok(Vec::new());
+            return Ok(Inference::default());
         };
         let (mut images, mut fields) = (Vec::new(), vec![Vec::new(); first.fields.len()]);
         for (_, sample) in samples {
@@ -229,17 +248,20 @@ impl<'a> Predictor<'a> {
                 all.extend(own);
             }
         }
-        let rows = match self.arguments.exchange {
-            Some(_) => self.ask_for_rows(samples.len(), &images, &fields)?,
+        let inference = match self.arguments.exchange {
+            Some(_) => Inference {
+                rows: self.ask_for_rows(samples.len(), &images, &fields)?,
+                not_finite: Vec::new(),
+            },
             None => self
                 .model
                 .predict(&self.tensor(&images)?, &fields, self.custom.as_mut())?,
         };
         if let Some(tally) = &mut self.tally {
             let indexes: Vec<u64> = samples.iter().map(|(index, _)| *index as u64).collect();
-            tally.add(&indexes, &rows, &fields);
+            tally.add(&indexes, &inference.rows, &fields);
         }
-        Ok(rows)
+        Ok(inference)
     }
 
     fn tensor(&self, images: &[f32]) -> anyhow::Result<Tensor> {
@@ -276,8 +298,9 @@ fn prepare_processor(gpu: bool) -> anyhow::Result<Processor> {
 /// Whether the model can do what is asked.
 fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyhow::Result<()> {
     let task = &model.task;
+    let needs_only_outputs = arguments.probe || arguments.exchange == Some(Exchange::Noise);
     ensure!(
-        has_metrics || !task.predictions.is_empty() || arguments.exchange == Some(Exchange::Noise),
+        has_metrics || !task.predictions.is_empty() || needs_only_outputs,
         "the network predicts nothing: give its module a method predict(outputs) before it is exported"
     );
     ensure!(

@@ -19,6 +19,7 @@ use serde::Serialize;
 use super::predict::predictor::{Results, classes, option};
 use super::predict::sheet::Sheet;
 use crate::arguments::{EvaluateArguments, ResultForm};
+use crate::checkpoints::ModelFile;
 
 const BY_CLASS: [Column<ClassResult>; 5] = [
     Column::always("CLASS", |one| Cell::new(printable(&one.name))),
@@ -91,7 +92,8 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         result_file::check("--report", file)?;
         options.push(option("--review=", pictures.path()));
     }
-    let results = Results::compute(&arguments.model, &options, data)?;
+    let model = ModelFile::find(&arguments.model)?;
+    let results = Results::compute(&model, &options, data)?;
     if let Some(file) = &arguments.report {
         let title = format!(
             "{} on {}",

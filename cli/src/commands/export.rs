@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 
 use super::block_on;
 use super::model::{exporter_command, missing_python};
+use super::predict::predictor::Results;
 use crate::arguments::ExportModelArguments;
 use crate::checkpoints::ModelFile;
 use crate::job_place::with_run;
@@ -43,7 +44,9 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     let file = WeightsFile::open(model.path())?;
     let folder = tempfile::tempdir().context("there is no room for the exporter")?;
     let (mut written, mut report) = (model.path().to_owned(), String::new());
-    if ending != SAFETENSORS {
+    if ending == SAFETENSORS {
+        check_outputs(&model)?;
+    } else {
         written = folder.path().join(format!("model.{ending}"));
         let plan = folder.path().join("plan.json");
         result_file::write(&plan, &self::plan(arguments, &file, &written)?)?;
@@ -81,6 +84,17 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
     answer(format_args!("{}: {}", out.display(), size(bytes)));
     report.lines().for_each(|line| answer(printable(line)));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses a model that diverged, as the Python program does for the other formats.
+fn check_outputs(model: &ModelFile) -> anyhow::Result<()> {
+    if WorkerProgram::find().map_or(true, |worker| worker.lacks_libtorch()) {
+        notice("note: the model's outputs were not checked: that needs `convoy setup`");
+        return Ok(());
+    }
+    Results::compute(model, &["--probe".into()], &[])
+        .context("nothing was exported; `convoy checkpoint export` writes the weights unchecked")?;
+    Ok(())
 }
 
 /// That of `--out` in lower case, if it is a format that the other flags suit.

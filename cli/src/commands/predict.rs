@@ -17,6 +17,7 @@ use convoy_output::{answer, notice};
 use serde::Serialize;
 
 use crate::arguments::{PredictArguments, PredictionForm, ResultForm};
+use crate::checkpoints::ModelFile;
 use predictor::{Results, classes, option};
 use sheet::Sheet;
 
@@ -76,7 +77,8 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     options.extend(masks.map(|folder| option("--masks=", folder)));
     options.extend((arguments.output == PredictionForm::Coco).then(|| "--needs-boxes".into()));
     options.extend(arguments.gpu.then(|| "--gpu".into()));
-    let results = Results::compute(&arguments.model, &options, &arguments.images)?;
+    let model = ModelFile::find(&arguments.model)?;
+    let results = Results::compute(&model, &options, &arguments.images)?;
     let print = |form| match results.is_classifier {
         true => print_by_image(&results.samples, form),
         false => print_by_target(&results.samples, form),

@@ -30,27 +30,38 @@ pub(super) enum Exchange {
 }
 
 impl Predictor<'_> {
-    pub(super) fn send_noise(&self) -> anyhow::Result<()> {
-        let (task, mut random) = (&self.model.task, SplitMix64::new(1));
-        for samples in NOISE_BATCHES {
-            let mut values = |count: usize, is_integer: bool| -> Vec<f32> {
-                let value = |_| match random.draw() {
-                    draw if is_integer => {
-                        (draw % 2).min(u64::from(task.classes.saturating_sub(1))) as f32
-                    }
-                    draw => (draw % 1024) as f32 / 512.0 - 1.0,
-                };
-                (0..samples * count).map(value).collect()
+    /// Random images, and the named inputs that go with them.
+    pub(super) fn noise(
+        &self,
+        samples: usize,
+        random: &mut SplitMix64,
+    ) -> (Vec<f32>, Vec<Vec<f32>>) {
+        let task = &self.model.task;
+        let mut values = |count: usize, is_integer: bool| -> Vec<f32> {
+            let value = |_| match random.draw() {
+                draw if is_integer => {
+                    (draw % 2).min(u64::from(task.classes.saturating_sub(1))) as f32
+                }
+                draw => (draw % 1024) as f32 / 512.0 - 1.0,
             };
-            let images = values(task.images.iter().product(), false);
-            let inputs = task
-                .inputs
-                .iter()
-                .map(|field| values(task.values(&field.kind), field.kind.is_integer()));
-            let (inputs, tensor) = (Vec::from_iter(inputs), self.tensor(&images)?);
+            (0..samples * count).map(value).collect()
+        };
+        let images = values(task.images.iter().product(), false);
+        let inputs = task
+            .inputs
+            .iter()
+            .map(|field| values(task.values(&field.kind), field.kind.is_integer()));
+        (images, inputs.collect())
+    }
+
+    pub(super) fn send_noise(&self) -> anyhow::Result<()> {
+        let mut random = SplitMix64::new(1);
+        for samples in NOISE_BATCHES {
+            let (images, inputs) = self.noise(samples, &mut random);
+            let tensor = self.tensor(&images)?;
             let answers = [
                 self.model.outputs(&tensor, &inputs)?,
-                self.model.predict(&tensor, &inputs, None)?,
+                self.model.predict(&tensor, &inputs, None)?.rows,
             ];
             send([&images].into_iter().chain(&inputs).chain(&answers))?;
         }

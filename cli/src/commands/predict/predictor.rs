@@ -14,7 +14,6 @@ use convoy_output::notice;
 use convoy_process::Spawner;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
-use crate::arguments::ModelArgument;
 use crate::checkpoints::ModelFile;
 
 /// All that the worker reported; see [`Reply`].
@@ -34,11 +33,10 @@ pub(in crate::commands) struct Results {
 impl Results {
     /// Runs `convoy-worker predict` with `options` over `data`, showing its progress.
     pub(in crate::commands) fn compute(
-        model: &ModelArgument,
+        model: &ModelFile,
         options: &[OsString],
         data: &[PathBuf],
     ) -> anyhow::Result<Self> {
-        let model = ModelFile::find(model)?;
         let (output, for_output) = pipe().context("cannot make a pipe")?;
         let mut command = WorkerProgram::ready()?.command();
         command.args(["predict", "--model"]).arg(model.path());

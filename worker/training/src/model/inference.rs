@@ -7,8 +7,16 @@ use crate::fields::Fields;
 use crate::memory_format::channels_last;
 use crate::metrics::MetricSums;
 
-impl Model {
+/// What a model makes of a batch.
+#[derive(Debug, Default)]
+pub struct Inference {
     /// A row of [`Task::predictions`](convoy_common::task::Task::predictions) for each image.
+    pub rows: Vec<f32>,
+    /// The images whose outputs are not finite, which a row of class indexes does not show.
+    pub not_finite: Vec<usize>,
+}
+
+impl Model {
     /// `fields` holds the named inputs, and then the targets if `metrics` is to count the samples.
     ///
     /// # Errors
@@ -18,7 +26,7 @@ impl Model {
         images: &Tensor,
         fields: &[Vec<f32>],
         metrics: Option<&mut MetricSums>,
-    ) -> Result<Vec<f32>, TchError> {
+    ) -> Result<Inference, TchError> {
         let _no_grad = tch::no_grad_guard();
         let (outputs, targets) = self.infer(images, fields)?;
         if let Some(metrics) = metrics
@@ -26,7 +34,13 @@ impl Model {
         {
             metrics.add(&sums?)?;
         }
-        Vec::try_from(self.predictions(&outputs)?)
+        // A maximum keeps NaN, and allows logits that are masked with minus infinity.
+        let by_image = outputs.f_unsqueeze(-1)?.f_flatten(1, -1)?;
+        let maxima = Vec::<f32>::try_from(by_image.f_amax([1].as_slice(), false)?)?;
+        Ok(Inference {
+            rows: Vec::try_from(self.predictions(&outputs)?)?,
+            not_finite: Vec::from_iter((0..maxima.len()).filter(|at| !maxima[*at].is_finite())),
+        })
     }
 
     /// The outputs that [`Model::predict`] makes its rows of, one sample after the other.

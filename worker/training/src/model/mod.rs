@@ -24,6 +24,7 @@ use dropout::Dropout;
 use graph::Graph;
 
 pub(crate) use dropout::seed as dropout_seed;
+pub use inference::Inference;
 pub use load::build;
 pub(crate) use load::build_for_classes;
 pub use registry::{NamedTensor, Registry, StateEntry};

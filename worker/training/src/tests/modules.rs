@@ -199,7 +199,7 @@ fn older_file_that_squeezes_its_batch_predicts_one_image() {
     let model = crate::model::build(&ModelSpec::own(path, 4), SHAPE, 0).unwrap();
     let [one, two] = [1, 2].map(|images| {
         let images = Tensor::ones([images, 1, 12, 12], (Kind::Float, Device::Cpu));
-        model.predict(&images, &[], None).unwrap()
+        model.predict(&images, &[], None).unwrap().rows
     });
     assert_eq!(one, two[..4]);
 }

@@ -1,0 +1,46 @@
+//! Recognises a model whose training diverged. Its weights may all be finite and still overflow,
+//! so it has to be run.
+
+use anyhow::ensure;
+use convoy_common::order::SplitMix64;
+use convoy_common::trained::Reply;
+use convoy_output::notice;
+use convoy_training::model::{ModelError, StartError};
+
+use super::{PredictArguments, Predictor};
+use crate::line;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the model's outputs are not finite, so its training diverged: take an earlier checkpoint with --step or --best, or train with a lower optimizer.learning_rate"
+)]
+struct Diverged;
+
+/// Fails only for a model that diverged: one that can't be run here may still be exported.
+pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
+    match Predictor::load(arguments).and_then(|predictor| predictor.check_on_noise()) {
+        Err(error) if error.is::<Diverged>() => return Err(error),
+        Err(error) => notice(format_args!(
+            "note: the model's outputs were not checked: {error}"
+        )),
+        Ok(()) => {}
+    }
+    line::tell(&Reply::Finished(Vec::new()))
+}
+
+/// A model is loaded as starting weights, whose error names `model.init`.
+pub(super) fn load_error(error: ModelError) -> anyhow::Error {
+    match matches!(error, ModelError::Start(StartError::NotFinite { .. })) {
+        true => Diverged.into(),
+        false => error.into(),
+    }
+}
+
+impl Predictor<'_> {
+    pub(super) fn check_on_noise(&self) -> anyhow::Result<()> {
+        let (images, inputs) = self.noise(1, &mut SplitMix64::new(1));
+        let inference = self.model.predict(&self.tensor(&images)?, &inputs, None)?;
+        ensure!(inference.not_finite.is_empty(), Diverged);
+        Ok(())
+    }
+}
