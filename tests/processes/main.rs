@@ -31,6 +31,7 @@ mod removal;
 mod rendezvous;
 mod repeated_ids;
 mod replaced_coordinators;
+mod results;
 mod runs;
 mod scenarios;
 mod scheduler;

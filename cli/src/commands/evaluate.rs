@@ -1,6 +1,7 @@
 //! `convoy evaluate`: the standard and custom metrics of a model. A classifier's are shown with
 //! what became of each class.
 
+mod overlap;
 mod report;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,8 @@ const STANDARD: [&str; 3] = ["top1", "top5", "f1"];
 struct ByMetric<'a> {
     /// Those that could be read.
     samples: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    training_samples: Option<u64>,
     /// Why each of the others could not.
     unreadable: Vec<&'a String>,
     class_names: &'a [String],
@@ -56,6 +59,8 @@ struct ByMetric<'a> {
 struct ByClass<'a> {
     /// Those that could be read.
     images: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    training_samples: Option<u64>,
     correct: u64,
     accuracy: Option<f64>,
     top5_accuracy: Option<f64>,
@@ -93,7 +98,13 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         options.push(option("--review=", pictures.path()));
     }
     let model = ModelFile::find(&arguments.model)?;
-    let results = Results::compute(&model, &options, data)?;
+    let mut results = Results::compute(&model, &options, data)?;
+    match overlap::training_samples(arguments, model.path(), &results) {
+        Ok(found) => results.training_samples = (found > 0).then_some(found),
+        Err(why) => notice(format_args!(
+            "note: not checked for training images, which would make the result too good: {why}"
+        )),
+    }
     if let Some(file) = &arguments.report {
         let title = format!(
             "{} on {}",
@@ -108,7 +119,16 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         true => print_by_class(&results, arguments.output)?,
         false => print_by_metric(&results, arguments.output)?,
     }
+    overlap_warning(&results).iter().for_each(notice);
     Ok(code)
+}
+
+fn overlap_warning(results: &Results) -> Option<String> {
+    Some(format!(
+        "warning: the job's training split has {} of these {}, so the result is too good: name new images in --data, or the job's spec for its test split",
+        grouped(results.training_samples?),
+        count(results.samples.len() as u64, "sample")
+    ))
 }
 
 fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
@@ -128,6 +148,7 @@ fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
         ResultForm::Json => {
             let all = ByMetric {
                 samples,
+                training_samples: results.training_samples,
                 unreadable,
                 class_names,
                 metrics,
@@ -171,6 +192,7 @@ fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
         ResultForm::Json => {
             answer(serde_json::to_string_pretty(&ByClass {
                 images,
+                training_samples: results.training_samples,
                 correct: by_class.iter().map(|class| class.correct).sum(),
                 accuracy: top1,
                 top5_accuracy: top5,

@@ -14,7 +14,7 @@ use convoy_cli::settings::spec_text;
 use convoy_cli::words::{printable, size};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::ids::JobId;
-use convoy_common::spec::DataFiles;
+use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_common::task::Kind;
 use convoy_common::trained::TrainedModel;
 use convoy_data::ImageReader;
@@ -27,7 +27,7 @@ use super::model::{exporter_command, missing_python};
 use super::predict::predictor::Results;
 use crate::arguments::ExportModelArguments;
 use crate::checkpoints::ModelFile;
-use crate::job_place::with_run;
+use crate::job_place::{JobPlace, with_run};
 
 const ONNX: &str = "onnx";
 const SAFETENSORS: &str = "safetensors";
@@ -201,26 +201,34 @@ fn data_of_run(
     let unknown = || {
         Misuse("--int8 needs the images of the job: name them, or its spec, with --data".to_owned())
     };
+    let spec = spec_of_run(&arguments.model.place, model)?
+        .filter(|spec| matches!(spec.data.files, DataFiles::Images(_)))
+        .ok_or_else(unknown)?;
+    let text = spec_text(&spec)?;
+    convoy_files::replace_private(file, |file| file.write_all(text.as_bytes()))?;
+    Ok(file.to_owned())
+}
+
+/// With absolute paths; none unless a run of this machine trained the model.
+pub(super) fn spec_of_run(
+    place: &JobPlace,
+    model: &WeightsFile,
+) -> anyhow::Result<Option<JobSpec>> {
     let job = model
         .metadata("job")
         .and_then(|job| JobId::try_from(job.to_owned()).ok());
-    let run = arguments.model.place.runs().zip(job);
-    let (work_dir, job) = run
-        .filter(|(work_dir, job)| crate::archive::has(work_dir, job))
-        .ok_or_else(unknown)?;
+    let run = place.runs().zip(job);
+    let Some((work_dir, job)) = run.filter(|(work_dir, job)| crate::archive::has(work_dir, job))
+    else {
+        return Ok(None);
+    };
     let digest = model.metadata("weights_sha256");
-    let spec = block_on(with_run(work_dir, &job, async |found| {
+    block_on(with_run(work_dir, &job, async |found| {
         // Another run may have had the same id.
         let mut checkpoints = convoy_status::Job::from(found.view.clone())
             .checkpoints
             .into_iter();
         let is_its_own = checkpoints.any(|one| Some(one.weights_sha256.as_str()) == digest);
         Ok(found.local_spec().await?.filter(|_| is_its_own))
-    }))?;
-    let spec = spec
-        .filter(|spec| matches!(spec.data.files, DataFiles::Images(_)))
-        .ok_or_else(unknown)?;
-    let text = spec_text(&spec)?;
-    convoy_files::replace_private(file, |file| file.write_all(text.as_bytes()))?;
-    Ok(file.to_owned())
+    }))
 }

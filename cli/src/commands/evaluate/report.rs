@@ -11,7 +11,7 @@ use convoy_common::trained::{Counted, Review};
 use convoy_data::Drawing;
 use convoy_files::FileError;
 
-use super::decimal;
+use super::{decimal, overlap_warning};
 use crate::commands::predict::predictor::Results;
 
 const POLICY: &str = "default-src 'none'; img-src data:; style-src 'unsafe-inline'";
@@ -52,6 +52,9 @@ pub(super) fn page(title: &str, results: &Results) -> anyhow::Result<String> {
             "; {} more could not be read",
             grouped(unreadable as u64)
         )?;
+    }
+    if let Some(warning) = overlap_warning(results) {
+        write!(html, "; <strong>{}</strong>", text(&warning))?;
     }
     html += ".</p><h2>Metrics</h2><table id=\"metrics\">";
     for metric in &results.metrics {

@@ -28,6 +28,8 @@ pub(in crate::commands) struct Results {
     pub(in crate::commands) labels: Vec<u32>,
     pub(in crate::commands) metrics: Vec<Measured>,
     pub(in crate::commands) review: Option<Review>,
+    /// Of an evaluation: how many samples were found in the training split, if any.
+    pub(in crate::commands) training_samples: Option<u64>,
 }
 
 impl Results {
