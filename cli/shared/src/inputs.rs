@@ -362,7 +362,8 @@ impl Shipment<'_> {
         files: &Arc<PinnedFiles>,
     ) -> anyhow::Result<upload::Uploaded> {
         let bar = TransferBar::start(self.how.plain);
-        let uploaded = upload::upload(&mut self.nodes, kind, files, bar.progress()).await;
+        let upload = upload::upload(&mut self.nodes, kind, files, bar.progress());
+        let uploaded = upload::explaining_interrupts(upload).await;
         uploaded.with_context(|| format!("the {kind} could not be uploaded"))
     }
 

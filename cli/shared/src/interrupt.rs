@@ -1,10 +1,29 @@
 //! Ctrl-C and its kin.
 
 use std::future::pending;
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use convoy_process::{EndRequest, EndSignal, Insistence, hear_end_requests};
 use tokio::sync::mpsc;
+
+/// Whether [`Interrupts`] decides what a signal does. A handler can't be removed again.
+static IS_TAKEN_OVER: AtomicBool = AtomicBool::new(false);
+
+/// Until [`Interrupts::listen`], a signal calls `explain` before it ends the process as usual. Only
+/// the first call counts.
+pub(crate) fn before_ending(explain: fn(Interrupt)) {
+    static LISTENER: Once = Once::new();
+    let end = move |request: EndRequest| {
+        if !IS_TAKEN_OVER.load(Ordering::SeqCst) {
+            explain(request.signal.into());
+            request.signal.end_process();
+        }
+    };
+    // Without a listener, only the explanation is lost.
+    LISTENER.call_once(|| drop(hear_end_requests(end)));
+}
 
 /// Someone wants the run to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +85,7 @@ impl Interrupts {
             let _ = told.send(request);
         };
         hear_end_requests(tell).context("cannot listen for signals")?;
+        IS_TAKEN_OVER.store(true, Ordering::SeqCst);
         Ok(Self {
             requests,
             insistence: Insistence::default(),

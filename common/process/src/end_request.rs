@@ -31,6 +31,12 @@ pub enum EndSignal {
 impl EndSignal {
     const ALL: [Self; 3] = [Self::HangUp, Self::Interrupt, Self::Terminate];
 
+    /// Ends this process as the signal would if nobody listened for it.
+    pub fn end_process(self) {
+        // Fails only for an unknown signal.
+        let _ = signal_hook::low_level::emulate_default_handler(self.signal().as_raw());
+    }
+
     /// Whether a terminal sends it to all that were started there.
     fn is_of_terminal(self) -> bool {
         match self {

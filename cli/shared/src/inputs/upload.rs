@@ -1,6 +1,7 @@
 //! Puts one input on two nodes: it is sent to the first, and the second fetches it from there.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -8,15 +9,19 @@ use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
 use convoy_common::inputs::{InputKind, Source};
 use convoy_common::limits::INPUT_COPIES;
 use convoy_inputs::{PinnedFiles, Progress, Wanted};
+use convoy_output::notice;
 use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::nodes::Nodes;
+use crate::interrupt::{Interrupt, before_ending};
 
 /// Between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// For a cluster that has just started or elected a leader; an outdated one stays so.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+static IS_UPLOADING: AtomicBool = AtomicBool::new(false);
 
 /// An input that is on the nodes.
 pub(super) struct Uploaded {
@@ -37,6 +42,22 @@ struct Upload<'a> {
     files: &'a Arc<PinnedFiles>,
     progress: &'a Arc<Progress>,
     sent_bytes: u64,
+}
+
+/// While `work` runs, Ctrl-C says what becomes of the upload.
+pub(super) async fn explaining_interrupts<T>(work: impl Future<Output = T>) -> T {
+    before_ending(|interrupt: Interrupt| {
+        if IS_UPLOADING.load(Ordering::SeqCst) {
+            notice(format_args!(
+                "\n{}: no job was submitted; the same command continues the upload, or an admin's `convoy prune` frees it",
+                interrupt.reason()
+            ));
+        }
+    });
+    IS_UPLOADING.store(true, Ordering::SeqCst);
+    let result = work.await;
+    IS_UPLOADING.store(false, Ordering::SeqCst);
+    result
 }
 
 /// Goes on, with other nodes if need be, for as long as anything moves.
