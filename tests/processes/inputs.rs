@@ -6,7 +6,7 @@ use std::path::Path;
 
 use convoy_common::spec::TaskName;
 use convoy_data::synthetic::write_shapes;
-use harness::{SIDE, Site, eventually, files_below};
+use harness::{Run, SIDE, Site, eventually, files_below, signal};
 use image::{GrayImage, Luma};
 use serde_json::Value;
 
@@ -300,4 +300,26 @@ fn network_that_was_submitted_before_any_node_joined_moves_into_the_stores() {
     write_photos(&site.node("b"));
     site.convoy("resume photos-1").unwrap();
     assert_eq!(final_weights(&site, JOB), weights_of_a_run(&site));
+}
+
+#[test]
+fn interrupted_upload_says_how_it_continues_and_is_pruned_only_once_it_is_abandoned() {
+    let site = site(&["a"], 1);
+    pad(&site.laptop().join("photos/0/0.png"), 200 << 20);
+    let stored = || Site::bytes_below(&site.node("a").join(".inputs"));
+    let submit = Run::start(site.command(SUBMIT), &site.laptop());
+    eventually("the node receives", || stored() > 1 << 20);
+    signal(submit.pid(), "STOP");
+    let kept = site.convoy("prune --older-than 0s --forgotten").unwrap();
+    assert_says(&kept, &["may be in use"]);
+    signal(submit.pid(), "INT");
+    signal(submit.pid(), "CONT");
+    assert_says(&submit.wait().text, &["the same command continues"]);
+    site.convoy("prune --older-than 1h").unwrap();
+    site.convoy("prune --older-than 0s --dry-run").unwrap();
+    assert!(stored() > 1 << 20);
+    eventually("the upload is freed", || {
+        site.convoy("prune --older-than 0s").unwrap();
+        stored() == 0
+    });
 }

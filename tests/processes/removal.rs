@@ -144,7 +144,7 @@ fn job_that_no_coordinator_knows_is_pruned_only_when_asked_for() {
     let agent = nodes.start("n1", &cluster);
     let before = nodes.left("n1");
     for line in ["prune --older-than 0s", "prune --older-than 1h --forgotten"] {
-        assert_eq!(says(Some(&cluster), here, line, 0), "freed nothing\n");
+        assert!(says(Some(&cluster), here, line, 0).contains("freed nothing\n"));
     }
     assert_eq!(nodes.left("n1"), before);
     says(Some(&cluster), here, "prune --older-than 0s --forgotten", 0);

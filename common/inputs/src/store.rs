@@ -181,8 +181,9 @@ impl Store {
         Some(unpacked)
     }
 
-    /// All inputs with a claim, the least recently used first.
-    fn claimed(&self) -> Vec<Digest> {
+    /// All inputs, also partial ones, the least recently used first.
+    #[must_use]
+    pub fn claimed(&self) -> Vec<Digest> {
         let dated = |entry: fs::DirEntry| {
             let id: Digest = entry.file_name().to_str()?.parse().ok()?;
             Some((entry.metadata().ok()?.modified().ok()?, id))

@@ -45,9 +45,10 @@ impl Removals for Api {
                 models: options.models,
                 forgotten_idle_s: options.forgotten_idle_s,
                 list_after: options.list_after,
+                uploads_idle_s: options.uploads_idle_s,
             },
         };
-        if wanted.options.forgotten_idle_s.is_some() {
+        if wanted.options.forgotten_idle_s.is_some() || wanted.options.uploads_idle_s.is_some() {
             Rule::User(Role::Admin).check(&caller)?;
         }
         for job in &wanted.jobs {
@@ -66,6 +67,7 @@ pub(super) fn directive(
         request,
         jobs,
         options,
+        known_inputs,
     }: Clean,
 ) -> v1::Clean {
     let removed_job = |job: RemovedJob| v1::RemovedJob {
@@ -100,6 +102,8 @@ pub(super) fn directive(
             models: options.models,
             forgotten_idle_s: options.forgotten_idle_s,
             list_after: options.list_after,
+            uploads_idle_s: options.uploads_idle_s,
         }),
+        known_inputs: known_inputs.iter().map(|id| id.0.to_vec()).collect(),
     }
 }

@@ -1,4 +1,5 @@
-//! Deletes this node's files of jobs that were removed, or that the coordinators have forgotten.
+//! Deletes this node's files of jobs that were removed, or that the coordinators have forgotten,
+//! and uploads that never became a job.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use convoy_proto::v1::agent_report::Report;
 use convoy_wire::parse_job_id;
 use prost::Message;
 
+use crate::inputs::LEASE;
 use crate::life::Workplace;
 
 /// No further job is begun after this time, so that the client has an answer before it asks again.
@@ -43,6 +45,15 @@ fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::Cle
     let options = directive.options.clone().unwrap_or_default();
     let mut reply = v1::CleanNodeReply::default();
     if directive.jobs.is_empty() {
+        if let Some(idle) = options.uploads_idle_s.map(Duration::from_secs) {
+            reply.uploads = Some(free_uploads(
+                workplace,
+                &directive.known_inputs,
+                idle,
+                &options,
+            )?);
+            return Ok(reply);
+        }
         let is_next = |job: &JobId| job.as_str() > options.list_after.as_str();
         let folders = idle_folders(workplace, &options, is_next)?.into_iter();
         let ids: BTreeSet<String> = folders.map(|folder| folder.job.to_string()).collect();
@@ -79,6 +90,40 @@ fn reply(workplace: &Workplace, directive: &v1::Clean) -> anyhow::Result<v1::Cle
         }
     }
     Ok(reply)
+}
+
+/// Frees the inputs that no job has. A complete one may belong to a forgotten job, or to one that
+/// is being submitted.
+fn free_uploads(
+    workplace: &Workplace,
+    known: &[Vec<u8>],
+    min_idle: Duration,
+    options: &v1::CleanOptions,
+) -> anyhow::Result<v1::JobFiles> {
+    let (store, known) = (&workplace.store, BTreeSet::from_iter(known));
+    let (mut abandoned, mut notes) = (Vec::new(), BTreeSet::new());
+    let mut ids = store.claimed();
+    ids.retain(|id| !known.contains(&id.0.to_vec()));
+    for id in ids {
+        let is_complete = store.is_complete(&id);
+        match store
+            .idle_time(&id)
+            .filter(|idle| !is_complete || *idle >= LEASE)
+        {
+            None if min_idle < LEASE => notes
+                .extend(["those that may be in use stay, for ten minutes after their last use"]),
+            idle if idle.is_none_or(|idle| idle < min_idle) => {}
+            _ if is_complete && options.forgotten_idle_s.is_none() => {
+                notes.extend(["complete ones stay without --forgotten"])
+            }
+            _ => abandoned.push(id.0.to_vec()),
+        }
+    }
+    Ok(v1::JobFiles {
+        groups: Vec::from_iter(free_inputs(workplace, &abandoned, options.dry_run)?),
+        notes: notes.into_iter().map(str::to_owned).collect(),
+        ..v1::JobFiles::default()
+    })
 }
 
 /// The store keeps those that are pinned or in use.

@@ -36,7 +36,7 @@ const REPORT_PERIOD: Duration = Duration::from_secs(1);
 /// How often the store is looked at otherwise: somebody may have emptied it.
 const IDLE_REPORT_PERIOD: Duration = Duration::from_secs(5);
 /// An upload is kept so long for the job that is about to be submitted with it.
-const LEASE: Duration = Duration::from_secs(600);
+pub(crate) const LEASE: Duration = Duration::from_secs(600);
 
 /// Everything about inputs on this node.
 #[derive(Debug)]
@@ -79,6 +79,22 @@ struct JobWork {
 impl Drop for JobWork {
     fn drop(&mut self) {
         self.progress.cancel();
+    }
+}
+
+/// A call that brings an upload here. If it ends before all has arrived, so does the lease: the
+/// sender may be gone, and reserves again otherwise.
+struct Transfer<'a> {
+    inputs: &'a Inputs,
+    id: Digest,
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        self.inputs.store().touch(&self.id);
+        if !self.inputs.store().is_complete(&self.id) {
+            locked(&self.inputs.leases).remove(&self.id);
+        }
     }
 }
 

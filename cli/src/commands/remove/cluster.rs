@@ -45,7 +45,8 @@ pub(super) async fn remove(
         .into_iter()
         .map(|job| (job.job_id.clone(), job))
         .collect();
-    let (selected, idle) = select(selection, &known, options, caller).await?;
+    let member = member_name(caller).await?;
+    let (selected, idle) = select(selection, &known, options, member.as_deref())?;
     let nodes = jobs.list_nodes().await?;
     if selected.len() > MAX_CLEANED_JOBS {
         let (jobs, nodes) = (
@@ -61,7 +62,8 @@ pub(super) async fn remove(
                 .await?;
         }
     }
-    let lists_forgotten = options.forgotten && matches!(selection, Selection::OlderThan(_));
+    let is_prune = matches!(selection, Selection::OlderThan(_));
+    let lists_forgotten = options.forgotten && is_prune;
     for node in nodes {
         let mut cleaning = NodeCleaning {
             removals: &removals,
@@ -71,7 +73,7 @@ pub(super) async fn remove(
                 dry_run: options.dry_run,
                 models: options.models,
                 forgotten_idle_s: options.forgotten.then_some(idle.as_secs()),
-                list_after: String::new(),
+                ..v1::CleanOptions::default()
             },
         };
         if let Err(error) = cleaning
@@ -79,26 +81,32 @@ pub(super) async fn remove(
             .await
         {
             report.fail(&cleaning.failure(&error));
+        } else if is_prune && member.is_none() {
+            cleaning.free_uploads(idle, report).await;
         }
     }
     Ok(())
 }
 
+/// The user, unless that is an admin or the cluster has no users.
+async fn member_name(caller: Caller) -> anyhow::Result<Option<String>> {
+    if caller.endpoints().credentials().fingerprint().is_none() {
+        return Ok(None);
+    }
+    let me = AccountsClient::new(caller).identify().await?;
+    Ok((me.role != Some(Role::Admin)).then_some(me.user))
+}
+
 /// The jobs to remove, and for how long a forgotten one must have been idle.
-async fn select(
+fn select(
     selection: Selection<'_>,
     known: &Known,
     options: &RemovalOptions,
-    caller: Caller,
+    member: Option<&str>,
 ) -> anyhow::Result<(Vec<String>, Duration)> {
-    let member = match caller.endpoints().credentials().fingerprint() {
-        Some(_) => Some(AccountsClient::new(caller).identify().await?),
-        None => None,
-    };
-    let member = member.filter(|me| me.role != Some(Role::Admin));
     let is_of_another = |id: &String| {
-        let both = known.get(id).zip(member.as_ref());
-        both.is_some_and(|(job, me)| job.owner != me.user)
+        let both = known.get(id).zip(member);
+        both.is_some_and(|(job, me)| job.owner != me)
     };
     match selection {
         Selection::Named(named) => {
@@ -198,6 +206,18 @@ impl NodeCleaning<'_> {
             self.left.drain(..cleaned.len());
         }
         Ok(())
+    }
+
+    /// A node that can't be asked is no failure, since it is not known to have any.
+    async fn free_uploads(mut self, idle: Duration, report: &mut Report) {
+        self.options.uploads_idle_s = Some(idle.as_secs());
+        let node = &self.node;
+        match self.ask(&[]).await {
+            Ok(reply) => report.add_uploads(node, reply.uploads.unwrap_or_default()),
+            Err(error) => notice(format_args!(
+                "node {node} keeps any abandoned uploads: {error}"
+            )),
+        }
     }
 
     async fn ask(&self, jobs: &[String]) -> Result<v1::CleanNodeReply, ClientError> {

@@ -7,6 +7,9 @@ use convoy_cli::words::{count, one_line, size};
 use convoy_output::{answer, notice};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
+/// Stands in the place of a job id.
+const UPLOADS: &str = "uploads without a job";
+
 #[derive(Default)]
 pub(super) struct Report {
     dry_run: bool,
@@ -61,6 +64,11 @@ impl Report {
         }
     }
 
+    pub(super) fn add_uploads(&mut self, node: &str, files: JobFiles) {
+        let job_id = UPLOADS.to_owned();
+        self.add(Some(node), &JobFiles { job_id, ..files });
+    }
+
     fn is_repeated(&mut self, job: &str, group: &FileGroup) -> bool {
         let is_still_there = self.dry_run || group.is_kept;
         let folder = group.folder.clone();
@@ -81,12 +89,15 @@ impl Report {
     }
 
     /// Prints the sums; fails if anything did.
-    pub(super) fn close(self) -> anyhow::Result<()> {
+    pub(super) fn close(mut self) -> anyhow::Result<()> {
         let verb = if self.dry_run { "would free" } else { "freed" };
+        let (has_uploads, bytes) = (self.jobs.remove(UPLOADS), size(self.freed_bytes));
         let jobs = count(self.jobs.len() as u64, "job");
-        match self.jobs.is_empty() {
-            true => answer(format_args!("{verb} nothing")),
-            false => answer(format_args!("{verb} {} of {jobs}", size(self.freed_bytes))),
+        match (self.jobs.is_empty(), has_uploads) {
+            (true, false) => answer(format_args!("{verb} nothing")),
+            (true, true) => answer(format_args!("{verb} {bytes} of {UPLOADS}")),
+            (false, false) => answer(format_args!("{verb} {bytes} of {jobs}")),
+            (false, true) => answer(format_args!("{verb} {bytes} of {jobs} and of {UPLOADS}")),
         }
         if self.kept_bytes > 0 {
             let kept = size(self.kept_bytes);

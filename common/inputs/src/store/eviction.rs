@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, TryLockError};
 use std::sync::PoisonError;
+use std::time::{Duration, SystemTime};
 
 use convoy_files::free_bytes;
 
@@ -43,18 +44,49 @@ impl Store {
         }
         let _lock = self.lock()?;
         let mut census = self.census();
-        let before = census.bytes;
+        let mut bytes = 0;
         for id in self
             .evictable()
             .into_iter()
             .filter(|id| inputs.contains(id))
         {
             let victim = census.remove(self, id);
+            bytes += self.written_bytes(&victim);
             if !dry_run {
                 self.delete(&victim, &Progress::default());
             }
         }
-        Ok(before - census.bytes)
+        Ok(bytes)
+    }
+
+    /// For how long nobody has used an input. None while somebody does, and on a file system
+    /// without locks, where that can't be known.
+    #[must_use]
+    pub fn idle_time(&self, id: &Digest) -> Option<Duration> {
+        let claim = File::options()
+            .append(true)
+            .open(self.path(CLAIMS, id))
+            .ok()?;
+        claim.try_lock().ok()?;
+        let used = claim.metadata().ok()?.modified().ok()?;
+        Some(used.elapsed().unwrap_or_default())
+    }
+
+    /// Counts as a use of an input, if it is there.
+    pub fn touch(&self, id: &Digest) {
+        let claim = File::options().append(true).open(self.path(CLAIMS, id));
+        let _ = claim.and_then(|claim| claim.set_modified(SystemTime::now()));
+    }
+
+    /// Of a partial input, less than it has reserved.
+    fn written_bytes(&self, Victim { id, objects }: &Victim) -> u64 {
+        let partial = fs::read_dir(self.path(INCOMING, id)).into_iter().flatten();
+        let whole = objects
+            .iter()
+            .flat_map(|digest| [self.object(digest), self.path(UNPACKED, digest)]);
+        let paths = whole.chain(partial.flatten().map(|entry| entry.path()));
+        let files = paths.filter_map(|path| path.metadata().ok());
+        files.map(|file| on_disk(file.len())).sum()
     }
 
     /// Makes room for the objects `added` to the claim `own`, and for `unwritten_bytes` on the

@@ -39,6 +39,7 @@ pub(crate) struct CleanOptions {
     pub(crate) models: bool,
     pub(crate) forgotten_idle_s: Option<u64>,
     pub(crate) list_after: String,
+    pub(crate) uploads_idle_s: Option<u64>,
 }
 
 /// What the state knows of a job's files; see `RemovedJob` in `removal.proto`.
@@ -62,6 +63,7 @@ pub(crate) struct Clean {
     pub(crate) request: u64,
     pub(crate) jobs: JobsToClean,
     pub(crate) options: CleanOptions,
+    pub(crate) known_inputs: BTreeSet<Digest>,
 }
 
 /// Questions to agents, each to be answered with an encoded `CleanNodeReply`.
@@ -88,6 +90,8 @@ impl Cleanings {
             Err(refused) => return reply.give(Err(refused)),
         };
         let CleanWanted { node, options, .. } = wanted;
+        let owners = cluster.jobs().filter(|_| options.uploads_idle_s.is_some());
+        let known_inputs = owners.flat_map(|job| job.pins().into_values()).collect();
         let question = Question {
             about: (),
             node,
@@ -99,6 +103,7 @@ impl Cleanings {
                 request,
                 jobs,
                 options,
+                known_inputs,
             })
         };
         let asked = self.0.ask(question, MAX_UNDER_WAY, directive, sessions);

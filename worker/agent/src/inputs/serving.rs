@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::members::{Surveyed, Trust};
 use super::staging::single_file;
-use super::{Inputs, JobWork};
+use super::{Inputs, JobWork, Transfer};
 
 /// Transfers and surveys at the same time, each with a file list in memory. More are told to ask
 /// again, and may find another source by then.
@@ -150,10 +150,14 @@ impl inputs_server::Inputs for StoreService {
         request: Request<v1::LookRequest>,
     ) -> Result<Response<v1::LookReply>, Status> {
         let (id, inputs) = (digest(&request.into_inner().id)?, Arc::clone(&self.inputs));
-        let look = move || v1::LookReply {
-            node_id: inputs.node.to_string(),
-            has_list: inputs.store().has(&id),
-            is_complete: inputs.store().is_complete(&id),
+        let look = move || {
+            // The caller may be about to submit a job with it.
+            inputs.store().touch(&id);
+            v1::LookReply {
+                node_id: inputs.node.to_string(),
+                has_list: inputs.store().has(&id),
+                is_complete: inputs.store().is_complete(&id),
+            }
         };
         Ok(Response::new(on_thread(look).await))
     }
@@ -240,6 +244,8 @@ impl inputs_server::Inputs for StoreService {
         let first = first.map_err(|_| Status::deadline_exceeded("no input was named"))??;
         let files = self.files(&first.unwrap_or_default().id).await?;
         let (claim, wanted) = self.reserve_upload(&files).await?;
+        let (inputs, id) = (&*self.inputs, claim.id());
+        let _transfer = Transfer { inputs, id };
         receive(batches, &claim, &files, wanted, &Arc::default())
             .await
             .map_err(broken)?;
@@ -255,6 +261,8 @@ impl inputs_server::Inputs for StoreService {
         let id = digest(&request.id)?;
         let sources = wire::parse_sources(request.sources).map_err(invalid)?;
         self.report_on(|inputs, progress| async move {
+            let inputs = &inputs;
+            let _transfer = Transfer { inputs, id };
             Ok(inputs.copy(id, &sources, &progress).await?.claim)
         })
     }

@@ -248,3 +248,37 @@ async fn credentials_are_not_read_for_another_host() {
         assert!(error.message().contains("named like a key"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn complete_upload_is_pruned_only_as_forgotten_and_if_nobody_has_or_wants_it() {
+    let node = Node::new();
+    let (file, store) = (node.root.path().join("file"), node.service.inputs.store());
+    let ids = ["of a job", "asked for", "in use", "abandoned"].map(|name| {
+        fs::write(&file, name).unwrap();
+        node.upload(&file, name).id()
+    });
+    let _in_use = store.claim(ids[2]).unwrap();
+    for id in ids {
+        let claim = fs::File::open(store.folder().join(format!("claims/{id}"))).unwrap();
+        claim.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    let id = ids[1].0.to_vec();
+    node.service
+        .look(Request::new(v1::LookRequest { id }))
+        .await
+        .unwrap();
+    for forgotten_idle_s in [None, Some(0)] {
+        let directive = v1::Clean {
+            known_inputs: vec![ids[0].0.to_vec()],
+            options: Some(v1::CleanOptions {
+                uploads_idle_s: Some(0),
+                forgotten_idle_s,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        crate::cleaning::clean(&node.service.inputs.workplace, &directive);
+        let kept = ids.map(|id| store.is_complete(&id));
+        assert_eq!(kept, [true, true, true, forgotten_idle_s.is_none()]);
+    }
+}
