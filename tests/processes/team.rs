@@ -389,3 +389,50 @@ fn cluster_moves_from_a_key_to_certificates_host_by_host_without_losing_a_step()
         assert_eq!(events(&team, kind), 0, "{kind}");
     }
 }
+
+#[test]
+fn only_coordinator_moves_and_flags_that_cannot_be_applied_are_refused() {
+    let Some(mut team) = Team::new(2) else { return };
+    let init = format!("{INIT} --name lab --admin ann");
+    team.start(1, &init);
+    let [node, coordinator] = [".node.", ".coordinator."].map(|words| team.printed(1, words));
+    team.printed(1, "coordinator listens");
+    team.start(2, &node);
+    await_members(&team, 1, 1, 1);
+    for (line, flag) in [
+        (INIT, "--name other"),
+        (INIT, "--admin bob"),
+        (INIT, "--cluster lab"),
+        (INIT, "--advertise 0.0.0.0"),
+        (&node, "--listen 10.0.0.1:7800"),
+        (&coordinator, "--slots 2"),
+    ] {
+        let error = team.try_run(1, &format!("{line} {flag}")).unwrap_err();
+        assert!(error.contains(flag.split(' ').next().unwrap()), "{error}");
+    }
+    // A node that has a certificate needs no valid token.
+    team.run(1, "convoy cluster revoke-tokens");
+    team.stop(2);
+    team.start(1, &format!("{init} --listen 10.0.0.1:7701"));
+    team.printed(1, "coordinator listens");
+    team.start(2, &format!("{} --slots 7", node.replace(":7700", ":7701")));
+    eventually("the node to return", || {
+        team.json(1, "convoy nodes")["nodes"][0]["slots"] == 7
+    });
+}
+
+#[test]
+fn coordinator_learns_the_new_address_of_another_from_its_join_line() {
+    let Some(mut team) = Team::new(2) else { return };
+    team.start(1, INIT);
+    let join = team.printed(1, ".coordinator.");
+    team.printed(1, "coordinator listens");
+    team.start(2, &join);
+    await_members(&team, 1, 2, 0);
+    team.start(1, &format!("{INIT} --listen 10.0.0.1:7701"));
+    team.printed(1, "coordinator listens");
+    team.start(2, &join.replace(":7700", ":7701"));
+    team.printed(2, "coordinator 1 is at http://10.0.0.1:7701");
+    // It takes both to commit this.
+    team.run(1, "convoy user add member");
+}

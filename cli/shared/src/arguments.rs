@@ -71,6 +71,12 @@ impl Coordinators {
         !self.lists.is_empty() || self.cluster.is_some()
     }
 
+    /// Whether any of these flags was typed.
+    #[must_use]
+    pub fn is_given(&self) -> bool {
+        self.is_named() || self.cluster_key.is_some() || self.credentials.is_some()
+    }
+
     /// Where they are, with our credentials.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use convoy_access::Token;
+use convoy_access::{Fingerprint, Token};
 use convoy_client::CoordinatorAddress;
 use convoy_common::config::{ClientConfig, ClusterConfig};
 use toml_edit::{Array, Item, value};
@@ -84,6 +84,35 @@ pub fn save(login: &Login<'_>) -> anyhow::Result<Saved> {
         file,
         is_default,
     })
+}
+
+/// Replaces an address in the logins to the cluster with this certificate authority.
+///
+/// # Errors
+/// If the configuration can't be read or written.
+pub fn move_coordinator(
+    authority: Fingerprint,
+    old: &CoordinatorAddress,
+    new: &CoordinatorAddress,
+) -> anyhow::Result<()> {
+    let Some(file) = config_file() else {
+        return Ok(());
+    };
+    let mut config = ConfigFile::open(std::path::absolute(file)?)?;
+    for (name, cluster) in config.checked::<ClientConfig>()?.clusters {
+        let token = cluster.token_file.as_deref().map(read_token_file);
+        let is_same = matches!(token, Some(Ok(token)) if token.fingerprint() == authority);
+        if is_same && cluster.coordinators.contains(old) {
+            let others = cluster
+                .coordinators
+                .iter()
+                .filter(|one| ![old, new].contains(one));
+            let all = others.chain([new]).map(ToString::to_string);
+            config.cluster(&name)["coordinators"] = value(Array::from_iter(all));
+            config.save()?;
+        }
+    }
+    Ok(())
 }
 
 fn choose_name(known: &ClientConfig, login: &Login<'_>) -> String {

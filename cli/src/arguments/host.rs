@@ -33,12 +33,12 @@ pub(crate) struct HostOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArguments {
-    /// Name of a new cluster.
-    #[arg(long, default_value = "convoy")]
-    pub(crate) name: String,
-    /// Name of the first admin, as whom you are logged in.
-    #[arg(long, value_name = "NAME", default_value = "admin", value_parser = user_name)]
-    pub(crate) admin: UserName,
+    /// Name of a new cluster; by default convoy.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Name of the first admin, as whom you are logged in; by default admin.
+    #[arg(long, value_name = "NAME", value_parser = user_name)]
+    pub(crate) admin: Option<UserName>,
     #[command(flatten)]
     pub(crate) host: HostOptions,
 }

@@ -26,7 +26,7 @@ const LOOK_PERIOD: Duration = Duration::from_millis(500);
 /// Runs one of the commands.
 pub(crate) fn cluster(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> {
     match &arguments.command {
-        ClusterCommand::Init(arguments) => init(arguments),
+        ClusterCommand::Init(own) => init(own, &arguments.coordinators),
         ClusterCommand::Running(command) => {
             block_on(perform(&arguments.coordinators.caller()?, command))?;
             Ok(ExitCode::SUCCESS)

@@ -62,6 +62,7 @@ struct Host {
 
 impl Host {
     fn find(role: HostRole, options: &HostOptions) -> anyhow::Result<Self> {
+        network::check_advertised(options)?;
         let (service, state_name) = match role {
             HostRole::Coordinator => ("coordinator", "data"),
             HostRole::Node => ("agent", "work"),

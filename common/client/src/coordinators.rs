@@ -39,6 +39,14 @@ impl CoordinatorsClient {
         }
     }
 
+    /// The same as the first coordinator that answers knows it, which need not lead.
+    ///
+    /// # Errors
+    /// If nobody answers.
+    pub async fn local_status(&self) -> Result<v1::StatusReply, ClientError> {
+        self.status_of(true, CALL_LIMIT).await
+    }
+
     async fn status_of(&self, any: bool, limit: Duration) -> Result<v1::StatusReply, ClientError> {
         let ask = |connection| async move {
             Stub::new(connection)

@@ -38,8 +38,8 @@ pub(crate) fn name_of(address: IpAddr) -> Option<String> {
 /// This host does not have the address on which workers are to listen.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "workers can't listen on {address}: {source}; this host has {known}. Start the agent with one of these as interface, listen or \
-     --advertised-host"
+    "workers can't listen on {address}: {source}; this host has {known}. Run `convoy join` there again with \
+     --advertise and one of these, or set `listen` or `interface` in the agent's configuration"
 )]
 pub(crate) struct CannotListen {
     address: IpAddr,

@@ -7,10 +7,13 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use convoy_access::tls::Authority;
 use convoy_access::{Access, ClusterKey, Fingerprint, Token};
+use convoy_cli::arguments::Coordinators;
+use convoy_cli::failure::Misuse;
 use convoy_cli::profile;
 use convoy_client::{AccountsClient, Caller, Endpoints};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::config::CoordinatorConfig;
+use convoy_common::ids::UserName;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings};
 use convoy_output::{answer, notice};
 
@@ -18,6 +21,9 @@ use super::{Found, Host, Start, system_key};
 use crate::arguments::{InitArguments, JOIN_TOKEN_HOURS};
 use crate::commands::block_on;
 use crate::commands::users::{add_join_token, add_user, join_line, login_line};
+
+/// Beside the credentials: the `--admin` that a later `cluster init` may repeat.
+const FIRST_ADMIN_FILE: &str = "first-admin";
 
 /// What the other hosts and the admin need.
 struct FirstTokens {
@@ -27,18 +33,26 @@ struct FirstTokens {
 }
 
 /// Sets up the first coordinator, or gives one of a cluster with a key its certificate authority.
-pub(crate) fn init(arguments: &InitArguments) -> anyhow::Result<ExitCode> {
+pub(crate) fn init(arguments: &InitArguments, cluster: &Coordinators) -> anyhow::Result<ExitCode> {
+    ensure!(
+        !cluster.is_given(),
+        Misuse("--coordinator, --cluster, --cluster-key and --credentials choose a running cluster: `cluster init` takes --advertise, --name and --config instead".to_owned())
+    );
     let mut host = Host::find(HostRole::Coordinator, &arguments.host)?;
+    if host.found == Found::Nothing {
+        host.config.set("id", 1);
+        host.config
+            .set("cluster", arguments.name.as_deref().unwrap_or("convoy"));
+        host.place_coordinator(&arguments.host, None)?;
+    } else {
+        check_names(&mut host, arguments)?;
+        host.move_coordinator(&arguments.host)?;
+    }
     if host.found == Found::Credentials {
         notice(
             "this host is a coordinator already; `convoy cluster token node` prints a line for other hosts",
         );
         return host.run();
-    }
-    if host.found == Found::Nothing {
-        host.config.set("id", 1);
-        host.config.set("cluster", &arguments.name);
-        host.place_coordinator(&arguments.host, None)?;
     }
     let config: CoordinatorConfig = host.checked()?;
     let key_file = match host.start {
@@ -48,6 +62,8 @@ pub(crate) fn init(arguments: &InitArguments) -> anyhow::Result<ExitCode> {
     let authority = Authority::generate()?;
     authority.write(&host.credentials)?;
     let tokens = block_on(async {
+        let file = host.credentials.join(FIRST_ADMIN_FILE);
+        convoy_files::replace(&file, |file| write!(file, "{}", admin(arguments)))?;
         match key_file {
             Some(key) => extend_cluster(&config, key, authority.fingerprint(), arguments).await,
             None => {
@@ -70,6 +86,35 @@ pub(crate) fn init(arguments: &InitArguments) -> anyhow::Result<ExitCode> {
         })?;
     show(&config, key_file, &tokens, arguments);
     host.run()
+}
+
+fn admin(arguments: &InitArguments) -> UserName {
+    let usual = || UserName::try_from("admin".to_owned()).expect("it is a valid name");
+    arguments.admin.clone().unwrap_or_else(usual)
+}
+
+/// For a cluster that exists, `--name` and `--admin` can only be repeated.
+fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()> {
+    let cluster = host.checked::<CoordinatorConfig>()?.cluster;
+    if let Some(name) = &arguments.name {
+        ensure!(
+            *name == cluster || cluster.starts_with(&format!("{name}-recovered-")),
+            Misuse(format!(
+                "--name {name}: this host coordinates the cluster {cluster}, which can't be renamed; leave the flag out, or make another cluster with --dir"
+            ))
+        );
+    }
+    if let (Some(admin), Found::Credentials) = (&arguments.admin, host.found) {
+        let hint = format!(
+            "--admin {admin} adds no user to a cluster that exists: leave it out, and run `convoy user add {admin} --role admin`"
+        );
+        match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
+            Ok(first) => ensure!(first == admin.as_str(), Misuse(hint)),
+            // Older builds kept no record, and their line must still start the coordinator.
+            Err(_) => notice(format_args!("warning: {hint} if there is no such user")),
+        }
+    }
+    Ok(())
 }
 
 /// The coordinator runs inside this process until the accounts are committed.
@@ -132,7 +177,13 @@ async fn first_tokens(
             JOIN_TOKEN_HOURS,
         )
         .await?,
-        admin: add_user(accounts, fingerprint, (&arguments.admin, Role::Admin), None).await?,
+        admin: add_user(
+            accounts,
+            fingerprint,
+            (&admin(arguments), Role::Admin),
+            None,
+        )
+        .await?,
     })
 }
 
@@ -154,7 +205,7 @@ fn show(
         token: &tokens.admin,
         cluster_key: key_file,
     };
-    let admin = &arguments.admin;
+    let admin = admin(arguments);
     match profile::save(&login) {
         Ok(saved) => notice(format_args!("you are logged in as {admin}; {saved}")),
         Err(error) => notice(format_args!(

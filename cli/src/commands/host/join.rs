@@ -36,12 +36,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const OTHER_ROLE: &str = "the coordinator sent the credentials of another role";
 
-/// Makes this host what its token says, and starts it. Run again, it only starts it.
+/// Makes this host what its token says, and starts it. Run again, it applies what has changed.
 pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
     let token = read_token(arguments.token.as_deref())?;
     let TokenKind::Join(role) = token.kind() else {
         bail!(Misuse("this is a user's token, for `convoy login`: `convoy cluster token node` prints one for a host".to_owned()));
     };
+    check_flags(arguments, role)?;
     let mut host = Host::find(role, &arguments.host)?;
     host.check_cluster(token.fingerprint())?;
     block_on(async {
@@ -51,6 +52,31 @@ pub(crate) fn join(arguments: &JoinArguments) -> anyhow::Result<ExitCode> {
         }
     })?;
     host.run()
+}
+
+/// Refuses the flags of the other role.
+fn check_flags(arguments: &JoinArguments, role: HostRole) -> Result<(), Misuse> {
+    let has_folders = !arguments.member_folders.is_empty();
+    let flags = [
+        (
+            "--listen",
+            HostRole::Coordinator,
+            arguments.host.listen.is_some(),
+        ),
+        ("--name", HostRole::Node, arguments.name.is_some()),
+        ("--slots", HostRole::Node, arguments.slots.is_some()),
+        ("--no-gpus", HostRole::Node, arguments.no_gpus),
+        ("--member-folder", HostRole::Node, has_folders),
+    ];
+    match flags
+        .iter()
+        .find(|(_, owner, is_typed)| *is_typed && *owner != role)
+    {
+        Some((flag, owner, _)) => Err(Misuse(format!(
+            "{flag} is for a {owner}, and this token makes a {role}: leave the flag out, or use the line of `convoy cluster token {owner}`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 async fn exchange(
@@ -100,10 +126,26 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
     };
     host.config.set("node_id", &name);
     if let Some(reply) = reply.as_ref().filter(|_| host.found == Found::Nothing) {
-        place_node(host, arguments, members(reply).into_values().collect())?;
+        place_node(
+            host,
+            arguments,
+            &Vec::from_iter(members(reply).into_values()),
+        )?;
     }
     apply_flags(host, arguments)?;
-    host.checked::<AgentConfig>()?;
+    let known = host.checked::<AgentConfig>()?.coordinators;
+    if !known.contains(&arguments.address) {
+        // Without an answer the typed address may be wrong, so the others stay.
+        let others = reply
+            .as_ref()
+            .map_or(known, |reply| members(reply).into_values().collect());
+        set_coordinators(host, &arguments.address, &others);
+        notice(format_args!(
+            "added {} to `coordinators` in {}",
+            arguments.address,
+            host.config.file().display()
+        ));
+    }
     if let Some(reply) = reply {
         let Some(Issued::Node(signed)) = reply.credentials else {
             bail!(OTHER_ROLE)
@@ -117,18 +159,22 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
     host.config.save()
 }
 
+fn set_coordinators(host: &mut Host, typed: &CoordinatorAddress, others: &[CoordinatorAddress]) {
+    let others = others.iter().filter(|other| *other != typed);
+    let all = others.take(MAX_COORDINATORS - 1).chain([typed]);
+    host.config
+        .set_list("coordinators", all.map(ToString::to_string));
+}
+
 /// The defaults of a new node.
 fn place_node(
     host: &mut Host,
     arguments: &JoinArguments,
-    mut coordinators: Vec<CoordinatorAddress>,
+    coordinators: &[CoordinatorAddress],
 ) -> anyhow::Result<()> {
-    if !coordinators.contains(&arguments.address) {
-        coordinators.push(arguments.address.clone());
-    }
-    let own = own_address(&arguments.host, coordinators.first())?;
-    host.config
-        .set_list("coordinators", coordinators.iter().map(ToString::to_string));
+    let first = coordinators.first().unwrap_or(&arguments.address);
+    let own = own_address(&arguments.host, Some(first))?;
+    set_coordinators(host, &arguments.address, coordinators);
     host.config.set("listen", own.to_string());
     host.config.set("work_dir", text(&host.state)?);
     if host.start == Start::Systemd {
@@ -144,8 +190,13 @@ fn place_node(
 /// What is typed counts also for a node that was set up before.
 fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()> {
     if let Some(address) = arguments.host.advertise {
-        host.config.remove("interface");
-        host.config.set("listen", address.to_string());
+        let address = address.to_string();
+        // Behind NAT it is not the address that the node listens on.
+        if host.config.text("advertised_address").as_ref() != Some(&address) {
+            host.config.remove("advertised_address");
+            host.config.remove("interface");
+            host.config.set("listen", address);
+        }
     }
     if arguments.no_gpus {
         host.config.remove("gpus");
@@ -185,6 +236,9 @@ async fn join_coordinator(
     let own = is_new
         .then(|| host.place_coordinator(&arguments.host, Some(&arguments.address)))
         .transpose()?;
+    if !is_new {
+        host.move_coordinator(&arguments.host)?;
+    }
     if host.found != Found::Credentials || Authority::read(&host.credentials).is_err() {
         let reply = exchange(arguments, token, &v1::JoinRequest::default()).await?;
         let Some(Issued::Authority(pem)) = &reply.credentials else {
@@ -211,6 +265,7 @@ async fn join_coordinator(
     let config: CoordinatorConfig = host.checked()?;
     if host.found == Found::Credentials {
         check_membership(host, &config, arguments).await?;
+        update_peer(host, &config, arguments).await?;
     }
     if config.join && is_empty(&config.data_dir) {
         add(
@@ -223,6 +278,32 @@ async fn join_coordinator(
         "this host is coordinator {} of cluster {}",
         config.id, config.cluster
     ));
+    Ok(())
+}
+
+/// Stores the typed address if a coordinator has moved there. It may also be another name of one.
+async fn update_peer(
+    host: &mut Host,
+    config: &CoordinatorConfig,
+    arguments: &JoinArguments,
+) -> anyhow::Result<()> {
+    let typed = &arguments.address;
+    if config.peers.iter().any(|peer| peer.address == *typed) {
+        return Ok(());
+    }
+    let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
+    let coordinators = CoordinatorsClient::of(caller);
+    let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.local_status()).await else {
+        notice(format_args!(
+            "warning: no coordinator of this cluster answers at {typed}, so it is not stored: if one has moved there, start it and run this again"
+        ));
+        return Ok(());
+    };
+    let all = convoy_status::Cluster::from(status).coordinators;
+    if let Some(moved) = all.iter().find(|one| one.address == typed.to_string()) {
+        host.save_address(config, moved.id, typed)?;
+        notice(format_args!("coordinator {} is at {typed}", moved.id));
+    }
     Ok(())
 }
 
