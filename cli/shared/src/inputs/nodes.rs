@@ -64,7 +64,7 @@ impl<'a> Nodes<'a> {
         let outdated = outdated.map(|node| node.node_id.clone());
         nodes.sort_by_cached_key(|node| {
             let rank = digest_of(&[&key.0, node.node_id.as_bytes()].concat());
-            (node.drains.is_some(), rank)
+            (node.drains.is_some(), node.withheld.is_some(), rank)
         });
         let sources = nodes.into_iter().take(MAX_INPUT_SOURCES).filter_map(source);
         let credentials = &AccountsClient::new(caller.clone())

@@ -187,7 +187,14 @@ impl Upload<'_> {
         }
         if holders.len() + targets.len() < copies {
             refusals.truncate(INPUT_COPIES);
-            return Err(Failure::Final(refusals.join("; ")));
+            let why = refusals.join("; ");
+            if holders.is_empty() && targets.is_empty() {
+                return Err(Failure::Final(why));
+            }
+            let (kind, why) = (self.kind, crate::words::one_line(&why));
+            convoy_output::notice(format_args!(
+                "warning: only one node keeps the {kind} until another has room: {why}"
+            ));
         }
         targets.sort_by_cached_key(|(_, wanted)| wanted.bytes(self.files.list()));
         Ok((holders, targets))
