@@ -40,7 +40,7 @@ impl Cluster {
             .retain(|known| kept.contains(&known.key.step));
         job.released.clear();
         job.lost_copies
-            .retain(|lost| removed.keeps_models && lost.checkpoint.key.last);
+            .retain(|lost| kept.contains(&lost.checkpoint.key.step));
         job.removed = Some(removed);
         Ok(Outcome::Done)
     }
@@ -80,17 +80,32 @@ impl Job {
             }
         });
         removed.keeps_models &= !models;
-        let mut kept = Vec::new();
-        if let Some(last) = self.last_checkpoint().filter(|_| removed.keeps_models) {
-            let keeps_best = self
-                .spec
-                .retention()
-                .is_some_and(|rule| rule.best.is_some());
-            let best = best_checkpoint(&self.checkpoints, &self.evaluations);
-            kept.extend(best.filter(|best| keeps_best && *best != last.key.step));
-            kept.push(last.key.step);
-        }
+        let kept = if removed.keeps_models {
+            self.model_steps()
+        } else {
+            Vec::new()
+        };
         Ok((removed, kept))
+    }
+
+    /// A lost model counts, as it may be found again, and so does the one that replaces it.
+    fn model_steps(&self) -> Vec<StepIndex> {
+        let lost = self.lost_copies.iter().map(|lost| &lost.checkpoint);
+        let with_lost = Vec::from_iter(self.checkpoints.iter().chain(lost).cloned());
+        let Some(last) = with_lost.iter().rfind(|known| known.key.last) else {
+            return Vec::new();
+        };
+        let mut steps = BTreeSet::from([last.key.step]);
+        steps.extend(self.checkpoints.last().map(|newest| newest.key.step));
+        if self
+            .spec
+            .retention()
+            .is_some_and(|rule| rule.best.is_some())
+        {
+            steps.extend(best_checkpoint(&self.checkpoints, &self.evaluations));
+            steps.extend(best_checkpoint(&with_lost, &self.evaluations));
+        }
+        Vec::from_iter(steps)
     }
 }
 

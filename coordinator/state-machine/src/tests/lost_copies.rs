@@ -166,3 +166,26 @@ fn folder_that_two_nodes_share_is_one_copy() {
     story.ok(found);
     assert_eq!(backup(&story).map(|(to, _)| to), Some(node("c")));
 }
+
+#[test]
+fn removal_keeps_the_newest_survivor_of_a_lost_final_model() {
+    let mut story = saved();
+    let (by, step) = (by(&story.id, 1), StepIndex(8));
+    story.ok(Command::CommitCheckpoint {
+        worker: by.worker.clone(),
+        key: checkpoint(8, true),
+        slices: vec![slice(0, 6), slice(1, 6)],
+    });
+    story.ok(Command::ManifestWritten { by, step });
+    cancel(&mut story);
+    let mut loss = copy_lost("a");
+    if let Command::CopyLost(loss) = &mut loss {
+        loss.step = step;
+    }
+    story.ok(loss);
+    story.ok(Command::RemoveJob {
+        job: story.id.clone(),
+        models: false,
+    });
+    assert_eq!(story.job().removal(false).unwrap().1, [StepIndex(4), step]);
+}
