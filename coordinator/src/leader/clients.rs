@@ -113,7 +113,10 @@ impl<L: Log> Leader<L> {
             } => {
                 let command = match self.cluster.version() >= ClusterVersion::DURABLE {
                     true => Command::ForgetNode(NodeRemoval { node, force }),
-                    false => Command::RemoveNode { node },
+                    false => match self.cluster.check_last_copies(&node) {
+                        Err(refusal) if !force => return reply.give(Err(Refused::State(refusal))),
+                        Ok(()) | Err(_) => Command::RemoveNode { node },
+                    },
                 };
                 (command.by(origin), Waiting::Client(reply))
             }

@@ -213,22 +213,38 @@ impl Cluster {
         }
     }
 
-    pub(super) fn forget_node(&mut self, NodeRemoval { node, force }: NodeRemoval) -> Answer {
-        self.check_removable(&node)?;
-        let (mut held, mut copies) = (Vec::new(), CheckpointList::default());
-        let is_elsewhere = |holder: &Holder| holder.node != node && holder.manifest_written;
+    /// Whether a node can be forgotten without a loss.
+    ///
+    /// # Errors
+    /// If it has the only copy of a checkpoint.
+    pub fn check_last_copies(&self, node: &NodeId) -> Result<(), Refusal> {
+        let mut copies = CheckpointList::default();
+        let is_elsewhere = |holder: &Holder| holder.node != *node && holder.manifest_written;
         for job in self.jobs_from(0) {
-            // Backwards, so that the indexes stay valid while checkpoints are removed.
-            let checkpoints = job.checkpoints.iter().enumerate().rev();
-            for (index, kept) in checkpoints.filter(|(_, kept)| kept.holder(&node).is_some()) {
-                held.push((job.id.clone(), index));
-                if kept.manifest_written && !kept.holders.iter().any(is_elsewhere) {
+            for kept in job.checkpoints.iter().filter(|kept| kept.manifest_written) {
+                if kept.holder(node).is_some() && !kept.holders.iter().any(is_elsewhere) {
                     copies.push(&job.id, kept);
                 }
             }
         }
-        if !force && !copies.is_empty() {
-            return Err(Refusal::NodeHasLastCopies { node, copies });
+        let node = node.clone();
+        match copies.is_empty() {
+            true => Ok(()),
+            false => Err(Refusal::NodeHasLastCopies { node, copies }),
+        }
+    }
+
+    pub(super) fn forget_node(&mut self, NodeRemoval { node, force }: NodeRemoval) -> Answer {
+        self.check_removable(&node)?;
+        if !force {
+            self.check_last_copies(&node)?;
+        }
+        let mut held = Vec::new();
+        for job in self.jobs_from(0) {
+            // Backwards, so that the indexes stay valid while checkpoints are removed.
+            let checkpoints = job.checkpoints.iter().enumerate().rev();
+            let there = checkpoints.filter(|(_, kept)| kept.holder(&node).is_some());
+            held.extend(there.map(|(index, _)| (job.id.clone(), index)));
         }
         for (job, index) in held {
             self.changed_job(&job)?
