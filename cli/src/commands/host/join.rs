@@ -192,7 +192,8 @@ fn apply_flags(host: &mut Host, arguments: &JoinArguments) -> anyhow::Result<()>
     if let Some(address) = arguments.host.advertise {
         let address = address.to_string();
         // Behind NAT it is not the address that the node listens on.
-        if host.config.text("advertised_address").as_ref() != Some(&address) {
+        let is_set = |key| host.config.text(key).as_ref() == Some(&address);
+        if !is_set("advertised_address") && !is_set("listen") {
             host.config.remove("advertised_address");
             host.config.remove("interface");
             host.config.set("listen", address);
