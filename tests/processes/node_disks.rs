@@ -168,3 +168,31 @@ fn node_with_a_full_disk_fails_no_job_and_is_unusable_until_it_has_room() {
     eventually("the node is alive", || site.node_state("a") == "alive");
     site.until(JOB, "two copies", |job| job["warnings"][0].is_null());
 }
+
+#[test]
+fn outage_of_a_shared_folder_costs_no_checkpoint() {
+    let mut site = site(&["a", "b"], ENDLESS);
+    let (mounted, unmounted) = (site.node("shared"), site.node("unmounted"));
+    site.convoy(&format!(
+        "submit photos.toml --workers 2 --set checkpoints.folder={}",
+        mounted.display()
+    ))
+    .unwrap();
+    site.until(JOB, "two checkpoints", |job| {
+        !job["checkpoints"][1].is_null()
+    });
+    site.convoy("pause photos-1").unwrap();
+    let paused = site.until(JOB, "the pause", |job| job["state"] == "paused");
+    fs::rename(&mounted, &unmounted).unwrap();
+    site.convoy("resume photos-1").unwrap();
+    site.until(JOB, "the wait", |job| {
+        job["state"] == "waiting" && newest(job).is_null()
+    });
+
+    site.kill("a");
+    site.kill("b");
+    fs::remove_dir_all(&mounted).unwrap();
+    fs::rename(&unmounted, &mounted).unwrap();
+    site.add_nodes(&["a", "b"], &[]);
+    trains_on_without_going_back(&site, &paused);
+}

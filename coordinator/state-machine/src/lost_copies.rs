@@ -18,6 +18,9 @@ use crate::text::cut;
 /// Jobs that a message names; the others are counted.
 const MAX_LISTED_JOBS: usize = 8;
 
+/// Checkpoints that a warning counts, so that a list of nodes does not go through all jobs.
+pub const MAX_COUNTED_CHECKPOINTS: usize = 500;
+
 /// A copy that a node no longer has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostCopy {
@@ -111,10 +114,11 @@ impl Job {
             let is_recorded = kept
                 .holder(&node)
                 .is_some_and(|known| known.manifest_written);
-            if kept.id() != id || kept.holders.is_empty() || is_recorded {
+            if kept.id() != id || is_recorded {
                 return false;
             }
             kept.holders.retain(|known| known.node != node);
+            holder.is_shared &= !kept.holders.is_empty();
             kept.holders.push(holder);
             copies = kept.holders.len();
         } else if let Some(lost) = self
@@ -186,6 +190,9 @@ impl fmt::Display for CheckpointList {
         match self.total.saturating_sub(self.newest.len()) {
             0 => Ok(()),
             1 => write!(f, " and 1 other checkpoint"),
+            others if self.total == MAX_COUNTED_CHECKPOINTS => {
+                write!(f, " and at least {others} other checkpoints")
+            }
             others => write!(f, " and {others} other checkpoints"),
         }
     }

@@ -49,6 +49,9 @@ impl LiveJob {
             return self.attempts.end();
         };
         let is_durable = cx.cluster.version() >= ClusterVersion::DURABLE;
+        if is_durable && !cx.is_run && checkpoint.holders.is_empty() && track_shared(cx, worker) {
+            return self.attempts.end();
+        }
         let is_verified = self
             .failed_restore
             .is_some_and(|first| first.step == step && first.attempt < attempt);
@@ -131,6 +134,34 @@ impl LiveJob {
                     || cx.proposals.has_copy_loss(node)
             })
     }
+}
+
+/// Makes the reader's node a holder of the checkpoints in the shared folder, if its agent can verify
+/// them. Otherwise an outage of that folder would cost one checkpoint after the other.
+fn track_shared(cx: &mut Context<'_>, reader: &WorkerRef) -> bool {
+    let agent = cx.named(reader).and_then(|reader| {
+        let agent = cx.sessions.agent(&reader.node)?;
+        let is_able = agent.verifies_copies && !agent.offer.copies_address.is_empty();
+        is_able.then(|| agent.agent_ref(&reader.node))
+    });
+    let (job, Some(agent)) = (cx.job, agent) else {
+        return false;
+    };
+    let shared = job
+        .checkpoints
+        .iter()
+        .filter(|kept| kept.manifest_written && kept.holders.is_empty());
+    for kept in shared {
+        cx.decide(Command::CopyKept {
+            agent: agent.clone(),
+            job: job.id.clone(),
+            generation: kept.key.generation,
+            step: kept.key.step,
+            folder: kept.key.folder.clone(),
+            is_shared: true,
+        });
+    }
+    true
 }
 
 /// A job whose state is lost waits without slots.

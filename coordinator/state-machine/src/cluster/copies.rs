@@ -67,10 +67,13 @@ impl Cluster {
             .checkpoints
             .iter()
             .find(|known| known.id() == (generation, step));
-        // Older versions don't complete a copy whose writer left no manifest.
-        if self.version < ClusterVersion::DURABLE
-            && known.is_some_and(|known| known.holder(&agent.node).is_some())
-        {
+        // Older versions neither complete a copy whose writer left no manifest, nor begin to track
+        // a checkpoint in a folder that all nodes share.
+        let is_ignored = |known: &Checkpoint| match self.version >= ClusterVersion::DURABLE {
+            true => known.holders.is_empty() && !is_shared,
+            false => known.holders.is_empty() || known.holder(&agent.node).is_some(),
+        };
+        if known.is_some_and(is_ignored) {
             return Ok(Outcome::Unchanged);
         }
         let holder = Holder {
