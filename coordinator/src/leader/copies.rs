@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_common::owner::JobOwner;
-use convoy_state_machine::backups::{Shortfall, shortfalls};
+use convoy_state_machine::backups::{Shortfall, shortfalls, sort_by_urgency};
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey};
@@ -130,7 +130,7 @@ impl Copies {
             let directive = AgentDirective::DeleteCopy(which.clone());
             return self.ask(&holder.node, which, Vec::new(), directive, sessions);
         }
-        self.repair(job, &shortfalls(cluster, job), cluster, sessions, now);
+        self.repair(job, shortfalls(cluster, job), cluster, sessions, now);
     }
 
     /// Call when the job's checkpoints or workers may have changed.
@@ -160,7 +160,7 @@ impl Copies {
             if lacking.is_empty() {
                 self.backlog.remove(&number);
             } else if let Some(job) = job.filter(|job| job.phase.is_over()) {
-                self.repair(job, &lacking, cluster, sessions, now);
+                self.repair(job, lacking, cluster, sessions, now);
             }
         }
     }
@@ -169,7 +169,7 @@ impl Copies {
     fn repair(
         &mut self,
         job: &Job,
-        lacking: &[Shortfall<'_>],
+        mut lacking: Vec<Shortfall<'_>>,
         cluster: &Cluster,
         sessions: &Sessions,
         now: Moment,
@@ -177,6 +177,7 @@ impl Copies {
         if lacking.is_empty() || self.is_busy(&job.id) {
             return;
         }
+        sort_by_urgency(job, &mut lacking);
         let chosen = lacking.iter().find_map(|shortfall| {
             let candidates = shortfall
                 .candidates()
@@ -280,6 +281,9 @@ impl Copies {
         }
         let which = asked?;
         let (job, generation, step) = (which.job, which.key.generation, which.key.step);
+        if sources.is_empty() || matches!(copied.outcome, CopyOutcome::Kept { .. }) {
+            self.planner.clear_streak(&agent.node);
+        }
         match copied.outcome {
             CopyOutcome::Kept { folder, is_shared } => Some(Command::CopyKept {
                 agent,
@@ -297,7 +301,7 @@ impl Copies {
             }),
             CopyOutcome::Failed { why } => {
                 tracing::warn!(%job, %step, node = %agent.node, why, "no copy of a checkpoint was made");
-                if self.planner.fail(&agent.node, &why, now) == 1 {
+                if self.planner.fail(&agent.node, &why, now) {
                     self.inventory.suspect(&job, &sources);
                 }
                 None

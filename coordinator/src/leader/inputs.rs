@@ -195,6 +195,7 @@ impl<L: Log> Leader<L> {
             self.inputs.repairs.failed(node, subject, why, now);
         }
         if before.held != report.held {
+            self.inputs.repairs.planner.clear_streak(node);
             self.cluster
                 .started_jobs()
                 .for_each(|job| self.views.mark(&job.id));

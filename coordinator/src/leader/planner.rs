@@ -15,11 +15,17 @@ const RETRY_MS: u64 = 10_000;
 /// The longest such delay.
 const MAX_RETRY_MS: u64 = 60_000;
 
+/// A node that fails this often in a row is expected to fail at other subjects too, as with a full
+/// disk. It is still asked, but nobody waits for it.
+const FAILING_STREAK: u32 = 16;
+
 /// The running and failed copies of subjects `S`; `O` is what the owner keeps about an order.
 #[derive(Debug)]
 pub(super) struct Planner<S, O> {
     running: BTreeMap<NodeId, (S, O)>,
     failures: BTreeMap<(S, NodeId), Failure>,
+    /// How often each node has failed in a row, and why it last did.
+    streaks: BTreeMap<NodeId, (u32, String)>,
 }
 
 #[derive(Debug)]
@@ -34,6 +40,7 @@ impl<S, O> Default for Planner<S, O> {
         Self {
             running: BTreeMap::new(),
             failures: BTreeMap::new(),
+            streaks: BTreeMap::new(),
         }
     }
 }
@@ -66,7 +73,12 @@ impl<S: Clone + Ord, O> Planner<S, O> {
     ) -> Option<String> {
         let mut obstacle = "no other node is available".to_owned();
         for (node, _) in candidates {
-            let reason = &self.failure(subject, node)?.reason;
+            let streak = self
+                .streaks
+                .get(node)
+                .filter(|(streak, _)| *streak >= FAILING_STREAK);
+            let own = self.failure(subject, node).map(|failure| &failure.reason);
+            let reason = own.or(streak.map(|(_, reason)| reason))?;
             obstacle = format!("node {node} could not make a copy: {reason}");
         }
         Some(obstacle)
@@ -93,10 +105,10 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         self.running.retain(|node, (_, order)| goes_on(node, order));
     }
 
-    /// Ends the node's order. Returns how often the node has failed at its subject.
-    pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: Moment) -> u64 {
+    /// Ends the node's order. Returns whether the failure is new, and may be the source's.
+    pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: Moment) -> bool {
         let Some((subject, _)) = self.running.remove(node) else {
-            return 0;
+            return false;
         };
         let count = self
             .failure(&subject, node)
@@ -110,8 +122,20 @@ impl<S: Clone + Ord, O> Planner<S, O> {
             retry_at: now.plus_ms((count * RETRY_MS).min(MAX_RETRY_MS)),
             reason: reason[..reason.floor_char_boundary(MAX_SUMMARY_REASON_BYTES)].to_owned(),
         };
+        let streak = self
+            .streaks
+            .get(node)
+            .map_or(0, |(streak, _)| *streak)
+            .saturating_add(1);
+        self.streaks
+            .insert(node.clone(), (streak, failure.reason.clone()));
         self.failures.insert((subject, node.clone()), failure);
-        count
+        count == 1 && streak < FAILING_STREAK
+    }
+
+    /// Call when a node has made a copy, or had no source to fail at.
+    pub(super) fn clear_streak(&mut self, node: &NodeId) {
+        self.streaks.remove(node);
     }
 
     /// Whether some node waits to retry this subject.
@@ -123,9 +147,35 @@ impl<S: Clone + Ord, O> Planner<S, O> {
     /// Call when a node has changed: a source may be back, or a disk have room.
     pub(super) fn forget_failures(&mut self) {
         self.failures.clear();
+        self.streaks.clear();
     }
 
     fn failure(&self, subject: &S, node: &NodeId) -> Option<&Failure> {
         self.failures.get(&(subject.clone(), node.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_waits_for_a_node_that_keeps_failing_until_it_succeeds() {
+        let node = NodeId::try_from("a".to_owned()).unwrap();
+        let (mut planner, now) = (Planner::default(), Moment::default());
+        let (candidates, untried) = (|| [(&node, 0)].into_iter(), FAILING_STREAK);
+        for subject in 0..FAILING_STREAK {
+            assert_eq!(planner.obstacle(&untried, candidates()), None);
+            planner.start(&node, subject, ());
+            planner.fail(&node, "it is full", now);
+            assert_eq!(planner.choose(&subject, candidates(), now), None);
+        }
+        assert!(planner.obstacle(&untried, candidates()).is_some());
+        assert_eq!(
+            planner.choose(&0, candidates(), now.plus_ms(RETRY_MS)),
+            Some(&node)
+        );
+        planner.clear_streak(&node);
+        assert_eq!(planner.obstacle(&untried, candidates()), None);
     }
 }

@@ -46,7 +46,7 @@ pub fn staying_holders<'a>(
     })
 }
 
-/// The checkpoints of a job that need another copy, the most urgent first.
+/// The checkpoints of a job that need another copy.
 #[must_use]
 pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> {
     let is_blocked = !is_idle(job) && !missing_homes(cluster, job).is_empty();
@@ -65,7 +65,11 @@ pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> 
         copies: staying_holders(cluster, job, checkpoint).count(),
         blocks_job: awaited == Some(checkpoint.id()),
     });
-    let mut found = Vec::from_iter(all.filter(Shortfall::needs_copy));
+    all.filter(Shortfall::needs_copy).collect()
+}
+
+/// Puts the most urgent of a job's shortfalls first.
+pub fn sort_by_urgency(job: &Job, found: &mut [Shortfall<'_>]) {
     if let Some(rule) = job.spec.retention().filter(|_| found.len() > 1) {
         // Where checkpoints come faster than copies, those that will soon be deleted go without.
         let rule = Retention { last: 1, ..rule };
@@ -78,7 +82,6 @@ pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> 
             )
         });
     }
-    found
 }
 
 impl<'a> Shortfall<'a> {

@@ -3,7 +3,7 @@
 use convoy_common::ids::NodeId;
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
 use convoy_state_machine::job::Job;
-use convoy_state_machine::lost_copies::CheckpointList;
+use convoy_state_machine::lost_copies::{CheckpointList, MAX_COUNTED_CHECKPOINTS};
 use convoy_state_machine::node::Node;
 
 use crate::command_log::Log;
@@ -36,10 +36,10 @@ impl<L: Log> Leader<L> {
     pub(in crate::leader) fn node_copy_warning(&self, node: &NodeId) -> Option<String> {
         let (mut only_here, mut once_elsewhere) =
             (CheckpointList::default(), CheckpointList::default());
-        for (job, one) in self
+        let at_risk = self
             .shortfalls_on(node)
-            .filter(|(job, one)| self.is_at_risk(job, one))
-        {
+            .filter(|(job, one)| self.is_at_risk(job, one));
+        for (job, one) in at_risk.take(MAX_COUNTED_CHECKPOINTS) {
             match one.holders().any(|holder| holder.node != *node) {
                 true => once_elsewhere.push(&job.id, one.checkpoint),
                 false => only_here.push(&job.id, one.checkpoint),
@@ -102,8 +102,12 @@ impl<L: Log> Leader<L> {
             .planner
             .orders()
             .any(|(_, asked)| asked.from.contains(node));
-        let can_be_saved = |one: &Shortfall<'_>| {
-            one.copies == 0 && one.sources().next().is_some() && one.candidates().next().is_some()
+        let can_be_saved = |(job, one): (&Job, Shortfall<'_>)| {
+            // A usable node is worth another try.
+            let is_usable = |node| self.cluster.node(node).is_some_and(Node::takes_workers);
+            let has_target = one.candidates().any(|(node, _)| is_usable(node))
+                || self.obstacle(job, &one).is_none();
+            one.copies == 0 && one.sources().next().is_some() && has_target
         };
         // Until its departure is committed, its own copies would count as safe.
         let still_counts = self.cluster.node(node).is_some_and(Node::stays);
@@ -111,7 +115,7 @@ impl<L: Log> Leader<L> {
             && !self.cluster.has_workers_on(node)
             && !self.inputs.needs(node)
             && !is_source
-            && !self.shortfalls_on(node).any(|(_, one)| can_be_saved(&one))
+            && !self.shortfalls_on(node).any(can_be_saved)
             && self.pending_verification(node).is_none()
     }
 
