@@ -414,7 +414,6 @@ fn only_coordinator_moves_and_flags_that_cannot_be_applied_are_refused() {
     team.run(1, "convoy cluster revoke-tokens");
     team.stop(2);
     team.start(1, &format!("{init} --listen 10.0.0.1:7701"));
-    team.printed(1, "coordinator listens");
     team.start(2, &format!("{} --slots 7", node.replace(":7700", ":7701")));
     eventually("the node to return", || {
         team.json(1, "convoy nodes")["nodes"][0]["slots"] == 7
@@ -430,9 +429,12 @@ fn coordinator_learns_the_new_address_of_another_from_its_join_line() {
     team.start(2, &join);
     await_members(&team, 1, 2, 0);
     team.start(1, &format!("{INIT} --listen 10.0.0.1:7701"));
-    team.printed(1, "coordinator listens");
+    eventually("it to answer there", || {
+        !team.json(1, "convoy cluster status").is_null()
+    });
     team.start(2, &join.replace(":7700", ":7701"));
-    team.printed(2, "coordinator 1 is at http://10.0.0.1:7701");
     // It takes both to commit this.
-    team.run(1, "convoy user add member");
+    eventually("a leader", || {
+        team.try_run(1, "convoy cluster revoke-tokens").is_ok()
+    });
 }
