@@ -9,6 +9,7 @@ mod cluster;
 mod copies;
 mod disks;
 mod disturbed_job;
+mod downloads;
 mod elastic;
 mod examples;
 mod exports;

@@ -1,0 +1,74 @@
+//! Data on a web server.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::mpsc::{self, Receiver};
+
+use harness::{Bench, files_below};
+
+/// A Parquet file with three images.
+const TABLE: &str = include_str!("../../worker/data/testdata/images.hex");
+
+/// Serves it, and reports each request for all of it.
+fn serve() -> (SocketAddr, Receiver<()>) {
+    let digits = Vec::from_iter(TABLE.chars().filter_map(|digit| digit.to_digit(16)));
+    let table = Vec::from_iter(digits.chunks(2).map(|pair| (16 * pair[0] + pair[1]) as u8));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, (sender, downloads)) = (listener.local_addr().unwrap(), mpsc::channel());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let lines = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            if !lines[0].contains(".parquet") {
+                let _ = write!(stream, "HTTP/1.0 404 Not Found\r\n\r\n");
+                continue;
+            }
+            let range = lines
+                .iter()
+                .find_map(|line| line.strip_prefix("range: bytes="));
+            if range.is_none_or(|range| range == "0-") {
+                let _ = sender.send(());
+            }
+            let length = table.len();
+            let head =
+                format!("HTTP/1.0 200 OK\r\netag: \"1\"\r\ncontent-length: {length}\r\n\r\n");
+            let _ = stream.write_all(&[head.as_bytes(), &table].concat());
+        }
+    });
+    (address, downloads)
+}
+
+#[test]
+fn unchanged_parquet_file_is_downloaded_once_and_unpacked_once() {
+    let (bench, (address, downloads)) = (Bench::new(), serve());
+    let spec = format!(
+        r#"name = "table"
+model = {{ name = "small_cnn" }}
+data = {{ format = "images", train = "http://{address}/train.parquet", test_share = 0.5, image_size = 16 }}
+training = {{ epochs = 1, global_batch = 2, data_shards = 1 }}
+optimizer = {{ name = "sgd", learning_rate = 0.01 }}
+checkpoints = {{ folder = "checkpoints" }}"#
+    );
+    fs::write(bench.folder.path().join("job.toml"), spec).unwrap();
+    let store = bench.folder.path().join("store");
+    for line in [
+        "run job.toml --workers 1",
+        "evaluate table-1 --data job.toml",
+    ] {
+        let output = bench
+            .command(line)
+            .env("CONVOY_CACHE", &store)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(downloads.try_iter().count(), 1);
+    assert_eq!(files_below(&store.join("unpacked")).len(), 1);
+    let views = store.join("views");
+    assert!(
+        files_below(&views)
+            .iter()
+            .all(|file| views.join(file).is_symlink())
+    );
+}
