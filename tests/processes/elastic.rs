@@ -58,22 +58,20 @@ fn job_without_a_worker_says_what_it_waits_for_and_goes_back_to_a_checkpoint_tha
     signal(only.pid, "KILL");
     training.wait_for_reason("generation 1 lost worker 0");
     assert_eq!(training.next_life(only).worker, 0);
-    // A generation stands for each way back, the next one trains.
-    training.until("the next life to train", |view| {
-        (view.generation > 3).then_some(())
+    // Either the worker or the agent finds the damage first.
+    training.until("the way back to an older checkpoint", |_| {
+        let words = "continues from the checkpoint of step ";
+        let logs = training.coordinators_say(words);
+        let mut steps = logs.split(words).skip(1).filter_map(|rest| {
+            rest.split(|letter: char| !letter.is_ascii_digit())
+                .next()?
+                .parse::<u64>()
+                .ok()
+        });
+        steps.find(|step| *step < damaged)
     });
-    // The job's own reason is soon another one.
-    let logs = training.coordinators_say("no worker is left that holds the state of generation 1");
-    assert!(
-        logs.contains(&format!("continues from the checkpoint of step {damaged}")),
-        "{logs}"
-    );
-    let logs = training.coordinators_say("could not read the checkpoint of step");
-    assert!(logs.contains(&format!("of step {damaged} ")), "{logs}");
-    assert!(
-        logs.contains("goes back to the checkpoint of step"),
-        "{logs}"
-    );
+    let logs = training.coordinators_say("a copy of a checkpoint is lost");
+    assert!(logs.contains(&format!("step-{damaged:08}/")), "{logs}");
     let goodput = training.finish(&[]);
     assert!(goodput.waiting_seconds > 0.0, "{goodput:?}");
     assert!(goodput.share < Some(1.0), "{goodput:?}");
