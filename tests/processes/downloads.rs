@@ -1,4 +1,4 @@
-//! Data on a web server.
+//! Data on a web server and in a bucket.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -10,10 +10,14 @@ use harness::{Bench, files_below};
 /// A Parquet file with three images.
 const TABLE: &str = include_str!("../../worker/data/testdata/images.hex");
 
+fn table() -> Vec<u8> {
+    let digits = Vec::from_iter(TABLE.chars().filter_map(|digit| digit.to_digit(16)));
+    Vec::from_iter(digits.chunks(2).map(|pair| (16 * pair[0] + pair[1]) as u8))
+}
+
 /// Serves it, and reports each request for all of it.
 fn serve() -> (SocketAddr, Receiver<()>) {
-    let digits = Vec::from_iter(TABLE.chars().filter_map(|digit| digit.to_digit(16)));
-    let table = Vec::from_iter(digits.chunks(2).map(|pair| (16 * pair[0] + pair[1]) as u8));
+    let table = table();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (address, (sender, downloads)) = (listener.local_addr().unwrap(), mpsc::channel());
     std::thread::spawn(move || {
@@ -71,4 +75,52 @@ checkpoints = {{ folder = "checkpoints" }}"#
             .iter()
             .all(|file| views.join(file).is_symlink())
     );
+}
+
+/// A bucket with that file as `all/train/rows.parquet`; reports each request for it.
+fn serve_bucket() -> (SocketAddr, Receiver<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, (sender, downloads)) = (listener.local_addr().unwrap(), mpsc::channel());
+    let listing = format!(
+        "<ListBucketResult><IsTruncated>false</IsTruncated><Contents><Key>all/train/rows.parquet</Key>\
+         <ETag>\"1\"</ETag><Size>{}</Size></Contents></ListBucketResult>",
+        table().len()
+    );
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let lines = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            let (status, body) = if lines[0].contains("list-type") {
+                (200, listing.clone().into_bytes())
+            } else if lines[0].contains(".parquet") {
+                let _ = sender.send(());
+                (200, table())
+            } else {
+                (404, Vec::new())
+            };
+            let head = format!(
+                "HTTP/1.0 {status} -\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n",
+                body.len()
+            );
+            let _ = stream.write_all(&[head.as_bytes(), &body].concat());
+        }
+    });
+    (address, downloads)
+}
+
+#[test]
+fn folder_of_a_bucket_is_not_downloaded_again_after_the_one_above_it() {
+    let (bench, (address, downloads)) = (Bench::new(), serve_bucket());
+    for (folder, requests) in [("all", 1), ("all/train", 0)] {
+        let output = bench
+            .command(&format!("data check s3://photos/{folder}"))
+            .env("CONVOY_CACHE", bench.folder.path().join("store"))
+            .env("AWS_ENDPOINT_URL", format!("http://{address}"))
+            .envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "test")))
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(downloads.try_iter().count(), requests, "{folder}");
+    }
 }

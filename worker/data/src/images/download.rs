@@ -67,11 +67,7 @@ pub(crate) fn into_store(
         Some(folder) => folder.to_path_buf(),
         None => root.clone(),
     };
-    let roots = vec![Root {
-        path: root.clone(),
-        is_relative: false,
-    }];
-    let origin = Origin { base, roots };
+    let origin = origin(&root, base);
     // Until the digests are known, and with them the input's own name.
     let unnamed = store.claim(origin.key())?;
     let contents = watching_servers(progress, || download(&found, &root, &unnamed, progress))?;
@@ -90,6 +86,14 @@ pub(crate) fn into_store(
     }
     unnamed.release()?;
     Ok((list, claim))
+}
+
+fn origin(root: &Path, base: PathBuf) -> Origin {
+    let roots = vec![Root {
+        path: root.to_owned(),
+        is_relative: false,
+    }];
+    Origin { base, roots }
 }
 
 /// Counts answers without data, and pauses that a server asks for, as `progress` of `work`.
@@ -121,7 +125,13 @@ fn download(
     let stamps = store.stamps(&claim.id());
     let stamp = |file| stamp_of(found, root, file);
     let is_there = |content: &Content| store.has(&content.digest);
-    let known = |file| stamps.get(stamp(file)?).filter(is_there);
+    let known_above = downloads_above(found, root, store);
+    let known = |file| {
+        stamps
+            .get(stamp(file)?)
+            .filter(is_there)
+            .or_else(|| known_above(file))
+    };
     let known: Vec<Option<Content>> = files.iter().map(known).collect();
     let missing = files
         .iter()
@@ -153,6 +163,38 @@ fn download(
     Ok(contents)
 }
 
+/// Finds a file among the downloads of the folders above `root`.
+fn downloads_above(
+    found: &RemoteFiles,
+    root: &Path,
+    store: &Store,
+) -> impl Fn(&RemoteFile) -> Option<Content> {
+    let folders = root.ancestors().skip(1);
+    let above = Vec::from_iter(folders.map(|folder| {
+        (
+            folder,
+            store.stamps(&origin(folder, folder.to_owned()).key()),
+        )
+    }));
+    move |file: &RemoteFile| {
+        let path = match file.name == found.entry {
+            true => root.to_owned(),
+            false => found.entry.is_empty().then(|| root.join(&file.name))?,
+        };
+        above.iter().find_map(|(folder, stamps)| {
+            let name = path.strip_prefix(folder).ok()?.to_str()?;
+            stamps
+                .get(version_stamp(
+                    folder,
+                    name,
+                    file.version.as_ref()?,
+                    file.bytes,
+                ))
+                .filter(|content| store.has(&content.digest))
+        })
+    }
+}
+
 /// A file that a manifest lists is taken to change only with that. None if nothing tells changes.
 fn stamp_of(found: &RemoteFiles, root: &Path, file: &RemoteFile) -> Option<Stamp> {
     let of_manifest = || {
@@ -161,12 +203,17 @@ fn stamp_of(found: &RemoteFiles, root: &Path, file: &RemoteFile) -> Option<Stamp
             .binary_search_by(|file| file.name.cmp(&found.entry));
         found.files[manifest.ok()?].version.as_ref()
     };
-    Some(Stamp::new(&[
+    let version = file.version.as_ref().or_else(of_manifest)?;
+    Some(version_stamp(root, &file.name, version, file.bytes))
+}
+
+fn version_stamp(root: &Path, name: &str, version: &str, bytes: Option<u64>) -> Stamp {
+    Stamp::new(&[
         root.as_os_str().as_encoded_bytes(),
-        file.name.as_bytes(),
-        file.version.as_ref().or_else(of_manifest)?.as_bytes(),
-        &file.bytes.unwrap_or(u64::MAX).to_le_bytes(),
-    ]))
+        name.as_bytes(),
+        version.as_bytes(),
+        &bytes.unwrap_or(u64::MAX).to_le_bytes(),
+    ])
 }
 
 struct Destination<'a> {
