@@ -159,6 +159,14 @@ impl<L: Log> Leader<L> {
     }
 
     fn copied(&mut self, agent: AgentRef, session: SessionId, mut copied: Copied) {
+        let answer = self.sessions.agent(&agent.node).and_then(|asked| {
+            self.copies
+                .inventory
+                .older_answer(&agent.node, asked, &copied)
+        });
+        if let Some(problem) = answer {
+            return self.copies_verified(&agent.node, vec![problem]);
+        }
         if let CopyOutcome::Kept { is_shared, .. } = &mut copied.outcome {
             *is_shared &= self.cluster.version() >= ClusterVersion::PORTABLE;
         }

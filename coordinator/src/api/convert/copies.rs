@@ -73,7 +73,7 @@ fn kept(which: v1::KeptCheckpoint) -> Result<KeptCheckpoint, Status> {
 
 pub(super) fn verify(copies: &[ExpectedCopy]) -> v1::VerifyCopies {
     let copies = copies.iter().map(|copy| v1::ExpectedCopy {
-        checkpoint: Some(manifest(&copy.job, &copy.checkpoint)),
+        checkpoint: Some(manifest(&copy.which.job, &copy.checkpoint)),
         has_manifest: copy.checkpoint.manifest_written,
         rehash: copy.rehash,
         write_manifest: copy.write_manifest,

@@ -3,6 +3,9 @@
 //! A pass covers all copies of one node, batch by batch, also those that it has lost. It runs in
 //! each new session, periodically, and when a drain or a restore depends on it. Agents can't list
 //! their checkpoints unasked, as each job chooses its own folder.
+//!
+//! An agent of an earlier release is asked for one copy at a time, with an order to keep it that
+//! names no source. It then looks for the manifest, which reveals an emptied disk but no damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +16,7 @@ use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::time::Moment;
 use convoy_state_machine::{Cluster, Command};
 
+use super::{Copied, CopyOutcome, KeptCheckpoint};
 use crate::leader::AgentDirective;
 use crate::leader::sessions::{AgentSession, SessionId, Sessions};
 
@@ -26,7 +30,7 @@ const BATCH_COPIES: usize = 16;
 /// A copy that an agent is to verify.
 #[derive(Clone, Debug)]
 pub(crate) struct ExpectedCopy {
-    pub(crate) job: JobId,
+    pub(crate) which: KeptCheckpoint,
     /// With the folder of that node, and whether it has the manifest.
     pub(crate) checkpoint: Checkpoint,
     /// Whether the slices are read even if they seem unchanged.
@@ -117,11 +121,11 @@ impl Inventory {
         }
     }
 
-    /// True also for an agent of an earlier release, which can't be asked.
+    /// True also for an agent that is too old to be asked.
     pub(in crate::leader) fn is_verified(&self, node: &NodeId, sessions: &Sessions) -> bool {
         self.nodes.get(node).is_none_or(|known| {
             sessions.agent(node).is_some_and(|agent| {
-                !agent.verifies_copies || (known.is_verified && known.session == Some(agent.id))
+                !can_be_asked(agent) || (known.is_verified && known.session == Some(agent.id))
             })
         })
     }
@@ -129,7 +133,7 @@ impl Inventory {
     /// Starts the passes that are due.
     pub(in crate::leader) fn poll(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
         for (node, known) in &mut self.nodes {
-            let Some(agent) = sessions.agent(node).filter(|agent| agent.verifies_copies) else {
+            let Some(agent) = sessions.agent(node).filter(|agent| can_be_asked(agent)) else {
                 continue;
             };
             if known.session.replace(agent.id) != Some(agent.id) {
@@ -139,12 +143,37 @@ impl Inventory {
                         .pending
                         .drain(..)
                         .filter(|copy| copy.rehash)
-                        .map(|copy| copy.job),
+                        .map(|copy| copy.which.job),
                 );
             }
-            if known.pending.is_empty() && (!known.is_verified || now >= known.next_pass) {
+            let is_due = agent.verifies_copies && now >= known.next_pass;
+            if known.pending.is_empty() && (!known.is_verified || is_due) {
                 known.continue_pass(node, agent, cluster, now);
             }
+        }
+    }
+
+    /// If this answers the open request to an agent of an earlier release: the problem that it
+    /// found, as for [`Self::verified`].
+    pub(in crate::leader) fn older_answer(
+        &self,
+        node: &NodeId,
+        agent: &AgentSession,
+        copied: &Copied,
+    ) -> Option<String> {
+        let known = self
+            .nodes
+            .get(node)
+            .filter(|known| !agent.verifies_copies && known.session == Some(agent.id))?;
+        let asked = known.pending.first().filter(|asked| {
+            (&asked.which.job, asked.which.key.step) == (&copied.job, copied.step)
+        })?;
+        match copied.outcome {
+            CopyOutcome::Kept { .. } => Some(String::new()),
+            CopyOutcome::Failed { .. } => {
+                Some(format!("{} is missing", asked.checkpoint.key.folder))
+            }
+            CopyOutcome::Deleted => None,
         }
     }
 
@@ -158,12 +187,14 @@ impl Inventory {
         now: Moment,
     ) -> Vec<Command> {
         let is_answered = |known: &&mut NodeInventory| {
-            known.session == Some(agent.id) && known.pending.len() == problems.len()
+            known.session == Some(agent.id) && (1..=known.pending.len()).contains(&problems.len())
         };
         let Some(known) = self.nodes.get_mut(node).filter(is_answered) else {
             return Vec::new();
         };
-        let answers = std::mem::take(&mut known.pending).into_iter().zip(problems);
+        let answers = Vec::from_iter(known.pending.drain(..problems.len()))
+            .into_iter()
+            .zip(problems);
         known.continue_pass(node, agent, cluster, now);
         answers
             .filter_map(|(copy, problem)| copy.correction(agent.agent_ref(node), problem))
@@ -192,19 +223,31 @@ impl NodeInventory {
             if copies.is_empty() && job.phase.is_over() {
                 self.jobs.remove(&number);
             }
-            self.pending.extend(copies);
+            let is_findable = |copy: &ExpectedCopy| {
+                agent.verifies_copies || (!copy.is_lost && copy.checkpoint.manifest_written)
+            };
+            self.pending.extend(copies.into_iter().filter(is_findable));
         }
         if self.pending.is_empty() {
             (self.is_verified, self.cursor) = (true, 0);
             self.next_pass = now.plus_ms(PERIOD_MS + PERIOD_PER_JOB_MS * self.jobs.len() as u64);
-        } else if agent
-            .outbound
-            .send(AgentDirective::VerifyCopies(self.pending.clone()))
-            .is_err()
-        {
+            return;
+        }
+        let request = match agent.verifies_copies {
+            true => AgentDirective::VerifyCopies(self.pending.clone()),
+            false => AgentDirective::KeepCopy {
+                which: self.pending[0].which.clone(),
+                from: Vec::new(),
+            },
+        };
+        if agent.outbound.send(request).is_err() {
             self.session = None;
         }
     }
+}
+
+fn can_be_asked(agent: &AgentSession) -> bool {
+    agent.verifies_copies || !agent.offer.copies_address.is_empty()
 }
 
 fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> {
@@ -226,7 +269,7 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
         checkpoint.key.folder.clone_from(&holder.folder);
         checkpoint.manifest_written = holder.manifest_written;
         Some(ExpectedCopy {
-            job: job.id.clone(),
+            which: super::kept(job, &checkpoint, node),
             checkpoint,
             rehash,
             write_manifest,
@@ -240,7 +283,7 @@ fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> 
 impl ExpectedCopy {
     /// None if the state is right about this copy. `problem` is empty for an intact one.
     fn correction(self, agent: AgentRef, problem: String) -> Option<Command> {
-        let (job, (generation, step)) = (self.job, self.checkpoint.id());
+        let (job, (generation, step)) = (self.which.job, self.checkpoint.id());
         match (self.is_lost, problem.is_empty()) {
             (false, false) => {
                 tracing::warn!(%job, %step, node = %agent.node, problem, "a copy of a checkpoint is lost");

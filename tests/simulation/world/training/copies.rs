@@ -137,7 +137,7 @@ impl World {
             if is_intact && copy.write_manifest {
                 self.storage.write_manifest(node, expected);
             }
-            if is_intact {
+            if is_intact || self.is_mutated(Mutation::CopiesAreNotVerified) {
                 ""
             } else {
                 "it is missing or damaged"

@@ -148,7 +148,9 @@ impl World {
             (known.session, known.is_open) = (Some(id), false);
         }
         let copies = self.plan.has_own_disks || self.plan.inputs.is_some();
-        let verifies = !self.is_mutated(super::plan::Mutation::CopiesAreNotVerified);
+        // Agents of earlier releases can't complete a copy that a second writer left.
+        let verifies =
+            self.plan.replaced_disks == 0 || self.plan.workers > 1 || process.is_multiple_of(2);
         let hello = match self.agents.get(&process) {
             Some(agent) => Up::Agent(agent.hello(self.plan.slots, copies, verifies)),
             None => match self.workers.get(&process) {
