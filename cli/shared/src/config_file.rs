@@ -150,6 +150,9 @@ impl ConfigFile {
     /// # Errors
     /// If the disk refuses.
     pub fn save(&self) -> anyhow::Result<()> {
+        if fs::read_to_string(&self.file).is_ok_and(|old| old == self.document.to_string()) {
+            return Ok(());
+        }
         let permissions = fs::metadata(&self.file).map(|old| old.permissions());
         convoy_files::ensure_folder(self.file.parent().unwrap_or(Path::new(".")))?;
         if let Some(old) = &self.replaced {

@@ -133,30 +133,44 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
         )?;
     }
     apply_flags(host, arguments)?;
-    let known = host.checked::<AgentConfig>()?.coordinators;
-    if !known.contains(&arguments.address) {
-        // Without an answer the typed address may be wrong, so the others stay.
-        let others = reply
-            .as_ref()
-            .map_or(known, |reply| members(reply).into_values().collect());
-        set_coordinators(host, &arguments.address, &others);
-        notice(format_args!(
-            "added {} to `coordinators` in {}",
-            arguments.address,
-            host.config.file().display()
-        ));
-    }
+    store_typed_address(host, &arguments.address, reply.as_ref())?;
     if let Some(reply) = reply {
         let Some(Issued::Node(signed)) = reply.credentials else {
             bail!(OTHER_ROLE)
         };
-        Identity::write_node(&host.credentials, &key, &signed.chain, signed.lifetime_s)?;
-        notice(format_args!(
-            "this host is node {name} of cluster {}",
-            reply.cluster
-        ));
+        match Identity::write_node(&host.credentials, &key, &signed.chain, signed.lifetime_s) {
+            Ok(_) => notice(format_args!(
+                "this host is node {name} of cluster {}",
+                reply.cluster
+            )),
+            // On a full or read-only disk it must still start, to serve its checkpoints.
+            Err(_) if is_member => notice(format_args!(
+                "node {name} keeps the certificate that it has, as {} can't be written to",
+                host.credentials.display()
+            )),
+            Err(error) => return Err(error.into()),
+        }
     }
     host.config.save()
+}
+
+fn store_typed_address(
+    host: &mut Host,
+    typed: &CoordinatorAddress,
+    reply: Option<&v1::JoinReply>,
+) -> anyhow::Result<()> {
+    let known = host.checked::<AgentConfig>()?.coordinators;
+    if !known.contains(typed) {
+        // Without an answer the typed address may be wrong, so the others stay.
+        let others = reply.map_or(known, |reply| members(reply).into_values().collect());
+        set_coordinators(host, typed, &others);
+        notice(format_args!(
+            "added {} to `coordinators` in {}",
+            typed,
+            host.config.file().display()
+        ));
+    }
+    Ok(())
 }
 
 fn set_coordinators(host: &mut Host, typed: &CoordinatorAddress, others: &[CoordinatorAddress]) {
