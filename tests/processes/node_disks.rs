@@ -88,6 +88,11 @@ fn last_copy_of_a_final_model_is_named_before_and_after_it_goes() {
         &site.convoy("fetch photos-1").unwrap_err(),
         &["final model of step 4 was lost", "with node b"],
     );
+    let doctor = site.command("doctor").output().unwrap().stdout;
+    assert_says(
+        &String::from_utf8_lossy(&doctor),
+        &["photos-1: the final model of step 4 was lost"],
+    );
 }
 
 #[test]

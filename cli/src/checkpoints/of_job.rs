@@ -77,6 +77,14 @@ pub(super) fn best(view: &v1::JobView) -> anyhow::Result<Manifest> {
 }
 
 fn warn_unless_best(view: &v1::JobView, choice: CheckpointChoice) {
+    if let Some(lost) = view
+        .lost_checkpoints
+        .values()
+        .next_back()
+        .filter(|_| choice.best)
+    {
+        notice(format_args!("warning: {}", one_line(lost)));
+    }
     let note = convoy_status::Job::from(view.clone()).best_not_kept;
     if let Some(note) = note.filter(|_| choice.best) {
         notice(format_args!(

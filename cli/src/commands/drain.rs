@@ -56,7 +56,7 @@ async fn until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
         let mut view = nodes.describe(id).await?;
         if let Some(lost) = &view.would_lose {
             bail!(
-                "the disk of node {id} is still needed: {}\nIts workers have left, and it may be switched off if it returns with that disk. Otherwise add or repair another node and repeat this command, or save the models with `convoy fetch` and remove their jobs with `convoy rm --models`.",
+                "the disk of node {id} is still needed: {}\nIts workers have left, and it may be switched off if it returns with that disk. Otherwise add or repair another node and repeat this command, or save the models with `convoy fetch`, cancel their jobs, and remove them with `convoy rm --models`.",
                 one_line(lost)
             );
         }

@@ -36,9 +36,7 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
         }
     })?;
     let is_lost = !view.lost_checkpoints.is_empty();
-    if is_lost {
-        super::warn(&view.warnings);
-    }
+    super::warn(&view.warnings);
     answer(match from_start {
         true => format!("job {job} begins again from its first step"),
         false if is_lost && view.checkpoints.is_empty() => {

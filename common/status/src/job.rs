@@ -241,7 +241,9 @@ impl From<v1::JobView> for Job {
             goodput: view.goodput.map(Goodput::from),
             test_accuracy: evaluations.last().and_then(Evaluation::accuracy),
             best_step: view.best_step,
-            best_not_kept: best.and_then(|best| not_kept(best, &checkpoints, state)),
+            best_not_kept: best
+                .filter(|best| !view.lost_checkpoints.contains_key(&best.step))
+                .and_then(|best| not_kept(best, &checkpoints, state)),
             staging: view.staging.map(Staging::from),
             evaluations,
             classes: view.classes.into_iter().map(ClassResult::from).collect(),

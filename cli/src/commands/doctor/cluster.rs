@@ -27,6 +27,7 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
         "cluster",
         &format!("has a leader and {}", count(nodes.len() as u64, "node")),
     );
+    check_losses(report, &jobs).await;
     let has_users = endpoints.credentials().fingerprint().is_some();
     let accounts = AccountsClient::new(Caller::new(endpoints));
     let is_viewer =
@@ -68,6 +69,20 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
     }
 }
 
+async fn check_losses(report: &mut Report, jobs: &JobsClient) {
+    let all = match jobs.list_jobs(false).await {
+        Ok(all) => all,
+        Err(error) => return report.problem("jobs", &error.to_string(), "try again"),
+    };
+    for job in all.iter().filter(|job| job.has_lost_checkpoints) {
+        let (id, loss) = (&job.job_id, job.warnings.first().map_or("", String::as_str));
+        let hint = format!(
+            "bring back the node's disk, or give up: `convoy resume {id} --from-start` for a waiting job, `convoy rm {id} --models` for an ended one"
+        );
+        report.problem("job", &format!("{id}: {}", one_line(loss)), &hint);
+    }
+}
+
 /// By how much the node's clock differs from this one at least.
 async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, String> {
     let before = now_unix_ms();
@@ -104,7 +119,7 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
         Some(withheld) => report.problem(
             "node",
             &format!("{name}: {}{free}", withheld.reason),
-            "run `convoy doctor` there; a service needs `convoy setup --system`",
+            "run `convoy doctor` there; if libtorch is missing, a service needs `convoy setup --system`",
         ),
         None => report.fine(
             "node",

@@ -142,7 +142,7 @@ fn free_space(report: &mut Report, folder: &Path) {
         return;
     };
     let found = format!("{} free in {}", size(bytes), folder.display());
-    let hint = "make room, for example with `convoy prune`";
+    let hint = "make room, for example with `convoy prune --older-than 7d`";
     match bytes {
         0 => report.problem("space", &found, hint),
         1..LOW_SPACE_BYTES => report.note("space", &found, hint),

@@ -88,6 +88,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         state: job_state(job.phase).into(),
         reason: job.reason,
         warnings: job.warnings,
+        has_lost_checkpoints: job.has_lost_checkpoints,
         workers_wanted: job.wanted,
         scheduling: Some(super::scheduling::scheduling(&job.scheduling)),
         workers_live: job.live,

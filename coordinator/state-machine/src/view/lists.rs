@@ -32,6 +32,8 @@ pub struct JobSummary {
     pub reason: String,
     /// The first [`MAX_SUMMARY_WARNINGS`], cut likewise.
     pub warnings: Vec<String>,
+    /// If so, the first warning names one.
+    pub has_lost_checkpoints: bool,
     /// The most workers that it may have.
     pub wanted: u32,
     /// Its priority and its place in the queue.
@@ -123,6 +125,7 @@ pub fn job_summary(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobSummary {
         warnings: warnings
             .map(|warning| cut(warning, MAX_SUMMARY_REASON_BYTES))
             .collect(),
+        has_lost_checkpoints: !job.lost_checkpoints().is_empty(),
         wanted: job.wanted,
         scheduling,
         live,
