@@ -46,6 +46,9 @@ pub(crate) struct PredictArguments {
     /// Report the confusions of an evaluation, and draw its worst mistakes into this folder.
     #[arg(long, requires = "evaluate")]
     review: Option<PathBuf>,
+    /// Write the warnings about the data into this file as JSON, instead of printing them.
+    #[arg(long, requires = "evaluate")]
+    warnings: Option<PathBuf>,
     /// What `convoy export` needs.
     #[arg(long)]
     exchange: Option<Exchange>,
@@ -149,7 +152,19 @@ impl<'a> Predictor<'a> {
             self.send_noise()?;
             return line::tell(&Reply::Finished(Vec::new()));
         }
-        let sources = Samples::open(self.arguments, &self.model.task, &self.trained)?;
+        let mut warnings = Vec::new();
+        let sources = Samples::open(
+            self.arguments,
+            &self.model.task,
+            &self.trained,
+            &mut warnings,
+        )?;
+        match &self.arguments.warnings {
+            Some(file) => {
+                convoy_files::replace(file, |writer| Ok(serde_json::to_writer(writer, &warnings)?))?
+            }
+            None => warnings.iter().for_each(convoy_output::notice),
+        }
         if self.arguments.exchange == Some(Exchange::Calibration) {
             sources
                 .iter()

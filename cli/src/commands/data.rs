@@ -4,14 +4,15 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use convoy_cli::spec_file;
-use convoy_cli::words::count;
+use convoy_cli::words::{count, printable};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
-use convoy_data::{ImagesError, Packing, pack, spec_lines};
+use convoy_data::{Files, ImagesError, Packing, Split, pack, spec_lines};
 use convoy_output::{answer, notice};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::broken_images::BrokenSamples;
+use super::new::print_guesses;
 use super::spec::class_list;
 use crate::arguments::{CheckArguments, PackArguments};
 
@@ -56,7 +57,10 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
 fn labelled_or_all(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Option<Task>)> {
     let folder = &arguments.folder;
     let error = match spec_file::recognise(folder, None, &arguments.reading.choices()) {
-        Ok(found) => return Ok((found.images, None)),
+        Ok(found) => {
+            print_guesses(&found);
+            return Ok((found.images, None));
+        }
         Err(error) => error,
     };
     let is_unlabelled = matches!(error.downcast_ref(), Some(ImagesError::Unrecognised { .. }));
@@ -83,6 +87,11 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
         longest_side: arguments.longest_side,
     };
     let found = spec_file::recognise(&arguments.folder, None, &arguments.reading.choices())?;
+    print_guesses(&found);
+    let classifier = Task::classifier([0; 3], 0);
+    for warning in Files::default().warnings(&found.images, &classifier, Split::Train) {
+        notice(printable(&warning));
+    }
     // It draws nothing where there is no terminal.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let splits = pack(&found.images, &arguments.out, packing, &|| bar.inc(1));

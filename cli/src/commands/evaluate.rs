@@ -49,6 +49,8 @@ struct ByMetric<'a> {
     samples: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     training_samples: Option<u64>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [String],
     /// Why each of the others could not.
     unreadable: Vec<&'a String>,
     class_names: &'a [String],
@@ -61,6 +63,8 @@ struct ByClass<'a> {
     images: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     training_samples: Option<u64>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    warnings: &'a [String],
     correct: u64,
     accuracy: Option<f64>,
     top5_accuracy: Option<f64>,
@@ -92,16 +96,20 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     let data = std::slice::from_ref(&arguments.data);
     let mut options = vec!["--evaluate".into()];
     options.extend(arguments.gpu.then(|| "--gpu".into()));
-    let pictures = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
     if let Some(file) = &arguments.report {
         result_file::check("--report", file)?;
-        options.push(option("--review=", pictures.path()));
+        options.push(option("--review=", scratch.path()));
     }
+    let warnings = scratch.path().join("warnings.json");
+    options.push(option("--warnings=", &warnings));
     let model = ModelFile::find(&arguments.model)?;
     let mut results = Results::compute(&model, &options, data)?;
+    let warnings = std::fs::read(&warnings).context("cannot read the worker's warnings")?;
+    results.warnings = serde_json::from_slice(&warnings)?;
     match overlap::training_samples(arguments, model.path(), &results) {
         Ok(found) => results.training_samples = (found > 0).then_some(found),
-        Err(why) => notice(format_args!(
+        Err(why) => results.warnings.push(format!(
             "note: not checked for training images, which would make the result too good: {why}"
         )),
     }
@@ -118,6 +126,9 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
     match results.is_classifier {
         true => print_by_class(&results, arguments.output)?,
         false => print_by_metric(&results, arguments.output)?,
+    }
+    for warning in &results.warnings {
+        notice(printable(warning));
     }
     overlap_warning(&results).iter().for_each(notice);
     Ok(code)
@@ -149,6 +160,7 @@ fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
             let all = ByMetric {
                 samples,
                 training_samples: results.training_samples,
+                warnings: &results.warnings,
                 unreadable,
                 class_names,
                 metrics,
@@ -193,6 +205,7 @@ fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
             answer(serde_json::to_string_pretty(&ByClass {
                 images,
                 training_samples: results.training_samples,
+                warnings: &results.warnings,
                 correct: by_class.iter().map(|class| class.correct).sum(),
                 accuracy: top1,
                 top5_accuracy: top5,

@@ -94,6 +94,12 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+pub(super) fn print_guesses(found: &Recognised) {
+    for note in &found.notes {
+        notice(format_args!("note: {}", printable(note)));
+    }
+}
+
 /// How the data are read, and the built-in network for their labels.
 fn built_in(data: &Path, arguments: &NewArguments) -> anyhow::Result<(Recognised, Lines)> {
     let NewArguments {
@@ -181,11 +187,8 @@ fn report(found: &Recognised, workload: &Workload) {
         "layout {layout}: {}",
         printable(&found.evidence)
     ));
-    let guesses = found
-        .notes
-        .iter()
-        .map(|note| format!("note: {}", printable(note)));
-    guesses.chain(workload.notes.clone()).for_each(notice);
+    print_guesses(found);
+    workload.notes.iter().for_each(notice);
 }
 
 fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {

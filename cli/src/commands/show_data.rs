@@ -28,7 +28,9 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     let mut spec: JobSpec = convoy_documents::read(&arguments.spec)?;
     spec.training.seed = arguments.seed.unwrap_or(spec.training.seed);
     let task = convoy_network::task_of(&spec.model).context("model.file can't be used")?;
-    let splits = spec_file::open_data(&spec.data, &spec.model)?;
+    let (splits, notes) =
+        spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), false)?;
+    notes.iter().for_each(notice);
     let (name, dataset) = match arguments.split {
         SplitName::Train => ("training", splits.train),
         SplitName::Test => ("test", splits.test),

@@ -134,6 +134,8 @@ impl<'a> Sweep<'a> {
             );
             let trial = self.prepare_trial(&source, settings).await;
             let trial = trial.with_context(|| format!("the trial {named} can't be trained"))?;
+            let is_new = |note: &&String| trials.iter().all(|other| !other.notes.contains(note));
+            trial.notes.iter().filter(is_new).for_each(notice);
             if trials
                 .iter()
                 .all(|other| other.spec.name != trial.spec.name)

@@ -235,4 +235,36 @@ impl Files {
         let splits = files.open(spec, classes, task)?;
         Ok((splits, files.take_notes()))
     }
+
+    /// The notes of [`Files::inspect`] about files and rows, for a command that reads the split
+    /// `wanted` itself, and so meets its errors. Other splits may be unreadable.
+    #[must_use]
+    pub fn warnings(&self, spec: &ImagesSpec, task: &Task, wanted: Split) -> Vec<String> {
+        let files = self.audited(false);
+        let _ = files.scope(|| read_all_splits(spec, task, wanted));
+        files.take_notes()
+    }
+}
+
+/// Which files are unused is known only once every split is read.
+fn read_all_splits(spec: &ImagesSpec, task: &Task, wanted: Split) -> Result<(), ImagesError> {
+    let located = Located::new(spec)?;
+    if spec.test.is_some() {
+        located.read(Split::Test, task)?;
+        // An evaluation must not unpack the training split for this.
+        if wanted == Split::Test
+            && matches!(
+                sources::find("data.train", &located.spec.train)?,
+                Source::Tables(_)
+            )
+        {
+            return Ok(());
+        }
+    }
+    located.read(Split::Train, task)?;
+    if spec.validation.is_some() {
+        located.read(Split::Validation, task)?;
+    }
+    located.files.scope(|| unused::count(&located));
+    Ok(())
 }

@@ -39,6 +39,7 @@ impl Samples {
         arguments: &PredictArguments,
         task: &Task,
         model: &TrainedModel,
+        warnings: &mut Vec<String>,
     ) -> anyhow::Result<Vec<Self>> {
         let PredictArguments { data, evaluate, .. } = arguments;
         let split = match arguments.exchange == Some(Exchange::Calibration) {
@@ -46,14 +47,21 @@ impl Samples {
             false => Split::Test,
         };
         if !task.is_classifier {
-            let table =
-                |path: &PathBuf| table(path, evaluate.then_some(split), task.clone(), model);
+            let table = |path: &PathBuf| {
+                table(
+                    path,
+                    evaluate.then_some(split),
+                    task.clone(),
+                    model,
+                    warnings,
+                )
+            };
             return data.iter().map(table).collect();
         }
         let mut files = Vec::new();
         for path in data {
             if *evaluate {
-                let labelled = labelled(path, split, task, model)?.into_iter();
+                let labelled = labelled(path, split, task, model, warnings)?.into_iter();
                 files.extend(labelled.map(|(file, label)| (file, Some(label))));
             } else {
                 files.extend(image_files(path)?.into_iter().map(|file| (file, None)));
@@ -166,6 +174,7 @@ fn table(
     wanted: Option<Split>,
     mut task: Task,
     model: &TrainedModel,
+    warnings: &mut Vec<String>,
 ) -> anyhow::Result<Samples> {
     let Some(wanted) = wanted else {
         task.targets.clear();
@@ -183,10 +192,9 @@ fn table(
             "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
         );
     }
+    warnings.extend(Files::default().warnings(&spec, &task, split));
     let table = TaskDataset::for_model(&spec, split, task, model)?;
-    for note in table.notes() {
-        notice(format_args!("note: {note}"));
-    }
+    warnings.extend(table.notes().iter().map(|note| format!("note: {note}")));
     Ok(Samples::Table(table.into()))
 }
 
@@ -268,12 +276,17 @@ fn labelled(
     wanted: Split,
     task: &Task,
     model: &TrainedModel,
+    warnings: &mut Vec<String>,
 ) -> anyhow::Result<Vec<(PathBuf, u32)>> {
+    let mut read = |spec: &ImagesSpec, split| {
+        warnings.extend(Files::default().warnings(spec, task, split));
+        labelled_images(spec, split, &model.classes)
+    };
     match measured(path, wanted, task, model) {
-        Ok((spec, split)) => Ok(labelled_images(&spec, split, &model.classes)?),
+        Ok((spec, split)) => Ok(read(&spec, split)?),
         Err(error) => {
             let implied = undivided(ImagesSpec::new(path.into(), None));
-            labelled_images(&implied, Split::Train, &model.classes).map_err(|_| error)
+            read(&implied, Split::Train).map_err(|_| error)
         }
     }
 }

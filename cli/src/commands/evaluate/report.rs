@@ -56,7 +56,11 @@ pub(super) fn page(title: &str, results: &Results) -> anyhow::Result<String> {
     if let Some(warning) = overlap_warning(results) {
         write!(html, "; <strong>{}</strong>", text(&warning))?;
     }
-    html += ".</p><h2>Metrics</h2><table id=\"metrics\">";
+    html += ".</p>";
+    for warning in &results.warnings {
+        write!(html, "<p>{}</p>", text(warning))?;
+    }
+    html += "<h2>Metrics</h2><table id=\"metrics\">";
     for metric in &results.metrics {
         let value = metric.value.map_or_else(|| "–".to_owned(), decimal);
         write!(

@@ -30,6 +30,8 @@ pub(in crate::commands) struct Results {
     pub(in crate::commands) review: Option<Review>,
     /// Of an evaluation: how many samples were found in the training split, if any.
     pub(in crate::commands) training_samples: Option<u64>,
+    /// Of an evaluation: what is missing from the data, left out, or not checked.
+    pub(in crate::commands) warnings: Vec<String>,
 }
 
 impl Results {

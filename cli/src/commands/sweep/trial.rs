@@ -13,6 +13,8 @@ const MAX_STEM_BYTES: usize = 55;
 const DIGEST_DIGITS: usize = 8;
 
 pub(super) struct Trial {
+    /// What may be a mistake in its data.
+    pub(super) notes: Vec<String>,
     /// Its values of the keys of `--over`.
     pub(super) settings: Vec<Setting>,
     /// With paths as they are written.
@@ -52,6 +54,7 @@ impl Trial {
             digest.to_hex().as_str()
         );
         Ok(Self {
+            notes: data.map_or(Vec::new(), |data| data.notes.clone()),
             settings,
             spec,
             job: None,
