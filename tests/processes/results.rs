@@ -47,6 +47,11 @@ fn evaluation_counts_training_images_and_a_reused_head_follows_its_classes() {
     let all = bench.json("evaluate a.safetensors --data photos");
     assert!(all["warnings"].to_string().contains("lost.part"), "{all}");
     bench.expect("data pack photos --out packed", 0, "lost.part");
+    bench.expect(
+        "evaluate a.safetensors --data packed/train-000000.tar",
+        0,
+        &warning,
+    );
     fs::rename(photos.join("apple"), photos.join("zebra")).unwrap();
     let onward = "--set model.init=a.safetensors --set optimizer.learning_rate=1e-9";
     bench.expect(&format!("{RUN} {onward}"), 0, "starts anew for zebra");

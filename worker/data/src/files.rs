@@ -138,7 +138,8 @@ impl Files {
     }
 
     /// The same files, with archives as folders.
-    pub(crate) fn with_archives(self, includes_tar: bool) -> Self {
+    #[must_use]
+    pub fn with_archives(self, includes_tar: bool) -> Self {
         let archives = Archives {
             includes_tar,
             indexes: Mutex::default(),

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use convoy_checkpoint::WeightsFile;
 use convoy_cli::spec_file::{download_store, open_data};
 use convoy_common::spec::{DataFiles, JobSpec};
-use convoy_files::sha256_of;
+use convoy_data::Files;
 
 use crate::arguments::EvaluateArguments;
 use crate::checkpoints::job_named;
@@ -42,7 +42,15 @@ pub(super) fn training_samples(
     let splits = open_data(&spec.data, &file.trained_model()?.model_spec(model));
     let train = splits.context("the job's data can't be opened here")?.train;
     let trained = Vec::from_iter((0..train.len()).filter_map(|index| train.path(index)));
-    Ok(count_shared(&measured, &trained))
+    let shared = count_shared(&measured, &trained);
+    let are_files = |paths: &[PathBuf]| paths.first().is_none_or(|path| path.is_file());
+    ensure!(
+        shared > 0
+            || trained.len() <= MAX_FILES_FOR_RENAMED_COPIES
+            || (are_files(&measured) && are_files(&trained)),
+        "among more than {MAX_FILES_FOR_RENAMED_COPIES} training images, copies are found by their names, which archives may not keep"
+    );
+    Ok(shared)
 }
 
 /// The relative paths of a cluster's job start from the folder of a spec in `--data`, or else from
@@ -67,21 +75,27 @@ fn count_shared(measured: &[PathBuf], trained: &[PathBuf]) -> u64 {
     let is_other = |path: &&PathBuf| canonical(path).is_none_or(|path| !paths.contains(&path));
     let others = Vec::from_iter(measured.iter().filter(is_other));
     let needs_name = trained.len() > MAX_FILES_FOR_RENAMED_COPIES;
+    let files = Files::default().with_archives(true);
+    let digest = |path: &Path| {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader(files.stream(path).ok()?.0).ok()?;
+        Some(*hasher.finalize().as_bytes())
+    };
     let key = |path: &Path| {
         let name = path.file_name().filter(|_| needs_name).map(PathBuf::from);
-        Some((path.metadata().ok()?.len(), name))
+        Some((files.stream(path).ok()?.1, name))
     };
     let keys = others.iter().filter_map(|path| key(path));
     let mut digests = BTreeMap::from_iter(keys.map(|key| (key, BTreeSet::new())));
     for path in trained {
         if let Some(candidates) = key(path).and_then(|key| digests.get_mut(&key)) {
-            candidates.extend(sha256_of(path));
+            candidates.extend(digest(path));
         }
     }
     let copies = others.iter().filter(|path| {
         let candidates = key(path).and_then(|key| digests.get(&key));
         candidates.is_some_and(|all| {
-            !all.is_empty() && sha256_of(path).is_ok_and(|own| all.contains(&own))
+            !all.is_empty() && digest(path).is_some_and(|own| all.contains(&own))
         })
     });
     (measured.len() - others.len() + copies.count()) as u64

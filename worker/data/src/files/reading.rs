@@ -6,6 +6,16 @@ use std::path::Path;
 
 use super::{Files, Seen, audit, locate};
 
+impl Files {
+    /// The content of a file of this source, and its length.
+    ///
+    /// # Errors
+    /// If it or its archive can't be opened.
+    pub fn stream(&self, path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
+        self.scope(|| stream(path))
+    }
+}
+
 /// A file to be read from start to end, and its length. Pinned content was verified when it was
 /// staged.
 pub(crate) fn stream(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
