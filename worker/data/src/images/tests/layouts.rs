@@ -1,6 +1,7 @@
 //! Datasets are written in every layout, recognised, and read back.
 
 mod cases;
+mod doubts;
 mod hugging_face;
 mod notation;
 mod parquet_writer;

@@ -267,7 +267,7 @@ fn in_several_columns<'t>(
     columns.filter(|columns| columns.len() > 1)
 }
 
-fn may_hold(table: &Profile, column: &str, kind: &Kind) -> bool {
+pub(super) fn may_hold(table: &Profile, column: &str, kind: &Kind) -> bool {
     let is_file = |extensions: &'static [&str]| {
         move |cell: &Value| {
             let name = Path::new(cell.as_str().unwrap_or_default());

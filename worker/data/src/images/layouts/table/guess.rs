@@ -126,6 +126,12 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
         part.fit = Fit::Named;
     }
     (part.evidence, part.notes) = (evidence(&part), notes(&part.keys));
+    if let Some((edges, _)) = table.box_columns().filter(|_| is_class) {
+        part.notes.push(format!(
+            "the boxes in {} are not used; `convoy new --task detection` learns them",
+            listed(&edges)
+        ));
+    }
     let others = other_labels(table, &part.keys);
     if !others.is_empty() {
         part.notes.push(format!(

@@ -2,8 +2,9 @@
 
 use convoy_common::spec::LabelsSpec;
 use convoy_common::task::{Field, Kind};
+use serde_json::Value;
 
-use super::fields::{Guess, MORE_LABELS};
+use super::fields::{Guess, MORE_LABELS, may_hold};
 use super::profile::{COLUMNS_TRIED, Profile};
 use crate::images::layouts::main_target;
 use crate::images::recognition::names::has_label_word;
@@ -23,7 +24,7 @@ fn typed<'t>(table: &'t Profile, keys: &LabelsSpec) -> Vec<(&'t String, LabelKin
         .collect()
 }
 
-/// The columns that `keys` don't use, although their types or names are those of labels.
+/// The columns that `keys` don't use, although their types, names or values are those of labels.
 pub(super) fn other_labels(table: &Profile, keys: &LabelsSpec) -> Vec<String> {
     let used = keys
         .columns
@@ -31,10 +32,17 @@ pub(super) fn other_labels(table: &Profile, keys: &LabelsSpec) -> Vec<String> {
         .flatten()
         .chain(&keys.image_column)
         .chain(&keys.split_column);
+    let free = table.free_columns(&[]);
+    let has_class_names = |column: &String| {
+        free.contains(&column)
+            && table.all(column, Value::is_string)
+            && may_hold(table, column, &Kind::Class)
+    };
     let is_other = |column: &&String| {
         let name = column_name(column);
         let is_named = has_label_word(column) || LABELS.contains(&&*name) || name == "bbox";
-        let is_label = table.label_kind(column).is_some() || (is_named && table.types.has_images());
+        let is_label = table.label_kind(column).is_some()
+            || (table.types.has_images() && (is_named || has_class_names(column)));
         is_label && used.clone().all(|own| own != *column)
     };
     table

@@ -1,0 +1,30 @@
+//! Data that can be read, though perhaps not as they are meant.
+
+use super::*;
+
+/// Of the notes, or of the error.
+#[track_caller]
+fn assert_mentions(set: &Set<'_>, target: Target, expected: &str) {
+    let read = set.read(set.root, target, &Choices::default());
+    let text = read.map_or_else(|error| error, |read| read.notes);
+    assert!(text.contains(expected), "{text}");
+}
+
+#[test]
+fn unused_columns_of_boxes_and_class_names_are_named() {
+    with_fruit(|set| {
+        set.images("images/{i}.png");
+        set.table(
+            "labels.csv",
+            "file,class,xmin,ymin,xmax,ymax",
+            "{i}.png,{c},2,2,9,9",
+        );
+        assert_mentions(set, Target::Class, "--task detection");
+    });
+    with_fruit(|set| {
+        let row =
+            |scene: &Scene| json!({"label": scene.class() % 2, "kind": set.fill("{c}", scene)});
+        set.parquet("train", &json!({}), row);
+        assert_mentions(set, Target::Class, "other labels may be in \"kind\"");
+    });
+}
