@@ -62,7 +62,7 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         found.images.labels.skip_missing = true;
     }
     let mut text = spec(&name, &found.images, &network, None)?;
-    let (first, workload) = checked(&text, &out)?;
+    let (first, workload) = checked(&text, &out).inspect_err(|_| print_guesses(&found))?;
     report(&found, &workload);
     if arguments.network.is_some() {
         starting_weights::check(&first, &workload)?;

@@ -104,6 +104,7 @@ pub(crate) fn open(
         .scope(|| contents::note_losses(&files, &spec.pixels));
     let read = |split| Ok(classified(&located, split, Some(&names))?.0);
     let splits = split(&located, files, read, Listing::split, Listing::len)?;
+    check_several_labels(&located.spec.train, &splits.train, &names)?;
     let names = all_names(names, classes);
     let dataset = |files| ImagesDataset {
         files,
@@ -183,6 +184,19 @@ fn checked_classes(
         }),
         classes => Ok(classes.unwrap_or(found)),
     }
+}
+
+/// Data may list several classes, and have images of only one. `train` is not empty.
+fn check_several_labels(path: &Path, train: &Listing, names: &[String]) -> Result<(), ImagesError> {
+    let (count, first) = (train.len(), train.label(0));
+    if (1..count).any(|index| train.label(index) != first) {
+        return Ok(());
+    }
+    let reason = format!(
+        "all {count} training images are of the class {}, so nothing can be learned; add images of other classes, or choose other labels with --column or data.labels.columns",
+        error::cut(&names[first as usize])
+    );
+    audit::refuse_new_job(error::unusable(path, reason))
 }
 
 /// Whether a path of `[data]`, or a pattern, names anything on this machine.

@@ -28,3 +28,16 @@ fn unused_columns_of_boxes_and_class_names_are_named() {
         assert_mentions(set, Target::Class, "other labels may be in \"kind\"");
     });
 }
+
+#[test]
+fn training_split_with_one_of_its_listed_classes_is_refused() {
+    with_fruit(|set| {
+        let features = json!({"label": {"names": set.names}});
+        set.parquet("train", &features, |_| json!({"label": 1}));
+        assert_mentions(
+            set,
+            Target::Class,
+            "training images are of the class \"lime\"",
+        );
+    });
+}
