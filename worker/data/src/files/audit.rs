@@ -102,6 +102,11 @@ pub(crate) fn is_active() -> bool {
     with_audit(|_| ()).is_some()
 }
 
+/// Runs a check whose reads don't count as a use of the files.
+pub(crate) fn unrecorded<T>(check: impl FnOnce() -> T) -> T {
+    Files::current().unaudited().scope(check)
+}
+
 fn key(path: &Path) -> PathBuf {
     normalised(path).unwrap_or_else(|| path.to_path_buf())
 }

@@ -2,6 +2,7 @@
 //!
 //! Images in them are compressed together, so that none can be read alone. They are unpacked once into a tar archive beside the file.
 
+mod card;
 mod rows;
 mod schema;
 
@@ -60,6 +61,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     };
     shards::check(request.path, &tables)?;
     let path = tables.first().cloned().unwrap_or_default();
+    card::check(&path);
     if is_manifest(&path)? {
         let path = &path;
         return table::read_all(&Request { path, ..*request }, &tables);

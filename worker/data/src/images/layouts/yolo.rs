@@ -1,6 +1,6 @@
 //! YOLO: a text file of boxes or polygons for each image, and a YAML file with classes and splits.
 
-mod yaml;
+pub(super) mod yaml;
 
 use std::path::{Path, PathBuf};
 

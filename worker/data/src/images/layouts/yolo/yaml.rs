@@ -16,22 +16,32 @@ pub(super) type Keys = BTreeMap<String, (Vec<String>, bool)>;
 
 /// Children are indexes of earlier nodes, so that an alias copies nothing.
 #[derive(Default)]
-struct Node {
-    text: Option<String>,
+pub(crate) struct Node {
+    pub(crate) text: Option<String>,
     children: Vec<usize>,
     is_map: bool,
 }
 
+impl Node {
+    /// The value of a key of this map, without regard to merge keys.
+    pub(crate) fn get<'n>(&self, key: &str, nodes: &'n [Self]) -> Option<&'n Self> {
+        let mut pairs = self.children.as_chunks().0.iter();
+        let [_, value] = pairs.rfind(|[own, _]| nodes[*own].text.as_deref() == Some(key))?;
+        Some(&nodes[*value])
+    }
+
+    /// The items of a list; a map stands for a list of itself.
+    pub(crate) fn items<'n>(&'n self, nodes: &'n [Self]) -> Vec<&'n Self> {
+        match self.is_map {
+            true => vec![self],
+            false => self.children.iter().map(|index| &nodes[*index]).collect(),
+        }
+    }
+}
+
 /// What follows the key `last` may be anything.
 pub(super) fn top_level(text: &str, last: Option<&str>) -> Result<Keys, String> {
-    let too_long = || format!("it has more than {MAX_BYTES} bytes, with its aliases expanded");
-    if text.len() > MAX_BYTES {
-        return Err(too_long());
-    }
-    // The parser panics on some malformed tags, and needs a line break at the end.
-    let parsed = catch_unwind(|| parse(&format!("{text}\n"), last));
-    let (nodes, root) =
-        parsed.map_err(|_| "its parser failed; remove the tags that begin with !")??;
+    let (nodes, root) = document(text, last)?;
     let (mut keys, mut maps, mut bytes) = (Keys::new(), vec![&root], 0);
     let mut spend = |more: usize| {
         bytes += more + 1;
@@ -58,7 +68,20 @@ pub(super) fn top_level(text: &str, last: Option<&str>) -> Result<Keys, String> 
     Ok(keys)
 }
 
+fn too_long() -> String {
+    format!("it has more than {MAX_BYTES} bytes, with its aliases expanded")
+}
+
 /// All nodes of the first document, and its root.
+pub(crate) fn document(text: &str, last: Option<&str>) -> Result<(Vec<Node>, Node), String> {
+    if text.len() > MAX_BYTES {
+        return Err(too_long());
+    }
+    // The parser panics on some malformed tags, and needs a line break at the end.
+    let parsed = catch_unwind(|| parse(&format!("{text}\n"), last));
+    parsed.map_err(|_| "its parser failed; remove the tags that begin with !")?
+}
+
 fn parse(text: &str, last: Option<&str>) -> Result<(Vec<Node>, Node), String> {
     let mut parser = Parser::new();
     parser.set_input(text.as_bytes());

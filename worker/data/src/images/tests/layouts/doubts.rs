@@ -41,3 +41,32 @@ fn training_split_with_one_of_its_listed_classes_is_refused() {
         );
     });
 }
+
+#[test]
+fn rows_and_splits_are_compared_with_the_dataset_card() {
+    with_fruit(|set| {
+        set.parquet("train", &json!({}), hugging_face::label);
+        let card = |info: &str| {
+            set.put(
+                "README.md",
+                format!("---\ndataset_info: {info}\n---\n# Fruit"),
+            )
+        };
+        card("{splits: [{name: train, num_examples: 40}, {name: test, num_examples: 9}]}");
+        assert_mentions(
+            set,
+            Target::Class,
+            "40 rows for the split \"train\", and the files have 33",
+        );
+        assert_mentions(
+            set,
+            Target::Class,
+            "9 rows for the split \"test\", and the files have 0",
+        );
+        card(
+            "[{config_name: big}, {config_name: default, splits: [{name: train, num_examples: 33}]}]",
+        );
+        let read = set.read(set.root, Target::Class, &Choices::default());
+        assert_eq!(read.unwrap().notes, "");
+    });
+}
