@@ -26,8 +26,19 @@ pub(crate) struct Audit {
     /// By singular noun and reason.
     counts: Mutex<BTreeMap<(String, String), Tally>>,
     notes: Mutex<Vec<String>>,
+    /// The lists of classes that lie with label files.
+    class_lists: Mutex<Vec<LocalClasses>>,
     /// Whether no job has begun with the data.
     is_new: bool,
+}
+
+/// The list of classes that some label files were written with.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct LocalClasses {
+    pub(crate) file: PathBuf,
+    pub(crate) names: Vec<String>,
+    /// Whether they are also read with it.
+    pub(crate) is_applied: bool,
 }
 
 impl Files {
@@ -139,6 +150,22 @@ pub(crate) fn count(noun: &str, reason: &str, example: impl FnOnce() -> String) 
             examples.dedup();
         }
     });
+}
+
+/// Records `list`, and returns the file of an earlier one that gives an index another name, unless
+/// both are applied.
+pub(crate) fn conflicting_classes(list: LocalClasses) -> Option<PathBuf> {
+    with_audit(|audit| {
+        let mut lists = locked(&audit.class_lists);
+        let conflicts = |other: &&LocalClasses| {
+            !(list.is_applied && other.is_applied)
+                && list.names.iter().zip(&other.names).any(|(a, b)| a != b)
+        };
+        let other = lists.iter().find(conflicts).map(|other| other.file.clone());
+        lists.push(list);
+        lists.dedup();
+        other
+    })?
 }
 
 /// Adds a sentence, once.

@@ -5,7 +5,7 @@ mod groups;
 mod pairs;
 mod sets;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
@@ -106,6 +106,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
     let mut reader = Reader {
         request,
         list: request.list(&root),
+        yolo_folders: BTreeSet::new(),
         folders: HashMap::new(),
     };
     let mut is_found = Vec::from_iter(task.fields().map(|field| field.kind == Kind::View));
@@ -133,6 +134,9 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         list.class_names = class_names(request, &root)?;
         voc::check_digits(&list, request)?;
     }
+    for folder in &reader.yolo_folders {
+        yolo::check_classes(folder, &list.class_names)?;
+    }
     Ok(list)
 }
 
@@ -155,6 +159,8 @@ fn class_names(request: &Request<'_>, root: &Path) -> Result<Vec<String>, Images
 struct Reader<'a> {
     request: &'a Request<'a>,
     list: SampleList,
+    /// Those with YOLO's label files, while a command checks the data.
+    yolo_folders: BTreeSet<PathBuf>,
     /// The files of each folder that was looked into, by the folded name that they share with
     /// their image.
     folders: HashMap<(PathBuf, &'a str), HashMap<String, Vec<PathBuf>>>,
@@ -277,6 +283,9 @@ impl<'a> Reader<'a> {
     fn cell(&mut self, file: &Path, kind: &Kind) -> Result<Cell, ImagesError> {
         let name = file.strip_prefix(&self.list.folder).unwrap_or(file);
         if !has_extension(file, &["txt"]) || self.gives_objects(kind) {
+            if has_extension(file, &["txt"]) && files::audit::is_active() {
+                self.yolo_folders.insert(parent(file).to_path_buf());
+            }
             return cell(
                 file,
                 name.to_path_buf(),

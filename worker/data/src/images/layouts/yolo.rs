@@ -8,8 +8,8 @@ use convoy_common::spec::{BoxFormat, DataLayout, LabelsSpec};
 
 use super::Request;
 use super::paired::ImageSet;
-use crate::files;
-use crate::images::class_list::by_index;
+use crate::files::{self, audit};
+use crate::images::class_list::{self, by_index};
 use crate::images::error::{ImagesError, cut, unusable};
 use crate::images::folders::{has_extension, images_within};
 use crate::images::lookup::parent;
@@ -88,6 +88,30 @@ pub(crate) fn parse(
         Unit::Shares,
         objects.collect::<Result<_, _>>()?,
     ))
+}
+
+/// Refuses label files that number their classes otherwise than those read before, going by the
+/// list in their `folder` or above it. They are read with the names `applied`.
+pub(super) fn check_classes(folder: &Path, applied: &[String]) -> Result<(), ImagesError> {
+    let folders = folder.ancestors().take(2);
+    let mut lists =
+        folders.flat_map(|folder| ["classes.txt", "obj.names"].map(|name| folder.join(name)));
+    let read = |file: PathBuf| Some((class_list::read(&file).ok()?.names, file));
+    let Some((names, file)) = audit::unrecorded(|| lists.find_map(read)) else {
+        return Ok(());
+    };
+    let list = audit::LocalClasses {
+        file: file.clone(),
+        is_applied: names == applied,
+        names,
+    };
+    let Some(other) = audit::conflicting_classes(list) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "it numbers the classes otherwise than {other:?}, so labels would be swapped; delete it if it is outdated. To match classes by name, give each split a folder with images, labels and classes.txt, and use neither data.labels.class_names nor a YAML file"
+    );
+    audit::refuse_new_job(unusable(&file, reason))
 }
 
 pub(crate) fn is_config(path: &Path) -> bool {

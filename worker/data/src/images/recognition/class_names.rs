@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use convoy_common::spec::DataLayout;
 
+use super::names::Role;
 use super::part::Part;
 use super::survey::Survey;
 use crate::images::class_list::{self, ClassList};
@@ -69,7 +70,14 @@ pub(super) fn find(
             let is_table = is_table || (path == part.path && !is_config);
             (fits && !is_table && !list.names.is_empty()).then(|| (path.to_path_buf(), list))
         });
-    let mut lists = Vec::from_iter(lists);
+    choose(lists.collect(), part, notes)
+}
+
+fn choose(
+    mut lists: Vec<(PathBuf, ClassList)>,
+    part: &Part,
+    notes: &mut Vec<String>,
+) -> Option<(PathBuf, ClassList)> {
     let rank = |(path, list): &(PathBuf, ClassList)| {
         (
             *path != part.path,
@@ -81,7 +89,15 @@ pub(super) fn find(
     lists.sort_by_key(rank);
     let mut lists = lists.into_iter();
     let (path, list) = lists.next()?;
-    for (other, _) in lists.filter(|(_, other)| other.names != list.names) {
+    for (other, theirs) in lists.filter(|(_, other)| other.names != list.names) {
+        let roles = Role::from_path(&path).zip(Role::from_path(&other));
+        if part.layout == DataLayout::Yolo
+            && roles.is_some_and(|(own, other)| own != other)
+            && list.names.iter().zip(&theirs.names).any(|(a, b)| a != b)
+        {
+            // Without the key, each split is read with its own list.
+            return None;
+        }
         notes.push(format!(
             "{path:?} and {other:?} name different classes; those of the first are taken ({}), and data.labels.class_names can name the other",
             listed(&list.names)

@@ -70,3 +70,37 @@ fn rows_and_splits_are_compared_with_the_dataset_card() {
         assert_eq!(read.unwrap().notes, "");
     });
 }
+
+#[test]
+fn class_lists_of_yolo_splits_are_matched_by_name_or_refused() {
+    let write = |set: &Set<'_>, images: &str, labels: &str| {
+        let mut reversed = set.test();
+        reversed.names.reverse();
+        for object in reversed
+            .scenes
+            .iter_mut()
+            .flat_map(|scene| &mut scene.objects)
+        {
+            object[0] = 2 - object[0];
+        }
+        set.images(&format!("{images}/{{i}}.png"));
+        for split in [set.train(), reversed] {
+            split.each(&format!("{labels}/{{i}}.txt"), |scene| split.yolo(scene));
+            split.grouped(&format!("{labels}/classes.txt"), |own| own.names.join("\n"));
+        }
+    };
+    with_fruit(|set| {
+        write(set, "{s}/images", "{s}/labels");
+        let mut read = set
+            .read(set.root, Target::Boxes, &Choices::default())
+            .unwrap();
+        assert_eq!(set.difference(&read, Target::Boxes, true), None);
+        read.images.labels.class_names = Some("train/labels/classes.txt".into());
+        let error = set.read_spec(read.images, Target::Boxes).err().unwrap();
+        assert!(error.contains("would be swapped"), "{error}");
+    });
+    with_fruit(|set| {
+        write(set, "images/{s}", "labels/{s}");
+        assert_mentions(set, Target::Boxes, "would be swapped");
+    });
+}
