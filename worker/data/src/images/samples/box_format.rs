@@ -21,9 +21,15 @@ pub(crate) struct WrittenBox {
     pub(crate) image_size: (u32, u32),
 }
 
-/// The format in which most boxes lie within their image and have their stated area, and whether
-/// they are normalised.
-pub(crate) fn guess(boxes: &[WrittenBox]) -> (BoxFormat, bool) {
+pub(crate) struct Guess {
+    pub(crate) format: BoxFormat,
+    pub(crate) are_shares: bool,
+    /// Other formats that fit at least as well.
+    pub(crate) alternatives: Vec<BoxFormat>,
+}
+
+/// The format in which most boxes lie within their image and have their stated area.
+pub(crate) fn guess(boxes: &[WrittenBox]) -> Guess {
     let are_shares = !boxes.is_empty()
         && boxes
             .iter()
@@ -47,15 +53,21 @@ pub(crate) fn guess(boxes: &[WrittenBox]) -> (BoxFormat, bool) {
                 is_inside(left, right, width.into()) && is_inside(top, bottom, height.into()),
             ) + usize::from(one.area.is_some_and(is_own))
         };
-        let margin = usize::from(*format == usual) * (MARGIN * boxes.len() as f64) as usize;
-        margin + boxes.iter().map(of_box).sum::<usize>()
+        boxes.iter().map(of_box).sum()
     };
+    let margin = |format| usize::from(format == usual) * (MARGIN * boxes.len() as f64) as usize;
     // Of equal ones the last wins.
-    let formats = [BoxFormat::Cxcywh, BoxFormat::Xyxy, BoxFormat::Xywh, usual];
-    (
-        formats.into_iter().max_by_key(score).unwrap_or(usual),
+    let formats = [BoxFormat::Cxcywh, BoxFormat::Xyxy, BoxFormat::Xywh];
+    let candidates = formats.into_iter().chain([usual]);
+    let format = candidates
+        .max_by_key(|one| score(one) + margin(*one))
+        .unwrap_or(usual);
+    let fits_too = |other: &BoxFormat| *other != format && score(other) >= score(&format);
+    Guess {
+        format,
         are_shares,
-    )
+        alternatives: formats.into_iter().filter(fits_too).collect(),
+    }
 }
 
 /// Warns if boxes that were read in the default format fit their images better in another.
@@ -81,7 +93,7 @@ pub(crate) fn check_default(list: &SampleList) {
             );
         }
     }
-    let (format, _) = guess(&boxes);
+    let format = guess(&boxes).format;
     if format != BoxFormat::Xywh {
         audit::note(format!(
             "boxes are read as left, top, width and height, and fit their images better with data.labels.box_format = {}; check that with `convoy data show`",

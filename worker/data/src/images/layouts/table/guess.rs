@@ -125,7 +125,8 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
     if is_by_folder && is_class {
         part.fit = Fit::Named;
     }
-    (part.evidence, part.notes) = (evidence(&part), notes(&part.keys));
+    part.evidence = evidence(&part);
+    part.notes.splice(..0, notes(&part.keys));
     if let Some((edges, _)) = table.box_columns().filter(|_| is_class) {
         part.notes.push(format!(
             "the boxes in {} are not used; `convoy new --task detection` learns them",

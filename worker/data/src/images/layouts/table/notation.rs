@@ -108,8 +108,11 @@ pub(super) fn listed_boxes(survey: &Survey<'_>, rows: &[&Value], column: &str, p
         );
     }
     if !boxes.is_empty() {
-        let (format, are_shares) = box_format::guess(&boxes);
-        (part.keys.box_format, part.keys.normalized_boxes) = (Some(format), are_shares);
+        let guess = box_format::guess(&boxes);
+        (part.keys.box_format, part.keys.normalized_boxes) = (Some(guess.format), guess.are_shares);
+        for other in guess.alternatives {
+            part.notes.push(format!("the boxes are ambiguous: they fit their images just as well with data.labels.box_format = {}", serde_json::json!(other)));
+        }
     }
 }
 
@@ -151,7 +154,7 @@ pub(super) fn notes(keys: &LabelsSpec) -> Vec<String> {
     let is_unnamed = keys.no_header || keys.columns.values().any(|columns| columns.len() <= 2);
     let boxes = keys.box_format.filter(|_| is_unnamed).map(|format| {
         format!(
-            "boxes are taken as {}",
+            "boxes are taken as {} (data.labels.box_format)",
             serde_json::to_value(format).unwrap_or_default()
         )
     });

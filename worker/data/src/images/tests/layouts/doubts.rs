@@ -104,3 +104,16 @@ fn class_lists_of_yolo_splits_are_matched_by_name_or_refused() {
         assert_mentions(set, Target::Boxes, "would be swapped");
     });
 }
+
+#[test]
+fn boxes_that_fit_two_formats_are_called_ambiguous() {
+    with_fruit(|set| {
+        let row = |scene: &Scene| json!({"objects": {"bbox": [[1, 1, 8, 8]], "category": [scene.class()]}});
+        set.parquet("train", &json!({}), row);
+        assert_mentions(
+            set,
+            Target::Boxes,
+            "as well with data.labels.box_format = \"xyxy\"",
+        );
+    });
+}
