@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use convoy_common::spec::{DataLayout, ImagesSpec};
 use convoy_common::task::{Field, Kind, Task};
 
-use super::error::{ImagesError, cut, unusable, wrong};
+use super::error::{ImagesError, cut, listed, unusable, wrong};
 use super::folders::{self, has_extension};
 use super::lookup::{Lookup, parent};
 use super::recognition::names::Role;
@@ -123,6 +123,14 @@ impl Request<'_> {
         let is_usable = |name: &&String| {
             !sheet.types.has_images() || sheet.types.images.contains(&column_name(name))
         };
+        if let Some(name) = named.filter(|name| !is_usable(name)) {
+            let reason = format!(
+                "data.labels.image_column is {}, and the columns with images are {}; name one of them",
+                cut(name),
+                listed(&sheet.types.images)
+            );
+            audit::refuse_new_job(unusable(self.path, reason))?;
+        }
         match named.filter(is_usable).or(sheet.types.photos(&targets)) {
             Some(name) => sheet.column(&[name], "image_column"),
             None => sheet.column(&FILES, "image_column"),

@@ -117,3 +117,15 @@ fn boxes_that_fit_two_formats_are_called_ambiguous() {
         );
     });
 }
+
+#[test]
+fn mistyped_image_column_is_refused_only_for_new_jobs() {
+    with_fruit(|set| {
+        set.parquet("train", &json!({}), hugging_face::label);
+        let mut images = ImagesSpec::new(set.root.into(), None);
+        images.labels.image_column = Some("imgae".to_owned());
+        let inspect = |is_new| Files::default().inspect(&images.clone().into(), None, None, is_new);
+        assert!(inspect(true).is_err());
+        assert!(inspect(false).unwrap().1[0].contains("imgae"));
+    });
+}
