@@ -60,8 +60,8 @@ pub(crate) fn check(annotation: &Value, file: &Path) {
 
 pub(crate) fn report(key: &str, file: &Path) {
     let reason = format!(
-        "with a rotation in {} that is not applied, since its unit and pivot are unknown (write rotated boxes as polygons)",
+        "with a rotation in {} that is not applied, since its unit and pivot are unknown (write the upright box around each rotated one, without the angle)",
         cut(key)
     );
-    audit::count("annotation", &reason, || format!("in {file:?}"));
+    audit::count("annotation", &reason, || format!("one in {file:?}"));
 }

@@ -166,6 +166,7 @@ impl TryFrom<Option<Vec<f64>>> for Bbox {
         match numbers.as_deref().unwrap_or_default() {
             [] => Ok(Self(None)),
             [x, y, a, b] => Ok(Self(Some([*x, *y, *a, *b]))),
+            [_, _, _, _, _] => Err("a bbox has 5 numbers, not 4 (if the fifth is an angle about the centre, move it to the annotation's attributes.rotation, in degrees)".to_owned()),
             other => Err(format!("a bbox has {} numbers, not 4", other.len())),
         }
     }

@@ -25,7 +25,7 @@ pub(crate) fn parts(survey: &Survey<'_>, whole: &Part, shards: &[PathBuf]) -> Ve
     let parts = guess::parts(survey, &table, whole);
     if parts.iter().all(|part| part.fit > Fit::LastResort) {
         survey.notes.borrow_mut().push(format!(
-            "the split {} has no labels, or the same in every row, and is left out",
+            "the split {} has no labels, or the same in every row, and is left out; if that label is true, name the split in data.test in place of data.test_share, or in `convoy evaluate --data`",
             shown(&whole.path)
         ));
     }
