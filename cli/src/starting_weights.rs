@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use anyhow::Context;
-use convoy_checkpoint::WeightsFile;
+use anyhow::{Context, ensure};
+use convoy_checkpoint::{Dtype, WeightsFile};
 use convoy_cli::failure::Misuse;
 use convoy_cli::spec_file::Workload;
 use convoy_cli::words::printable;
@@ -133,8 +133,45 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
     };
     let unusable = "model.init can't be used";
     let path = convoy_hub::local_file(source).context(unusable)?;
-    let file = WeightsFile::open(&path).context(unusable)?;
+    let mut file = WeightsFile::open(&path).context(unusable)?;
     let mut fit = Fit::new(model, images, &file).context(unusable)?;
     fit.match_classes(&file, &data.class_names);
+    for name in fit.sources.values().map(|tensor| &tensor.name) {
+        let tensor = file.read(name).context(unusable)?;
+        ensure!(
+            are_finite(tensor.dtype, &tensor.bytes),
+            "{unusable}: {source} holds values in {} that are not finite: training that begins so cannot recover; take another file",
+            printable(name)
+        );
+    }
     Ok(Some(format!("weights: start from {source}, {fit}")))
+}
+
+/// Infinity and NaN have all bits of the exponent set, which lies in the last two bytes.
+fn are_finite(dtype: Dtype, bytes: &[u8]) -> bool {
+    let exponent = match dtype {
+        Dtype::F16 => 0x7c00,
+        Dtype::Bf16 | Dtype::F32 => 0x7f80,
+        Dtype::F64 => 0x7ff0,
+        Dtype::Bool | Dtype::U8 | Dtype::I32 | Dtype::I64 => return true,
+    };
+    let mut ends = bytes.chunks(dtype.bytes()).filter_map(<[u8]>::last_chunk);
+    ends.all(|end| u16::from_le_bytes(*end) & exponent != exponent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn infinite_and_nan_weights_are_found() {
+        for value in [0.0, f32::MAX, f32::NEG_INFINITY, f32::NAN] {
+            let double = f64::from(value).to_le_bytes();
+            assert_eq!(
+                are_finite(Dtype::F32, &value.to_le_bytes()),
+                value.is_finite()
+            );
+            assert_eq!(are_finite(Dtype::F64, &double), value.is_finite());
+        }
+    }
 }
