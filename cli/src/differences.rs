@@ -10,7 +10,9 @@ pub(crate) type Keys = BTreeMap<String, Value>;
 
 pub(crate) fn keys(spec: &JobSpec) -> anyhow::Result<Keys> {
     let mut keys = Keys::new();
-    add(serde_json::to_value(spec)?, String::new(), &mut keys);
+    // By way of text, since `to_value` widens the f32 0.1 to 0.10000000149011612.
+    let json = serde_json::to_string(spec)?;
+    add(serde_json::from_str(&json)?, String::new(), &mut keys);
     Ok(keys)
 }
 
