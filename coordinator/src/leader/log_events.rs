@@ -142,6 +142,11 @@ impl<L: Log> Leader<L> {
     }
 
     fn update_copies(&mut self, after: &Aftermath, answer: &Answer) {
+        if after.is_upgrade {
+            self.cluster
+                .jobs_from(0)
+                .for_each(|job| self.copies.job_changed(job));
+        }
         if let Some(node) = &after.node {
             self.copies.node_changed(node);
             self.inputs.node_changed();

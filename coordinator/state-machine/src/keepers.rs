@@ -115,7 +115,7 @@ impl Job {
     }
 
     /// The machine of a worker that is no older life.
-    fn node_of(&self, worker: &WorkerRef) -> Option<&NodeId> {
+    pub(crate) fn node_of(&self, worker: &WorkerRef) -> Option<&NodeId> {
         let known = self.workers.get(&worker.worker);
         let known = known.filter(|known| known.incarnation == worker.incarnation);
         known.map(|known| &known.node)

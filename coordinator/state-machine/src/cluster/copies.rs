@@ -108,6 +108,41 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
+    /// Before version 4, a checkpoint on one node's disk had no holder, like one in a shared folder.
+    /// Those of ended jobs get theirs, so that they are copied too.
+    pub(super) fn name_holders_of_old_checkpoints(&mut self) {
+        let mut found = Vec::new();
+        for job in self.jobs_from(0).filter(|job| job.phase.is_over()) {
+            let untracked = job
+                .checkpoints
+                .iter()
+                .filter(|kept| kept.manifest_written && kept.holders.is_empty());
+            for kept in untracked {
+                let members = job
+                    .generation(kept.key.generation)
+                    .into_iter()
+                    .flat_map(|writers| &writers.members);
+                let nodes = BTreeSet::from_iter(members.map(|member| job.node_of(&member.worker)));
+                if let [Some(node)] = Vec::from_iter(nodes)[..]
+                    && self.nodes.contains_key(node)
+                {
+                    let holder = Holder {
+                        node: node.clone(),
+                        folder: kept.key.folder.clone(),
+                        manifest_written: true,
+                        is_shared: false,
+                    };
+                    found.push((job.id.clone(), kept.id(), holder));
+                }
+            }
+        }
+        for (id, checkpoint, holder) in found {
+            if let Some(job) = self.jobs.get_mut(&id) {
+                job.add_copy(checkpoint, holder);
+            }
+        }
+    }
+
     /// The node that alone keeps a checkpoint which all of these members wrote; none where they are on several, which then have one folder,
     /// or where its agent is too old to copy checkpoints.
     pub(super) fn only_holder(&self, job: &Job, members: &[Member], folder: &str) -> Vec<Holder> {

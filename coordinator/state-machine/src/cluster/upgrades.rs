@@ -58,6 +58,9 @@ impl Cluster {
             // Until now nodes were barred without their kind, which a move needs.
             self.retry_other_kinds(None);
         }
+        if self.version < ClusterVersion::DURABLE && version >= ClusterVersion::DURABLE {
+            self.name_holders_of_old_checkpoints();
+        }
         self.version = version;
         self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)

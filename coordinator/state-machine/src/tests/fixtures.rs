@@ -404,8 +404,11 @@ impl Story {
 
     /// Both workers train on node a, which keeps the checkpoint of step 4; node b could copy it.
     pub(super) fn saved_on_one_node() -> Self {
+        Self::saved_on_one_node_under(ClusterVersion::RESUMABLE)
+    }
+
+    pub(super) fn saved_on_one_node_under(version: ClusterVersion) -> Self {
         let mut story = Self::submitted();
-        let version = ClusterVersion::RESUMABLE;
         story.ok(Command::SetClusterVersion { version });
         for (name, incarnation) in [("a", 1), ("b", 2)] {
             story.ok(copies(name, incarnation));

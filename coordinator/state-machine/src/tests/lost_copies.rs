@@ -189,3 +189,14 @@ fn removal_keeps_the_newest_survivor_of_a_lost_final_model() {
     });
     assert_eq!(story.job().removal(false).unwrap().1, [StepIndex(4), step]);
 }
+
+#[test]
+fn checkpoint_from_before_holders_were_recorded_is_copied_after_the_upgrade() {
+    let mut story = Story::saved_on_one_node_under(ClusterVersion::OBSERVED);
+    assert!(story.job().checkpoints[0].holders.is_empty());
+    cancel(&mut story);
+    let version = ClusterVersion::DURABLE;
+    story.ok(Command::SetClusterVersion { version });
+    story.ok(copies("b", 2));
+    assert_eq!(backup(&story), Some((node("b"), vec![node("a")])));
+}
