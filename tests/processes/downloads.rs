@@ -49,8 +49,8 @@ fn unchanged_parquet_file_is_downloaded_once_and_unpacked_once() {
     let spec = format!(
         r#"name = "table"
 model = {{ name = "small_cnn" }}
-data = {{ format = "images", train = "http://{address}/train.parquet", test_share = 0.5, image_size = 16 }}
-training = {{ epochs = 1, global_batch = 2, data_shards = 1 }}
+data = {{ format = "images", train = "http://{address}/train.parquet", test = "http://{address}/train.parquet", image_size = 16 }}
+training = {{ epochs = 1, global_batch = 3, data_shards = 1 }}
 optimizer = {{ name = "sgd", learning_rate = 0.01 }}
 checkpoints = {{ folder = "checkpoints" }}"#
     );
