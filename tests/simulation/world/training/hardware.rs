@@ -22,6 +22,8 @@ pub(crate) struct Kinds {
     agents: BTreeMap<u64, u8>,
     workers: BTreeMap<WorkerRef, u8>,
     generations: BTreeMap<Generation, u8>,
+    /// The job itself records only one of the moves between two generations.
+    moves: u32,
 }
 
 impl World {
@@ -64,6 +66,7 @@ impl World {
             }
             (Command::MoveJob { .. }, Ok(Outcome::Done)) => {
                 self.see("moves to other hardware");
+                self.kinds.moves += 1;
                 return Ok(());
             }
             (_, _) => return Ok(()),
@@ -98,7 +101,7 @@ impl World {
             self.see("histories on two kinds of hardware");
         }
         // A job that moved there and back without a step between claims less than it could.
-        let is_modest = self.job().hardware.moves.len() > 1
+        let is_modest = self.kinds.moves > 1
             && told.is_some_and(|told| changed.is_none_or(|changed| told < changed));
         match told == changed || is_modest {
             true => Ok(()),
