@@ -263,8 +263,10 @@ impl World {
     /// One replica, once, comes back empty under its old id, or with a flipped bit. The others know it by then: before
     /// that nobody could tell it from a first start. They are a majority without it.
     fn lose_disk(&mut self) {
-        let is_too_old = self.coordinators.state().version() < ClusterVersion::RESUMABLE;
-        if self.plan.has_own_disks && is_too_old {
+        let version = self.coordinators.state().version();
+        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::RESUMABLE)
+            || (self.plan.inputs.is_some() && version < ClusterVersion::PORTABLE);
+        if is_too_old {
             // The version rises once all members know it. Without this one the job would wait for somebody who replaces it, and here nobody does.
             return self.trouble_after(LOSE_LATER_US, Trouble::LoseDisk);
         }
