@@ -6,10 +6,14 @@
 
 use std::ffi::CStr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use cudarc::driver::{DriverError, result, sys};
 
 use crate::error::{CollectiveError, Failure};
+
+/// How often a thread polls the device: it shares few cores with backward and the data threads.
+pub(super) const POLL_PERIOD: Duration = Duration::from_micros(100);
 
 /// A GPU in the one context that everyone in a process shares, libtorch included.
 pub(super) struct Device {
@@ -65,6 +69,18 @@ impl Device {
         // SAFETY: the context is held until `self` is dropped; whoever uses a handle on a thread keeps the device alive.
         unsafe { result::ctx::set_current(self.context) }
             .map_err(|error| failed("use the GPU", error))
+    }
+
+    /// Waits until what is queued on `stream`, or on the default stream, has ended or failed.
+    pub(super) fn drain(self: &Arc<Self>, stream: Option<&Stream>) {
+        if self.enter().is_ok()
+            && let Ok(event) = Events::new(Arc::clone(self)).take()
+            && event.record(stream).is_ok()
+        {
+            while matches!(event.is_done(), Ok(false)) {
+                std::thread::sleep(POLL_PERIOD);
+            }
+        }
     }
 }
 

@@ -112,7 +112,7 @@ impl DeviceGroup {
         let id = self.agree_on_id(&nccl)?;
         let communicator = Communicator::begin(nccl, &id, self.rank().0, self.world())?;
         if let Err(error) = self.wait_until_joined(&communicator) {
-            let _bounded = Watchdog::watch(&self.limits);
+            let _bounded = Watchdog::watch(&device, &self.limits);
             drop(communicator);
             return Err(error);
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags};
 
 use super::Limits;
-use super::driver::{Device, Event, Events, Stream};
+use super::driver::{Device, Event, Events, POLL_PERIOD, Stream};
 use super::nccl::{Communicator, Progress};
 use super::watchdog::Watchdog;
 use crate::buffer::{Place, SharedBuffer};
@@ -19,9 +19,6 @@ use crate::operation::{Header, Operation, Request};
 use crate::queue::{End, Queue};
 use crate::ring::TcpRing;
 use crate::wake::wait_for;
-
-/// How often is looked at what the device does while nobody waits for it: backward goes on meanwhile, on few cores.
-const LOOK_PERIOD: Duration = Duration::from_micros(100);
 
 /// Who is through with the newest operation may leave. What is left of it here needs nobody any more, and is over by then.
 const FAREWELL: Duration = Duration::from_millis(20);
@@ -183,7 +180,7 @@ impl Pump {
             std::thread::yield_now();
             return Ok(());
         }
-        let limit = (!self.flying.is_empty()).then_some(LOOK_PERIOD);
+        let limit = (!self.flying.is_empty()).then_some(POLL_PERIOD);
         let wake = queue.wake_event();
         wait_for(&mut [PollFd::new(wake, PollFlags::IN)], limit).map_err(|source| {
             Failure::System {
@@ -197,21 +194,10 @@ impl Pump {
 
     /// Ends the communicator, and waits until the device has done with all buffers.
     fn leave(self) {
-        // What this GPU computes for them comes first, and takes as long as it takes.
-        let began = Instant::now();
-        let newest = self.flying.back();
-        while newest.is_some_and(|newest| matches!(newest.ready.is_done(), Ok(false)))
-            && began.elapsed() < self.limits.operation
-        {
-            std::thread::sleep(LOOK_PERIOD);
-        }
-        let _bounded = Watchdog::watch(&self.limits);
+        let _bounded = Watchdog::watch(&self.device, &self.limits);
+        // At once: an allocation can order the default stream behind a collective that only this
+        // abort ends (CUDA Programming Guide, "Implicit Synchronization").
         drop(self.communicator);
-        for flying in &self.flying {
-            // What failed is over too.
-            while matches!(flying.done.is_done(), Ok(false)) {
-                std::thread::sleep(LOOK_PERIOD);
-            }
-        }
+        self.device.drain(Some(&self.stream));
     }
 }

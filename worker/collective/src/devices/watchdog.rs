@@ -1,35 +1,62 @@
-//! A bound on what may never return.
+//! A timeout for driver calls that may never return.
 
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
 use super::Limits;
+use super::driver::Device;
 
-/// While it lives, the time runs in which a group has to let go of its device.
-pub(super) struct Watchdog {
-    _done: Option<Sender<()>>,
+/// Calls [`Limits::last_resort`] unless it is dropped in time.
+///
+/// An abort waits for the kernels that the GPU has queued, so [`Limits::abort`] counts from their
+/// end. They get [`Limits::operation`].
+pub(super) struct Watchdog(Sender<Signal>);
+
+#[derive(PartialEq, Eq)]
+enum Signal {
+    KernelsEnded,
+    Dropped,
 }
 
 impl Watchdog {
-    pub(super) fn watch(limits: &Limits) -> Self {
-        let (done, end) = channel::<()>();
-        let (limit, last_resort) = (limits.abort, limits.last_resort.clone());
-        let watch = move || {
-            if end.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+    pub(super) fn watch(device: &Arc<Device>, limits: &Limits) -> Self {
+        let (sender, signals) = channel();
+        let (device, limits, ended) = (Arc::clone(device), limits.clone(), sender.clone());
+        spawn("gpu-watchdog", move || {
+            if times_out(&signals, &limits) {
                 tracing::error!(
-                    ?limit,
-                    "the driver does not let go of the GPU after a group broke"
+                    ?limits,
+                    "the driver does not release the GPU after a group broke"
                 );
-                last_resort();
+                (limits.last_resort)();
             }
-        };
-        let started = std::thread::Builder::new()
-            .name("gpu-watchdog".to_owned())
-            .spawn(watch);
-        if let Err(error) = &started {
-            tracing::warn!(%error, "nobody watches whether the driver lets go of the GPU");
-        }
-        Self {
-            _done: started.is_ok().then_some(done),
-        }
+        });
+        // Not on the watchdog's thread: in a driver that hangs, this blocks too.
+        spawn("gpu-drain", move || {
+            device.drain(None);
+            // The watchdog may have ended already.
+            let _ = ended.send(Signal::KernelsEnded);
+        });
+        Self(sender)
+    }
+}
+
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        let _ = self.0.send(Signal::Dropped);
+    }
+}
+
+fn times_out(signals: &Receiver<Signal>, limits: &Limits) -> bool {
+    signals.recv_timeout(limits.operation) != Ok(Signal::Dropped)
+        && signals.recv_timeout(limits.abort) == Err(RecvTimeoutError::Timeout)
+}
+
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
+    if let Err(error) = std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(work)
+    {
+        tracing::warn!(%error, name, "cannot start a thread that watches the GPU's driver");
     }
 }

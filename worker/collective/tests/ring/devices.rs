@@ -1,8 +1,8 @@
 //! Groups whose members have GPUs, on the stand-in's driver and NCCL.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use convoy_collective::{
@@ -14,6 +14,9 @@ use convoy_gpu_stand_in::CollectiveFault;
 use convoy_gpu_stand_in::driver::{self as gpu, DeviceMemory};
 
 use super::world::{PATIENCE, Seat, each, seats, without_hanging};
+
+/// All tests share the default stream. Those that stall it exclude those with short timeouts.
+static DEFAULT_STREAM: Mutex<()> = Mutex::new(());
 
 /// Numbers on the GPU.
 struct OnDevice(DeviceMemory);
@@ -203,6 +206,7 @@ fn member_that_is_gone_is_noticed_though_nccl_says_nothing() {
 
 #[test]
 fn operation_that_takes_too_long_breaks_the_group() {
+    let _alone = DEFAULT_STREAM.lock();
     without_hanging(|| {
         let limits = Limits {
             operation: Duration::from_millis(50),
@@ -240,6 +244,64 @@ fn device_that_is_not_let_go_of_is_the_last_resorts() {
         seats[0].abort.abort("attempt 3.6 begins");
         assert!(groups[0].wait(ticket.unwrap()).is_err());
         assert!(ended.load(Ordering::Acquire));
+    });
+}
+
+#[test]
+fn communicator_is_aborted_while_a_hanging_collective_holds_the_default_stream() {
+    let _alone = DEFAULT_STREAM.lock();
+    without_hanging(|| {
+        let limits = Limits {
+            operation: 10 * PATIENCE,
+            ..limits()
+        };
+        let groups = connect(&seats(2), &limits);
+        let submit = |buffer| groups[0].submit(buffer, ReduceOp::Sum, tag(0), ReadyEvent::Queued);
+        let hanging = OnDevice::failing(CollectiveFault::Hangs);
+        let ticket = submit(hanging.clone()).unwrap();
+        // An aborted collective overwrites its buffer.
+        gpu::compute(move || {
+            while hanging.values()[0] == 0 {
+                std::thread::yield_now();
+            }
+        });
+        let _queued = submit(OnDevice::new([1])).unwrap();
+        let _failing = submit(OnDevice::failing(CollectiveFault::Refused)).unwrap();
+        let error = groups[0].wait(ticket).unwrap_err();
+        assert!(error.to_string().contains("socket closed"), "{error}");
+    });
+}
+
+#[test]
+fn queued_kernels_do_not_count_toward_the_timeout_of_an_abort() {
+    let _alone = DEFAULT_STREAM.lock();
+    without_hanging(|| {
+        let (give_up, gave_up) = channel();
+        let limits = Limits {
+            abort: Duration::from_millis(1),
+            last_resort: Arc::new(move || give_up.send(()).unwrap_or_default()),
+            ..limits()
+        };
+        let groups = connect(&seats(2), &limits);
+        let (finish, finished) = channel();
+        // A kernel that runs much longer than an abort may take.
+        gpu::compute(move || {
+            finish
+                .send(gave_up.recv_timeout(100 * limits.abort))
+                .unwrap()
+        });
+        let _queued = groups[0].submit(
+            OnDevice::new([1]),
+            ReduceOp::Sum,
+            tag(0),
+            ReadyEvent::Queued,
+        );
+        let failing = OnDevice::failing(CollectiveFault::Refused);
+        reduce(&groups[0], failing, ReduceOp::Sum, 0).unwrap_err();
+        assert!(
+            finished.recv().unwrap().is_err(),
+            "the process would have ended"
+        );
     });
 }
 
