@@ -61,11 +61,12 @@ fn frozen_backbone_is_computed_once_and_not_reduced_until_it_thaws() {
     let convolves = |step: usize| one[step].by_operator.contains_key("convolution");
     assert_eq!([first, second, thawed].map(convolves), [true, false, true]);
     // The last layer has 32 weights and 4 biases, padded to 48 values.
+    let (gradients, magnitudes, counts) = (48 * 4, 5 * 4, 9 * 8);
     assert_eq!(
         (two[first].collectives, two[first].collective_bytes),
-        (1, 48 * 4)
+        (3, gradients + magnitudes + counts)
     );
-    assert!(two[thawed].collective_bytes > 48 * 4);
+    assert!(two[thawed].collective_bytes > two[first].collective_bytes);
     for step in [first, second, thawed] {
         assert_eq!(
             [&one, &two].map(|steps| steps[step].synchronisations),

@@ -12,7 +12,14 @@
 namespace stand_in {
 
 // As `CollectiveFault` in src/lib.rs, which says what they do.
-enum class CollectiveFault { NONE = 0, REFUSED = 1, BREAKS = 2, HANGS = 3, HANGS_IN_ABORT = 4 };
+enum class CollectiveFault {
+  NONE = 0,
+  REFUSED = 1,
+  BREAKS = 2,
+  HANGS = 3,
+  HANGS_IN_ABORT = 4,
+  KILLS = 5,
+};
 
 class CollectiveFaults {
  public:

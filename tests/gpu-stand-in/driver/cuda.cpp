@@ -64,10 +64,18 @@ Result error_text(int result, const char* ErrorText::*field, const char** text) 
 
 bool lacks_context() { return current_context() == NO_CONTEXT; }
 
-// libtorch's kernels run at once, so only host functions ever wait on the default stream.
-Stream* or_default(Stream* stream) {
-  static Stream* const default_stream = Stream::open();
-  return stream != nullptr ? stream : default_stream;
+Stream* or_default(Stream* stream) { return stream != nullptr ? stream : default_stream(); }
+
+Result copy_later(const char* name, const void* device, void* to, const void* from, size_t bytes,
+                  Stream* stream) {
+  if (lacks_context()) return INVALID_CONTEXT;
+  if (!is_allocated(device, bytes)) return INVALID_VALUE;
+  trace_call(name, 1, 2 * bytes);
+  or_default(stream)->enqueue([=] {
+    if (!is_allocated(device, bytes)) fatal_fault("memory is freed during a copy");
+    std::memcpy(to, from, bytes);
+  });
+  return SUCCESS;
 }
 
 }  // namespace
@@ -204,6 +212,23 @@ Result cuMemcpyDtoH_v2(void* to, const void* from, size_t bytes) {
   trace_synchronisation("cuMemcpyDtoH");
   std::memcpy(to, on_host(from), bytes);
   return SUCCESS;
+}
+
+Result cuMemHostAlloc(void** address, size_t bytes, unsigned /*flags*/) {
+  return lacks_context() ? INVALID_CONTEXT : answer(address, std::malloc(bytes));
+}
+
+Result cuMemFreeHost(void* address) {
+  std::free(address);
+  return SUCCESS;
+}
+
+Result cuMemcpyHtoDAsync_v2(void* to, const void* from, size_t bytes, Stream* stream) {
+  return copy_later("upload", to, on_host(to), from, bytes, stream);
+}
+
+Result cuMemcpyDtoHAsync_v2(void* to, const void* from, size_t bytes, Stream* stream) {
+  return copy_later("download", from, to, on_host(from), bytes, stream);
 }
 
 Result cuPointerGetAttribute(unsigned* value, int attribute, const void* address) {

@@ -12,6 +12,7 @@
 #include <string>
 
 #include "report.h"
+#include "settings.h"
 
 namespace stand_in {
 
@@ -70,7 +71,11 @@ class Group {
   int rank() const { return rank_; }
   bool is_complete() const { return shared_->joined == ranks_; }
   bool is_aborted() const { return is_aborted_; }
-  void abort() { is_aborted_ = true; }
+
+  void abort() {
+    is_aborted_ = true;
+    if (!setting("ABORT_CORRUPTS").empty()) shared_->is_corrupt = true;
+  }
 
   // NCCL refuses that. Ranks that are threads of one test have no choice, and may.
   bool shares_a_device() const {
@@ -84,7 +89,7 @@ class Group {
   bool run(const Collective& collective, char* buffer) {
     Member* const members = shared_->members;
     for (size_t offset = 0; offset < collective.bytes(); offset += CHUNK_BYTES) {
-      if (is_aborted_) return false;
+      if (is_aborted_ || shared_->is_corrupt) return false;
       char* const chunk = buffer + offset;
       const size_t bytes = std::min(CHUNK_BYTES, collective.bytes() - offset);
       members[rank_].collective = collective;
@@ -115,6 +120,7 @@ class Group {
   // All zeros at first, as a new file is.
   struct Shared {
     std::atomic<int> joined;
+    std::atomic<bool> is_corrupt;
     Member members[MAX_RANKS];
   };
 
@@ -140,7 +146,9 @@ class Group {
   bool barrier() {
     const uint64_t own = ++shared_->members[rank_].barriers;
     for (int rank = 0; rank < ranks_; ++rank) {
-      poll_until([&] { return shared_->members[rank].barriers >= own || is_aborted_; });
+      const auto& reached = shared_->members[rank].barriers;
+      poll_until([&] { return reached >= own || is_aborted_ || shared_->is_corrupt; });
+      if (reached < own) return false;
     }
     return !is_aborted_;
   }

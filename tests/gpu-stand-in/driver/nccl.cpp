@@ -1,5 +1,6 @@
 // libnccl.so.2: what Convoy calls of NCCL, for communicators that don't block, in place.
 #include <chrono>
+#include <csignal>
 #include <cstdio>
 
 #include "collective_faults.h"
@@ -93,12 +94,16 @@ Result begin(Communicator* comm, const Collective& collective, const void* from,
     fatal_fault("the buffer of a collective is not device memory");
   }
   const CollectiveFault fault = faults.take(buffer, comm->sequence++);
+  if (fault == CollectiveFault::KILLS) std::raise(SIGKILL);
   if (fault == CollectiveFault::REFUSED) return failure(SYSTEM_ERROR, "socket closed\n");
   trace_collective(collective.operation == BROADCAST ? "broadcast" : "all_reduce", bytes);
   begin_flight(buffer, bytes);
   ++comm->unfinished;
   comm->is_pending = true;
   stream->enqueue([=] { perform(comm, collective, buffer, fault); });
+  if (!setting("HOLD_DEFAULT_STREAM").empty()) {
+    default_stream()->enqueue([stream, mark = stream->mark()] { stream->wait_until(mark); });
+  }
   return IN_PROGRESS;
 }
 

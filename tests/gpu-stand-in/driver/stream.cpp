@@ -10,6 +10,11 @@ Stream* Stream::open() {
   return stream;
 }
 
+Stream* default_stream() {
+  static Stream* const stream = Stream::open();
+  return stream;
+}
+
 void Stream::enqueue(std::function<void()> task) {
   std::lock_guard lock(mutex_);
   tasks_.push_back(std::move(task));

@@ -33,4 +33,7 @@ class Stream {
   bool is_closed_ = false;
 };
 
+// libtorch's kernels run at once, so only host functions and faults ever wait on it.
+Stream* default_stream();
+
 }  // namespace stand_in

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "../driver/report.h"
+#include "../driver/stream.h"
 
 namespace stand_in {
 
@@ -23,6 +24,7 @@ class Timeline {
 
   void synchronise(const std::string& cause) {
     trace_synchronisation(cause);
+    default_stream()->wait_until(default_stream()->mark());
     // Held while tasks run, so that no other thread returns from here before they are done.
     std::lock_guard lock(mutex_);
     for (const auto& task : std::exchange(deferred_, {})) task();

@@ -38,6 +38,8 @@ pub enum CollectiveFault {
     Hangs = 3,
     /// The abort hangs too, until [`driver::release_aborts`].
     HangsInAbort = 4,
+    /// The process is killed.
+    Kills = 5,
 }
 
 /// The GPUs of one test, which all its processes share.
@@ -92,6 +94,19 @@ impl StandIn {
     pub fn fail_collective_once(self, number: u32, fault: CollectiveFault) -> Self {
         self.fail_collective_always(number, fault)
             .with("FAULT_ONCE", true)
+    }
+
+    /// The default stream waits for each collective, as it can after an allocation.
+    #[must_use]
+    pub fn collectives_hold_default_stream(self) -> Self {
+        self.with("HOLD_DEFAULT_STREAM", true)
+    }
+
+    /// Once a rank has aborted, the collectives of the others end without an error, with wrong
+    /// values. NCCL's kernels can do that.
+    #[must_use]
+    pub fn aborts_corrupt_peers(self) -> Self {
+        self.with("ABORT_CORRUPTS", true)
     }
 
     /// Records what [`StandIn::steps`] counts.

@@ -85,6 +85,27 @@ pub trait Collective: Send + Sync {
         ready: ReadyEvent,
     ) -> Result<Ticket, CollectiveError>;
 
+    /// As [`Collective::submit`], for a part of a step or an evaluation. A group of GPUs reduces it
+    /// by NCCL wherever it lies; see [`Collective::needs_confirmation`].
+    ///
+    /// # Errors
+    /// As [`Collective::submit`].
+    fn submit_in_step(
+        &self,
+        buffer: Arc<dyn SharedBuffer>,
+        op: ReduceOp,
+        tag: OpTag,
+    ) -> Result<Ticket, CollectiveError> {
+        self.submit(buffer, op, tag, ReadyEvent::Queued)
+    }
+
+    /// Whether the results of [`Collective::submit_in_step`] are valid only after one more of them
+    /// has succeeded: a sum of i64 in main memory, submitted once all others are complete. It
+    /// proves that all ranks are at this step, and that none aborted any part of it.
+    fn needs_confirmation(&self) -> bool {
+        false
+    }
+
     /// Queues a copy of the holders' values to all other ranks: each receives them from the rank before it in the ring, so that
     /// nobody sends them more than once. What the holders have must be the same bytes. Otherwise as [`Collective::submit`].
     ///

@@ -230,11 +230,17 @@ impl Training {
             }
             Err(error) => error,
         };
+        let is_disputed = matches!(
+            error,
+            Interruption::Training(TrainingError::Disputed { .. })
+        );
+        if is_disputed && joined.ring.needs_confirmation() {
+            // The others must learn of the dispute too, from the sum that they still receive.
+            joined.ring.part();
+        }
         drop(joined);
         self.leave();
-        if let Interruption::Training(TrainingError::Disputed { .. }) = error
-            && let Err(error) = self.tell_shard(teller)
-        {
+        if is_disputed && let Err(error) = self.tell_shard(teller) {
             let reason = error.to_string();
             return Event::Failed { reason };
         }

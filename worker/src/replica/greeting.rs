@@ -18,7 +18,9 @@ impl GroupVersion {
     pub(super) const SKIPPED_SAMPLES: Self = Self(2);
     /// Results by class are added up beyond 1,000 classes too.
     pub(super) const MANY_CLASSES: Self = Self(2);
-    const NEWEST: Self = Self::STANDARD_METRICS;
+    /// GPUs reduce all parts of a step by NCCL, and shrink their communicators after a loss.
+    pub(super) const NCCL_STEPS: Self = Self(3);
+    const NEWEST: Self = Self::NCCL_STEPS;
 
     /// How many of [`Trainer::metric_names`] such a group measures and hands over.
     pub(super) fn metric_count(self, trainer: &Trainer) -> usize {

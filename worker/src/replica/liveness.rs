@@ -214,6 +214,10 @@ impl<R: Reducer> Reducer for Felt<R> {
         self.liveness.wait(|| self.reducer.wait(region))
     }
 
+    fn needs_confirmation(&self) -> bool {
+        self.reducer.needs_confirmation()
+    }
+
     fn check(&self) -> Result<(), ReduceError> {
         self.liveness.moved();
         self.reducer.check()

@@ -14,7 +14,7 @@ use convoy_membership::{Input, Member, NextGroup, Successor};
 
 use super::Checkpoint;
 use super::folders::Folders;
-use super::greeting::greet;
+use super::greeting::{GroupVersion, greet};
 use super::group::Joined;
 use super::ring::ring;
 use super::stopwatch::unix_ms;
@@ -136,7 +136,7 @@ impl Next {
         let found = folders.find_out(&ring, attempt)?;
         drop(folders);
         let (met_unix_ms, version) = greet(&ring, unix_ms())?;
-        let ring = self.with_devices(ring);
+        let ring = self.with_devices(ring, version < GroupVersion::NCCL_STEPS);
         Ok(Joined {
             attempt,
             own: members[own].clone(),
@@ -157,12 +157,16 @@ impl Next {
         own: usize,
         abort: &AbortHandle,
     ) -> Result<Arc<dyn Collective>, CollectiveError> {
-        Ok(self.with_devices(ring(&self.door, attempt, members, own, abort)?))
+        // Its members exchange no versions.
+        Ok(self.with_devices(ring(&self.door, attempt, members, own, abort)?, true))
     }
 
-    fn with_devices(&self, ring: TcpRing) -> Arc<dyn Collective> {
+    fn with_devices(&self, ring: TcpRing, has_older_members: bool) -> Arc<dyn Collective> {
         match &self.gpus {
-            Some((count, limits)) => Arc::new(DeviceGroup::new(ring, *count, limits.clone())),
+            Some((count, limits)) => Arc::new(
+                DeviceGroup::new(ring, *count, limits.clone())
+                    .with_older_members(has_older_members),
+            ),
             None => Arc::new(ring),
         }
     }

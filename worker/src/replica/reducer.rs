@@ -3,8 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_collective::{
-    Collective, CollectiveError, Dtype, Elements, OpTag, Place, ReadyEvent, ReduceOp, SharedBuffer,
-    Ticket,
+    Collective, CollectiveError, Dtype, Elements, OpTag, Place, ReduceOp, SharedBuffer, Ticket,
 };
 use convoy_torch::{Number, Region};
 use convoy_training::{Operation, ReduceError, ReduceTag, Reducer, Reduction};
@@ -51,7 +50,7 @@ impl Reducer for GroupReducer {
         let (buffer, op) = &self.reductions[region];
         let ticket = self
             .collective
-            .submit(Arc::clone(buffer), *op, tag, ReadyEvent::Queued)
+            .submit_in_step(Arc::clone(buffer), *op, tag)
             .map_err(reduce_error)?;
         self.tickets()[region] = Some(ticket);
         Ok(())
@@ -62,6 +61,10 @@ impl Reducer for GroupReducer {
         ticket.map_or(Ok(()), |ticket| {
             self.collective.wait(ticket).map_err(reduce_error)
         })
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        self.collective.needs_confirmation()
     }
 
     fn check(&self) -> Result<(), ReduceError> {

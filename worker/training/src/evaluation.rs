@@ -74,10 +74,7 @@ impl Trainer {
         self.exchange_average()?;
         let counted = self.count_all(batches, source);
         self.exchange_average()?;
-        self.submit_counts(counted?);
-        if let Some(metrics) = self.metrics_reduction() {
-            self.gate.submit(metrics);
-        }
+        self.submit_counts(counted?, self.metrics_reduction())?;
         self.gate.finish()?;
         let all = self.reduced_counts();
         Ok(EvaluationCounts {

@@ -101,6 +101,11 @@ impl BucketGate {
         self.submission().reducer.check()
     }
 
+    /// See [`Reducer::needs_confirmation`].
+    pub(crate) fn needs_confirmation(&self) -> bool {
+        self.submission().reducer.needs_confirmation()
+    }
+
     /// Begins the reductions of one operation.
     pub(crate) fn begin(&self, tag: ReduceTag) {
         let mut submission = self.submission();

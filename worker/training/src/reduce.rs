@@ -65,6 +65,12 @@ pub trait Reducer: Send + Sync {
     /// If the group broke or was aborted.
     fn wait(&self, region: usize) -> Result<(), ReduceError>;
 
+    /// Whether the counts confirm the other reductions of their step, and so must be submitted
+    /// after those are complete.
+    fn needs_confirmation(&self) -> bool {
+        false
+    }
+
     /// Whether the group still stands, as far as is known here. Asked several times in a step, so that a worker that is to
     /// leave its group does not compute the rest of the step for nothing.
     ///

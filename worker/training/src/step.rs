@@ -6,7 +6,8 @@
 //! losses and buffers are not finite. At an epoch's end these sums must equal the dataset's own.
 //!
 //! A GPU's gradients and buffers are reduced on the device. The host waits for it once, after the
-//! last shard ([`crate::readback`]), and then reduces the integers over the ring as a CPU does.
+//! last shard ([`crate::readback`]), while NCCL sums the last gradients. The integers follow, by
+//! NCCL too.
 
 mod alone;
 mod counting;
@@ -228,11 +229,7 @@ impl Trainer {
             None => self.gate.submit(self.buffers_reduction()),
         }
         self.read_step(&mut counts)?;
-        self.submit_counts(counts);
-        if let Some(magnitudes) = self.magnitudes_reduction() {
-            self.gate.submit(magnitudes);
-        }
-        Ok(())
+        Ok(self.submit_counts(counts, self.magnitudes_reduction())?)
     }
 
     /// One shard, from the state in which the step began. The loss is the sum over the shard's samples divided by the samples of the

@@ -290,7 +290,7 @@ pub(super) fn check_is_on_device(address: u64) -> Result<(), CollectiveError> {
     .into())
 }
 
-fn failed(operation: &str, error: DriverError) -> CollectiveError {
+pub(super) fn failed(operation: &str, error: DriverError) -> CollectiveError {
     let text = |found: Result<&CStr, DriverError>| {
         found.map_or_else(
             |_| String::new(),

@@ -1,13 +1,15 @@
-//! Groups whose members compute on GPUs: what lies there is reduced by NCCL, all else goes over the ring.
+//! Groups whose members compute on GPUs. NCCL reduces device memory and all parts of a step; the
+//! rest goes over the ring.
 //!
-//! NCCL knows no deadlines, and learns late or never that a process is gone. So the ring stays beneath it: it lets nobody in who does not
-//! belong there, carries the name of NCCL's group, shows at once whose process ended, and compares where in training the members are.
-//! Each GPU of a member forms a communicator with the same GPU of the others. One thread (`pump`) owns it and its stream, and asks what it waits for: whether it is done, failed, late or not wanted any
-//! more. `driver` and `nccl` are what is unsafe.
+//! NCCL has no timeouts, and learns late or never that a process is gone. So the ring stays beneath
+//! it: it authenticates the members, carries NCCL's unique id, and shows at once whose process ended.
+//! Each GPU of a member forms a communicator with the same GPU of the others. One thread (`pump`)
+//! owns it and its stream, and polls for completion, errors, timeouts and aborts.
 //!
 //! **Invariant:** a buffer is given back only once the device does not touch it any more. Where a driver does not come to an end with that,
 //! the process has to ([`Limits::last_resort`]).
 
+mod bounce;
 mod driver;
 mod nccl;
 mod pump;
@@ -33,6 +35,7 @@ use crate::ring::TcpRing;
 use crate::verify::{CHECKSUM_TAG, check, contributions};
 use crate::wake::WakeEvent;
 
+use bounce::BounceBuffer;
 pub use driver::check_driver;
 use driver::{Device, Events, Memory, Stream};
 use nccl::{Communicator, Nccl, Progress, UniqueId};
@@ -73,6 +76,7 @@ pub struct DeviceGroup {
     ring: Arc<TcpRing>,
     limits: Limits,
     devices: usize,
+    has_older_members: bool,
     /// By device, once the GPUs have reached each other; never in a group of one.
     running: OnceLock<Vec<Running>>,
 }
@@ -100,15 +104,24 @@ impl DeviceGroup {
     pub fn new(ring: TcpRing, devices: usize, limits: Limits) -> Self {
         Self {
             devices,
+            has_older_members: false,
             ring: Arc::new(ring),
             limits,
             running: OnceLock::new(),
         }
     }
 
+    /// For a group with members of older builds, which reduce all main memory over the ring.
+    #[must_use]
+    pub fn with_older_members(mut self, has_older_members: bool) -> Self {
+        self.has_older_members = has_older_members;
+        self
+    }
+
     fn connect(&self, ordinal: usize) -> Result<Running, CollectiveError> {
         let nccl = Nccl::get()?;
         let device = Device::open(ordinal)?;
+        let bounce = BounceBuffer::new(&device)?;
         let id = self.agree_on_id(&nccl)?;
         let communicator = Communicator::begin(nccl, &id, self.rank().0, self.world())?;
         if let Err(error) = self.wait_until_joined(&communicator) {
@@ -129,6 +142,7 @@ impl DeviceGroup {
             device: Arc::clone(&device),
             communicator,
             stream,
+            bounce,
             events: Arc::clone(&events),
             ring: Arc::clone(&self.ring),
             limits: self.limits.clone(),
@@ -276,6 +290,26 @@ impl Collective for DeviceGroup {
             return self.ring.submit(buffer, op, tag, ready);
         };
         running.submit(&self.ring, buffer, Request::Reduce(op), tag)
+    }
+
+    fn submit_in_step(
+        &self,
+        buffer: Arc<dyn SharedBuffer>,
+        op: ReduceOp,
+        tag: OpTag,
+    ) -> Result<Ticket, CollectiveError> {
+        let first = self.running.get().and_then(|all| all.first());
+        let through_first = first.filter(|_| buffer.len() <= bounce::MAX_ELEMENTS);
+        match self.running_for(&*buffer)?.or(through_first) {
+            Some(running) if self.needs_confirmation() => {
+                running.enqueue(&self.ring, buffer, Request::Reduce(op), tag)
+            }
+            Some(_) | None => self.submit(buffer, op, tag, ReadyEvent::Queued),
+        }
+    }
+
+    fn needs_confirmation(&self) -> bool {
+        !self.has_older_members
     }
 
     fn submit_copy(

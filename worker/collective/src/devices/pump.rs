@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags};
 
 use super::Limits;
+use super::bounce::BounceBuffer;
 use super::driver::{Device, Event, Events, POLL_PERIOD, Stream};
 use super::nccl::{Communicator, Progress};
 use super::watchdog::Watchdog;
@@ -19,6 +20,10 @@ use crate::operation::{Header, Operation, Request};
 use crate::queue::{End, Queue};
 use crate::ring::TcpRing;
 use crate::wake::wait_for;
+
+/// A thread spins so long for an operation, which covers the small ones that end a step. A longer
+/// spin would take a core from the data threads.
+const MAX_SPIN: Duration = Duration::from_millis(1);
 
 /// Who is through with the newest operation may leave. What is left of it here needs nobody any more, and is over by then.
 const FAREWELL: Duration = Duration::from_millis(20);
@@ -36,7 +41,7 @@ pub(super) struct Flying {
     done: Event,
     ready: Event,
     /// Lent until it is done.
-    _buffer: Arc<dyn SharedBuffer>,
+    buffer: Arc<dyn SharedBuffer>,
 }
 
 /// All that is only this thread's.
@@ -44,6 +49,7 @@ pub(super) struct Pump {
     pub(super) device: Arc<Device>,
     pub(super) communicator: Communicator,
     pub(super) stream: Stream,
+    pub(super) bounce: BounceBuffer,
     pub(super) events: Arc<Events>,
     pub(super) ring: Arc<TcpRing>,
     pub(super) limits: Limits,
@@ -81,13 +87,20 @@ impl Pump {
         self.device.enter()?;
         loop {
             self.check(queue, !self.flying.is_empty())?;
-            while let Some(operation) = queue.next() {
+            while !self.uses_bounce_buffer()
+                && let Some(operation) = queue.next()
+            {
                 self.begin(operation, queue)?;
             }
             if !self.complete(queue)? {
                 self.pause(queue)?;
             }
         }
+    }
+
+    fn uses_bounce_buffer(&self) -> bool {
+        let newest = self.flying.back();
+        newest.is_some_and(|newest| newest.buffer.place() == Place::Host)
     }
 
     /// Whether it makes sense to go on, while something is under way or not. How far NCCL's newest call is.
@@ -117,16 +130,17 @@ impl Pump {
             request: Queued { request, ready },
             buffer,
         } = operation;
-        let Place::Device { address, .. } = buffer.place() else {
-            unreachable!("what lies in main memory goes over the ring");
-        };
         let since = Instant::now();
         self.stream.wait_for(&ready)?;
         self.beginning = Some(Arc::clone(&buffer));
-        let elements = (buffer.len(), header.dtype);
+        let (address, len) = match buffer.place() {
+            Place::Device { address, .. } => (address, buffer.len()),
+            Place::Host => self.bounce.upload(&*buffer, &header, &self.stream)?,
+        };
+        let elements = (len, header.dtype);
         let mut progress = match &request {
             // It has no memory, so the driver would refuse its address. It is empty for all ranks.
-            Request::Reduce(_) | Request::Copy(_) if buffer.is_empty() => Progress::Done,
+            Request::Reduce(_) | Request::Copy(_) if len == 0 => Progress::Done,
             Request::Reduce(op) => {
                 self.communicator
                     .all_reduce(address, elements, *op, &self.stream)?
@@ -140,9 +154,15 @@ impl Pump {
         };
         // Only then it is on the stream. With the first one the members' GPUs also build what connects them.
         while progress == Progress::Pending {
-            std::thread::yield_now();
+            match since.elapsed() < MAX_SPIN {
+                true => std::thread::yield_now(),
+                false => std::thread::sleep(POLL_PERIOD),
+            }
             progress = self.check(queue, true)?;
             in_time(&header, since, self.limits.connect)?;
+        }
+        if buffer.place() == Place::Host {
+            self.bounce.download(buffer.len(), &self.stream)?;
         }
         let done = self.events.take()?;
         done.record(Some(&self.stream))?;
@@ -151,7 +171,7 @@ impl Pump {
             since,
             done,
             ready,
-            _buffer: buffer,
+            buffer,
         });
         self.beginning = None;
         Ok(())
@@ -164,6 +184,10 @@ impl Pump {
             if !oldest.done.is_done()? {
                 break;
             }
+            if oldest.buffer.place() == Place::Host {
+                self.bounce
+                    .finish(&*oldest.buffer, &oldest.header, self.ring.world())?;
+            }
             if let Some(Flying { done, ready, .. }) = self.flying.pop_front() {
                 self.events.give_back(done);
                 self.events.give_back(ready);
@@ -175,8 +199,8 @@ impl Pump {
     }
 
     fn pause(&self, queue: &Queue<Queued>) -> Result<(), CollectiveError> {
-        if !self.flying.is_empty() && queue.is_waited_for() {
-            // The step waits for this alone, and nothing else of it runs here.
+        let is_recent = |newest: &Flying| newest.since.elapsed() < MAX_SPIN;
+        if queue.is_waited_for() && self.flying.back().is_some_and(is_recent) {
             std::thread::yield_now();
             return Ok(());
         }
@@ -199,5 +223,7 @@ impl Pump {
         // abort ends (CUDA Programming Guide, "Implicit Synchronization").
         drop(self.communicator);
         self.device.drain(Some(&self.stream));
+        // Freeing waits for the device, so it is done under the watchdog.
+        drop(self.bounce);
     }
 }

@@ -44,10 +44,21 @@ impl Running {
         request: Request,
         tag: OpTag,
     ) -> Result<Ticket, CollectiveError> {
+        self.compare(ring, tag)?;
+        self.enqueue(ring, buffer, request, tag)
+    }
+
+    /// As [`Running::submit`], but sends nothing over the ring.
+    pub(super) fn enqueue(
+        &self,
+        ring: &TcpRing,
+        buffer: Arc<dyn SharedBuffer>,
+        request: Request,
+        tag: OpTag,
+    ) -> Result<Ticket, CollectiveError> {
         ring.check()?;
         // A thread of autograd may come here that never asked the driver for anything.
         self.device.enter()?;
-        self.compare(ring, tag)?;
         let ready: Event = self.events.take()?;
         ready.record(None)?;
         let op = request.op();

@@ -13,6 +13,7 @@ use convoy_common::ids::Rank;
 use convoy_gpu_stand_in::CollectiveFault;
 use convoy_gpu_stand_in::driver::{self as gpu, DeviceMemory};
 
+use super::cable::{Cable, Fate};
 use super::world::{PATIENCE, Seat, each, seats, without_hanging};
 
 /// All tests share the default stream. Those that stall it exclude those with short timeouts.
@@ -116,6 +117,68 @@ fn gpus_and_main_memory_are_reduced_in_one_group() {
             reduce(group, buffer.clone(), ReduceOp::Sum, step as u64).unwrap();
             assert_eq!(**buffer.values(), [3]);
         }
+    });
+}
+
+fn reduce_in_step(
+    group: &DeviceGroup,
+    buffer: Arc<dyn SharedBuffer>,
+    op: ReduceOp,
+    step: u64,
+) -> Result<(), CollectiveError> {
+    group.wait(group.submit_in_step(buffer, op, tag(step))?)
+}
+
+#[test]
+fn steps_complete_while_the_ring_carries_nothing() {
+    without_hanging(|| {
+        let mut seats = seats(2);
+        let cable = Cable::lay(seats[1].listener.local_addr(), &[10_000], Fate::Stall);
+        seats[0].next.address = cable.address();
+        let groups = connect(&seats, &limits());
+        let large = Arc::new(HostBuffer::new(vec![0_i64; 10_000]));
+        let _stalled = groups[0].submit(large, ReduceOp::Sum, tag(0), ReadyEvent::Immediate);
+        let _ends = cable.wait_until_used_up();
+        each(&groups, |group| {
+            let own = group.rank().0.cast_signed();
+            for step in 0..5 {
+                let gradients = OnDevice::new([4]);
+                let magnitudes = Arc::new(HostBuffer::new(vec![own, -own, 7]));
+                let counts = Arc::new(HostBuffer::new(vec![own.into(), i64::MAX]));
+                reduce_in_step(group, gradients.clone(), ReduceOp::Sum, step).unwrap();
+                let first = group.submit_in_step(magnitudes.clone(), ReduceOp::Max, tag(step));
+                reduce_in_step(group, counts.clone(), ReduceOp::Sum, step).unwrap();
+                group.wait(first.unwrap()).unwrap();
+                assert_eq!(gradients.values(), [8]);
+                assert_eq!(**magnitudes.values(), [1, 0, 7]);
+                assert_eq!(**counts.values(), [1, -2]);
+            }
+        });
+    });
+}
+
+#[test]
+fn counts_of_different_steps_are_not_confirmed() {
+    each(&groups(2), |group| {
+        let counts = Arc::new(HostBuffer::new(vec![1_i64]));
+        let error =
+            reduce_in_step(group, counts, ReduceOp::Sum, group.rank().0.into()).unwrap_err();
+        assert!(error.to_string().contains("checksum is wrong"), "{error}");
+    });
+}
+
+#[test]
+fn counts_go_over_the_ring_beside_an_older_member() {
+    gpu::install();
+    each(&seats(2), |seat| {
+        let group =
+            DeviceGroup::new(seat.connect(PATIENCE).unwrap(), 1, limits()).with_older_members(true);
+        group.connect_devices().unwrap();
+        let counts = Arc::new(HostBuffer::new(vec![1_i64]));
+        let reduce = [reduce, reduce_in_step][group.rank().0 as usize];
+        reduce(&group, counts.clone(), ReduceOp::Sum, 0).unwrap();
+        assert_eq!(**counts.values(), [2]);
+        group
     });
 }
 

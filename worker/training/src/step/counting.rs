@@ -6,6 +6,7 @@ use tch::{TchError, Tensor};
 
 use crate::counts::{CONTROL_ELEMENTS, Counts};
 use crate::readback::{Readback, Reading};
+use crate::reduce::ReduceError;
 use crate::trainer::Trainer;
 
 impl Trainer {
@@ -67,12 +68,26 @@ impl Trainer {
         counts.add(batch, correct, loss)
     }
 
-    pub(crate) fn submit_counts(&mut self, counts: Counts) {
+    /// Submits the last reductions of a step or an evaluation: the counts, and `other`.
+    pub(crate) fn submit_counts(
+        &mut self,
+        counts: Counts,
+        other: Option<usize>,
+    ) -> Result<(), ReduceError> {
         self.control
             .write(0..CONTROL_ELEMENTS, |values: &mut [i64]| {
                 values.copy_from_slice(&counts.to_control());
             });
-        self.gate.submit(self.control_reduction());
+        let submit_other = || other.into_iter().for_each(|other| self.gate.submit(other));
+        if self.gate.needs_confirmation() {
+            submit_other();
+            self.gate.finish()?;
+            self.gate.submit(self.control_reduction());
+        } else {
+            self.gate.submit(self.control_reduction());
+            submit_other();
+        }
+        Ok(())
     }
 
     pub(crate) fn reduced_counts(&self) -> Counts {

@@ -1,0 +1,137 @@
+//! Carries small buffers of main memory through a GPU, so that NCCL can reduce them.
+//!
+//! A sum of i64 gets a checksum. When one rank aborts, its kernels stop waiting and pass on whatever
+//! they hold, so a collective can end without an error and with wrong values on the others.
+#![expect(unsafe_code, reason = "FFI: pinned memory of the driver")]
+
+use std::sync::Arc;
+
+use convoy_common::order::mix;
+use cudarc::driver::result;
+
+use super::driver::{Device, Memory, Stream, failed};
+use crate::buffer::SharedBuffer;
+use crate::element::{Dtype, Elements, ReduceOp};
+use crate::error::{CollectiveError, Failure};
+use crate::operation::{Header, Op};
+
+/// The largest buffer has a value for each parameter tensor of a network.
+pub(super) const MAX_ELEMENTS: usize = 1 << 16;
+/// With the checksum.
+const WORDS: usize = MAX_ELEMENTS + 1;
+
+/// Pinned and device memory for one operation at a time. Allocated once, since an allocation may
+/// wait for a collective that hangs.
+///
+/// **Invariant:** its owner calls `upload` and `finish`, and drops it, only when the stream has
+/// completed all earlier copies.
+pub(super) struct BounceBuffer {
+    host: *mut i64,
+    device: Memory,
+}
+
+// SAFETY: the pinned memory is this value's own, and belongs to a context, not to a thread.
+unsafe impl Send for BounceBuffer {}
+
+impl BounceBuffer {
+    /// The calling thread has entered the device.
+    pub(super) fn new(device: &Arc<Device>) -> Result<Self, CollectiveError> {
+        let device = Memory::copy_of(device, &vec![0; WORDS])?;
+        // SAFETY: freed once, in `drop`.
+        let host = unsafe { result::malloc_host(WORDS * size_of::<i64>(), 0) };
+        let host = host
+            .map_err(|error| failed("allocate pinned memory", error))?
+            .cast::<i64>();
+        // SAFETY: just allocated with this size.
+        unsafe { host.write_bytes(0, WORDS) };
+        Ok(Self { host, device })
+    }
+
+    /// Queues the copy to the device. Returns the address and the number of elements to reduce.
+    pub(super) fn upload(
+        &mut self,
+        buffer: &dyn SharedBuffer,
+        header: &Header,
+        stream: &Stream,
+    ) -> Result<(u64, usize), CollectiveError> {
+        let (address, len) = (self.device.address(), buffer.len());
+        let words = &mut self.words()[..=len];
+        buffer.with_elements(&mut |elements| {
+            let bytes = as_bytes(elements);
+            bytemuck::cast_slice_mut(words)[..bytes.len()].copy_from_slice(bytes);
+        });
+        words[len] = checksum(&words[..len], header, 1);
+        // SAFETY: both sides have `WORDS` words, and outlive the copy by the invariant.
+        unsafe { result::memcpy_htod_async(address, words, stream.raw()) }
+            .map_err(|error| failed("copy to the GPU", error))?;
+        Ok((address, len + usize::from(has_checksum(header))))
+    }
+
+    /// Queues the copy of the result to the host.
+    pub(super) fn download(&mut self, len: usize, stream: &Stream) -> Result<(), CollectiveError> {
+        let address = self.device.address();
+        // SAFETY: as in `upload`.
+        unsafe { result::memcpy_dtoh_async(&mut self.words()[..=len], address, stream.raw()) }
+            .map_err(|error| failed("copy from the GPU", error))
+    }
+
+    /// Verifies the result, and writes it to `buffer`.
+    pub(super) fn finish(
+        &mut self,
+        buffer: &dyn SharedBuffer,
+        header: &Header,
+        world: u32,
+    ) -> Result<(), CollectiveError> {
+        let (words, len) = (&*self.words(), buffer.len());
+        if has_checksum(header) && words[len] != checksum(&words[..len], header, world) {
+            return Err(Failure::Device {
+                operation: format!("complete {header}"),
+                what: "its checksum is wrong: a member aborted it, or is at another step"
+                    .to_owned(),
+            }
+            .into());
+        }
+        buffer.with_elements(&mut |elements| {
+            let bytes = as_bytes(elements);
+            bytes.copy_from_slice(&bytemuck::cast_slice(words)[..bytes.len()]);
+        });
+        Ok(())
+    }
+
+    fn words(&mut self) -> &mut [i64] {
+        // SAFETY: `WORDS` initialised words, which no copy writes now by the invariant.
+        unsafe { std::slice::from_raw_parts_mut(self.host, WORDS) }
+    }
+}
+
+impl Drop for BounceBuffer {
+    fn drop(&mut self) {
+        // SAFETY: allocated once, freed once.
+        let _ = unsafe { result::free_host(self.host.cast()) };
+    }
+}
+
+fn has_checksum(header: &Header) -> bool {
+    header.dtype == Dtype::I64 && header.op == Op::Reduce(ReduceOp::Sum)
+}
+
+/// Linear in `values` and `ranks`, so the ranks' checksums add up to that of their sum if all took
+/// part with this header.
+fn checksum(values: &[i64], header: &Header, ranks: u32) -> i64 {
+    let tag = header.tag;
+    let position = [header.sequence, tag.generation, tag.step, tag.phase.into()];
+    let seed = position.into_iter().fold(1, |hash, part| mix(hash ^ part));
+    let weights = (0..).map(|index| mix(seed ^ index).cast_signed() | 1);
+    let terms = values.iter().copied().chain([ranks.into()]).zip(weights);
+    terms.fold(0, |sum, (value, weight)| {
+        sum.wrapping_add(value.wrapping_mul(weight))
+    })
+}
+
+fn as_bytes(elements: Elements<'_>) -> &mut [u8] {
+    match elements {
+        Elements::F32(values) => bytemuck::cast_slice_mut(values),
+        Elements::I32(values) => bytemuck::cast_slice_mut(values),
+        Elements::I64(values) => bytemuck::cast_slice_mut(values),
+    }
+}
