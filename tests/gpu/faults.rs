@@ -1,6 +1,7 @@
 //! Jobs whose workers are killed, whose collectives fail, and whose GPUs are too small.
 
 use std::fs;
+use std::sync::LazyLock;
 
 use convoy_gpu_stand_in::{CollectiveFault, StandIn};
 use harness::{Bench, Run};
@@ -36,25 +37,54 @@ fn workers_that_are_killed_cost_no_sample_and_no_bit() {
     assert_eq!(figures["passed"], true, "{:#}", figures["checks"]);
 }
 
+/// Trains the small job. Returns its result, and the logs of all workers that it started.
+fn train(gpus: &Gpus, workers: u32, elastic: &str) -> ((String, f64), Vec<String>) {
+    let bench = Bench::new();
+    let spec = bench.spec(2, |text| {
+        with_all_in_play(text).replace("[elastic]", &format!("[elastic]\n{elastic}"))
+    });
+    let summary = gpus.train(&bench, &spec, workers);
+    let logs = summary["logs"].as_array().unwrap().iter();
+    let logs = logs.filter_map(|path| fs::read_to_string(path.as_str()?).ok());
+    (result(&summary), logs.collect())
+}
+
+static UNDISTURBED: LazyLock<(String, f64)> = LazyLock::new(|| train(&Gpus::up_to(1).0, 1, "").0);
+
+/// The gradients of a step early in the first epoch.
+const SOME_COLLECTIVE: u32 = 13;
+
 #[test]
 fn collective_that_hangs_or_breaks_costs_no_bit() {
-    let train = |gpus: &Gpus, workers| {
-        let bench = Bench::new();
-        let spec = bench.spec(2, |text| {
-            with_all_in_play(text).replace("[elastic]", "[elastic]\nstep_timeout_s = 2")
-        });
-        result(&gpus.train(&bench, &spec, workers))
-    };
-    let mut undisturbed = None;
     for fault in [CollectiveFault::Hangs, CollectiveFault::Breaks] {
-        // Some steps into the first epoch.
-        let Some(gpus) = Gpus::stand_in(StandIn::new().fail_collective_once(12, fault)) else {
+        let stand_in = StandIn::new().fail_collective_once(SOME_COLLECTIVE, fault);
+        let Some(gpus) = Gpus::stand_in(stand_in.aborts_corrupt_peers()) else {
             return;
         };
-        let undisturbed = undisturbed.get_or_insert_with(|| train(&gpus, 1));
-        assert_eq!(train(&gpus, 2), *undisturbed, "{fault:?}");
+        assert_eq!(
+            train(&gpus, 2, "step_timeout_s = 2").0,
+            *UNDISTURBED,
+            "{fault:?}"
+        );
         assert!(gpus.collective_has_failed());
     }
+}
+
+#[test]
+fn all_survivors_train_on_when_a_hanging_collective_holds_their_default_streams() {
+    let stand_in = StandIn::new()
+        .fail_collective_once(SOME_COLLECTIVE, CollectiveFault::Kills)
+        .collectives_hold_default_stream()
+        .aborts_corrupt_peers();
+    let Some(gpus) = Gpus::stand_in(stand_in) else {
+        return;
+    };
+    let (result, logs) = train(&gpus, 3, "");
+    assert_eq!(result, *UNDISTURBED);
+    let survivors = logs
+        .iter()
+        .filter(|log| log.contains("the communicator was shrunk"));
+    assert_eq!(survivors.count(), 2, "{logs:#?}");
 }
 
 #[test]

@@ -68,6 +68,8 @@ class Group {
     munmap(shared_, sizeof(Shared));
   }
 
+  const std::string& path() const { return path_; }
+  int ranks() const { return ranks_; }
   int rank() const { return rank_; }
   bool is_complete() const { return shared_->joined == ranks_; }
   bool is_aborted() const { return is_aborted_; }

@@ -2,6 +2,7 @@
 #include <chrono>
 #include <csignal>
 #include <cstdio>
+#include <utility>
 
 #include "collective_faults.h"
 #include "devices.h"
@@ -46,11 +47,17 @@ struct Communicator {
   std::atomic<int> unfinished{0};
   std::atomic<bool> is_broken{false};
   std::atomic<bool> hangs_in_abort{false};
+  bool is_revoked = false;
+  // Of a shrink in progress, and where the caller gets it when that ends.
+  Communicator* child = nullptr;
+  Communicator** child_slot = nullptr;
 };
 
 CollectiveFaults& faults = *new CollectiveFaults;
 std::atomic<int> stuck_communicators{0};
 std::atomic<bool> are_aborts_released{false};
+thread_local int shrinks = 0;
+thread_local CollectiveFault shrink_fault = CollectiveFault::NONE;
 thread_local const char* last_error = "";
 
 Result failure(Result result, const char* detail) {
@@ -89,6 +96,7 @@ Result begin(Communicator* comm, const Collective& collective, const void* from,
   if (from != buffer || stream == nullptr) {
     return failure(INVALID_ARGUMENT, "the stand-in works in place, on a stream of its own");
   }
+  if (comm->is_revoked) fatal_fault("a collective on a revoked communicator");
   const size_t bytes = collective.bytes();
   if (bytes > 0 && !is_allocated(buffer, bytes)) {
     fatal_fault("the buffer of a collective is not device memory");
@@ -107,8 +115,20 @@ Result begin(Communicator* comm, const Collective& collective, const void* from,
   return IN_PROGRESS;
 }
 
+bool is_stuck(Communicator* comm) { return comm->hangs_in_abort && !are_aborts_released; }
+
+void end_shrink(Communicator* comm) {
+  if (comm->child_slot != nullptr) *std::exchange(comm->child_slot, nullptr) = comm->child;
+}
+
 Result state_of(Communicator* comm) {
   if (comm->is_broken) return failure(REMOTE_ERROR, "socket closed\n");
+  if (comm->is_revoked && (comm->unfinished > 0 || is_stuck(comm))) return IN_PROGRESS;
+  if (comm->child_slot != nullptr) {
+    if (comm->child == nullptr || !comm->child->group.is_complete()) return IN_PROGRESS;
+    end_shrink(comm);
+    ++shrinks;
+  }
   if (!comm->group.is_complete()) return IN_PROGRESS;
   if (comm->group.shares_a_device()) return failure(INVALID_USAGE, "Duplicate GPU detected");
   const bool was_pending = comm->is_pending;
@@ -163,11 +183,43 @@ Result ncclCommGetAsyncError(Communicator* comm, Result* state) {
 }
 
 Result ncclCommAbort(Communicator* comm) {
-  poll_until([&] { return !comm->hangs_in_abort || are_aborts_released; });
+  poll_until([&] { return !is_stuck(comm); });
   comm->group.abort();
   poll_until([&] { return comm->unfinished == 0; });
+  end_shrink(comm);
   delete comm;
   return SUCCESS;
+}
+
+Result ncclCommRevoke(Communicator* comm, int flags) {
+  if (flags != 0 || comm->is_revoked) return INVALID_ARGUMENT;
+  if (comm->is_pending) fatal_fault("a communicator is revoked while a call is in progress");
+  comm->is_revoked = true;
+  comm->group.abort();
+  return IN_PROGRESS;
+}
+
+// As NCCL, it reports progress on the parent, and writes `child` only at the end.
+Result ncclCommShrink(Communicator* comm, int* excluded, int count, Communicator** child,
+                      const Config* config, int flags) {
+  const int rank = comm->group.rank();
+  if (count <= 0 || std::count(excluded, excluded + count, rank) > 0 || config != nullptr ||
+      flags != 0 || !comm->is_revoked || state_of(comm) != SUCCESS) {
+    fatal_fault("a shrink with wrong arguments, or of a communicator that is in use");
+  }
+  const CollectiveFault fault = std::exchange(shrink_fault, CollectiveFault::NONE);
+  if (fault == CollectiveFault::REFUSED) return failure(SYSTEM_ERROR, "socket closed\n");
+  *child = nullptr;
+  comm->child_slot = child;
+  comm->is_broken = fault == CollectiveFault::BREAKS;
+  if (fault != CollectiveFault::NONE) return IN_PROGRESS;
+  // Ranks that disagree about who is excluded never meet.
+  std::string path = comm->group.path();
+  for (int index = 0; index < count; ++index) path += "-" + std::to_string(excluded[index]);
+  const int before = std::count_if(excluded, excluded + count, [&](int one) { return one < rank; });
+  const int ranks = comm->group.ranks() - count;
+  comm->child = new Communicator{Group(path, rank - before, ranks, device_identity())};
+  return IN_PROGRESS;
 }
 
 Result ncclAllReduce(const void* from, void* to, size_t count, DataType type, Operation operation,
@@ -191,6 +243,10 @@ void stand_in_begin_flight(const void* address, size_t bytes) { begin_flight(add
 void* stand_in_host_address(const void* address, size_t bytes) {
   return is_allocated(address, bytes) ? on_host(address) : nullptr;
 }
+
+void stand_in_fail_next_shrink(CollectiveFault fault) { shrink_fault = fault; }
+
+int stand_in_shrinks() { return shrinks; }
 
 int stand_in_stuck_communicators() { return stuck_communicators; }
 

@@ -42,6 +42,17 @@ pub fn stuck_communicators() -> i32 {
     call!(b"stand_in_stuck_communicators"() -> i32)
 }
 
+/// The calling thread's next `ncclCommShrink` goes wrong.
+pub fn fail_next_shrink(fault: CollectiveFault) {
+    call!(b"stand_in_fail_next_shrink"(fault as i32 => i32) -> ());
+}
+
+/// How many shrinks the calling thread has completed.
+#[must_use]
+pub fn shrinks() -> i32 {
+    call!(b"stand_in_shrinks"() -> i32)
+}
+
 /// From now on this device memory counts as the buffer of a collective that has not ended.
 pub fn hold_in_collective(address: u64, bytes: usize) {
     call!(b"stand_in_begin_flight"(address => u64, bytes => usize) -> ());

@@ -26,7 +26,7 @@ mod wake;
 pub use abort::{AbortHandle, Wake};
 pub use buffer::{HostBuffer, Place, SharedBuffer};
 pub use collective::{Collective, OpTag, ReadyEvent, Ticket};
-pub use devices::{DeviceGroup, Limits, check_driver, describe_gpu, gpu_memory_bytes};
+pub use devices::{DeviceGroup, Limits, WorkerGpus, check_driver, describe_gpu, gpu_memory_bytes};
 pub use element::{Dtype, Element, Elements, ReduceOp};
 pub use error::{CollectiveError, Failure};
 pub use holders::Holders;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use convoy_collective::{Collective, DeviceGroup};
+use convoy_collective::{Collective, DeviceGroup, WorkerGpus};
 use convoy_common::ids::{Generation, Phase, StepIndex};
 use convoy_common::schedule::{Curve, Schedule};
 use convoy_common::spec::{
@@ -83,7 +83,10 @@ pub(super) fn serve(arguments: &TrainArguments) -> anyhow::Result<()> {
         return Ok(());
     };
     let group: Arc<dyn Collective> = if config.gpu {
-        Arc::new(DeviceGroup::new(ring, 1, gpu_limits(STEP_TIMEOUT_S)))
+        Arc::new(DeviceGroup::new(
+            ring,
+            WorkerGpus::new(1, gpu_limits(STEP_TIMEOUT_S)),
+        ))
     } else {
         Arc::new(ring)
     };

@@ -37,7 +37,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use convoy_checkpoint::SliceRecord;
-use convoy_collective::{AbortHandle, Limits, RingListener};
+use convoy_collective::{AbortHandle, Limits, RingListener, WorkerGpus};
 use convoy_common::best::Best;
 use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
 use convoy_common::metrics::Metric;
@@ -184,7 +184,7 @@ impl Replica {
         let (publish, progress) = watch::channel(Progress::default());
         let folders = Folders::new(spec.checkpoints.folder.clone(), me.job.clone());
         let gpus = processor.is_gpu().then(|| {
-            (
+            WorkerGpus::new(
                 spec.training.gpus_per_worker() as usize,
                 gpu_limits(spec.elastic.step_timeout_s),
             )

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_collective::{
-    AbortHandle, Collective, CollectiveError, DeviceGroup, Limits, RingListener, TcpRing,
+    AbortHandle, Collective, CollectiveError, DeviceGroup, RingListener, TcpRing, WorkerGpus,
 };
 use convoy_common::ids::{Attempt, Generation, Rank};
 use convoy_membership::{Input, Member, NextGroup, Successor};
@@ -71,15 +71,15 @@ pub(super) struct Next {
     /// The generation that is held; 0 for none. Asked at every step, without the lock.
     held: AtomicU64,
     prepared: Mutex<Option<Prepared>>,
-    /// How long groups of GPUs may take; none where nobody has one.
-    gpus: Option<(usize, Limits)>,
+    /// None for a worker on CPUs.
+    gpus: Option<Arc<WorkerGpus>>,
 }
 
 impl Next {
     pub(super) fn new(
         listener: RingListener,
         folders: Folders,
-        gpus: Option<(usize, Limits)>,
+        gpus: Option<Arc<WorkerGpus>>,
     ) -> Self {
         Self {
             gpus,
@@ -163,9 +163,8 @@ impl Next {
 
     fn with_devices(&self, ring: TcpRing, has_older_members: bool) -> Arc<dyn Collective> {
         match &self.gpus {
-            Some((count, limits)) => Arc::new(
-                DeviceGroup::new(ring, *count, limits.clone())
-                    .with_older_members(has_older_members),
+            Some(gpus) => Arc::new(
+                DeviceGroup::new(ring, Arc::clone(gpus)).with_older_members(has_older_members),
             ),
             None => Arc::new(ring),
         }

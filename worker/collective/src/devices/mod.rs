@@ -14,7 +14,9 @@ mod driver;
 mod nccl;
 mod pump;
 mod running;
+mod shrink;
 mod watchdog;
+mod worker_gpus;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -42,6 +44,7 @@ use nccl::{Communicator, Nccl, Progress, UniqueId};
 use pump::{Pump, in_time};
 use running::{ON_DEVICE, ORDINAL_SHIFT, Running};
 use watchdog::Watchdog;
+pub use worker_gpus::WorkerGpus;
 
 /// For how long is waited.
 #[derive(Clone)]
@@ -74,8 +77,7 @@ impl fmt::Debug for Limits {
 /// One rank's part of a group that computes on GPUs, equally many in each process.
 pub struct DeviceGroup {
     ring: Arc<TcpRing>,
-    limits: Limits,
-    devices: usize,
+    gpus: Arc<WorkerGpus>,
     has_older_members: bool,
     /// By device, once the GPUs have reached each other; never in a group of one.
     running: OnceLock<Vec<Running>>,
@@ -101,17 +103,17 @@ pub fn gpu_memory_bytes() -> Result<u64, CollectiveError> {
 impl DeviceGroup {
     /// A group over this ring. Its GPUs know nothing of each other before [`Collective::connect_devices`].
     #[must_use]
-    pub fn new(ring: TcpRing, devices: usize, limits: Limits) -> Self {
+    pub fn new(ring: TcpRing, gpus: Arc<WorkerGpus>) -> Self {
         Self {
-            devices,
+            gpus,
             has_older_members: false,
             ring: Arc::new(ring),
-            limits,
             running: OnceLock::new(),
         }
     }
 
-    /// For a group with members of older builds, which reduce all main memory over the ring.
+    /// For a group with members of older builds, which reduce all main memory over the ring and
+    /// never shrink a communicator.
     #[must_use]
     pub fn with_older_members(mut self, has_older_members: bool) -> Self {
         self.has_older_members = has_older_members;
@@ -119,16 +121,17 @@ impl DeviceGroup {
     }
 
     fn connect(&self, ordinal: usize) -> Result<Running, CollectiveError> {
-        let nccl = Nccl::get()?;
-        let device = Device::open(ordinal)?;
+        let (device, limits) = (Device::open(ordinal)?, &self.gpus.limits);
         let bounce = BounceBuffer::new(&device)?;
-        let id = self.agree_on_id(&nccl)?;
-        let communicator = Communicator::begin(nccl, &id, self.rank().0, self.world())?;
-        if let Err(error) = self.wait_until_joined(&communicator) {
-            let _bounded = Watchdog::watch(&device, &self.limits);
-            drop(communicator);
-            return Err(error);
+        let (parent, revoked) = self.gpus.replace_slot(ordinal);
+        let shrunk = match self.has_older_members {
+            true => Ok(None),
+            false => shrink::try_shrink(parent.as_ref(), &self.ring, limits),
+        };
+        if let Some(parent) = parent {
+            parent.abort(limits);
         }
+        let communicator = shrunk?.map_or_else(|| self.new_communicator(&device), Ok)?;
         let stream = Stream::with_high_priority(&device)?;
         let wake = Arc::new(WakeEvent::new().map_err(|source| Failure::System {
             operation: "make an event for the GPUs' group".to_owned(),
@@ -141,11 +144,12 @@ impl DeviceGroup {
         let pump = Pump {
             device: Arc::clone(&device),
             communicator,
+            revoked,
             stream,
             bounce,
             events: Arc::clone(&events),
             ring: Arc::clone(&self.ring),
-            limits: self.limits.clone(),
+            limits: limits.clone(),
             flying: VecDeque::new(),
             beginning: None,
             alone_since: None,
@@ -168,6 +172,18 @@ impl DeviceGroup {
         })
     }
 
+    fn new_communicator(&self, device: &Arc<Device>) -> Result<Communicator, CollectiveError> {
+        let nccl = Nccl::get()?;
+        let id = self.agree_on_id(&nccl)?;
+        let communicator = Communicator::begin(nccl, &id, self.rank().0, self.world())?;
+        if let Err(error) = self.wait_until_joined(&communicator) {
+            let _bounded = Watchdog::watch(device, &self.gpus.limits);
+            drop(communicator);
+            return Err(error);
+        }
+        Ok(communicator)
+    }
+
     /// Rank 0 names NCCL's group, and all others hear it over the ring. Nobody goes on before all are there.
     fn agree_on_id(&self, nccl: &Nccl) -> Result<UniqueId, CollectiveError> {
         // All others add nothing.
@@ -176,12 +192,7 @@ impl DeviceGroup {
             words[0] = nccl.version().0;
             words[1..].copy_from_slice(&nccl.unique_id()?);
         }
-        let buffer = Arc::new(HostBuffer::new(words.to_vec()));
-        let lent = Arc::clone(&buffer) as Arc<dyn SharedBuffer>;
-        let ready = ReadyEvent::Immediate;
-        let told = self.ring.submit(lent, ReduceOp::Sum, CHECKSUM_TAG, ready)?;
-        self.ring.wait(told)?;
-        let heard = buffer.values();
+        let heard = sum_over(&self.ring, words.into())?;
         let (first, own) = (nccl::Version(heard[0]), nccl.version());
         if first != own {
             return Err(Failure::Device {
@@ -197,8 +208,12 @@ impl DeviceGroup {
         let began = Instant::now();
         while communicator.progress()? == Progress::Pending {
             self.ring.check()?;
-            in_time(&"connecting the members' GPUs", began, self.limits.connect)?;
-            std::thread::sleep(JOIN_LOOK_PERIOD);
+            in_time(
+                &"connecting the members' GPUs",
+                began,
+                self.gpus.limits.connect,
+            )?;
+            std::thread::sleep(JOIN_POLL_PERIOD);
         }
         Ok(())
     }
@@ -236,8 +251,19 @@ impl DeviceGroup {
     }
 }
 
-/// How often is looked whether NCCL's group stands, which takes some tenths of a second.
-const JOIN_LOOK_PERIOD: Duration = Duration::from_millis(1);
+fn sum_over(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveError> {
+    let buffer = Arc::new(HostBuffer::new(values));
+    ring.wait(ring.submit(
+        buffer.clone(),
+        ReduceOp::Sum,
+        CHECKSUM_TAG,
+        ReadyEvent::Immediate,
+    )?)?;
+    Ok(buffer.values().to_vec())
+}
+
+/// Making a communicator takes tenths of a second at least.
+const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
 
 struct Checksum {
     ordinal: usize,
@@ -266,11 +292,15 @@ impl SharedBuffer for Checksum {
 
 impl Collective for DeviceGroup {
     fn connect_devices(&self) -> Result<(), CollectiveError> {
-        if self.world() == 1 || self.running.get().is_some() {
+        if self.world() == 1 {
+            self.gpus.abort_revoked();
+            return Ok(());
+        }
+        if self.running.get().is_some() {
             return Ok(());
         }
         let mut running = Vec::new();
-        for ordinal in 0..self.devices {
+        for ordinal in 0..self.gpus.count {
             running.push(self.connect(ordinal)?);
             self.verify(&running[ordinal])?;
         }

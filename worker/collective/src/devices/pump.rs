@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags};
@@ -12,6 +12,7 @@ use super::Limits;
 use super::bounce::BounceBuffer;
 use super::driver::{Device, Event, Events, POLL_PERIOD, Stream};
 use super::nccl::{Communicator, Progress};
+use super::shrink::{Revoked, RevokedSlot};
 use super::watchdog::Watchdog;
 use crate::buffer::{Place, SharedBuffer};
 use crate::collective::Collective;
@@ -48,6 +49,7 @@ pub(super) struct Flying {
 pub(super) struct Pump {
     pub(super) device: Arc<Device>,
     pub(super) communicator: Communicator,
+    pub(super) revoked: Weak<RevokedSlot>,
     pub(super) stream: Stream,
     pub(super) bounce: BounceBuffer,
     pub(super) events: Arc<Events>,
@@ -216,12 +218,34 @@ impl Pump {
         Ok(())
     }
 
+    /// Whether the communicator's collectives have ended, and it can still be shrunk.
+    fn revoke(&self) -> bool {
+        if !self.communicator.revoke() {
+            return false;
+        }
+        loop {
+            match self.communicator.progress() {
+                Ok(Progress::Pending) => std::thread::sleep(POLL_PERIOD),
+                ended => return ended.is_ok(),
+            }
+        }
+    }
+
     /// Ends the communicator, and waits until the device has done with all buffers.
     fn leave(self) {
         let _bounded = Watchdog::watch(&self.device, &self.limits);
-        // At once: an allocation can order the default stream behind a collective that only this
-        // abort ends (CUDA Programming Guide, "Implicit Synchronization").
-        drop(self.communicator);
+        // At once: an allocation can order the default stream behind a collective that only a revoke
+        // or an abort ends (CUDA Programming Guide, "Implicit Synchronization").
+        match self.revoked.upgrade() {
+            Some(slot) if self.ring.check().is_err() && self.revoke() => {
+                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(Revoked {
+                    communicator: self.communicator,
+                    device: Arc::clone(&self.device),
+                    member: self.ring.identity().clone(),
+                });
+            }
+            Some(_) | None => drop(self.communicator),
+        }
         self.device.drain(Some(&self.stream));
         // Freeing waits for the device, so it is done under the watchdog.
         drop(self.bounce);

@@ -50,6 +50,10 @@ pub struct TcpRing {
 }
 
 impl TcpRing {
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.me
+    }
+
     /// Connects to `next` and waits for `previous`, both of whom must prove that they know the listener's cluster key if it
     /// has one, until both are there, `limit` has passed, or `abort` is used. A ring
     /// of one needs neither: both are ignored then. Blocks the calling thread.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use convoy_collective::{
     Collective, CollectiveError, DeviceGroup, Dtype, Elements, Failure, Holders, HostBuffer,
-    Limits, OpTag, Place, ReadyEvent, ReduceOp, SharedBuffer,
+    Limits, OpTag, Place, ReadyEvent, ReduceOp, SharedBuffer, WorkerGpus,
 };
 use convoy_common::ids::Rank;
 use convoy_gpu_stand_in::CollectiveFault;
@@ -20,10 +20,10 @@ use super::world::{PATIENCE, Seat, each, seats, without_hanging};
 static DEFAULT_STREAM: Mutex<()> = Mutex::new(());
 
 /// Numbers on the GPU.
-struct OnDevice(DeviceMemory);
+pub(crate) struct OnDevice(DeviceMemory);
 
 impl OnDevice {
-    fn new(values: impl AsRef<[i64]>) -> Arc<Self> {
+    pub(crate) fn new(values: impl AsRef<[i64]>) -> Arc<Self> {
         Arc::new(Self(DeviceMemory::new(values.as_ref())))
     }
 
@@ -34,7 +34,7 @@ impl OnDevice {
         buffer
     }
 
-    fn values(&self) -> Vec<i64> {
+    pub(crate) fn values(&self) -> Vec<i64> {
         self.0.read()
     }
 }
@@ -61,7 +61,7 @@ impl SharedBuffer for OnDevice {
     }
 }
 
-fn limits() -> Limits {
+pub(crate) fn limits() -> Limits {
     Limits {
         connect: PATIENCE,
         operation: PATIENCE,
@@ -82,7 +82,10 @@ fn tag(step: u64) -> OpTag {
 fn connect(seats: &[Seat], limits: &Limits) -> Vec<DeviceGroup> {
     gpu::install();
     each(seats, |seat| {
-        let group = DeviceGroup::new(seat.connect(PATIENCE).unwrap(), 1, limits.clone());
+        let group = DeviceGroup::new(
+            seat.connect(PATIENCE).unwrap(),
+            WorkerGpus::new(1, limits.clone()),
+        );
         group.connect_devices().unwrap();
         group
     })
@@ -171,8 +174,11 @@ fn counts_of_different_steps_are_not_confirmed() {
 fn counts_go_over_the_ring_beside_an_older_member() {
     gpu::install();
     each(&seats(2), |seat| {
-        let group =
-            DeviceGroup::new(seat.connect(PATIENCE).unwrap(), 1, limits()).with_older_members(true);
+        let group = DeviceGroup::new(
+            seat.connect(PATIENCE).unwrap(),
+            WorkerGpus::new(1, limits()),
+        )
+        .with_older_members(true);
         group.connect_devices().unwrap();
         let counts = Arc::new(HostBuffer::new(vec![1_i64]));
         let reduce = [reduce, reduce_in_step][group.rank().0 as usize];

@@ -7,5 +7,6 @@ mod copies;
 mod devices;
 mod fencing;
 mod keyed;
+mod shrink;
 mod sums;
 mod world;

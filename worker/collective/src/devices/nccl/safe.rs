@@ -3,6 +3,7 @@
 
 use std::ffi::{OsStr, c_int, c_void};
 use std::fmt;
+use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::result::Progress;
@@ -87,6 +88,8 @@ impl Nccl {
 pub(in crate::devices) struct Communicator {
     nccl: Arc<Nccl>,
     raw: sys::Comm,
+    /// Where a thread of NCCL stores the result of a shrink; on the heap, so that it stays put.
+    child: Arc<AtomicPtr<c_void>>,
 }
 
 // SAFETY: NCCL lets any thread use a communicator, one at a time; every call here takes `self`, which is not `Sync`.
@@ -118,8 +121,54 @@ impl Communicator {
             .symbols
             .check("join an NCCL group", std::ptr::null_mut(), status);
         // What was begun and failed is ended too.
-        let communicator = Self { nccl, raw };
+        let communicator = Self::from_raw(nccl, raw);
         begun.map(|_| communicator)
+    }
+
+    fn from_raw(nccl: Arc<Nccl>, raw: sys::Comm) -> Self {
+        let child = Arc::default();
+        Self { nccl, raw, child }
+    }
+
+    /// Begins to end its collectives as an abort does, but keeps it fit for a shrink. False if that
+    /// is not possible.
+    pub(in crate::devices) fn revoke(&self) -> bool {
+        let symbols = &self.nccl.symbols;
+        // With a call in progress, NCCL 2.28 would free that call's job and keep the pointer.
+        let (Some(revoke), Some(_), Ok(Progress::Done)) =
+            (symbols.comm_revoke, symbols.comm_shrink, self.progress())
+        else {
+            return false;
+        };
+        // SAFETY: the communicator is alive, and no call is in progress.
+        let status = unsafe { revoke(self.raw, sys::NO_FLAGS) };
+        self.check("revoke an NCCL group", status).is_ok()
+    }
+
+    /// Begins a child of this revoked communicator without the `excluded` ranks. It can be taken
+    /// once [`Communicator::progress`] of this one is done.
+    pub(in crate::devices) fn shrink(&self, excluded: &mut [c_int]) -> Result<(), CollectiveError> {
+        let shrink = self.nccl.symbols.comm_shrink.expect("`revoke` found it");
+        let count = c_int::try_from(excluded.len()).unwrap_or(c_int::MAX);
+        // SAFETY: the call copies the list. `child` lives until the abort in `drop` has joined the
+        // thread that writes it. A null configuration means the parent's.
+        let status = unsafe {
+            let (child, config) = (self.child.as_ptr(), std::ptr::null_mut());
+            shrink(
+                self.raw,
+                excluded.as_mut_ptr(),
+                count,
+                child,
+                config,
+                sys::NO_FLAGS,
+            )
+        };
+        self.check("shrink an NCCL group", status).map(drop)
+    }
+
+    pub(in crate::devices) fn take_child(&self) -> Option<Self> {
+        let raw = self.child.swap(std::ptr::null_mut(), Ordering::AcqRel);
+        (!raw.is_null()).then(|| Self::from_raw(Arc::clone(&self.nccl), raw))
     }
 
     /// How far the newest call is.
@@ -187,6 +236,8 @@ impl Drop for Communicator {
             // SAFETY: the communicator is alive, and nobody uses it after this. What it says to its end changes nothing.
             let _ = unsafe { (self.nccl.symbols.comm_abort)(self.raw) };
         }
+        // A shrink that failed leaves a child too, into which the parent points until its abort.
+        drop(self.take_child());
     }
 }
 

@@ -36,6 +36,9 @@ pub(super) const MAX: c_int = 2;
 /// See [`SUM`].
 pub(super) const MIN: c_int = 3;
 
+/// `NCCL_REVOKE_DEFAULT` and `NCCL_SHRINK_DEFAULT`.
+pub(super) const NO_FLAGS: c_int = 0;
+
 /// `NCCL_CONFIG_UNDEF_INT`.
 const UNSET: c_int = c_int::MIN;
 
@@ -70,6 +73,9 @@ impl Config {
     }
 }
 
+type CommShrink =
+    unsafe extern "C" fn(Comm, *mut c_int, c_int, *mut Comm, *mut Config, c_int) -> Status;
+
 /// The functions, named as in nccl.h.
 pub(super) struct Symbols {
     pub(super) get_version: unsafe extern "C" fn(*mut c_int) -> Status,
@@ -97,6 +103,10 @@ pub(super) struct Symbols {
         Comm,
         CUstream,
     ) -> Status,
+    /// Since 2.28.7.
+    pub(super) comm_revoke: Option<unsafe extern "C" fn(Comm, c_int) -> Status>,
+    /// Since 2.27.
+    pub(super) comm_shrink: Option<CommShrink>,
     /// What went wrong last, in more words than the status has.
     pub(super) get_last_error: Option<unsafe extern "C" fn(Comm) -> *const c_char>,
     /// The symbols above point into it.
@@ -129,6 +139,8 @@ impl Symbols {
                 comm_abort: *library.get(b"ncclCommAbort").map_err(told)?,
                 all_reduce: *library.get(b"ncclAllReduce").map_err(told)?,
                 broadcast: *library.get(b"ncclBroadcast").map_err(told)?,
+                comm_revoke: library.get(b"ncclCommRevoke").ok().map(|found| *found),
+                comm_shrink: library.get(b"ncclCommShrink").ok().map(|found| *found),
                 get_last_error: library.get(b"ncclGetLastError").ok().map(|found| *found),
                 _library: library,
             })
