@@ -100,6 +100,11 @@ impl Job {
         let (.., pytorch) = PYTORCH.iter().find(is_same).unwrap();
         assert!(step.calls * 10 <= pytorch * 12, "{pytorch}: {step:?}");
         assert_eq!(step.synchronisations, 1, "{step:?}");
+        // Cached features are gathered by the step.
+        if self.epochs == 1 {
+            let uploads = step.by_operator.get("upload").copied();
+            assert_eq!(step.background_uploads, uploads.unwrap_or(0), "{step:?}");
+        }
         Some(step)
     }
 }

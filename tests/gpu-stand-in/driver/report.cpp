@@ -75,6 +75,8 @@ void trace_collective(const std::string& name, size_t bytes) {
   trace("collective", name, 1, bytes);
 }
 
+void trace_background_upload() { trace("background", "upload", 1, 0); }
+
 void trace_clock_read() { trace("clock", "read", 1, 0); }
 
 // For python/gpu_stand_in.py.

@@ -8,6 +8,7 @@
 #include <cstring>
 #include <map>
 #include <mutex>
+#include <thread>
 
 #include "../driver/memory.h"
 #include "guard.h"
@@ -34,6 +35,7 @@ inline c10::DataPtr adopt(c10::Storage host) {
   const auto release = [](void* context) {
     const auto* owner = static_cast<c10::Storage*>(context);
     unregister_allocation(on_device(owner->data()));
+    side_uploads.remove(on_device(owner->data()));
     delete owner;
   };
   return {address, new c10::Storage(std::move(host)), release, device};
@@ -63,8 +65,13 @@ class PinnedAllocator final : public at::HostAllocator {
     const auto* byte = static_cast<const char*>(address);
     const auto after = blocks_.upper_bound(byte);
     if (after == blocks_.begin()) return false;
-    const auto& [start, bytes] = *std::prev(after);
-    return byte < start + bytes;
+    const auto& [start, block] = *std::prev(after);
+    return byte < start + block.bytes;
+  }
+
+  bool is_from_another_thread(const void* start) {
+    std::lock_guard lock(mutex_);
+    return blocks_.at(static_cast<const char*>(start)).thread != std::this_thread::get_id();
   }
 
   c10::DataPtr allocate(size_t bytes) override {
@@ -73,7 +80,7 @@ class PinnedAllocator final : public at::HostAllocator {
     TORCH_CHECK(memory != nullptr, "CUDA error: out of memory");
     std::memset(memory, POISON, bytes);
     std::lock_guard lock(mutex_);
-    blocks_[static_cast<char*>(memory)] = bytes;
+    blocks_[static_cast<char*>(memory)] = {bytes, std::this_thread::get_id()};
     return {memory, memory, release, c10::kCPU};
   }
 
@@ -95,8 +102,13 @@ class PinnedAllocator final : public at::HostAllocator {
     std::free(memory);
   }
 
+  struct Block {
+    size_t bytes;
+    std::thread::id thread;
+  };
+
   std::mutex mutex_;
-  std::map<const char*, size_t> blocks_;
+  std::map<const char*, Block> blocks_;
 };
 
 inline c10::Allocator* const device_allocator = new DeviceAllocator;

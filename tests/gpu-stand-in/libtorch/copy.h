@@ -39,6 +39,14 @@ inline Tensor& copy(Tensor& to, const Tensor& from, bool non_blocking) {
     timeline.synchronise(name);
   }
 
+  if (is_upload && current_stream == SIDE_STREAM) {
+    side_uploads.add(to.storage().data());
+    auto& pinned = PinnedAllocator::instance();
+    if (is_asynchronous && pinned.is_from_another_thread(host.storage().data())) {
+      trace_background_upload();
+    }
+  }
+
   Twins twins(name);
   twins.host(to).copy_(twins.host(from));
   if (is_asynchronous && is_download) deliver_late(host);

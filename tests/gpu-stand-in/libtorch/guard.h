@@ -1,4 +1,4 @@
-// The current device, streams and events, as libtorch asks for them. A device has one stream.
+// The current device, streams and events, as libtorch asks for them.
 #pragma once
 
 #include <c10/core/impl/DeviceGuardImplInterface.h>
@@ -6,6 +6,7 @@
 #include <chrono>
 
 #include "../driver/devices.h"
+#include "side_stream.h"
 #include "timeline.h"
 
 namespace stand_in {
@@ -38,23 +39,35 @@ class Guard final : public c10::impl::DeviceGuardImplInterface {
     return previous;
   }
 
-  c10::Stream getStream(c10::Device device) const override {
-    return c10::Stream(c10::Stream::DEFAULT, device.has_index() ? device : getDevice());
+  c10::Stream getStream(c10::Device device) const override { return stream(device, current_stream); }
+  c10::Stream getDefaultStream(c10::Device device) const override { return stream(device, 0); }
+
+  c10::Stream getStreamFromGlobalPool(c10::Device device, bool) const override {
+    return stream(device, SIDE_STREAM);
   }
 
-  c10::Stream getDefaultStream(c10::Device device) const override { return getStream(device); }
-  c10::Stream exchangeStream(c10::Stream stream) const override { return stream; }
+  c10::Stream exchangeStream(c10::Stream next) const override {
+    return stream(next.device(), std::exchange(current_stream, next.id()));
+  }
 
-  void record(void** event, const c10::Stream&, c10::DeviceIndex, c10::EventFlag) const override {
+  void recordDataPtrOnStream(const c10::DataPtr& memory, const c10::Stream& on) const override {
+    if (on.id() != SIDE_STREAM) side_uploads.record_use(memory.get());
+  }
+
+  void record(void** event, const c10::Stream& on, c10::DeviceIndex, c10::EventFlag) const override {
     if (*event == nullptr) *event = new Event;
-    *static_cast<Event*>(*event) = {timeline.synchronisations(), Clock::now()};
+    const uint64_t uploads = on.id() == SIDE_STREAM ? side_uploads.mark() : 0;
+    *static_cast<Event*>(*event) = {timeline.synchronisations(), uploads, Clock::now()};
   }
 
   void destroyEvent(void* event, c10::DeviceIndex) const noexcept override {
     delete static_cast<Event*>(event);
   }
 
-  void block(void*, const c10::Stream&) const override {}
+  void block(void* event, const c10::Stream& waiting) const override {
+    if (event == nullptr || waiting.id() == SIDE_STREAM) return;
+    side_uploads.wait_for(static_cast<Event*>(event)->uploads);
+  }
 
   bool queryEvent(void* event) const override {
     return event == nullptr ||
@@ -76,9 +89,13 @@ class Guard final : public c10::impl::DeviceGuardImplInterface {
  private:
   using Clock = std::chrono::steady_clock;
 
+  static c10::Stream stream(c10::Device device, c10::StreamId id) {
+    return c10::Stream(c10::Stream::UNSAFE, device.has_index() ? device : current_device(), id);
+  }
+
   struct Event {
     // Before it was recorded.
-    uint64_t synchronisations;
+    uint64_t synchronisations, uploads;
     Clock::time_point time;
   };
 };

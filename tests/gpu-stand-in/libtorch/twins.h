@@ -42,6 +42,7 @@ class Twins {
     if (is_in_flight(tensor.const_data_ptr(), extent_bytes(tensor))) {
       fatal_fault(operator_name_ + " touches memory during a collective");
     }
+    side_uploads.check_use(tensor.storage().data(), operator_name_);
     const Tensor twin = tensor_over(host(tensor.storage()), c10::DispatchKey::CPU, tensor);
     tensors_.push_back({tensor, twin});
     return twin;

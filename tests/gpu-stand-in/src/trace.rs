@@ -12,6 +12,8 @@ pub struct Counts {
     /// The sizes of the tensors that calls read, plus those that they wrote. An operand that is
     /// changed in place counts twice.
     pub bytes_moved: u64,
+    /// Uploads on another stream, from memory that another thread pinned.
+    pub background_uploads: u64,
     /// All-reduces and broadcasts.
     pub collectives: u64,
     /// The sizes of their buffers.
@@ -41,6 +43,7 @@ impl Counts {
                 self.bytes_moved += bytes;
                 *self.by_operator.entry(name.to_owned()).or_default() += count;
             }
+            "background" => self.background_uploads += count,
             "sync" => self.synchronisations += count,
             "collective" => {
                 self.collectives += count;
@@ -80,6 +83,7 @@ mod tests {
             calls: 4,
             synchronisations: 1,
             bytes_moved: 20,
+            background_uploads: 0,
             collectives: 1,
             collective_bytes: 64,
             by_operator: [("add".to_owned(), 1), ("_foreach_mul_".to_owned(), 3)].into(),

@@ -1,5 +1,6 @@
 //! What a step asks for and what it gets.
 
+use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ use convoy_common::order::{SampleOrder, sample_hash};
 
 use crate::aligned::AlignedFloats;
 use crate::balance::BalancedEpochs;
-use crate::dataset::Dataset;
+use crate::dataset::{Dataset, ImageShape};
 use crate::draws::Draws;
 use crate::error::DataError;
 use crate::stored::StoredImages;
@@ -47,6 +48,12 @@ pub struct BatchRequest {
     pub positions: Range<u64>,
 }
 
+/// A batch in pinned memory. Only the trainer knows its type, as this crate has no libtorch.
+pub type PinnedCopy = Arc<dyn Any + Send + Sync>;
+
+/// Makes the pinned copy of a batch whose images have this shape.
+pub type PinBatch = fn(&Batch, ImageShape) -> PinnedCopy;
+
 /// A micro-batch, ready for the device.
 #[derive(Clone, Debug)]
 pub struct Batch {
@@ -56,6 +63,8 @@ pub struct Batch {
     pub images: AlignedFloats,
     /// The images where they are left to a GPU.
     pub stored: Option<StoredImages>,
+    /// Present after [`BatchMaker::pinned_by`].
+    pub pinned: Option<PinnedCopy>,
     /// How the values of an image lie.
     pub layout: Layout,
     /// Classes, one per image; [`NO_LABEL`] where there is nothing to learn.
@@ -124,6 +133,7 @@ pub struct BatchMaker {
     transform: Transform,
     ordering: SampleOrdering,
     balanced: Option<Arc<BalancedEpochs>>,
+    pin: Option<PinBatch>,
 }
 
 impl BatchMaker {
@@ -147,6 +157,7 @@ impl BatchMaker {
             transform,
             ordering,
             balanced: None,
+            pin: None,
         })
     }
 
@@ -154,6 +165,17 @@ impl BatchMaker {
     #[must_use]
     pub fn of_epochs(self, balanced: Option<Arc<BalancedEpochs>>) -> Self {
         Self { balanced, ..self }
+    }
+
+    /// Has the data threads pin each batch for a GPU.
+    #[must_use]
+    pub fn pinned_by(self, pin: Option<PinBatch>) -> Self {
+        Self { pin, ..self }
+    }
+
+    pub(crate) fn pin(&self, batch: Batch) -> Batch {
+        let pinned = self.pin.map(|pin| pin(&batch, self.dataset.shape()));
+        Batch { pinned, ..batch }
     }
 
     /// Fills `buffers` with what `request` asks for; gives up between two samples once `stopped` is set.
@@ -214,6 +236,7 @@ impl BatchMaker {
             request,
             images,
             stored,
+            pinned: None,
             layout: self.transform.layout(),
             labels,
             fields,

@@ -37,7 +37,9 @@ mod transform;
 
 pub use aligned::{ALIGNMENT_BYTES, AlignedFloats};
 pub use balance::{BalancedEpochs, balanced_weights};
-pub use batch::{Batch, BatchMaker, BatchRequest, NO_LABEL, SampleOrdering, Split};
+pub use batch::{
+    Batch, BatchMaker, BatchRequest, NO_LABEL, PinBatch, PinnedCopy, SampleOrdering, Split,
+};
 pub use content::{ContentCheck, ContentFindings, Occurrences, SampleId, similar_classes};
 pub use dataset::{Dataset, Flaws, ImageShape, Pixels, Sample};
 pub use draws::Draws;

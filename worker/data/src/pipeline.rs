@@ -178,6 +178,13 @@ impl Pipeline {
         }
     }
 
+    /// Calls `visit` with the next batch if that is ready, and leaves it in the queue.
+    pub fn peek(&self, visit: impl FnOnce(&Batch)) {
+        if let Some(Some(Ok(batch))) = self.shared.lock().places.front() {
+            visit(batch);
+        }
+    }
+
     /// Gives a batch's memory back, for one of the next. A pipeline whose batches all come back allocates nothing once it
     /// has run for a few batches.
     pub fn recycle(&self, batch: Batch) {
@@ -215,7 +222,7 @@ impl Shared {
         }) = self.claim()
         {
             let maker = self.makers.of(request.split);
-            let making = || maker.make(request.clone(), buffers, &self.stopped);
+            let making = || Ok(maker.pin(maker.make(request.clone(), buffers, &self.stopped)?));
             let result = catch_unwind(AssertUnwindSafe(making)).unwrap_or_else(|panic| {
                 Err(DataError::Panicked {
                     doing: format!("preparing {request:?}"),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use convoy_common::ids::{EpochIndex, Position, ShardIndex, StepIndex};
 use convoy_common::spec::DataFiles;
 use convoy_data::{
-    Batch, BatchMaker, DataError, Dataset, Evaluation, Pipeline, SampleOrdering, Transform,
-    job_requests, training_requests,
+    Batch, BatchMaker, DataError, Dataset, Evaluation, PinBatch, Pipeline, SampleOrdering,
+    Transform, job_requests, training_requests,
 };
 use convoy_training::{BatchSource, TrainingError};
 
@@ -55,7 +55,9 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
         false => plain.clone(),
         true => Transform::training(shape, &data.mean, &data.std, &data.augment, seed)?,
     };
+    let mut pin: Option<PinBatch> = None;
     if loaded.trainer.processor().is_gpu() {
+        pin = Some(convoy_training::pin_batch);
         (changed, plain) = (changed.left_to_a_gpu(), plain.left_to_a_gpu());
     }
     let train = BatchMaker::new(
@@ -63,10 +65,12 @@ fn makers(loaded: &Loaded) -> Result<(BatchMaker, BatchMaker, Option<BatchMaker>
         changed.in_layout(layout),
         SampleOrdering::Shuffled { seed },
     )?
-    .of_epochs(loaded.balanced.clone());
+    .of_epochs(loaded.balanced.clone())
+    .pinned_by(pin);
     let plain = plain.in_layout(layout);
     let evaluated = |split: &Arc<dyn Dataset>| {
         BatchMaker::new(Arc::clone(split), plain.clone(), SampleOrdering::Sequential)
+            .map(|maker| maker.pinned_by(pin))
     };
     let validation = splits.validation.as_ref().map(evaluated).transpose()?;
     Ok((train, evaluated(&splits.test)?, validation))

@@ -16,4 +16,5 @@
 #include "saving.cpp"
 #include "segment.cpp"
 #include "shim.cpp"
+#include "upload.cpp"
 #include "winograd.cpp"

@@ -72,6 +72,10 @@ char* convoy_wait_for_gpu(int8_t ordinal);
 char* convoy_host_memory(at::Tensor* like, int64_t elements, bool pinned, at::Tensor** out);
 // Copies between host and GPU as soon as that is through with what was queued before, and returns at once.
 char* convoy_copy_ahead(at::Tensor* to, at::Tensor* from);
+// Begins a copy to the first GPU on another stream. Kernels may use it after the join, for which the
+// host does not wait.
+char* convoy_upload_begin(at::Tensor* pinned, at::Tensor** out);
+char* convoy_upload_join(at::Tensor* uploaded);
 
 // Marks in the work of the GPU, and the milliseconds that it took from one to the other; both must be behind it.
 struct convoy_clock;

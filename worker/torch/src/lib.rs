@@ -28,6 +28,7 @@ mod kernel_check;
 mod library;
 #[cfg(test)]
 mod normalise;
+mod pinned;
 mod processor;
 mod program;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};
 pub use kernel_check::{KernelError, check_kernels};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};
+pub use pinned::Pinned;
 pub use processor::{
     Processor, allow_tf32, backward_on_this_thread, load_cuda, upload, use_deterministic_kernels,
 };

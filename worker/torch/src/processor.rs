@@ -8,6 +8,7 @@ use tch::kind::Element;
 use tch::{Device, Tensor};
 
 use crate::TorchError;
+use crate::region::address;
 use crate::sys::{self, pointer};
 
 /// What a replica computes with.
@@ -107,16 +108,19 @@ pub fn upload<T: Element + Copy>(processor: Processor, values: &[T]) -> Tensor {
     if !processor.is_gpu() {
         return Tensor::from_slice(values);
     }
-    let like = Tensor::empty([0], (T::KIND, Device::Cpu));
-    let host = host_memory(&like, values.len(), processor);
-    // SAFETY: memory for as many values of this type, which nobody else knows of.
-    unsafe {
-        std::ptr::copy_nonoverlapping(values.as_ptr(), host.data_ptr().cast(), values.len());
-    }
     let length = i64::try_from(values.len()).unwrap_or(i64::MAX);
     let there = Tensor::empty([length], (T::KIND, processor.device()));
-    copy_ahead(&there, &host);
+    copy_ahead(&there, &pin(values));
     there
+}
+
+/// A copy in pinned memory.
+pub(crate) fn pin<T: Element + Copy>(values: &[T]) -> Tensor {
+    let like = Tensor::empty([0], (T::KIND, Device::Cpu));
+    let host = host_memory(&like, values.len(), Processor::Gpu);
+    // SAFETY: memory for as many values of this type, which nobody else knows of.
+    unsafe { std::ptr::copy_nonoverlapping(values.as_ptr(), address(&host), values.len()) };
+    host
 }
 
 /// Memory of the host for values of the type of `like`, on their way to or from a GPU. Which values it holds is not said.

@@ -94,6 +94,11 @@ unsafe extern "C" {
         out: *mut *mut C_tensor,
     ) -> *mut c_char;
     pub(crate) fn convoy_copy_ahead(to: *mut C_tensor, from: *mut C_tensor) -> *mut c_char;
+    pub(crate) fn convoy_upload_begin(
+        pinned: *mut C_tensor,
+        out: *mut *mut C_tensor,
+    ) -> *mut c_char;
+    pub(crate) fn convoy_upload_join(uploaded: *mut C_tensor) -> *mut c_char;
     pub(crate) fn convoy_clock_new(marks: usize, out: *mut *mut Clock) -> *mut c_char;
     pub(crate) fn convoy_clock_free(clock: *mut Clock);
     pub(crate) fn convoy_clock_mark(clock: *mut Clock, mark: usize) -> *mut c_char;

@@ -17,10 +17,18 @@ impl Fields {
             true => Processor::Gpu,
             false => Processor::Cpu,
         };
-        let tensor = |(Field { kind, .. }, values): (&Field, &Vec<f32>)| {
+        Self::from_flat(task, values.iter().map(|values| upload(processor, values)))
+    }
+
+    /// The same from tensors of one dimension.
+    pub(crate) fn from_flat(
+        task: &Task,
+        values: impl IntoIterator<Item = Tensor>,
+    ) -> Result<Self, TchError> {
+        let tensor = |(Field { kind, .. }, values): (&Field, Tensor)| {
             let sides = task.shape(kind).into_iter().map(|side| side as i64);
             let shape: Vec<i64> = [-1].into_iter().chain(sides).collect();
-            let floats = upload(processor, values).f_view(shape.as_slice())?;
+            let floats = values.f_view(shape.as_slice())?;
             if kind.is_integer() {
                 floats.f_to_kind(tch::Kind::Int64)
             } else {

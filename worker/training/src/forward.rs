@@ -2,7 +2,7 @@
 
 use convoy_common::spec::Precision;
 use convoy_data::Batch;
-use convoy_torch::{Autocast, CastTo, upload};
+use convoy_torch::{Autocast, CastTo};
 use tch::{Kind, TchError, Tensor};
 
 use crate::adversary::Adversary;
@@ -11,7 +11,7 @@ use crate::fields::Fields;
 use crate::loss::evaluation_sum;
 use crate::mixing::Mixed;
 use crate::model::Pass;
-use crate::trainer::Trainer;
+use crate::trainer::{BatchSource, Trainer};
 
 /// A micro-batch as tensors.
 pub(crate) struct Given {
@@ -56,20 +56,28 @@ impl Trainer {
         Ok(())
     }
 
+    /// Begins to upload the next step's first batch, before the host waits for the GPU. For all
+    /// other batches the host is ahead of the GPU anyway.
+    pub(crate) fn prefetch(&self, source: &dyn BatchSource) {
+        if self.processor.is_gpu() {
+            source.peek(&|batch| self.inputs.prefetch(batch, self.needs_images(batch)));
+        }
+    }
+
+    /// False if the features of all of them are cached.
+    fn needs_images(&self, batch: &Batch) -> bool {
+        !self
+            .features_for(batch)
+            .is_some_and(|features| features.has_all(batch))
+    }
+
     /// What a pass is computed from.
     pub(crate) fn given(&mut self, batch: &Batch, pass: Pass) -> Result<Given, TrainingError> {
-        let (images, labels) = match self.features_for(batch) {
-            // The network will not look at the images.
-            Some(features) if self.processor.is_gpu() && features.has_all(batch) => {
-                (Tensor::new(), upload(self.processor, &batch.labels))
-            }
-            Some(_) | None => self.inputs.fill(batch).map_err(failure)?,
-        };
-        let fields = Fields::of(self.task(), &batch.fields, self.processor.device());
+        let tensors = self.inputs.fill(batch, self.needs_images(batch))?;
         let mut given = Given {
-            images,
-            labels,
-            fields: fields.map_err(failure)?,
+            images: tensors.images,
+            labels: tensors.labels,
+            fields: Fields::from_flat(self.task(), tensors.fields).map_err(failure)?,
             mixed: None,
         };
         if pass.is_training() && given.images.defined() {

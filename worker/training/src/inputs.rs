@@ -1,13 +1,17 @@
-//! The tensors that a micro-batch enters the network in: made once, filled anew for each.
+//! The tensors that a micro-batch enters the network in.
 
+mod pinned;
 mod stored;
 
 use convoy_common::spec::MemoryFormat;
 use convoy_data::{Batch, ImageShape, Layout};
-use convoy_torch::{FlatBuffer, Processor, upload};
-use tch::{Kind, TchError, Tensor};
+use convoy_torch::{FlatBuffer, Pinned, Processor};
+use tch::{Kind, Tensor};
 
+pub use self::pinned::pin_batch;
+use self::pinned::{PinnedBatch, with_pinned};
 use self::stored::Tables;
+use crate::error::TrainingError;
 use crate::memory_format::image_strides;
 
 /// How a pipeline must lay out the images of batches for a trainer of this memory format.
@@ -19,8 +23,18 @@ pub fn layout(format: MemoryFormat) -> Layout {
     }
 }
 
-/// Memory for the largest micro-batch. What [`Inputs::fill`] returned is overwritten by the next call, so the graph that
-/// was computed from it must be gone by then.
+/// A micro-batch where it is computed.
+pub(crate) struct BatchTensors {
+    /// `[n, channels, height, width]` in the memory format.
+    pub(crate) images: Tensor,
+    /// `[n]`.
+    pub(crate) labels: Tensor,
+    /// [`Batch::fields`], each in one dimension.
+    pub(crate) fields: Vec<Tensor>,
+}
+
+/// Makes tensors of micro-batches. A CPU uses the same memory for each, so the graph that was
+/// computed from one must be gone before the next.
 pub(crate) struct Inputs {
     pub(crate) shape: ImageShape,
     format: MemoryFormat,
@@ -37,38 +51,78 @@ impl Inputs {
             shape,
             format,
             processor,
-            images: FlatBuffer::zeros_on(processor, 0, Kind::Float),
-            labels: FlatBuffer::zeros_on(processor, 0, Kind::Int64),
+            images: FlatBuffer::zeros(0, Kind::Float),
+            labels: FlatBuffer::zeros(0, Kind::Int64),
             tables: None,
         }
     }
 
-    /// The micro-batch as images of shape `[n, channels, height, width]` in the memory format, and labels of shape `[n]`.
-    ///
-    /// # Errors
-    /// If libtorch fails.
+    /// On a GPU the images stay undefined unless `with_images`.
     ///
     /// # Panics
     /// If the batch was laid out otherwise: an error of the caller.
-    pub(crate) fn fill(&mut self, batch: &Batch) -> Result<(Tensor, Tensor), TchError> {
+    pub(crate) fn fill(
+        &mut self,
+        batch: &Batch,
+        with_images: bool,
+    ) -> Result<BatchTensors, TrainingError> {
         assert_eq!(batch.layout, layout(self.format), "layout of a batch");
-        if let Some(stored) = &batch.stored {
-            let tables = self
-                .tables
-                .take()
-                .filter(|tables| tables.are_those_of(stored));
-            let tables = self
-                .tables
-                .insert(tables.unwrap_or_else(|| Tables::new(stored, self.processor)));
-            let images = tables.images(stored, self.shape, self.format)?;
-            return Ok((images, upload(self.processor, &batch.labels)));
+        if !self.processor.is_gpu() {
+            return Ok(self.copy(batch));
         }
+        with_pinned(batch, self.shape, |pinned| {
+            Ok(BatchTensors {
+                images: match with_images {
+                    true => self.upload_images(batch, pinned)?,
+                    false => Tensor::new(),
+                },
+                labels: pinned.labels.upload()?,
+                fields: pinned
+                    .fields
+                    .iter_mut()
+                    .map(Pinned::upload)
+                    .collect::<Result<_, _>>()?,
+            })
+        })
+    }
+
+    /// Begins the uploads of a later [`Inputs::fill`].
+    pub(crate) fn prefetch(&self, batch: &Batch, with_images: bool) {
+        if batch.pinned.is_some() {
+            // `fill` tries again, and reports the error.
+            let _ = with_pinned(batch, self.shape, |pinned| pinned.prefetch(with_images));
+        }
+    }
+
+    fn upload_images(
+        &mut self,
+        batch: &Batch,
+        pinned: &mut PinnedBatch,
+    ) -> Result<Tensor, TrainingError> {
+        let (values, shape) = (pinned.images.upload()?, self.batch_shape(batch));
+        let Some(stored) = &batch.stored else {
+            return Ok(values.as_strided(shape, image_strides(self.format, shape), 0));
+        };
+        let indexes = pinned
+            .crop_indexes
+            .as_mut()
+            .map(Pinned::upload)
+            .transpose()?;
+        self.tables.take_if(|tables| !tables.are_those_of(stored));
+        let tables = self.tables.get_or_insert_with(|| Tables::new(stored));
+        let images = tables.images(&values, indexes.as_ref(), shape, self.format);
+        images.map_err(|source| TrainingError::Torch {
+            operation: "normalise images",
+            source,
+        })
+    }
+
+    fn copy(&mut self, batch: &Batch) -> BatchTensors {
         if self.labels.len() < batch.len() {
             // Micro-batches differ by a sample, and the largest need not come first.
             let samples = batch.len() + 1;
-            let zeros = |elements, kind| FlatBuffer::zeros_on(self.processor, elements, kind);
-            self.images = zeros(samples * self.shape.values(), Kind::Float);
-            self.labels = zeros(samples, Kind::Int64);
+            self.images = FlatBuffer::zeros(samples * self.shape.values(), Kind::Float);
+            self.labels = FlatBuffer::zeros(samples, Kind::Int64);
         }
         self.images
             .write(0..batch.images.len(), |values: &mut [f32]| {
@@ -77,16 +131,19 @@ impl Inputs {
         self.labels.write(0..batch.len(), |values: &mut [i64]| {
             values.copy_from_slice(&batch.labels);
         });
-        let ImageShape {
-            channels,
-            height,
-            width,
-        } = self.shape;
-        let shape = [batch.len(), channels, height, width].map(signed);
-        let images = self
-            .images
-            .view(0, &shape, &image_strides(self.format, shape));
-        Ok((images, self.labels.view(0, &[signed(batch.len())], &[1])))
+        let shape = self.batch_shape(batch);
+        BatchTensors {
+            images: self
+                .images
+                .view(0, &shape, &image_strides(self.format, shape)),
+            labels: self.labels.view(0, &shape[..1], &[1]),
+            fields: Vec::from_iter(batch.fields.iter().map(|values| Tensor::from_slice(values))),
+        }
+    }
+
+    fn batch_shape(&self, batch: &Batch) -> [i64; 4] {
+        let image = self.shape;
+        [batch.len(), image.channels, image.height, image.width].map(signed)
     }
 }
 

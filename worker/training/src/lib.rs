@@ -45,7 +45,7 @@ mod trainer_spec;
 
 pub use error::TrainingError;
 pub use handover::{StateBackup, StateCounts};
-pub use inputs::layout;
+pub use inputs::{layout, pin_batch};
 pub use loss::LossFunction;
 pub use memory::{MemorySpec, estimate_memory};
 pub use metrics::MetricSums;

@@ -228,6 +228,7 @@ impl Trainer {
             }
             None => self.gate.submit(self.buffers_reduction()),
         }
+        self.prefetch(batches.source);
         self.read_step(&mut counts)?;
         Ok(self.submit_counts(counts, self.magnitudes_reduction())?)
     }

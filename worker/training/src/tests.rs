@@ -261,6 +261,7 @@ pub(crate) fn labelled_batch(labels: &[i64]) -> convoy_data::Batch {
         },
         images: convoy_data::AlignedFloats::default(),
         stored: None,
+        pinned: None,
         layout: convoy_data::Layout::Nhwc,
         labels: labels.to_vec(),
         samples: (0..labels.len() as u64).collect(),

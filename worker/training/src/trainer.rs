@@ -73,6 +73,9 @@ pub trait BatchSource {
     /// If it could not be read, or if there is none.
     fn next_batch(&mut self) -> Result<Batch, TrainingError>;
 
+    /// Calls `visit` with the next batch if that is ready, without taking it.
+    fn peek(&self, _visit: &dyn Fn(&Batch)) {}
+
     /// Gives a batch's memory back for later ones.
     fn recycle(&mut self, batch: Batch);
 }
@@ -82,6 +85,10 @@ impl BatchSource for Pipeline {
         self.next()
             .ok_or(TrainingError::NoMoreBatches)?
             .map_err(TrainingError::Data)
+    }
+
+    fn peek(&self, visit: &dyn Fn(&Batch)) {
+        Pipeline::peek(self, visit);
     }
 
     fn recycle(&mut self, batch: Batch) {

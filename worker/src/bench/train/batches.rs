@@ -102,6 +102,7 @@ impl Batches {
                 },
                 images: AlignedFloats::from(images.as_slice()),
                 stored: None,
+                pinned: None,
                 layout: convoy_training::layout(FORMAT),
                 labels: samples.map(|sample| (sample % classes) as i64).collect(),
                 samples: Vec::new(),

@@ -19,18 +19,16 @@ pub(super) struct Tables {
     values: Tensor,
     /// Where the table of each channel begins.
     offsets: Tensor,
-    processor: Processor,
 }
 
 impl Tables {
-    pub(super) fn new(stored: &StoredImages, processor: Processor) -> Self {
+    pub(super) fn new(stored: &StoredImages) -> Self {
         let offsets = (0..stored.tables.len()).step_by(BYTES);
         let offsets: Vec<i32> = offsets.map(|offset| offset as i32).collect();
         Self {
             source: Arc::clone(&stored.tables),
-            values: upload(processor, &stored.tables),
-            offsets: upload(processor, &offsets),
-            processor,
+            values: upload(Processor::Gpu, &stored.tables),
+            offsets: upload(Processor::Gpu, &offsets),
         }
     }
 
@@ -41,56 +39,64 @@ impl Tables {
     /// The images as `[n, channels, height, width]`.
     pub(super) fn images(
         &self,
-        stored: &StoredImages,
-        image: ImageShape,
+        pixels: &Tensor,
+        crop_indexes: Option<&Tensor>,
+        shape: [i64; 4],
         format: MemoryFormat,
     ) -> Result<Tensor, TchError> {
-        let (placements, _) = stored.placements.as_chunks::<3>();
-        let shape = [placements.len(), image.channels, image.height, image.width].map(signed);
         let strides = image_strides(format, shape);
-        let pixels = upload(self.processor, &stored.pixels).f_view(shape)?;
+        let pixels = pixels.f_view(shape)?;
         let offsets = self.offsets.f_view([-1, 1, 1])?;
         let entries = Tensor::f_empty_strided(shape, strides, (Kind::Int, pixels.device()))?;
-        let entries = if stored.placements.iter().all(|number| *number == 0) {
-            offsets.f_add_out(&entries, &pixels)?
-        } else {
-            let (moved, is_inside) = self.moved(&pixels, placements, shape)?;
+        let entries = if let Some(crop_indexes) = crop_indexes {
+            let (moved, is_inside) = moved(&pixels, crop_indexes, shape)?;
             offsets.f_addcmul_out(&entries, &moved, &is_inside)?
+        } else {
+            offsets.f_add_out(&entries, &pixels)?
         };
         let entries = entries.f_as_strided([signed(entries.numel())], [1], 0)?;
         let values = self.values.f_index_select(0, &entries)?;
         values.f_as_strided(shape, strides, 0)
     }
+}
 
-    /// The pixels after their placements, and whether each of them comes from within its image.
-    fn moved(
-        &self,
-        pixels: &Tensor,
-        placements: &[[i64; 3]],
-        shape: [i64; 4],
-    ) -> Result<(Tensor, Tensor), TchError> {
-        let [images, _, height, width] = shape;
-        let (mut sources, mut inside) = (Vec::new(), Vec::new());
-        for &[down, right, mirrored] in placements {
-            let rows = (0..height).map(|row| (row + down, height));
-            let columns = (0..width).map(|column| match mirrored {
-                0 => (column + right, width),
-                _ => (width - 1 - column + right, width),
-            });
-            for (source, length) in rows.chain(columns) {
-                sources.push(source.clamp(0, length - 1));
-                inside.push(i64::from((0..length).contains(&source)));
-            }
-        }
-        sources.append(&mut inside);
-        let lines = upload(self.processor, &sources).f_view([2, images, 1, 1, height + width])?;
-        let rows = lines.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
-        let columns = lines.f_narrow(4, height, width)?;
-        let moved = pixels
-            .f_gather(2, &rows.f_get(0)?.f_expand(shape, false)?, false)?
-            .f_gather(3, &columns.f_get(0)?.f_expand(shape, false)?, false)?;
-        Ok((moved, rows.f_get(1)?.f_logical_and(&columns.f_get(1)?)?))
+/// For each image the source of each row and column after its placement; then in the same order
+/// whether that lies within the image. None if no image is moved.
+pub(super) fn crop_indexes(stored: &StoredImages, image: ImageShape) -> Option<Vec<i64>> {
+    if stored.placements.iter().all(|number| *number == 0) {
+        return None;
     }
+    let [height, width] = [image.height, image.width].map(signed);
+    let (mut sources, mut inside) = (Vec::new(), Vec::new());
+    for &[down, right, mirrored] in stored.placements.as_chunks().0 {
+        let rows = (0..height).map(|row| (row + down, height));
+        let columns = (0..width).map(|column| match mirrored {
+            0 => (column + right, width),
+            _ => (width - 1 - column + right, width),
+        });
+        for (source, length) in rows.chain(columns) {
+            sources.push(source.clamp(0, length - 1));
+            inside.push(i64::from((0..length).contains(&source)));
+        }
+    }
+    sources.append(&mut inside);
+    Some(sources)
+}
+
+/// The pixels after their placements, and whether each of them comes from within its image.
+fn moved(
+    pixels: &Tensor,
+    crop_indexes: &Tensor,
+    shape: [i64; 4],
+) -> Result<(Tensor, Tensor), TchError> {
+    let [images, _, height, width] = shape;
+    let lines = crop_indexes.f_view([2, images, 1, 1, height + width])?;
+    let rows = lines.f_narrow(4, 0, height)?.f_transpose(3, 4)?;
+    let columns = lines.f_narrow(4, height, width)?;
+    let moved = pixels
+        .f_gather(2, &rows.f_get(0)?.f_expand(shape, false)?, false)?
+        .f_gather(3, &columns.f_get(0)?.f_expand(shape, false)?, false)?;
+    Ok((moved, rows.f_get(1)?.f_logical_and(&columns.f_get(1)?)?))
 }
 
 #[cfg(test)]
@@ -140,8 +146,12 @@ mod tests {
             expected.extend(image);
             transform.store(&pixels, StepIndex(3), position, &mut stored);
         }
-        let tables = Tables::new(&stored, Processor::Gpu);
-        let images = tables.images(&stored, SHAPE, format).unwrap();
+        let tables = Tables::new(&stored);
+        let pixels = upload(Processor::Gpu, &stored.pixels);
+        let indexes = crop_indexes(&stored, SHAPE).map(|indexes| upload(Processor::Gpu, &indexes));
+        let images = tables
+            .images(&pixels, indexes.as_ref(), [40, 3, 7, 5], format)
+            .unwrap();
         assert_eq!(images.size(), [40, 3, 7, 5]);
         assert_eq!(images.stride(), image_strides(format, [40, 3, 7, 5]));
         let found = Vec::<f32>::try_from(images.as_strided([40 * 105], [1], 0)).unwrap();

@@ -209,6 +209,7 @@ impl Trainer {
             },
             images: AlignedFloats::from(images.as_slice()),
             stored: None,
+            pinned: None,
             layout: layout(self.parameters.format),
             labels: (0..samples)
                 .map(|sample| (sample % classes) as i64)

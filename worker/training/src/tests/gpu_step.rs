@@ -1,5 +1,7 @@
 //! What the step does on a GPU alone, on the stand-in.
 
+use std::collections::VecDeque;
+
 use convoy_common::spec::Freeze;
 use convoy_gpu_stand_in::{counts_of, rerun_with_gpu};
 use convoy_network::example;
@@ -87,6 +89,57 @@ fn features_are_not_cached_if_they_depend_on_the_batch() {
         });
         assert_eq!(again.by_operator.contains_key("convolution"), depends);
     }
+}
+
+/// Batches that another thread has pinned.
+struct Ready(VecDeque<convoy_data::Batch>);
+
+impl BatchSource for Ready {
+    fn next_batch(&mut self) -> Result<convoy_data::Batch, crate::TrainingError> {
+        Ok(self.0.pop_front().unwrap())
+    }
+
+    fn peek(&self, visit: &dyn Fn(&convoy_data::Batch)) {
+        self.0.front().into_iter().for_each(visit);
+    }
+
+    fn recycle(&mut self, _batch: convoy_data::Batch) {}
+}
+
+#[test]
+fn batch_is_uploaded_during_the_step_before_its_own() {
+    if rerun_with_gpu() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let (spec, splits) = data(folder.path());
+    let shape = splits.train.shape();
+    let batch = batches(&spec, &splits, &[ShardIndex(0)], 1)
+        .next_batch()
+        .unwrap();
+    let pin = move |_| convoy_data::Batch {
+        pinned: Some(crate::pin_batch(&batch, shape)),
+        ..batch.clone()
+    };
+    let mut source = Ready(
+        std::thread::spawn(|| (0..2).map(pin).collect())
+            .join()
+            .unwrap(),
+    );
+    let mut spec = on_gpu(&small_cnn(), shape);
+    // In this mode no step is computed twice.
+    spec.reproducibility = Reproducibility::Fast;
+    let mut trainer = Trainer::new(spec).unwrap();
+    let uploads = [0, 1].map(|step| {
+        let counts = counts_of(|| {
+            trainer
+                .step(tag(step), 1, GLOBAL_BATCH, &mut source)
+                .unwrap();
+        });
+        counts.background_uploads
+    });
+    // Images and labels of both batches.
+    assert_eq!(uploads, [4, 0]);
 }
 
 #[test]

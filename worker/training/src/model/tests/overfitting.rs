@@ -43,6 +43,7 @@ fn batch() -> Batch {
         },
         images: Vec::<f32>::try_from(noise).unwrap().as_slice().into(),
         stored: None,
+        pinned: None,
         layout: Layout::Nhwc,
         labels: (0..IMAGES as i64).map(|i| i % i64::from(CLASSES)).collect(),
         samples: Vec::new(),

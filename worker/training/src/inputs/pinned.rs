@@ -1,0 +1,64 @@
+//! A batch on its way to a GPU: a data thread pins it, and the step uploads it on another stream
+//! while the batch before it is computed.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use convoy_data::{Batch, ImageShape, PinnedCopy};
+use convoy_torch::{Pinned, TorchError};
+
+use super::stored::crop_indexes;
+
+pub(super) struct PinnedBatch {
+    /// Bytes if the batch has stored images, else floats.
+    pub(super) images: Pinned,
+    pub(super) crop_indexes: Option<Pinned>,
+    pub(super) labels: Pinned,
+    pub(super) fields: Vec<Pinned>,
+}
+
+/// The [`PinBatch`](convoy_data::PinBatch) of a trainer on a GPU.
+#[must_use]
+pub fn pin_batch(batch: &Batch, shape: ImageShape) -> PinnedCopy {
+    Arc::new(Mutex::new(PinnedBatch::new(batch, shape)))
+}
+
+/// Calls `visit` with the pinned copy of a batch, which is made now if it has none.
+pub(super) fn with_pinned<R>(
+    batch: &Batch,
+    shape: ImageShape,
+    visit: impl FnOnce(&mut PinnedBatch) -> R,
+) -> R {
+    let copy = batch.pinned.as_ref();
+    match copy.and_then(|copy| copy.downcast_ref::<Mutex<PinnedBatch>>()) {
+        Some(copy) => visit(&mut copy.lock().unwrap_or_else(PoisonError::into_inner)),
+        None => visit(&mut PinnedBatch::new(batch, shape)),
+    }
+}
+
+impl PinnedBatch {
+    fn new(batch: &Batch, shape: ImageShape) -> Self {
+        let (images, crop_indexes) = match &batch.stored {
+            Some(stored) => (Pinned::new(&stored.pixels), crop_indexes(stored, shape)),
+            None => (Pinned::new(&batch.images), None),
+        };
+        Self {
+            images,
+            crop_indexes: crop_indexes.as_deref().map(Pinned::new),
+            labels: Pinned::new(&batch.labels),
+            fields: batch
+                .fields
+                .iter()
+                .map(|values| Pinned::new(values))
+                .collect(),
+        }
+    }
+
+    pub(super) fn prefetch(&mut self, with_images: bool) -> Result<(), TorchError> {
+        let images = self.crop_indexes.iter_mut().chain([&mut self.images]);
+        let targets = self.fields.iter_mut().chain([&mut self.labels]);
+        images
+            .filter(|_| with_images)
+            .chain(targets)
+            .try_for_each(Pinned::prefetch)
+    }
+}
