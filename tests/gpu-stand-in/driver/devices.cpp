@@ -11,8 +11,8 @@ namespace stand_in {
 namespace {
 
 std::optional<int> index_named(const std::string& name) {
-  for (int index = 0; index < installed_devices(); ++index) {
-    if (name == std::to_string(index) || name == device_uuid(index)) return index;
+  for (int index = first_device(); index < installed_devices(); ++index) {
+    if (name == std::to_string(index - first_device()) || name == device_uuid(index)) return index;
   }
   return std::nullopt;
 }
@@ -21,7 +21,7 @@ std::vector<int> find_visible() {
   std::vector<int> visible;
   const char* list = std::getenv("CUDA_VISIBLE_DEVICES");
   if (list == nullptr) {
-    for (int index = 0; index < installed_devices(); ++index) {
+    for (int index = first_device(); index < installed_devices(); ++index) {
       if (!is_lost(index)) visible.push_back(index);
     }
     return visible;
@@ -39,6 +39,8 @@ std::vector<int> find_visible() {
 }  // namespace
 
 int installed_devices() { return number_setting("DEVICES", 4); }
+
+int first_device() { return number_setting("FIRST_DEVICE", 0); }
 
 bool is_lost(int index) {
   static const std::string& prefix = *new std::string(shared_file("lost-gpu-"));

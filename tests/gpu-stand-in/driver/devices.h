@@ -14,6 +14,8 @@ constexpr int CAPABILITY_MAJOR = 8;
 constexpr int CAPABILITY_MINOR = 0;
 
 int installed_devices();
+// A device cgroup hides the GPUs before this index. NVML and CUDA number the others from 0.
+int first_device();
 bool is_lost(int index);
 std::string device_uuid(int index);
 size_t device_capacity_bytes();

@@ -3,6 +3,7 @@
 #include <cstdio>
 
 #include "devices.h"
+#include "settings.h"
 
 using namespace stand_in;
 
@@ -45,11 +46,16 @@ Result nvmlSystemGetDriverVersion(char* text, unsigned length) {
   return answer_text(text, length, "580.00");
 }
 
-Result nvmlSystemGetCudaDriverVersion_v2(int* version) { return answer(version, CUDA_VERSION); }
+Result nvmlSystemGetCudaDriverVersion_v2(int* version) {
+  return answer(version, number_setting("CUDA_VERSION", CUDA_VERSION));
+}
 
-Result nvmlDeviceGetCount_v2(unsigned* count) { return answer(count, installed_devices()); }
+Result nvmlDeviceGetCount_v2(unsigned* count) {
+  return answer(count, installed_devices() - first_device());
+}
 
-Result nvmlDeviceGetHandleByIndex_v2(int index, Handle* device) {
+Result nvmlDeviceGetHandleByIndex_v2(int number, Handle* device) {
+  const int index = first_device() + number;
   if (index >= installed_devices()) return INVALID_ARGUMENT;
   return is_lost(index) ? GPU_IS_LOST : answer(device, index + 1);
 }

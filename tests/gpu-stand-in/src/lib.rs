@@ -63,6 +63,19 @@ impl StandIn {
         self.with("DEVICES", count)
     }
 
+    /// Sets the newest CUDA that NVML reports for the driver: 12080 is 12.8.
+    #[must_use]
+    pub fn cuda_version(self, version: u32) -> Self {
+        self.with("CUDA_VERSION", version)
+    }
+
+    /// Variables that hide all other GPUs from a process, in NVML too, as a device cgroup does.
+    #[must_use]
+    pub fn confined_to(index: u32) -> [(String, String); 2] {
+        [("FIRST_DEVICE", index), ("DEVICES", index + 1)]
+            .map(|(name, value)| (format!("{SETTING_PREFIX}{name}"), value.to_string()))
+    }
+
     /// Limits what a process can allocate on a GPU. Kernels' own workspaces don't count.
     #[must_use]
     pub fn memory_bytes(self, bytes: u64) -> Self {
