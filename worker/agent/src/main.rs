@@ -11,7 +11,6 @@
 
 mod agent;
 mod arguments;
-mod cgroups;
 mod chaos;
 mod cleaning;
 mod confinement;

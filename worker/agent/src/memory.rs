@@ -8,10 +8,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use procfs::{Current, Meminfo};
 use tokio::time::{MissedTickBehavior, interval};
-
-use crate::cgroups::cgroup_files;
 
 /// A worker that allocates 1 GB/s is caught within 200 MB above its limit; each look costs some ten microseconds.
 const LOOK_PERIOD: Duration = Duration::from_millis(200);
@@ -63,12 +60,8 @@ pub(crate) async fn exceeded(pid: u32, limit_mib: Option<u64>) -> Excess {
 
 /// A slot's part of the memory of the host or of the agent's cgroups, or its limit if that is less.
 pub(crate) fn share_bytes(limit_mib: Option<u64>, slots: u32) -> u64 {
-    let read = |file| std::fs::read_to_string(file).ok()?.trim().parse().ok();
-    let cgroups = cgroup_files(["memory.limit_in_bytes", "memory.max"]);
-    let host = Meminfo::current().map_or(u64::MAX, |memory| memory.mem_total);
-    let all = cgroups.into_iter().filter_map(read).fold(host, u64::min);
     let limit = limit_mib.map_or(u64::MAX, |mib| mib.saturating_mul(MIB));
-    limit.min(all / u64::from(slots.max(1)))
+    limit.min(convoy_process::memory_limit_bytes() / u64::from(slots.max(1)))
 }
 
 /// What only this process can give back, in bytes; none once it is gone.

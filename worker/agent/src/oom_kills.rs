@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::cgroups::cgroup_files;
+use convoy_process::cgroup_files;
 
 const COUNTERS: [&str; 2] = ["memory.oom_control", "memory.events"];
 /// Between two readings of the count, so that an older kill of another process is known to be old.

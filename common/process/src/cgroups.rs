@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 /// A file of the memory controller in all cgroups that this process is in, by its names in cgroup
 /// v1 and v2.
-pub(crate) fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
+#[must_use]
+pub fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     files_in(&cgroups, Path::new("/sys/fs/cgroup"), names)
 }
