@@ -16,7 +16,8 @@ use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_data::MEMORY_VARIABLE;
 use convoy_inputs::Store;
 use convoy_process::{
-    Child, ExitDescription, MissingSibling, Signal, SpawnError, Spawner, sibling_binary,
+    Child, ExitDescription, MissingSibling, SLOT_CPUS_VARIABLE, Signal, SpawnError, Spawner,
+    sibling_binary,
 };
 use convoy_session::agent::{Assignment, Obituary, Started};
 use tokio::sync::oneshot;
@@ -55,6 +56,7 @@ pub(crate) struct Workplace {
     pub(crate) memory_limit_mib: Option<u64>,
     /// What each worker can count on, with or without that limit.
     pub(crate) memory_share_bytes: u64,
+    pub(crate) cpus_per_slot: u32,
     /// Between SIGTERM and SIGKILL.
     pub(crate) stop_grace: Duration,
     /// One for each slot; none where workers compute on processors.
@@ -296,6 +298,7 @@ async fn launch(
         .envs(staged.environment.iter().cloned())
         .env(TOKEN_VARIABLE, &assignment.token)
         .env(MEMORY_VARIABLE, workplace.memory_share_bytes.to_string())
+        .env(SLOT_CPUS_VARIABLE, workplace.cpus_per_slot.to_string())
         .stdout(log.writer().map_err(no_log)?)
         .stderr(log.writer().map_err(no_log)?);
     let (sender, exited) = oneshot::channel();

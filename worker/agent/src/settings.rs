@@ -172,6 +172,7 @@ fn workplace(
         worker_binary: config.worker_binary.as_deref().map(absolute).transpose()?,
         memory_limit_mib: config.worker_memory_limit_mib,
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
+        cpus_per_slot: convoy_process::cpus_per_slot(slots),
         stop_grace: Duration::from_millis(config.stop_grace_ms),
         gpus,
         preflight: Preflight::default(),

@@ -16,8 +16,8 @@ use super::load::Loaded;
 pub(crate) const BATCHES_AHEAD_PER_SHARD: usize = 3;
 /// Threads that prepare batches: one prepares some hundred thousand small images a second.
 pub(crate) const DATA_THREADS: usize = 1;
-/// The same where they decode photographs for a GPU: one decodes about a hundred a second.
-const DECODING_THREADS: usize = 8;
+/// Limits the default for threads that decode photographs for a GPU: each holds a batch in memory.
+const MAX_DECODING_THREADS: u32 = 16;
 /// Larger batches of a classifier outgrow the CPU's caches, and are evaluated no faster.
 const MAX_EVALUATION_BATCH: u64 = 250;
 
@@ -78,7 +78,12 @@ fn data_threads(loaded: &Loaded) -> usize {
         matches!(spec.data.files, DataFiles::Images(_)) || spec.data.augment.needs_pipeline();
     match spec.training.data_threads {
         Some(threads) => threads as usize,
-        None if is_costly && loaded.trainer.processor().is_gpu() => DECODING_THREADS,
+        None if is_costly && loaded.trainer.processor().is_gpu() => {
+            let cpus =
+                convoy_process::cpus_per_slot(1).saturating_mul(spec.training.gpus_per_worker());
+            // One CPU is left to the thread that launches kernels.
+            cpus.saturating_sub(1).clamp(1, MAX_DECODING_THREADS) as usize
+        }
         None => DATA_THREADS,
     }
 }
@@ -118,6 +123,7 @@ pub(super) fn batches(
         evaluation(loaded),
     );
     let threads = data_threads(loaded);
+    tracing::info!(threads, "data threads start");
     let depth = (BATCHES_AHEAD_PER_SHARD * shards.len().max(1)).max(threads);
     Pipeline::start_job(train, test, validation, requests, threads, depth)
 }
