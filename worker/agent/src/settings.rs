@@ -12,7 +12,7 @@ use convoy_common::config::AgentConfig;
 use convoy_common::limits::MAX_LABELS;
 use convoy_common::scheduling::GPU_LABEL;
 use convoy_inputs::Store;
-use convoy_process::Spawner;
+use convoy_process::{Spawner, nccl};
 use convoy_proto::{PROTOCOL_VERSION, v1};
 
 use crate::agent::Doors;
@@ -61,6 +61,9 @@ impl Settings {
         let endpoints =
             Endpoints::new(config.coordinators.clone())?.with_credentials(access.credentials());
         let gpus = if config.gpus {
+            if let Err(problem) = nccl::raise_locked_memory() {
+                tracing::warn!("{problem}: {}", nccl::LOCKED_MEMORY_HINT);
+            }
             Gpus::find(config.slots)?
         } else {
             Gpus::default()
