@@ -12,6 +12,7 @@ mod channel;
 mod gpus;
 mod launch;
 mod member;
+mod placement;
 mod rendezvous;
 mod replicas;
 mod roster;
@@ -19,7 +20,7 @@ mod slurm;
 
 pub(crate) use launch::{Launch, LaunchFlags};
 pub(crate) use member::{Member, Workplace};
-pub(crate) use rendezvous::{Met, Outcome, Proposal, meet};
+pub(crate) use rendezvous::{Met, Outcome, Proposal, meet, survey};
 pub(crate) use replicas::Replicas;
 pub(crate) use roster::Past;
 pub(crate) use slurm::Step;

@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Demo(DemoArguments),
     /// Download libtorch for processors (544 MB).
     Setup(SetupArguments),
-    /// Report what this machine and a cluster have and lack, each problem with its fix.
+    /// Report what this machine, a cluster or (under srun) an allocation lacks, each problem with its fix.
     Doctor(DoctorArguments),
     /// Write a job spec for a folder of images.
     New(NewArguments),

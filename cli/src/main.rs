@@ -7,6 +7,7 @@ mod allocation;
 mod archive;
 mod arguments;
 mod checkpoints;
+mod checks;
 mod commands;
 mod differences;
 mod job_place;

@@ -36,6 +36,7 @@ use convoy_cli::display::Screen;
 use convoy_cli::failure::Misuse;
 use convoy_cli::{result_file, summary};
 use convoy_output::notice;
+use convoy_process::{cpus_per_slot, memory_limit_bytes};
 use convoy_telemetry::LogTarget;
 use tokio::runtime::Runtime;
 
@@ -43,6 +44,7 @@ use self::conduct::NeverBegan;
 use self::preflight::Checked;
 use crate::allocation::{Launch, LaunchFlags, Step};
 use crate::arguments::RunArguments;
+use crate::checks::{self, Finding, Severity};
 
 /// Where the coordinator of a run logs to; its agent and workers log beside their job.
 const COORDINATOR_LOG: &str = "coordinator.log";
@@ -109,12 +111,26 @@ pub(crate) fn run(arguments: &RunArguments) -> anyhow::Result<ExitCode> {
 
 /// All that can be wrong before there is a coordinator.
 fn prepare(arguments: &RunArguments, workers: u32) -> anyhow::Result<(Checked, Runtime)> {
+    require_locks(arguments)?;
     let checked = preflight::check(arguments, workers)?;
+    let slots = workers * checked.setup.spec.training.gpus_per_worker();
+    let bytes = memory_limit_bytes() / u64::from(slots);
+    let mut findings = checks::node(&checked.setup.work_dir, arguments.gpus);
+    findings.extend(checks::slot(cpus_per_slot(slots), bytes, arguments.gpus));
+    findings.iter().for_each(Finding::warn);
     convoy_telemetry::init(
         &LogTarget::File(checked.setup.work_dir.join(COORDINATOR_LOG)),
         convoy_coordinator::LOG_FILTER,
     )?;
     Ok((checked, runtime()?))
+}
+
+/// No coordinator starts without its lock, so this is checked before the data are read.
+fn require_locks(arguments: &RunArguments) -> anyhow::Result<()> {
+    match checks::locks(&arguments.work_dir).filter(|locks| locks.severity == Severity::Problem) {
+        Some(Finding { found, hint, .. }) => anyhow::bail!("{found}; {hint}"),
+        None => Ok(()),
+    }
 }
 
 /// The coordinator has a thread of its own.

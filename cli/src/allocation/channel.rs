@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Its digit changes with the messages.
-const MAGIC: &[u8; 8] = b"convoyR1";
+const MAGIC: &[u8; 8] = b"convoyR2";
 
 /// Room for the identifiers of all GPUs of a node, or for a long error.
 const MAX_MESSAGE_BYTES: u32 = 64 << 10;

@@ -20,6 +20,13 @@ pub(super) fn are_granted() -> bool {
     std::env::var(VISIBLE).is_ok_and(|list| !matches!(list.as_str(), "" | "-1" | "NoDevFiles"))
 }
 
+/// The UUIDs of all that the driver lets this process open, whatever `CUDA_VISIBLE_DEVICES` says.
+pub(super) fn accessible() -> Option<Vec<String>> {
+    let nvml = Nvml::init().ok()?;
+    let uuid = |index| nvml.device_by_index(index).ok()?.uuid().ok();
+    Some((0..nvml.device_count().ok()?).filter_map(uuid).collect())
+}
+
 /// The first `wanted` of them, or all.
 pub(super) fn visible(wanted: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let nvml = Nvml::init().with_context(|| {

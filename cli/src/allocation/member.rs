@@ -95,6 +95,7 @@ impl Member {
                 address: met.seat.address,
                 is_insecure: launch.is_insecure,
                 gpus: met.gpus.as_deref(),
+                cpus_per_slot: met.seat.cpus_per_slot,
             }),
         })
         .context("cannot start the agent")?;

@@ -7,6 +7,7 @@
 mod guest;
 mod host;
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,11 +17,13 @@ use convoy_cli::{Interrupts, failure};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::gpus::{self, Gpu};
 use super::launch::{Launch, Venue};
+use super::placement::Placement;
 use super::roster::{Hello, Past, Roster, Seat};
+use crate::checks::Finding;
 use crate::commands::host_name;
 
 /// For enough nodes to arrive; as torchrun's. They check their data first.
@@ -50,6 +53,10 @@ pub(crate) struct Proposal {
     pub(crate) min_slots: u32,
     /// `training.gpus_per_worker`.
     pub(crate) slots_per_worker: u32,
+    /// `[env]` of the job.
+    pub(crate) env: BTreeMap<String, String>,
+    /// The host prints them, merged with those of the other nodes.
+    pub(crate) findings: Vec<Finding>,
 }
 
 impl Proposal {
@@ -98,6 +105,11 @@ enum Answer {
     CalledOff(String),
 }
 
+enum Arrival {
+    Host(host::Listener),
+    Guest(Answer),
+}
+
 /// Waits for the others. The host calls `claim` as [`Roster::new`] says.
 pub(crate) async fn meet(
     launch: &Launch,
@@ -114,6 +126,47 @@ pub(crate) async fn meet(
     }
 }
 
+/// A rendezvous that starts nothing. The host returns the findings of all that come in time.
+pub(crate) async fn survey(
+    launch: &Launch,
+    findings: Vec<Finding>,
+    deadline: Instant,
+) -> anyhow::Result<Option<Vec<Finding>>> {
+    let (mut hello, _) = hello(launch, Proposal::default(), 0)?;
+    hello.findings = findings;
+    if let Some(problem) = hello.problem.take() {
+        let finding = Finding::new("GPUs", problem).problem("check `nvidia-smi` in this task");
+        hello.findings.push(finding);
+    }
+    match timeout_at(deadline + HELLO_TIMEOUT, arrive(launch, &mut hello)).await {
+        // Task 0 has reported how many are missing.
+        Err(_) if !launch.has_endpoint() => Ok(None),
+        arrival => match arrival.context("no node answers at --rdzv-endpoint")?? {
+            Arrival::Host(listener) => host::survey(launch, listener, hello, deadline)
+                .await
+                .map(Some),
+            Arrival::Guest(Answer::Refused(reason)) => anyhow::bail!(reason),
+            Arrival::Guest(_) => Ok(None),
+        },
+    }
+}
+
+/// Tries until this node hosts the rendezvous, or has the host's answer.
+async fn arrive(launch: &Launch, hello: &mut Hello) -> anyhow::Result<Arrival> {
+    let began = Instant::now();
+    let mut waiting = guest::Waiting::new(began);
+    loop {
+        if let Some(listener) = host::listen(launch).await? {
+            return Ok(Arrival::Host(listener));
+        }
+        match guest::attend(launch, hello).await? {
+            Ok(answer) => return Ok(Arrival::Guest(answer)),
+            Err(obstacle) => waiting.report(launch, hello, &obstacle)?,
+        }
+        sleep((began.elapsed() / 20).clamp(MIN_RETRY_PERIOD, MAX_RETRY_PERIOD)).await;
+    }
+}
+
 async fn take_part(
     launch: &Launch,
     proposal: Proposal,
@@ -121,18 +174,13 @@ async fn take_part(
 ) -> anyhow::Result<Outcome> {
     let port = reserve(launch.port)?;
     let (mut hello, gpus) = hello(launch, proposal, port.local_addr()?.port())?;
-    let (began, mut tasks) = (Instant::now(), JoinSet::new());
-    let mut waiting = guest::Waiting::new(began);
-    let (answer, is_host) = loop {
-        if let Some(listener) = host::listen(launch).await? {
+    let mut tasks = JoinSet::new();
+    let (answer, is_host) = match arrive(launch, &mut hello).await? {
+        Arrival::Host(listener) => {
             let gathered = host::gather(launch, listener, &mut hello, claim, &mut tasks).await;
-            break (gathered.inspect_err(|_| launch.clean_up())?, true);
+            (gathered.inspect_err(|_| launch.clean_up())?, true)
         }
-        match guest::attend(launch, &mut hello).await? {
-            Ok(answer) => break (answer, false),
-            Err(obstacle) => waiting.report(launch, &hello, &obstacle)?,
-        }
-        sleep((began.elapsed() / 20).clamp(MIN_RETRY_PERIOD, MAX_RETRY_PERIOD)).await;
+        Arrival::Guest(answer) => (answer, false),
     };
     let (roster, seat, is_late) = match answer {
         Answer::Start(_, seat) if seat.slots == 0 => return Ok(Outcome::Left(ExitCode::SUCCESS)),
@@ -200,6 +248,8 @@ fn hello(launch: &Launch, proposal: Proposal, port: u16) -> anyhow::Result<(Hell
         port,
         slots: launch.slots.unwrap_or(1),
         gpus: gpus.iter().map(|gpu| gpu.uuid.clone()).collect(),
+        placement: Placement::measure(launch, &proposal.env),
+        findings: proposal.findings,
         running: None,
     };
     Ok((hello, gpus))
@@ -225,5 +275,6 @@ fn late_seat(hello: &Hello) -> anyhow::Result<Seat> {
             gpus => u32::try_from(gpus)?,
         },
         gpus: (0..hello.gpus.len()).collect(),
+        cpus_per_slot: None,
     })
 }

@@ -7,6 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use convoy_common::ids::{InvalidId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::placement::Placement;
+use crate::checks::Finding;
+
 /// Fewer than three tolerate no loss, so with fewer hosts there is one.
 const COORDINATORS: usize = 3;
 
@@ -32,6 +35,8 @@ pub(super) struct Hello {
     pub(super) slots: u32,
     /// Otherwise the identifiers of the GPUs that it sees; other nodes of its host may see them too.
     pub(super) gpus: Vec<String>,
+    pub(super) placement: Placement,
+    pub(super) findings: Vec<Finding>,
     /// From a member of a cluster that runs, to a host of the rendezvous that has restarted.
     pub(super) running: Option<Roster>,
 }
@@ -94,6 +99,8 @@ pub(super) struct Seat {
     pub(super) slots: u32,
     /// Indices into [`Hello::gpus`].
     pub(super) gpus: Vec<usize>,
+    /// None leaves it to the agent.
+    pub(super) cpus_per_slot: Option<u32>,
 }
 
 impl Roster {
@@ -166,7 +173,7 @@ fn free_name(host: &str, is_taken: impl Fn(&str) -> bool) -> Result<NodeId, Inva
 }
 
 /// A GPU that several nodes see goes to the one that has the fewest so far.
-fn seats(hellos: &[Hello]) -> Result<Vec<Seat>, InvalidId> {
+pub(super) fn seats(hellos: &[Hello]) -> Result<Vec<Seat>, InvalidId> {
     let (mut seats, mut names) = (Vec::new(), BTreeSet::new());
     let mut seen_by: BTreeMap<(IpAddr, &str), Vec<(usize, usize)>> = BTreeMap::new();
     for (member, hello) in hellos.iter().enumerate() {
@@ -181,6 +188,7 @@ fn seats(hellos: &[Hello]) -> Result<Vec<Seat>, InvalidId> {
                 0
             },
             gpus: Vec::new(),
+            cpus_per_slot: None,
         });
         for (index, uuid) in hello.gpus.iter().enumerate() {
             seen_by
@@ -219,6 +227,8 @@ mod tests {
             port: 7_000,
             slots: 1,
             gpus: gpus.iter().map(|gpu| (*gpu).to_owned()).collect(),
+            placement: Placement::default(),
+            findings: Vec::new(),
             running: None,
         }
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use convoy_cli::arguments::Coordinators;
+use convoy_cli::arguments::{Coordinators, RendezvousFlags};
 
 #[derive(Debug, Args)]
 pub(crate) struct DemoArguments {
@@ -31,7 +31,7 @@ pub(crate) struct DoctorArguments {
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Try this machine's GPUs instead, for at most two minutes: train, all-reduce, kill a worker, and compare the weights.
-    #[arg(long, conflicts_with_all = ["config_dir", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["config_dir", "data_dir", "work_dir", "RendezvousFlags"])]
     pub(crate) gpus: bool,
     /// Where --gpus writes its report, to be attached to a bug.
     #[arg(
@@ -41,6 +41,11 @@ pub(crate) struct DoctorArguments {
         default_value = "convoy-gpu-report.txt"
     )]
     pub(crate) report: PathBuf,
+    /// Under srun or with --nnodes: the --work-dir that `convoy run` will get.
+    #[arg(long, value_name = "FOLDER", default_value = super::WORK_DIR)]
+    pub(crate) work_dir: PathBuf,
+    #[command(flatten)]
+    pub(crate) rendezvous: RendezvousFlags,
     #[command(flatten)]
     pub(crate) coordinators: Coordinators,
 }

@@ -1,5 +1,6 @@
 //! `convoy doctor`: what a machine and its cluster have and lack.
 
+mod allocation;
 mod cluster;
 mod gpus;
 mod host;
@@ -11,7 +12,9 @@ use std::process::ExitCode;
 use convoy_cli::words::{count, one_line};
 use convoy_output::answer;
 
+use crate::allocation::{Launch, LaunchFlags};
 use crate::arguments::DoctorArguments;
+use crate::checks::{Finding, Severity};
 
 /// Prints findings as they come. Nothing can be reported as wrong without its cure.
 #[derive(Default)]
@@ -19,23 +22,48 @@ struct Report {
     problems: u64,
     /// All that was printed.
     lines: RefCell<String>,
+    /// If set, findings go here instead of being printed.
+    collected: Option<RefCell<Vec<Finding>>>,
 }
 
 impl Report {
+    fn collecting() -> Self {
+        Self {
+            collected: Some(RefCell::default()),
+            ..Self::default()
+        }
+    }
+
     fn fine(&self, subject: &str, found: &str) {
-        self.print("ok", subject, found);
+        self.show(Finding::new(subject, found));
     }
 
-    /// Training works, but not all of it or not at its best.
-    fn note(&self, subject: &str, found: &str, cure: &str) {
-        self.print("note", subject, found);
-        self.print("", "", &format!("-> {cure}"));
+    fn note(&self, subject: &str, found: &str, hint: &str) {
+        self.show(Finding::new(subject, found).note(hint));
     }
 
-    fn problem(&mut self, subject: &str, found: &str, cure: &str) {
-        self.problems += 1;
-        self.print("PROBLEM", subject, found);
-        self.print("", "", &format!("-> {cure}"));
+    fn problem(&mut self, subject: &str, found: &str, hint: &str) {
+        self.extend([Finding::new(subject, found).problem(hint)]);
+    }
+
+    fn extend(&mut self, findings: impl IntoIterator<Item = Finding>) {
+        for finding in findings {
+            self.problems += u64::from(finding.severity == Severity::Problem);
+            self.show(finding);
+        }
+    }
+
+    fn show(&self, finding: Finding) {
+        if let Some(collected) = &self.collected {
+            return collected.borrow_mut().push(finding);
+        }
+        let verdict = match finding.severity {
+            Severity::Ok => return self.print("ok", &finding.subject, &finding.found),
+            Severity::Note => "note",
+            Severity::Problem => "PROBLEM",
+        };
+        self.print(verdict, &finding.subject, &finding.found);
+        self.print("", "", &format!("-> {}", finding.hint));
     }
 
     /// Counts the problems; the exit code is 1 if there is one.
@@ -61,8 +89,27 @@ pub(crate) fn doctor(arguments: &DoctorArguments) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(folder.is_dir(), "there is no folder {}", folder.display());
     }
     let mut report = Report::default();
-    libraries::check(&mut report, None);
-    host::check(&mut report, arguments);
+    let launch = Launch::detect(&LaunchFlags {
+        rendezvous: &arguments.rendezvous,
+        gpus: false,
+        cluster_key: arguments.coordinators.key_file(),
+        insecure: false,
+        port: 0,
+        work_dir: &arguments.work_dir,
+    })?;
+    let names_host = arguments.config_dir.is_some() || arguments.data_dir.is_some();
+    if let Some(launch) = launch.filter(|_| !names_host && !arguments.coordinators.is_named()) {
+        let Some(findings) = allocation::check(launch, &arguments.work_dir)? else {
+            return Ok(ExitCode::SUCCESS);
+        };
+        report.extend(findings);
+        if convoy_cli::clusters::is_default(&endpoints) {
+            return Ok(report.finish());
+        }
+    } else {
+        libraries::check(&mut report, None);
+        host::check(&mut report, arguments);
+    }
     super::block_on(async {
         cluster::check(&mut report, endpoints).await;
         Ok(())

@@ -57,6 +57,7 @@ pub(crate) struct AgentPeers<'a> {
     pub(crate) is_insecure: bool,
     /// Its share of the GPUs, for `CUDA_VISIBLE_DEVICES`.
     pub(crate) gpus: Option<&'a str>,
+    pub(crate) cpus_per_slot: Option<u32>,
 }
 
 /// A running agent. The kernel ends it when this process ends, however that happens.
@@ -104,6 +105,9 @@ impl LocalAgent {
                 .args(["--coordinator-timeout-ms", PEERS_TIMEOUT_MS])
                 .args(peers.is_insecure.then_some("--insecure"))
                 .envs(peers.gpus.map(|gpus| (VISIBLE_GPUS, gpus)));
+            if let Some(cpus) = peers.cpus_per_slot {
+                process.env(convoy_process::SLOT_CPUS_VARIABLE, cpus.to_string());
+            }
         }
         let (told, exit) = watch::channel(None);
         let child = Spawner::start()?.spawn(process, move |how| {

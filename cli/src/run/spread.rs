@@ -124,6 +124,10 @@ async fn meet(
     so_far: anyhow::Result<()>,
 ) -> anyhow::Result<Result<(Checked, Box<Met>, Interrupts), ExitCode>> {
     let inspected = so_far.and_then(|()| {
+        // A node with a folder of its own may get no coordinator, and only warns.
+        if !launch.has_endpoint() {
+            super::require_locks(arguments)?;
+        }
         let setup = preflight::inspect(arguments, None)?;
         let past = origin::past(arguments, launch, &setup)?;
         let data = same_data::digest(&setup, launch.has_endpoint())?;
@@ -138,6 +142,8 @@ async fn meet(
                 problem: None,
                 min_slots: setup.spec.worker_bounds().min_workers,
                 slots_per_worker: setup.spec.training.gpus_per_worker(),
+                env: setup.spec.env.clone(),
+                findings: crate::checks::node(&setup.work_dir, launch.gpus),
             };
             (Some(setup), proposal)
         }

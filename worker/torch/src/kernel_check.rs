@@ -45,7 +45,7 @@ const RELATIVE_TOLERANCE: f64 = 1e-3;
 const CURES: [(&str, &str); 3] = [
     (
         "no kernel image",
-        "libtorch for CUDA 13 needs compute capability 7.5 or newer (T4, RTX 20): use such a GPU, or train on CPUs",
+        "libtorch for CUDA 13 needs compute capability 7.5 or newer (T4, RTX 20): for a V100, run `pip install torch==2.11.0+cu126 --index-url https://download.pytorch.org/whl/cu126`",
     ),
     (
         "out of memory",
@@ -56,8 +56,7 @@ const CURES: [(&str, &str); 3] = [
         "end the process that has it to itself, or let processes share it with `nvidia-smi -c DEFAULT`",
     ),
 ];
-const REINSTALL: &str =
-    "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`";
+const REINSTALL: &str = "install torch and NVIDIA's libraries again with `pip install --force-reinstall torch==2.11.0`; `convoy doctor` names the build for an older driver";
 
 /// A GPU that training would fail on. The message is one line, which agents pass on.
 #[derive(Debug, thiserror::Error)]

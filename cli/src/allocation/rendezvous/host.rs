@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 use convoy_access::{ClusterKey, Role};
 use convoy_client::random_u64;
 use convoy_output::notice;
@@ -12,12 +12,14 @@ use futures::future::join_all;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::{Answer, FIRST_NOTICE, HELLO_TIMEOUT, JOIN_TIMEOUT, MAX_RETRY_PERIOD, NOTICE_PERIOD};
 use crate::allocation::channel::{Channel, ChannelError};
 use crate::allocation::launch::{Launch, Venue};
-use crate::allocation::roster::{Hello, Roster};
+use crate::allocation::placement;
+use crate::allocation::roster::{Hello, Roster, seats};
+use crate::checks::{Finding, Severity};
 use crate::commands::{default_address, host_name};
 
 /// Once the minimum is there, how long after the last arrival others may still come in time for
@@ -43,7 +45,9 @@ pub(super) async fn listen(launch: &Launch) -> anyhow::Result<Option<Listener>> 
             listener => listener,
         },
         (Venue::Slurm(files), Some(step)) if step.task == 0 => {
-            files.write_key()?;
+            files
+                .write_key()
+                .context("--work-dir can't be written to")?;
             let (ip, hosts) = match (launch.address, step.hosts) {
                 (Some(ip), _) => (ip, Vec::new()),
                 (None, 1) => (Ipv4Addr::LOCALHOST.into(), Vec::new()),
@@ -98,25 +102,18 @@ async fn listen_at(launch: &Launch, endpoint: &str) -> anyhow::Result<Option<Tcp
 /// answers those that come later.
 pub(super) async fn gather(
     launch: &Launch,
-    Listener(listener): Listener,
+    listener: Listener,
     own: &mut Hello,
     claim: impl FnOnce(u64) -> anyhow::Result<u64>,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<Answer> {
-    let (arrived, mut arrivals) = mpsc::channel(MAX_UNPROVEN);
-    if let Some(listener) = listener {
-        // Each guest holds a connection; with too few files the next ones wait.
-        let _ = convoy_process::raise_open_files();
-        let ip = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
-        own.address = launch.address.or(ip).unwrap_or(own.address);
-        tasks.spawn(accept(listener, launch.rendezvous_key()?, arrived));
-    }
+    let mut arrivals = open(launch, listener, own, tasks)?;
     let mut guests = Vec::new();
     let decided = match wait(launch, own, &mut arrivals, &mut guests).await {
         Ok(Some(roster)) => Ok(Vec::from_iter(
             (0..=guests.len()).map(|_| Answer::Running(roster.clone())),
         )),
-        Ok(None) => start(own, &mut guests, launch.nodes.max, claim),
+        Ok(None) => start(launch, own, &mut guests, claim),
         Err(error) => Err(error),
     };
     let mut answers = match decided {
@@ -137,6 +134,49 @@ pub(super) async fn gather(
         tasks.spawn(admit_latecomers(arrivals, own.clone(), roster.clone()));
     }
     Ok(own_answer)
+}
+
+/// The host's side of [`super::survey`].
+pub(super) async fn survey(
+    launch: &Launch,
+    listener: Listener,
+    mut own: Hello,
+    deadline: Instant,
+) -> anyhow::Result<Vec<Finding>> {
+    let (mut tasks, mut guests) = (JoinSet::new(), Vec::new());
+    let mut arrivals = open(launch, listener, &mut own, &mut tasks)?;
+    let _ = timeout_at(deadline, wait(launch, &own, &mut arrivals, &mut guests)).await;
+    // Before the guests leave, whose next command may look for the same files.
+    launch.clean_up();
+    let hellos = hellos(&own, &mut guests);
+    let dismiss = |guest: Guest| guest.answer(Answer::CalledOff("only a check".to_owned()));
+    join_all(guests.into_iter().map(dismiss)).await;
+    let mut findings = placement::assess(launch, &hellos, &mut seats(&hellos)?);
+    let found = format!("{} of {} have reported", hellos.len(), launch.nodes);
+    let hint = "name a --work-dir that all nodes share, and with --local-addr an interface on which they reach each other";
+    findings.push(match hellos.len() < launch.nodes.min as usize {
+        true => Finding::new("tasks", found).problem(hint),
+        false => Finding::new("tasks", found),
+    });
+    Ok(findings)
+}
+
+/// Accepts guests until `tasks` is dropped.
+fn open(
+    launch: &Launch,
+    Listener(listener): Listener,
+    own: &mut Hello,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<mpsc::Receiver<Guest>> {
+    let (arrived, arrivals) = mpsc::channel(MAX_UNPROVEN);
+    if let Some(listener) = listener {
+        // Each guest holds a connection; with too few files the next ones wait.
+        let _ = convoy_process::raise_open_files();
+        let ip = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
+        own.address = launch.address.or(ip).unwrap_or(own.address);
+        tasks.spawn(accept(listener, launch.rendezvous_key()?, arrived));
+    }
+    Ok(arrivals)
 }
 
 /// Until all are there, or the minimum and the last call is over. Returns the roster of a cluster
@@ -195,20 +235,12 @@ async fn wait(
 
 /// The answers for the host and then for each guest, whom it sorts.
 fn start(
+    launch: &Launch,
     own: &Hello,
     guests: &mut [Guest],
-    max_nodes: u32,
     claim: impl FnOnce(u64) -> anyhow::Result<u64>,
 ) -> anyhow::Result<Vec<Answer>> {
-    guests.sort_by_key(|guest| {
-        (
-            guest.hello.task,
-            guest.hello.host.clone(),
-            guest.hello.address,
-        )
-    });
-    let hellos = guests.iter().map(|guest| guest.hello.clone());
-    let mut hellos = Vec::from_iter([own.clone()].into_iter().chain(hellos));
+    let hellos = hellos(own, guests);
     if let Some((hello, problem)) = hellos
         .iter()
         .find_map(|hello| Some((hello, hello.problem.as_ref()?)))
@@ -223,6 +255,43 @@ fn start(
     if let Some(reason) = hellos.iter().find_map(|hello| own.mismatch(hello)) {
         bail!(reason);
     }
+    let (roster, mut seats) = Roster::new(&hellos, random_u64(), claim)?;
+    if roster.slots == 0 && own.slots_per_worker > 1 {
+        bail!(
+            "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
+            own.slots_per_worker
+        );
+    }
+    if roster.slots < own.min_slots && hellos.len() >= launch.nodes.max as usize {
+        bail!(
+            "the nodes have slots for {} workers, and the job waits for elastic.min_workers = {}: give it more GPUs or tasks, or lower that key",
+            roster.slots,
+            own.min_slots
+        );
+    }
+    for finding in placement::assess(launch, &hellos, &mut seats) {
+        match finding.subject == placement::NETWORK && finding.severity == Severity::Ok {
+            true => notice(&finding.found),
+            false => finding.warn(),
+        }
+    }
+    Ok(seats
+        .into_iter()
+        .map(|seat| Answer::Start(roster.clone(), seat))
+        .collect())
+}
+
+/// Sorts the guests, and returns the host's hello followed by theirs.
+fn hellos(own: &Hello, guests: &mut [Guest]) -> Vec<Hello> {
+    guests.sort_by_key(|guest| {
+        (
+            guest.hello.task,
+            guest.hello.host.clone(),
+            guest.hello.address,
+        )
+    });
+    let hellos = guests.iter().map(|guest| guest.hello.clone());
+    let mut hellos = Vec::from_iter([own.clone()].into_iter().chain(hellos));
     // Whoever came over loopback is on this host, which the others reach where they just did.
     let mut reached = guests
         .iter()
@@ -234,24 +303,7 @@ fn start(
     {
         hello.address = outward.unwrap_or(hello.address);
     }
-    let (roster, seats) = Roster::new(&hellos, random_u64(), claim)?;
-    if roster.slots == 0 && own.slots_per_worker > 1 {
-        bail!(
-            "no node has the {} slots of one worker: give each task more GPUs, or lower training.gpus_per_worker",
-            own.slots_per_worker
-        );
-    }
-    if roster.slots < own.min_slots && hellos.len() >= max_nodes as usize {
-        bail!(
-            "the nodes have slots for {} workers, and the job waits for elastic.min_workers = {}: give it more GPUs or tasks, or lower that key",
-            roster.slots,
-            own.min_slots
-        );
-    }
-    Ok(seats
-        .into_iter()
-        .map(|seat| Answer::Start(roster.clone(), seat))
-        .collect())
+    hellos
 }
 
 async fn admit_latecomers(mut arrivals: mpsc::Receiver<Guest>, own: Hello, roster: Roster) {

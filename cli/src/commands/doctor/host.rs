@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use convoy_cli::words::size;
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
 use convoy_setup::commands;
 
 use super::Report;
 use crate::arguments::DoctorArguments;
+use crate::checks::free_space;
 
 /// Where commands look for a coordinator by default.
 const USUAL_PORT: u16 = 7_700;
@@ -21,8 +21,6 @@ const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// A disk is measured by so many writes, or for so long.
 const MOST_SYNCS: u64 = 100;
 const SYNC_LIMIT: Duration = Duration::from_secs(2);
-/// Room for a few checkpoints of a ResNet-50.
-const LOW_SPACE_BYTES: u64 = 1_000_000_000;
 
 pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
     let folder = arguments
@@ -44,7 +42,7 @@ pub(super) fn check(report: &mut Report, arguments: &DoctorArguments) {
         .map_or(USUAL_PORT, |config| config.listen.port());
     ports(report, "listen", "convoy-coordinator", [listen; 2]);
     if let Some(agent) = agent {
-        free_space(report, &agent.work_dir);
+        report.extend(free_space(&agent.work_dir));
         let ranges = [
             ("copy_port", Some([agent.copy_port; 2])),
             (
@@ -137,21 +135,8 @@ fn clock(report: &Report) {
     }
 }
 
-fn free_space(report: &mut Report, folder: &Path) {
-    let Some(bytes) = convoy_files::free_bytes(folder) else {
-        return;
-    };
-    let found = format!("{} free in {}", size(bytes), folder.display());
-    let hint = "make room, for example with `convoy prune --older-than 7d`";
-    match bytes {
-        0 => report.problem("space", &found, hint),
-        1..LOW_SPACE_BYTES => report.note("space", &found, hint),
-        LOW_SPACE_BYTES.. => report.fine("space", &found),
-    }
-}
-
 fn disk(report: &mut Report, folder: &Path) {
-    free_space(report, folder);
+    report.extend(free_space(folder));
     let shown = folder.display();
     let times = match sync_times(folder) {
         Ok(times) => times,

@@ -2,8 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -16,22 +14,16 @@ use serde_json::Value;
 use tempfile::tempfile;
 
 use super::Report;
+use crate::checks::driver::{self, INSTALL_HINT};
+use crate::checks::{Finding, spawn};
 
-const DRIVER: &str =
-    "install NVIDIA's driver 580 or newer (CUDA 13), until `nvidia-smi` lists the GPUs";
-/// As the driver counts CUDA 13.0, which libtorch is built for.
-const LEAST_CUDA: i32 = 13_000;
 const CUDA_CURE: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
 /// CUDA's libraries take tens of seconds from a cold disk; a broken driver may never answer.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
-/// NVML has no timeout of its own.
-const DRIVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What NVML reports.
 struct Driver {
-    version: String,
-    /// As [`LEAST_CUDA`].
-    cuda: i32,
+    version: Finding,
     /// A description of each.
     gpus: Vec<Result<String, NvmlError>>,
 }
@@ -58,7 +50,7 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         }
         Err(reason) => report.problem("libtorch", &reason, CURE),
     }
-    driver(report, Driver::ask, DRIVER_TIMEOUT)?.report(report);
+    driver(report, Driver::ask, driver::TIMEOUT)?.report(report);
     kernels(report, limited(WORKER_TIMEOUT))
 }
 
@@ -68,16 +60,14 @@ fn driver(
     ask: impl FnOnce() -> Result<Driver, NvmlError> + Send + 'static,
     timeout: Duration,
 ) -> Option<Driver> {
-    let (sender, answer) = mpsc::channel();
-    thread::spawn(move || sender.send(ask()));
-    match answer.recv_timeout(timeout) {
+    match spawn(ask).recv_timeout(timeout) {
         Ok(Ok(driver)) => return Some(driver),
         Ok(Err(NvmlError::LibloadingError(_))) => report.note(
             "GPUs",
             "no NVIDIA driver: jobs train on processors, without NCCL",
-            &format!("for GPUs, {DRIVER}"),
+            &format!("for GPUs, {INSTALL_HINT}"),
         ),
-        Ok(Err(error)) => report.problem("driver", &error.to_string(), DRIVER),
+        Ok(Err(error)) => report.problem("driver", &error.to_string(), INSTALL_HINT),
         Err(_) => report.problem(
             "driver",
             &format!("no answer within {} s", timeout.as_secs()),
@@ -120,27 +110,23 @@ impl Driver {
         // A GPU that is lost must not hide the driver and the others.
         let gpus = (0..nvml.device_count()?).map(describe);
         Ok(Self {
-            version: nvml.sys_driver_version()?,
-            cuda: nvml.sys_cuda_driver_version()?,
+            version: driver::compare_with_torch(&nvml)?,
             gpus: gpus.collect(),
         })
     }
 
     fn report(&self, report: &mut Report) {
-        let (major, minor) = (self.cuda / 1_000, self.cuda % 1_000 / 10);
-        let found = format!("{}, for CUDA up to {major}.{minor}", self.version);
-        match self.cuda >= LEAST_CUDA {
-            true => report.fine("driver", &found),
-            false => report.problem("driver", &found, DRIVER),
-        }
+        report.extend([self.version.clone()]);
         for (index, gpu) in self.gpus.iter().enumerate() {
             let name = format!("GPU {index}");
             match gpu {
                 Ok(found) => report.fine(&name, found),
-                Err(error) => report.problem(&name, &error.to_string(), DRIVER),
+                Err(error) => report.problem(&name, &error.to_string(), INSTALL_HINT),
             }
         }
-        if let Some(visible) = std::env::var_os("CUDA_VISIBLE_DEVICES") {
+        // Under Slurm, the other GPUs belong to other jobs.
+        let visible = std::env::var_os("CUDA_VISIBLE_DEVICES");
+        if let (Some(visible), None) = (visible, crate::allocation::Step::from_env()) {
             report.note(
                 "GPUs",
                 &format!("only those of CUDA_VISIBLE_DEVICES={visible:?} are tried"),
@@ -193,7 +179,7 @@ mod tests {
 
     #[test]
     fn driver_that_hangs_is_a_problem_and_is_not_waited_for() {
-        let (_release, released) = mpsc::channel::<()>();
+        let (_release, released) = std::sync::mpsc::channel::<()>();
         let hang = move || {
             let _ = released.recv();
             Err(NvmlError::Unknown)

@@ -1,0 +1,41 @@
+//! Whether NVIDIA's driver can run the installed build of torch.
+
+use std::time::Duration;
+
+use convoy_setup::libtorch::{self, VERSION};
+use nvml_wrapper::Nvml;
+use nvml_wrapper::error::NvmlError;
+
+use super::Finding;
+
+pub(crate) const INSTALL_HINT: &str =
+    "install NVIDIA's driver 580 or newer (CUDA 13), until `nvidia-smi` lists the GPUs";
+/// NVML has no timeout of its own.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A driver runs all builds up to its major version of CUDA ("minor version compatibility").
+pub(crate) fn compare_with_torch(nvml: &Nvml) -> Result<Finding, NvmlError> {
+    let (driver, cuda) = (nvml.sys_driver_version()?, nvml.sys_cuda_driver_version()?);
+    let (major, minor) = (cuda / 1_000, cuda % 1_000 / 10);
+    let torch = libtorch::find().ok().flatten();
+    let torch = torch.as_ref().map_or(VERSION, |torch| &torch.version);
+    let found = format!("{driver}, a driver for CUDA up to {major}.{minor}, with torch {torch}");
+    let finding = Finding::new("driver", found);
+    let build = match (major, minor) {
+        (..12, _) => return Ok(finding.problem(INSTALL_HINT)),
+        (12, ..8) => "cu126",
+        (12, _) => "cu128",
+        _ => "cu130",
+    };
+    // Without a tag, only a worker can find out.
+    let fits = match torch.split_once("+cu") {
+        Some((_, tag)) => !tag.parse().is_ok_and(|tag: i32| tag / 10 > major),
+        None => !torch.ends_with("+cpu"),
+    };
+    Ok(match fits {
+        true => finding,
+        false => finding.problem(&format!(
+            "install the build that fits this driver: `pip install torch=={VERSION}+{build} --index-url https://download.pytorch.org/whl/{build}`"
+        )),
+    })
+}

@@ -1,0 +1,65 @@
+//! `convoy doctor` under `srun`: each task checks its node, and the first one prints for all.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use convoy_stores::{Environment, HubClient, StoreError};
+use nvml_wrapper::Nvml;
+
+use super::{Report, libraries};
+use crate::allocation::{self, Launch};
+use crate::checks::{self, Finding, spawn};
+
+/// All three count from the start, so that the report comes within a minute.
+const HUB_TIMEOUT: Duration = Duration::from_secs(10);
+const LIBRARIES_TIMEOUT: Duration = Duration::from_secs(40);
+const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// Any public file would do; only its headers are requested.
+const HUB_FILE: &str = "timm/resnet18.a1_in1k/resolve/main/model.safetensors";
+const HUB_HINT: &str = "set HTTPS_PROXY or HF_ENDPOINT; or run `convoy validate SPEC` on the login node, and set HF_HUB_OFFLINE=1 for the job";
+
+/// The findings of all tasks, or none if another task prints them.
+pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Option<Vec<Finding>>> {
+    let began = Instant::now();
+    let left = |timeout: Duration| timeout.saturating_sub(began.elapsed());
+    let (hub, driver) = (spawn(hub), spawn(|| Nvml::init().is_ok()));
+    let libraries = spawn(|| {
+        let mut report = Report::collecting();
+        libraries::check(&mut report, None);
+        report.collected.unwrap_or_default().into_inner()
+    });
+    let silent = |_| Finding::new("Hub", "does not answer").note(HUB_HINT);
+    let mut findings = vec![hub.recv_timeout(left(HUB_TIMEOUT)).unwrap_or_else(silent)];
+    match driver.recv_timeout(left(checks::driver::TIMEOUT)) {
+        // The check of the libraries reports that it hangs.
+        Err(_) => launch.gpus = false,
+        Ok(has_driver) if launch.slurm.is_none() => launch.gpus = has_driver,
+        Ok(true) if !launch.gpus => {
+            findings.push(Finding::new("GPUs", "Slurm granted none").note("add --gpus-per-node=N"))
+        }
+        Ok(_) => {}
+    }
+    findings.extend(checks::node(work_dir, launch.gpus));
+    if let Err(error) = convoy_files::probe_writable(work_dir) {
+        findings.push(Finding::new("disk", error.to_string()).problem("name another --work-dir"));
+    }
+    let hint = "run this again, as a first load from a network disk can take minutes";
+    let slow = |_| vec![Finding::new("libtorch", "did not load in time").problem(hint)];
+    let libraries = libraries.recv_timeout(left(LIBRARIES_TIMEOUT));
+    findings.extend(libraries.unwrap_or_else(slow));
+    let deadline = (began + RENDEZVOUS_TIMEOUT).into();
+    crate::commands::block_on(allocation::survey(&launch, findings, deadline))
+}
+
+fn hub() -> Finding {
+    let environment = Environment::from_process();
+    if environment.is_on("HF_HUB_OFFLINE") {
+        return Finding::new("Hub", "not used, as HF_HUB_OFFLINE is set");
+    }
+    let client = HubClient::new(environment);
+    match client.describe(&format!("{}/{HUB_FILE}", client.endpoint()), true) {
+        Ok(_) | Err(StoreError::Missing { .. }) => Finding::new("Hub", "can be reached"),
+        Err(error) => Finding::new("Hub", error.to_string()).note(HUB_HINT),
+    }
+}
