@@ -71,6 +71,11 @@ impl Launch {
                 return Err(Misuse(format!("{nodes} nodes need a place to meet: {cure}")).into());
             }
         };
+        if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
+            convoy_output::notice(
+                "warning: a shell of `srun --pty` is one task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
+            );
+        }
         let key_file = match (&venue, flags.cluster_key) {
             (_, Some(file)) => Some(absolute(file)?),
             (Venue::Slurm(files), None) => Some(files.key.clone()),

@@ -24,12 +24,18 @@ pub(crate) struct Step {
     pub(crate) task: u32,
     pub(crate) tasks: u32,
     pub(super) hosts: u32,
+    /// Tasks of the step that don't run this command, as it was typed into a shell.
+    pub(super) absent_tasks: u32,
 }
 
 impl Step {
     /// None outside `srun`, also in a batch script.
     pub(crate) fn from_env() -> Option<Self> {
-        Self::from_variables(|name| env::var(name).ok())
+        let mut step = Self::from_variables(|name| env::var(name).ok())?;
+        if step.task == 0 && env::var_os("SLURM_PTY_PORT").is_some() && is_shell_job() {
+            (step.absent_tasks, step.tasks, step.hosts) = (step.tasks - 1, 1, 1);
+        }
+        Some(step)
     }
 
     fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
@@ -42,6 +48,7 @@ impl Step {
             task: count("SLURM_PROCID")?,
             tasks: count("SLURM_STEP_NUM_TASKS").filter(|tasks| *tasks > 0)?,
             hosts: count("SLURM_STEP_NUM_NODES")?,
+            absent_tasks: 0,
         })
     }
 
@@ -52,6 +59,15 @@ impl Step {
             endpoints: work_dir.join(format!("{stem}.endpoints")),
         }
     }
+}
+
+/// Whether an interactive shell has given this command a process group of its own. Scripts that all
+/// tasks run don't, and the tasks of a nested `srun` inherit `SLURM_PTY_PORT` but no terminal.
+fn is_shell_job() -> bool {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The fields after the program's name; see proc_pid_stat(5).
+    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+    matches!(Vec::from_iter(fields)[..], [_, _, group, session, tty, ..] if tty != "0" && group != session)
 }
 
 /// The memory that Slurm has granted on this node. Some sites enforce it without cgroups.
