@@ -90,3 +90,17 @@ pub(crate) fn spawn<T: Send + 'static>(
     thread::spawn(move || sender.send(check()));
     result
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gpu_with_one_core_and_its_memory_gets_the_flags_to_ask_for_more() {
+        let hints = |cpus, gib: u64, on_gpus| slot(cpus, gib << 30, on_gpus).map(|one| one.hint);
+        let [cpus, memory] = hints(1, 4, true);
+        assert!(cpus.contains("--cpus-per-gpu") && memory.contains("--mem-per-gpu"));
+        assert_eq!(hints(3, 8, true), ["", ""]);
+        assert_eq!(hints(1, 4, false), ["", ""]);
+    }
+}

@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use convoy_process::nccl;
 use serde::{Deserialize, Serialize};
 
+use super::gpus;
 use super::launch::Launch;
 use super::roster::{Hello, Seat};
-use super::{gpus, slurm};
 use crate::checks::{self, Finding};
 
 /// The subject of the finding that every run prints.
@@ -42,7 +42,7 @@ impl Placement {
         Self {
             cpus: convoy_process::available_cpus(),
             affinity: affinity.map(str::to_owned),
-            memory_bytes: convoy_process::memory_limit_bytes().min(slurm::memory_limit_bytes()),
+            memory_bytes: convoy_process::memory_limit_bytes(),
             accessible_gpus: uses_p2p.then(gpus::accessible).flatten(),
             interfaces: BTreeMap::from_iter(interfaces.into_iter().map(|one| (one.ip(), one.name))),
             nccl_interface: setting(nccl::INTERFACE).filter(|_| launch.gpus),

@@ -70,18 +70,6 @@ fn is_shell_job() -> bool {
     matches!(Vec::from_iter(fields)[..], [_, _, group, session, tty, ..] if tty != "0" && group != session)
 }
 
-/// The memory that Slurm has granted on this node. Some sites enforce it without cgroups.
-pub(super) fn memory_limit_bytes() -> u64 {
-    let number = |name: &str| env::var(format!("SLURM_{name}")).ok()?.parse::<u64>().ok();
-    let product = |each, count| number(each)?.checked_mul(number(count)?);
-    let mib = product("MEM_PER_GPU", "GPUS_ON_NODE")
-        .or(number("MEM_PER_NODE"))
-        .or(product("MEM_PER_CPU", "CPUS_ON_NODE"));
-    // 0 grants all.
-    mib.filter(|mib| *mib > 0)
-        .map_or(u64::MAX, |mib| mib.saturating_mul(1 << 20))
-}
-
 /// Written by task 0 into the work folder, which all nodes share, and readable by its user only.
 #[derive(Clone, Debug)]
 pub(super) struct StepFiles {
