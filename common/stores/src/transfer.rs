@@ -47,6 +47,9 @@ pub struct Head {
     bytes: Option<u64>,
     /// The ETag, then the modification time, as far as there are any.
     versions: Vec<String>,
+    /// Google decompresses an object that is stored with `Content-Encoding: gzip`. Its listed size
+    /// is the compressed one.
+    is_transcoded: bool,
 }
 
 impl Head {
@@ -71,12 +74,16 @@ impl Head {
         };
         let versions = [text("etag").map(etag), text("last-modified").map(one_line)];
         let versions = versions.into_iter().flatten();
+        let is_transcoded = text("x-goog-stored-content-encoding") == Some("gzip")
+            && text("content-encoding") != Some("gzip");
+        // Those of a 416 may belong to its error page. A transcoded answer may lack the listed ETag.
+        let has_versions = start.is_some() && (!is_transcoded || text("etag").is_some());
         Ok(Self {
             start,
             bytes,
-            // Those of a 416 may belong to its error page.
+            is_transcoded,
             versions: versions
-                .filter(|version| start.is_some() && !version.is_empty())
+                .filter(|version| has_versions && !version.is_empty())
                 .collect(),
         })
     }
@@ -187,6 +194,9 @@ impl Transfer {
 
     /// Compares an answer with what is known of the file, and learns the rest from it.
     fn check(&mut self, head: &Head) -> Result<(), Failure> {
+        if head.is_transcoded {
+            self.bytes = None;
+        }
         if let (Some(expected), Some(found)) = (self.bytes, head.bytes)
             && expected != found
         {

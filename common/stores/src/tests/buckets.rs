@@ -258,3 +258,25 @@ fn wrong_addresses_and_settings_are_named() {
         );
     }
 }
+
+#[test]
+fn object_that_google_decompresses_may_outgrow_its_listed_size() {
+    const CONTENT: &str = "much longer than what is stored";
+    for absent in ["", "content-length", "etag"] {
+        let server = Server::new(move |request| {
+            let reply = Reply::new(200, CONTENT)
+                .with("x-goog-stored-content-encoding", "gzip")
+                .with("etag", "W/\"v1\"")
+                .with("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+                .without(absent);
+            match request.number {
+                0 => bucket(request, &["a.csv"]),
+                1 if absent != "content-length" => reply.cut(9),
+                _ => reply,
+            }
+        });
+        let remote = open_at(&server, "gs://bucket", &[]);
+        let files = remote.list().unwrap();
+        assert_eq!(read(&remote, &files[0], 0).unwrap(), CONTENT, "{absent}");
+    }
+}

@@ -241,7 +241,7 @@ impl Destination<'_> {
         let mut sink = Sink {
             object,
             to: self,
-            is_reserved: file.bytes.is_some(),
+            reserved_bytes: file.bytes.unwrap_or(0),
             failure: None,
         };
         let read = found.remote.read(file, offset, &mut sink);
@@ -257,7 +257,7 @@ impl Destination<'_> {
 struct Sink<'a> {
     object: Partial,
     to: &'a Destination<'a>,
-    is_reserved: bool,
+    reserved_bytes: u64,
     failure: Option<InputError>,
 }
 
@@ -266,7 +266,7 @@ impl Sink<'_> {
         let before = self.object.written_bytes();
         self.object.append(bytes)?;
         let after = self.object.written_bytes();
-        if !self.is_reserved && before / UNCHECKED_BYTES != after / UNCHECKED_BYTES {
+        if after > self.reserved_bytes && before / UNCHECKED_BYTES != after / UNCHECKED_BYTES {
             self.to.claim.extend(&[], after)?;
         }
         self.to.progress.advance(bytes.len() as u64)
