@@ -26,8 +26,10 @@ pub(super) struct Aws {
     context: Context,
     /// None for AWS itself.
     endpoint: Option<String>,
-    /// The bucket is a part of the host, not of the path.
+    /// The bucket is a part of the host, not of the path. An endpoint includes it already.
     is_virtual_hosted: bool,
+    /// The profile asks for the bucket before the host of the endpoint.
+    prepends_bucket: bool,
     /// Roles are assumed there, wherever the bucket is.
     configured_region: String,
     bucket_region: Mutex<String>,
@@ -47,12 +49,13 @@ impl Aws {
         }
         let endpoint = environment
             .first(&ENDPOINT_VARIABLES)
-            .or(profiles.s3_endpoint());
+            .or(profiles.s3_setting("endpoint_url"));
         Ok(Self {
             environment: environment.clone(),
             context: platform::context(environment, client),
             endpoint: endpoint.map(checked_endpoint).transpose()?,
             is_virtual_hosted: environment.is_on("AWS_VIRTUAL_HOSTED_STYLE_REQUEST"),
+            prepends_bucket: profiles.s3_setting("addressing_style") == Some("virtual"),
             configured_region: region.to_owned(),
             bucket_region: Mutex::new(region.to_owned()),
             credentials: Credentials::new(),
@@ -67,6 +70,7 @@ impl Aws {
         Self {
             endpoint: url.endpoint.clone(),
             is_virtual_hosted: false,
+            prepends_bucket: false,
             ..self
         }
     }
@@ -93,7 +97,9 @@ impl Aws {
         let host = format!("s3.{region}.amazonaws.com{china}");
         match (&self.endpoint, self.is_virtual_hosted) {
             (Some(endpoint), true) => endpoint.clone(),
-            (Some(endpoint), false) => format!("{endpoint}/{bucket}"),
+            (Some(endpoint), false) => virtual_host(endpoint, bucket)
+                .filter(|_| self.prepends_bucket)
+                .unwrap_or_else(|| format!("{endpoint}/{bucket}")),
             (None, true) => format!("https://{bucket}.{host}"),
             (None, false) => format!("https://{host}/{bucket}"),
         }
@@ -148,6 +154,15 @@ impl Aws {
             None => "it is not public, and this machine has no credentials: run `aws configure`, or set AWS_PROFILE or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
         }
     }
+}
+
+/// None if the endpoint is an IP address, or no wildcard certificate can cover the bucket's name.
+fn virtual_host(endpoint: &str, bucket: &str) -> Option<String> {
+    let is_label = bucket
+        .bytes()
+        .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+    let has_domain = Url::parse(endpoint).ok()?.domain().is_some();
+    (is_label && has_domain).then(|| endpoint.replacen("://", &format!("://{bucket}."), 1))
 }
 
 pub(super) fn checked_endpoint(endpoint: &str) -> Result<String, Failure> {
@@ -212,6 +227,27 @@ impl BucketUrl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn virtual_addressing_style_puts_the_bucket_before_the_host() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().display().to_string();
+        let environment = Environment::from_variables([("AWS_CONFIG_FILE".to_owned(), path)]);
+        let client = Client::new(&environment).unwrap();
+        for (style, host, bucket, expected) in [
+            ("virtual", "s3.test:9000", "photos", "photos.s3.test:9000"),
+            ("virtual", "s3.test", "my.photos", "s3.test/my.photos"),
+            ("virtual", "127.0.0.1", "photos", "127.0.0.1/photos"),
+            ("path", "s3.test", "photos", "s3.test/photos"),
+        ] {
+            let text = format!(
+                "[default]\nendpoint_url = https://{host}\ns3 =\n  addressing_style = {style}\n"
+            );
+            std::fs::write(&file, text).unwrap();
+            let aws = Aws::new(&environment, &client).unwrap();
+            assert_eq!(aws.url(bucket, "auto"), format!("https://{expected}"));
+        }
+    }
 
     #[test]
     fn only_hosts_of_buckets_are_taken_for_buckets() {

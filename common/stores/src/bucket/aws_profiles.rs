@@ -47,8 +47,8 @@ impl Profiles {
         values.find(|value| !value.is_empty())
     }
 
-    /// The endpoint of S3 in the selected profile: in its `services`, under its `s3`, or for all.
-    pub(super) fn s3_endpoint(&self) -> Option<&str> {
+    /// A setting of the selected profile: in its `services`, under its `s3`, or for all services.
+    pub(super) fn s3_setting(&self, name: &str) -> Option<&str> {
         let get = |key| self.get(&self.selected, key);
         let services =
             get("services").and_then(|name| self.config.section(Some(format!("services {name}"))));
@@ -56,9 +56,9 @@ impl Profiles {
         let mut settings = blocks.into_iter().flatten().flat_map(str::lines);
         let nested = settings.find_map(|line| {
             let (key, value) = line.split_once('=')?;
-            (key.trim() == "endpoint_url").then_some(value.trim())
+            (key.trim() == name).then_some(value.trim())
         });
-        nested.or(get("endpoint_url"))
+        nested.or(get(name))
     }
 
     /// In the order of precedence.

@@ -280,3 +280,15 @@ fn object_that_google_decompresses_may_outgrow_its_listed_size() {
         assert_eq!(read(&remote, &files[0], 0).unwrap(), CONTENT, "{absent}");
     }
 }
+
+#[test]
+fn bucket_in_the_host_is_listed_at_the_root_path() {
+    let style = [("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true")];
+    for keys in [&KEYS[..], &[]] {
+        let server = Server::new(|_| Reply::new(200, "<ListBucketResult/>"));
+        open_at(&server, "s3://bucket/p", &[keys, &style].concat())
+            .list()
+            .unwrap();
+        assert_eq!(server.targets(), ["/?list-type=2&prefix=p%2F"]);
+    }
+}
