@@ -58,23 +58,24 @@ impl Bucket {
         folder: &str,
         environment: &Environment,
     ) -> Result<Self, Failure> {
-        let client = Client::new(environment)?;
-        let service = match cloud {
-            Cloud::Aws => Service::Aws(Box::new(Aws::new(environment, &client)?)),
-            Cloud::Google => Service::Google(Box::new(Google::new(environment, &client)?)),
-        };
-        Ok(Self::with_service(client, service, name, folder))
+        match cloud {
+            Cloud::Aws => Ok(Self::on_aws(Aws::new(environment)?, name, folder)),
+            Cloud::Google => {
+                let client = Client::new(environment, None)?;
+                let service = Service::Google(Box::new(Google::new(environment, &client)?));
+                Ok(Self::with_service(client, service, name, folder))
+            }
+        }
     }
 
     pub(crate) fn from_url(url: &BucketUrl, environment: &Environment) -> Result<Self, Failure> {
-        let client = Client::new(environment)?;
-        let service = Service::Aws(Box::new(Aws::new(environment, &client)?.at(url)));
-        Ok(Self::with_service(
-            client,
-            service,
-            &url.bucket,
-            &url.folder,
-        ))
+        let aws = Aws::new(environment)?.at(url);
+        Ok(Self::on_aws(aws, &url.bucket, &url.folder))
+    }
+
+    fn on_aws(aws: Aws, name: &str, folder: &str) -> Self {
+        let client = aws.client.clone();
+        Self::with_service(client, Service::Aws(Box::new(aws)), name, folder)
     }
 
     fn with_service(client: Client, service: Service, name: &str, folder: &str) -> Self {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{self, Read};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -34,8 +35,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(environment: &Environment) -> Result<Self, Failure> {
-        let roots = root_certificates(environment)?;
+    /// `bundle` is the `ca_bundle` of an AWS profile.
+    pub(crate) fn new(environment: &Environment, bundle: Option<PathBuf>) -> Result<Self, Failure> {
+        let roots = root_certificates(environment, bundle)?;
         let agent = |proxy| agent(roots.clone(), proxy, TIMEOUT, TIMEOUT);
         Ok(Self {
             proxied: agent(environment.proxy.clone()),
@@ -114,15 +116,20 @@ fn agent(roots: RootCerts, proxy: Option<Proxy>, connect: Duration, idle: Durati
     config.build().into()
 }
 
-fn root_certificates(environment: &Environment) -> Result<RootCerts, Failure> {
+fn root_certificates(
+    environment: &Environment,
+    profile_bundle: Option<PathBuf>,
+) -> Result<RootCerts, Failure> {
     let mut roots = Vec::new();
-    for variable in CA_BUNDLES {
-        let Some(path) = environment.path(variable) else {
+    let mut bundles = Vec::from(CA_BUNDLES.map(|name| (name, environment.path(name))));
+    bundles.push(("ca_bundle of the AWS profile", profile_bundle));
+    for (setting, path) in bundles {
+        let Some(path) = path else {
             continue;
         };
         let wrong = |reason: &str| {
             Failure::Settings(format!(
-                "{variable} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
+                "{setting} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
             ))
         };
         let pem = fs::read(&path).map_err(|error| wrong(&error.to_string()))?;
@@ -165,8 +172,15 @@ fn lasting_failure(error: &ureq::Error) -> Option<Failure> {
     if matches!(error, ureq::Error::Io(error) if is_certificate(error))
         || matches!(error, ureq::Error::Rustls(_))
     {
+        // rustls has no variant for this error of webpki.
+        let hint = match error.to_string().contains("CaUsedAsEndEntity") {
+            true => {
+                "the server's certificate is marked as an authority, which no bundle makes valid: have it issued again with `-addext basicConstraints=critical,CA:FALSE` and a subjectAltName, and name that certificate"
+            }
+            false => "name the server's certificate authority",
+        };
         return Some(Failure::Refused(format!(
-            "{error}; name the server's certificate authority in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
+            "{error}; {hint} in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
         )));
     }
     // These would quote the query.

@@ -66,11 +66,14 @@ impl Environment {
     /// The path in a variable, with the home folder for a leading `~`.
     #[must_use]
     pub fn path(&self, name: &str) -> Option<PathBuf> {
-        let path = self.get(name)?;
-        Some(match (path.strip_prefix("~/"), &self.home) {
+        self.get(name).map(|path| self.expand_home(path))
+    }
+
+    pub(crate) fn expand_home(&self, path: &str) -> PathBuf {
+        match (path.strip_prefix("~/"), &self.home) {
             (Some(rest), Some(home)) => home.join(rest),
             (None, _) | (_, None) => PathBuf::from(path),
-        })
+        }
     }
 
     /// The value of the first of these variables that is set.

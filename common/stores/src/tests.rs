@@ -1,6 +1,7 @@
 //! Against servers of our own on loopback. No test reads the environment of its process.
 
 mod buckets;
+mod certificates;
 mod credentials;
 mod server;
 mod web;

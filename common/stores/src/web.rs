@@ -35,7 +35,7 @@ pub(crate) struct Browser {
 impl Browser {
     pub(crate) fn new(environment: &Environment) -> Result<Self, Failure> {
         Ok(Self {
-            client: Client::new(environment)?,
+            client: Client::new(environment, None)?,
             hub: HubToken::new(environment),
         })
     }

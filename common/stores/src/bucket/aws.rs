@@ -24,6 +24,7 @@ const SKIP_SIGNATURE: &str = "AWS_SKIP_SIGNATURE";
 pub(super) struct Aws {
     environment: Environment,
     context: Context,
+    pub(super) client: Client,
     /// None for AWS itself.
     endpoint: Option<String>,
     /// The bucket is a part of the host, not of the path. An endpoint includes it already.
@@ -37,7 +38,7 @@ pub(super) struct Aws {
 }
 
 impl Aws {
-    pub(super) fn new(environment: &Environment, client: &Client) -> Result<Self, Failure> {
+    pub(super) fn new(environment: &Environment) -> Result<Self, Failure> {
         let profiles = Profiles::load(environment).map_err(Failure::Settings)?;
         let region = environment.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         let region = region
@@ -50,9 +51,14 @@ impl Aws {
         let endpoint = environment
             .first(&ENDPOINT_VARIABLES)
             .or(profiles.s3_setting("endpoint_url"));
+        let bundle = profiles.get(&profiles.selected, "ca_bundle");
+        let bundle = bundle.filter(|_| environment.get("AWS_CA_BUNDLE").is_none());
+        let bundle = bundle.map(|path| environment.expand_home(path));
+        let client = Client::new(environment, bundle)?;
         Ok(Self {
             environment: environment.clone(),
-            context: platform::context(environment, client),
+            context: platform::context(environment, &client),
+            client,
             endpoint: endpoint.map(checked_endpoint).transpose()?,
             is_virtual_hosted: environment.is_on("AWS_VIRTUAL_HOSTED_STYLE_REQUEST"),
             prepends_bucket: profiles.s3_setting("addressing_style") == Some("virtual"),
@@ -233,7 +239,6 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().display().to_string();
         let environment = Environment::from_variables([("AWS_CONFIG_FILE".to_owned(), path)]);
-        let client = Client::new(&environment).unwrap();
         for (style, host, bucket, expected) in [
             ("virtual", "s3.test:9000", "photos", "photos.s3.test:9000"),
             ("virtual", "s3.test", "my.photos", "s3.test/my.photos"),
@@ -244,7 +249,7 @@ mod tests {
                 "[default]\nendpoint_url = https://{host}\ns3 =\n  addressing_style = {style}\n"
             );
             std::fs::write(&file, text).unwrap();
-            let aws = Aws::new(&environment, &client).unwrap();
+            let aws = Aws::new(&environment).unwrap();
             assert_eq!(aws.url(bucket, "auto"), format!("https://{expected}"));
         }
     }

@@ -1,11 +1,7 @@
 //! Web servers: transfers, presigned addresses, redirects, and the Hub's token.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
-
-use rustls::pki_types::PrivateKeyDer;
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::server::{Reply, Request, Server};
 use super::{DELAYS, assert_says, environment, named, open, read};
@@ -342,48 +338,4 @@ fn denial_by_the_hub_says_whether_a_token_was_sent() {
         &format!("the token in {token:?}"),
     );
     assert_eq!(hub.headers("authorization"), ["", "Bearer secret"]);
-}
-
-#[test]
-fn own_certificate_authority_is_trusted_when_a_variable_names_it() {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let config = ServerConfig::builder_with_provider(crate::client::crypto_provider())
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key);
-    let config = Arc::new(config.unwrap());
-    let server = Server::over(
-        "https",
-        move |stream| {
-            Box::new(StreamOwned::new(
-                ServerConnection::new(Arc::clone(&config)).unwrap(),
-                stream,
-            ))
-        },
-        |request| match &*request.target {
-            "/plain" => Reply::new(302, "").with("location", "http://127.0.0.1/a.tar"),
-            _ => Reply::file(request, CONTENT),
-        },
-    );
-    let bundle = tempfile::NamedTempFile::new().unwrap();
-    let path = bundle.path().to_str().unwrap();
-    let empty = Remote::new(
-        &server.address,
-        false,
-        &environment(&[("AWS_CA_BUNDLE", path)]),
-    );
-    assert_says(&empty.unwrap_err(), "contains no certificate");
-    fs::write(path, made.cert.pem()).unwrap();
-    for variable in ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE"] {
-        let remote = open(&server.address, &[(variable, path)]);
-        assert_eq!(read(&remote, &named("a.tar"), 0).unwrap(), CONTENT);
-        assert_says(
-            &remote.stat("plain").unwrap_err(),
-            "to an address without https",
-        );
-    }
-    let untrusted = open(&server.address, &[]).stat("a.tar").unwrap_err();
-    assert_says(&untrusted, "certificate authority in AWS_CA_BUNDLE");
 }
