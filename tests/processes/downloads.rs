@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::{self, Receiver};
 
 use harness::{Bench, files_below};
+
+use crate::inputs::assert_says;
 
 /// A Parquet file with three images.
 const TABLE: &str = include_str!("../../worker/data/testdata/images.hex");
@@ -123,4 +125,38 @@ fn folder_of_a_bucket_is_not_downloaded_again_after_the_one_above_it() {
         assert!(output.status.success(), "{output:?}");
         assert_eq!(downloads.try_iter().count(), requests, "{folder}");
     }
+}
+
+/// Answers each request with what `reply` makes of its first line, and returns the server's URL.
+pub(crate) fn serve_with(reply: impl Fn(&str, TcpStream) + Clone + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let lines = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            let reply = reply.clone();
+            std::thread::spawn(move || reply(&lines[0], stream));
+        }
+    });
+    url
+}
+
+#[test]
+fn proxy_of_the_scheme_is_used_and_its_refusal_names_no_proxy() {
+    let proxy = |status: u16| {
+        serve_with(move |_, mut stream| write!(stream, "HTTP/1.1 {status} -\r\n\r\n").unwrap())
+    };
+    let bench = Bench::new();
+    let output = bench
+        .command("data check https://store.invalid/train.tar")
+        .env("ALL_PROXY", proxy(407))
+        .env("https_proxy", proxy(403))
+        .env("no_proxy", "other.invalid")
+        .output()
+        .unwrap();
+    assert_says(
+        &String::from_utf8_lossy(&output.stderr),
+        &["403", "no_proxy"],
+    );
 }

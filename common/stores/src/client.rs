@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +12,7 @@ use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody, Body, Proxy};
 
 use crate::error::{Failure, one_line};
+use crate::proxy::Proxies;
 use crate::transfer::Range;
 use crate::{Environment, retry};
 
@@ -29,7 +29,9 @@ const CA_BUNDLES: [&str; 3] = ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "CURL_CA_B
 /// Sends requests, and follows no redirect. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct Client {
-    proxied: Agent,
+    proxies: Proxies,
+    http: Agent,
+    https: Agent,
     direct: Agent,
     has_contact: Arc<AtomicBool>,
 }
@@ -40,7 +42,9 @@ impl Client {
         let roots = root_certificates(environment, bundle)?;
         let agent = |proxy| agent(roots.clone(), proxy, TIMEOUT, TIMEOUT);
         Ok(Self {
-            proxied: agent(environment.proxy.clone()),
+            proxies: environment.proxies.clone(),
+            http: agent(environment.proxies.http.clone()),
+            https: agent(environment.proxies.https.clone()),
             direct: agent(None),
             has_contact: Arc::default(),
         })
@@ -51,7 +55,9 @@ impl Client {
         let roots = RootCerts::PlatformVerifier;
         let direct = agent(roots, None, METADATA_CONNECT_TIMEOUT, METADATA_TIMEOUT);
         Self {
-            proxied: direct.clone(),
+            proxies: Proxies::default(),
+            http: direct.clone(),
+            https: direct.clone(),
             direct,
             has_contact: Arc::default(),
         }
@@ -65,22 +71,26 @@ impl Client {
         let host = request.uri().host().unwrap_or_default();
         #[cfg(test)]
         assert_eq!(host, "127.0.0.1", "tests talk to their own servers only");
-        let agent = match is_local(host) {
-            true => &self.direct,
-            false => &self.proxied,
+        let agent = match request.uri().scheme_str() {
+            _ if self.proxies.bypasses(host) => &self.direct,
+            Some("https") => &self.https,
+            _ => &self.http,
         };
         let response = agent
             .run(request)
-            .map_err(|error| self.connection_failure(&error))?;
+            .map_err(|error| self.connection_failure(agent, &error))?;
         self.has_contact.store(true, Ordering::Relaxed);
         Ok(response)
     }
 
-    fn connection_failure(&self, error: &ureq::Error) -> Failure {
-        let reason = || one_line(&error.to_string());
+    fn connection_failure(&self, agent: &Agent, error: &ureq::Error) -> Failure {
+        let mut reason = one_line(&error.to_string());
+        if agent.config().proxy().is_some() {
+            reason += " (through a proxy, which must allow CONNECT to this port; list the host in no_proxy to bypass it)";
+        }
         lasting_failure(error).unwrap_or_else(|| match self.has_contact.load(Ordering::Relaxed) {
-            true => Failure::transient(reason()),
-            false => Failure::NoContact(reason()),
+            true => Failure::transient(reason),
+            false => Failure::NoContact(reason),
         })
     }
 }
@@ -153,15 +163,6 @@ fn root_certificates(
             .map(|der| Certificate::from_der(der).to_owned()),
     );
     Ok(RootCerts::Specific(Arc::new(roots)))
-}
-
-/// Whether a proxy would reach another machine under this name than we do.
-fn is_local(host: &str) -> bool {
-    match host.trim_matches(['[', ']']).parse() {
-        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_link_local(),
-        Ok(IpAddr::V6(address)) => address.is_loopback(),
-        Err(_) => host == "localhost",
-    }
 }
 
 fn lasting_failure(error: &ureq::Error) -> Option<Failure> {

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::env;
 use std::path::PathBuf;
 
-use ureq::Proxy;
+use crate::proxy::Proxies;
 
 /// Variables, home folder and proxy. A variable that is empty counts as unset.
 #[derive(Clone)]
 pub struct Environment {
     pub(crate) variables: HashMap<String, String>,
     pub(crate) home: Option<PathBuf>,
-    pub(crate) proxy: Option<Proxy>,
+    pub(crate) proxies: Proxies,
 }
 
 impl Environment {
@@ -21,10 +21,11 @@ impl Environment {
         let variables = env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
+        let environment = Self::from_variables(variables);
         Self {
             home: env::home_dir(),
-            proxy: Proxy::try_from_env(),
-            ..Self::from_variables(variables)
+            proxies: Proxies::new(&environment),
+            ..environment
         }
     }
 
@@ -34,7 +35,7 @@ impl Environment {
         variables.retain(|_, value| !value.trim().is_empty());
         Self {
             home: variables.get("HOME").map(PathBuf::from),
-            proxy: None,
+            proxies: Proxies::default(),
             variables,
         }
     }
@@ -45,7 +46,7 @@ impl Environment {
         let all = Self::from_variables(self.variables.into_iter().chain(variables));
         Self {
             home: all.home.or(self.home),
-            proxy: self.proxy,
+            proxies: self.proxies,
             variables: all.variables,
         }
     }

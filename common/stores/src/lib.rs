@@ -12,6 +12,7 @@ mod client;
 mod environment;
 mod error;
 mod hub;
+mod proxy;
 mod remote;
 mod retry;
 #[cfg(test)]
