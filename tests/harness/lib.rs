@@ -132,7 +132,9 @@ pub fn spec(epochs: u32) -> String {
 /// The command `convoy`, as it was built beside this test or where `CONVOY_BIN_DIR` says.
 #[must_use]
 pub fn convoy() -> Command {
-    interruptible(binary("convoy"))
+    let mut command = interruptible(binary("convoy"));
+    command.env("HF_HUB_OFFLINE", "1");
+    command
 }
 
 /// A program that hears Ctrl-C also where whoever runs the tests ignores it, as scripts do for what they run in the background.

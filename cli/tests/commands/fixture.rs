@@ -128,6 +128,8 @@ impl Place {
             .env_remove("CONVOY_COORDINATORS")
             .env_remove("NO_COLOR")
             .env("XDG_CONFIG_HOME", self.path())
+            .env("HF_HUB_OFFLINE", "1")
+            .env("HF_HUB_CACHE", self.path().join("hub"))
             .env("RUST_BACKTRACE", "1");
         command
     }
