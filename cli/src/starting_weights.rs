@@ -1,9 +1,11 @@
 //! The files of `model.file` and `model.init`, compared with data and network without building it.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use convoy_checkpoint::{Dtype, WeightsFile};
+use convoy_cli::display::TransferBar;
 use convoy_cli::failure::Misuse;
 use convoy_cli::spec_file::Workload;
 use convoy_cli::words::printable;
@@ -12,7 +14,7 @@ use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{
-    BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility,
+    BestIs, Freeze, JobSpec, MemoryFormat, ModelSpec, NetworkSource, Reproducibility, WeightsSource,
 };
 use convoy_common::task::Task;
 use convoy_network::{BuiltIn, Description, Fit, NetworkError, NetworkFile, standard_metric_names};
@@ -65,6 +67,16 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
         told += &format!("; {weights}");
     }
     Ok(Some(told))
+}
+
+/// Fills the Hub's cache with `model.init`, for compute nodes that have no internet.
+pub(crate) fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
+    if let Some(WeightsSource::Hub(address)) = &spec.model.init {
+        let hub = convoy_hub::for_job(spec);
+        hub.check_available(address)?;
+        convoy_hub::pinned_file(&hub, address, TransferBar::start(false).progress())?;
+    }
+    Ok(())
 }
 
 /// Refuses a `training.best_by` that a built-in network lacks. Needs no data: where `model` does
@@ -132,7 +144,12 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
         return Ok(None);
     };
     let unusable = "model.init can't be used";
-    let path = convoy_hub::local_file(source).context(unusable)?;
+    let path = match source {
+        WeightsSource::File(path) => path.clone(),
+        WeightsSource::Hub(address) => convoy_hub::for_job(spec)
+            .download(address, &mut |_| ControlFlow::Continue(()))
+            .context(unusable)?,
+    };
     let mut file = WeightsFile::open(&path).context(unusable)?;
     let mut fit = Fit::new(model, images, &file).context(unusable)?;
     fit.match_classes(&file, &data.class_names);

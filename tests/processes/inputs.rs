@@ -15,7 +15,7 @@ use super::ENDLESS;
 const JOB: &str = "photos-1";
 const SUBMIT: &str = "submit photos.toml --workers 2";
 
-fn write_image(path: &Path, seed: u32) {
+pub(crate) fn write_image(path: &Path, seed: u32) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     let pixel = |x, y| Luma([(seed * 37 + x * 11 + y * (seed % 4) * 29) as u8]);
     GrayImage::from_fn(SIDE, SIDE, pixel).save(path).unwrap();

@@ -23,6 +23,7 @@ mod inputs;
 mod installed;
 mod leaders;
 mod linearizability;
+mod login_node;
 mod machine;
 mod memory;
 mod node_disks;

@@ -90,6 +90,11 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         workload.splits(),
         class_list(&workload.class_names)
     ));
+    if let Err(error) = starting_weights::prefetch(&first) {
+        notice(format_args!(
+            "warning: model.init is not downloaded yet: {error}"
+        ));
+    }
     answer(next_steps(&out, &first, workers, min));
     Ok(ExitCode::SUCCESS)
 }

@@ -49,7 +49,8 @@ fn spec_for_gpus_has_a_shard_for_each_and_the_one_without_workers_is_warned_of()
 fn spec_is_written_for_a_folder_of_images_and_never_over_another() {
     let place = with_photos();
     let ran = place.convoy(&["new", "photos"]);
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""));
+    assert_eq!((ran.code, ran.err.lines().count()), (Some(0), 1));
+    assert!(ran.err.starts_with("warning: model.init is not downloaded"));
     assert!(ran.out.contains("2 classes: ants, bees"), "{}", ran.out);
     let written = fs::read(place.path().join("photos.toml")).unwrap();
     assert!(String::from_utf8_lossy(&written).contains("\nkeep_best = 1 "));

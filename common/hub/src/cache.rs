@@ -79,8 +79,10 @@ impl Repository {
     pub(crate) fn lock(&self, sha256: &str) -> Result<File, FileError> {
         ensure_folder(&self.locks)?;
         let path = self.locks.join(format!("{sha256}.lock"));
-        let locked = File::create(&path).and_then(|file| file.lock().map(|()| file));
-        locked.map_err(|source| FileError::new("lock", &path, source))
+        let file = File::create(&path).map_err(|source| FileError::new("lock", &path, source))?;
+        // Where the file system has no locks, each process downloads into a file of its own.
+        let _ = file.lock();
+        Ok(file)
     }
 
     /// Enters a downloaded file into its commit, and the commit as the newest of its revision.

@@ -21,7 +21,9 @@ pub enum HubError {
         address: String,
     },
     /// The hub did not answer, also after retries.
-    #[error("{0}; where there is no network, download the file elsewhere and give its path")]
+    #[error(
+        "{0}; where there is no network, run `convoy validate SPEC` on a machine with internet that shares this home folder, or download the file elsewhere and give its path"
+    )]
     Unreachable(StoreError),
     /// There is no such repository, revision or file.
     #[error("{url} does not exist: check the names of the repository, the revision and the file")]

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use convoy_common::limits::MAX_MODEL_BYTES;
-use convoy_common::spec::{HubAddress, HubFile, WeightsSource};
+use convoy_common::spec::{HubAddress, HubFile};
 use convoy_stores::{Description, Environment, HubClient};
 use http::HeaderMap;
 
@@ -36,33 +36,6 @@ pub struct Progress {
 /// Gets the progress before the first byte and after each piece, and may cancel the download. It
 /// is not called for a file that is in the cache.
 pub type Report<'a> = &'a mut dyn FnMut(Progress) -> ControlFlow<()>;
-
-/// The file itself, or where a download of it lies.
-///
-/// # Errors
-/// If it is on the hub and neither can be downloaded nor was before.
-pub fn local_file(source: &WeightsSource) -> Result<PathBuf, HubError> {
-    match source {
-        WeightsSource::File(path) => Ok(path.clone()),
-        WeightsSource::Hub(address) => download(address, &mut |_| ControlFlow::Continue(())),
-    }
-}
-
-/// [`Hub::download`] with the variables of this process.
-///
-/// # Errors
-/// As there.
-pub fn download(address: &HubAddress, report: Report<'_>) -> Result<PathBuf, HubError> {
-    Hub::new(Environment::from_process()).download(address, report)
-}
-
-/// [`Hub::pin`] with the variables of this process.
-///
-/// # Errors
-/// As there.
-pub fn pin(address: &HubAddress) -> Result<HubAddress, HubError> {
-    Hub::new(Environment::from_process()).pin(address)
-}
 
 /// A hub, and where its files are kept.
 pub struct Hub {
@@ -118,6 +91,19 @@ impl Hub {
             tracing::debug!(%error, "the commit is not recorded in the cache");
         }
         Ok(file.at_commit(commit))
+    }
+
+    /// Checks within seconds that the file is in the cache or can be downloaded.
+    ///
+    /// # Errors
+    /// If the cache lacks it, and one request for it fails or `HF_HUB_OFFLINE` is set.
+    pub fn check_available(&self, address: &HubAddress) -> Result<(), HubError> {
+        let (file, repository) = self.locate(address)?;
+        match repository.find(&file) {
+            Some(_) => Ok(()),
+            None if self.is_offline => Err(offline(address)),
+            None => self.describe(&file, true).map(drop),
+        }
     }
 
     /// Where the file lies, after downloading it if the cache lacks it.

@@ -7,6 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use convoy_common::spec::WeightsSource;
 use tempfile::TempDir;
 
 use super::*;

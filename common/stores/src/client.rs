@@ -16,7 +16,9 @@ use crate::proxy::Proxies;
 use crate::transfer::Range;
 use crate::{Environment, retry};
 
-/// For a connection, and for any next bytes on it.
+/// A firewall that drops packets costs this for each attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// For any next bytes on a connection.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// For a metadata service, which is near or absent. AWS's own tools wait as long.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,18 +36,21 @@ pub(crate) struct Client {
     https: Agent,
     direct: Agent,
     has_contact: Arc<AtomicBool>,
+    /// For a whole request, from the DNS lookup to the last byte.
+    pub(crate) request_timeout: Option<Duration>,
 }
 
 impl Client {
     /// `bundle` is the `ca_bundle` of an AWS profile.
     pub(crate) fn new(environment: &Environment, bundle: Option<PathBuf>) -> Result<Self, Failure> {
         let roots = root_certificates(environment, bundle)?;
-        let agent = |proxy| agent(roots.clone(), proxy, TIMEOUT, TIMEOUT);
+        let agent = |proxy| agent(roots.clone(), proxy, CONNECT_TIMEOUT, TIMEOUT);
         Ok(Self {
             proxies: environment.proxies.clone(),
             http: agent(environment.proxies.http.clone()),
             https: agent(environment.proxies.https.clone()),
             direct: agent(None),
+            request_timeout: None,
             has_contact: Arc::default(),
         })
     }
@@ -59,6 +64,7 @@ impl Client {
             http: direct.clone(),
             https: direct.clone(),
             direct,
+            request_timeout: None,
             has_contact: Arc::default(),
         }
     }
@@ -66,7 +72,7 @@ impl Client {
     /// The answer, whatever its status.
     pub(crate) fn send(
         &self,
-        request: Request<impl AsSendBody>,
+        mut request: Request<impl AsSendBody>,
     ) -> Result<Response<Body>, Failure> {
         let host = request.uri().host().unwrap_or_default();
         #[cfg(test)]
@@ -76,6 +82,10 @@ impl Client {
             Some("https") => &self.https,
             _ => &self.http,
         };
+        if self.request_timeout.is_some() {
+            let config = agent.configure_request(request);
+            request = config.timeout_global(self.request_timeout).build();
+        }
         let response = agent
             .run(request)
             .map_err(|error| self.connection_failure(agent, &error))?;

@@ -1,6 +1,7 @@
 //! The Hugging Face Hub as a web server: where it is, and who gets its token.
 
 use std::path::PathBuf;
+use std::time::Duration;
 use std::{env, fs};
 
 use ureq::Body;
@@ -18,6 +19,8 @@ use crate::{Environment, Remote, StoreError};
 const HUB: &str = "https://huggingface.co";
 /// The Hub's short name. The hosts that large files are redirected to need no token, and get none.
 const HUB_ALIAS: &str = "https://hf.co";
+/// For an answer that the caller can do without. The firewalls of compute nodes often drop packets.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The user's token, and the hosts that may see it.
 #[derive(Clone)]
@@ -116,7 +119,7 @@ impl HubClient {
 
     /// The headers with which the Hub describes a file. Redirects of renamed repositories and of
     /// mirrors are followed, but not the last one to where the bytes are: that host knows neither
-    /// commit nor digest. A caller that `has_fallback` gets the first failure without a wait.
+    /// commit nor digest. A caller that `has_fallback` gets the first failure within seconds.
     ///
     /// # Errors
     /// If the Hub can't be reached, does not have the file, or denies it.
@@ -125,7 +128,9 @@ impl HubClient {
             let reason = "HF_ENDPOINT must begin with https:// or http://".to_owned();
             return Err(Failure::Settings(reason).at(address, 0));
         };
-        let browser = Browser::new(&self.environment).map_err(|failure| failure.at(address, 0))?;
+        let mut browser =
+            Browser::new(&self.environment).map_err(|failure| failure.at(address, 0))?;
+        browser.client.request_timeout = has_fallback.then_some(FALLBACK_TIMEOUT);
         let is_description = |response: &Response<Body>| {
             let text = |name| header_text(response.headers(), name);
             text("x-repo-commit").is_some() && !text("location").is_some_and(is_on_same_host)

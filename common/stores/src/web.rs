@@ -28,7 +28,7 @@ const FILE_SIGNATURES: [&str; 4] = [
 
 /// Follows redirects, and decides anew for each host what it may see.
 pub(crate) struct Browser {
-    client: Client,
+    pub(crate) client: Client,
     hub: HubToken,
 }
 

@@ -1,0 +1,87 @@
+//! What commands on a login node prepare for a run on compute nodes.
+
+use std::fs;
+use std::io::Write;
+use std::net::TcpListener;
+
+use harness::Bench;
+
+use crate::downloads::serve_with;
+use crate::inputs::{assert_says, write_image};
+
+/// Makes the job of `convoy new` quick.
+const SMALL: &str = "--set training.epochs=1 --set data.image_size=32";
+
+fn with_photos() -> Bench {
+    let bench = Bench::new();
+    for seed in 0..40 {
+        let name = format!("photos/{}/{seed}.png", seed % 2);
+        write_image(&bench.folder.path().join(name), seed);
+    }
+    bench
+}
+
+/// Runs a command that must succeed, with the Hub at `hub`, and returns its standard error.
+fn convoy(bench: &Bench, hub: &str, line: &str) -> String {
+    let output = bench
+        .command(line)
+        .env_remove("HF_HUB_OFFLINE")
+        .env("HF_ENDPOINT", hub)
+        .env("HF_HUB_CACHE", bench.folder.path().join("hub"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+#[ignore = "waits three times for a Hub that never answers"]
+fn long_new_job_trains_from_the_cache_where_the_hub_never_answers() {
+    let bench = with_photos();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = format!("http://{}", listener.local_addr().unwrap());
+    let warning = convoy(&bench, &silent, "new photos --out first.toml");
+    assert_says(&warning, &["warning: model.init", "convoy validate"]);
+    let run = format!("run --workers 1 {SMALL}");
+    convoy(
+        &bench,
+        &silent,
+        &format!("{run} first.toml --set model.init= --set model.freeze="),
+    );
+    convoy(
+        &bench,
+        &silent,
+        "checkpoint export checkpoints/first-1 --out hub.safetensors",
+    );
+    convoy(&bench, &serve_hub(&bench), "new photos");
+    convoy(&bench, &silent, &format!("{run} photos.toml"));
+}
+
+#[test]
+fn new_downloads_the_starting_weights() {
+    let bench = with_photos();
+    let folder = bench.folder.path();
+    fs::write(folder.join("hub.safetensors"), "weights").unwrap();
+    convoy(&bench, &serve_hub(&bench), "new photos");
+    let cache = folder.join("hub/models--timm--resnet18.a1_in1k");
+    let commit = fs::read_to_string(cache.join("refs/main")).unwrap();
+    let file = cache.join(format!("snapshots/{commit}/model.safetensors"));
+    assert_eq!(fs::read(file).unwrap(), b"weights");
+}
+
+/// A Hub on which every model is the file `hub.safetensors`.
+fn serve_hub(bench: &Bench) -> String {
+    let file = bench.folder.path().join("hub.safetensors");
+    let head = format!(
+        "HTTP/1.0 200 OK\r\nx-repo-commit: {}\r\netag: {}\r\ncontent-length: {}\r\n\r\n",
+        "a".repeat(40),
+        convoy_files::sha256_of(&file).unwrap(),
+        file.metadata().unwrap().len()
+    );
+    serve_with(move |request, mut stream| {
+        stream.write_all(head.as_bytes()).unwrap();
+        if request.starts_with("GET") {
+            stream.write_all(&fs::read(&file).unwrap()).unwrap();
+        }
+    })
+}
