@@ -14,6 +14,8 @@ mod removal;
 mod runs;
 mod sweep;
 
+use std::path::PathBuf;
+
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use convoy_testbed::{BenchCommand, ChaosArguments};
 
@@ -196,6 +198,9 @@ pub(crate) struct ValidateArguments {
     /// Don't check the data files and the file of model.init, and estimate no memory.
     #[arg(long)]
     pub(crate) no_data: bool,
+    /// The --work-dir of `convoy run`, which finds the hashes of the data there.
+    #[arg(long, default_value = WORK_DIR)]
+    pub(crate) work_dir: PathBuf,
 }
 
 /// How something is printed.

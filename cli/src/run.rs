@@ -26,6 +26,7 @@ pub(crate) use closing::conclude;
 pub(crate) use finished::best_step;
 pub(crate) use follow::Run;
 pub(crate) use job_number::running;
+pub(crate) use same_data::hash_local_data;
 pub(crate) use workers_at::WorkersAt;
 
 use std::process::ExitCode;

@@ -3,8 +3,9 @@
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt;
 
-use harness::Bench;
+use harness::{Bench, eventually, files_below};
 
 use crate::downloads::serve_with;
 use crate::inputs::{assert_says, write_image};
@@ -84,4 +85,37 @@ fn serve_hub(bench: &Bench) -> String {
             stream.write_all(&fs::read(&file).unwrap()).unwrap();
         }
     })
+}
+
+#[test]
+fn run_after_validate_hashes_no_file() {
+    let bench = with_photos();
+    let spec = bench.folder.path().join("job.toml");
+    let text = r#"name = "photos"
+model = { name = "small_cnn" }
+data = { format = "images", train = "photos", test = "photos", image_size = 16 }
+training = { epochs = 1, global_batch = 40, data_shards = 1 }
+optimizer = { name = "sgd", learning_rate = 0.01 }
+checkpoints = { folder = "checkpoints" }"#;
+    fs::write(&spec, text).unwrap();
+    let written = spec.metadata().unwrap().modified().unwrap();
+    eventually("the files are old enough to be stamped", || {
+        written.elapsed().is_ok_and(|age| age.as_millis() > 50)
+    });
+    // Hashing a file adds its stamp, which extends or replaces the file of stamps.
+    let stamps_after = |line| {
+        let output = bench
+            .command(line)
+            .env_remove("CONVOY_CACHE")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let folder = bench.folder.path().join(".convoy/.inputs/stamps");
+        let files = files_below(&folder).into_iter();
+        let files = files.map(|name| folder.join(name).metadata().unwrap());
+        Vec::from_iter(files.map(|file| (file.ino(), file.len())))
+    };
+    let validated = stamps_after("validate job.toml");
+    assert_eq!(validated.len(), 1);
+    assert_eq!(stamps_after("run job.toml --workers 1"), validated);
 }

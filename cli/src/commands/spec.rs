@@ -12,6 +12,7 @@ use convoy_output::{answer, notice};
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
 use crate::job_place::JobPlace;
+use crate::run::hash_local_data;
 use crate::shards::{self, Known, Workers};
 use crate::starting_weights;
 
@@ -19,7 +20,8 @@ pub(crate) use memory::parse_gigabytes;
 
 /// Checks a spec and, unless told otherwise, its data.
 pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode> {
-    let spec: JobSpec = arguments.spec.resolved(&JobPlace::default())?;
+    let work_dir = &arguments.work_dir;
+    let spec = arguments.spec.resolved(&JobPlace::beside(work_dir))?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
         check_message(&spec.to_json()?, workers)?;
@@ -32,6 +34,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         let workload = spec_file::check_data(&spec, true)?;
         workload.notes.iter().for_each(notice);
         let weights = starting_weights::check(&spec, &workload)?;
+        hash_local_data(&spec, workload.task.as_ref(), work_dir)?;
         (Some(workload), weights)
     };
     let most = Workers::max_for_batch(&spec, arguments.gpus);

@@ -1,13 +1,14 @@
 //! A digest by which nodes find out that their copies of the data differ. The job would train on
 //! whichever copy is pinned first.
 
-use std::sync::Arc;
+use std::path::Path;
 
 use convoy_cleanup::names::INPUTS_FOLDER;
 use convoy_cli::display::TransferBar;
-use convoy_common::spec::WeightsSource;
+use convoy_common::spec::{JobSpec, WeightsSource};
+use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery};
-use convoy_inputs::Store;
+use convoy_inputs::{FileList, Store};
 
 use super::preflight::Setup;
 
@@ -24,22 +25,30 @@ pub(super) fn digest(setup: &Setup, contents: bool) -> anyhow::Result<String> {
     {
         hasher.update(convoy_files::sha256_of(file)?.as_bytes());
     }
-    let as_written = convoy_common::spec::JobSpec::from_json(&setup.spec_json)?;
-    let data = DataSource::new(&as_written, &setup.specs_from);
-    if data.local_paths().count() == setup.spec.data.files.locations().len() {
-        let folder = Store::folder_from_env().unwrap_or_else(|| setup.work_dir.join(INPUTS_FOLDER));
-        let (store, bar) = (Store::new(folder, None), TransferBar::start(true));
-        let stamps = store.stamps(&data.origin().key());
-        let (task, progress) = (setup.workload.task.as_ref(), Arc::clone(bar.progress()));
-        let listed = data.list(task, Delivery::InPlace, &store, &stamps, &progress)?;
-        stamps.finish();
-        for content in listed
-            .list
-            .entries()
-            .filter_map(|(_, entry)| entry.kind.content())
-        {
+    let task = setup.workload.task.as_ref();
+    if let Some(list) = hash_local_data(&setup.spec, task, &setup.work_dir)? {
+        for content in list.entries().filter_map(|(_, entry)| entry.kind.content()) {
             hasher.update(&content.digest.0);
         }
     }
     Ok(hasher.finalize().to_string())
+}
+
+/// Hashes the files of a spec with absolute paths, and caches the hashes for the runs in
+/// `work_dir`. None if any data are downloaded.
+pub(crate) fn hash_local_data(
+    spec: &JobSpec,
+    task: Option<&Task>,
+    work_dir: &Path,
+) -> anyhow::Result<Option<FileList>> {
+    let data = DataSource::new(spec, Path::new("/"));
+    if data.local_paths().count() < spec.data.files.locations().len() {
+        return Ok(None);
+    }
+    let folder = Store::folder_from_env().unwrap_or_else(|| work_dir.join(INPUTS_FOLDER));
+    let (store, bar) = (Store::new(folder, None), TransferBar::start(true));
+    let stamps = store.stamps(&data.origin().key());
+    let listed = data.list(task, Delivery::InPlace, &store, &stamps, bar.progress())?;
+    stamps.finish();
+    Ok(Some(listed.list))
 }

@@ -20,8 +20,8 @@ use convoy_files::{FileError, ensure_folder};
 
 use crate::{Content, Digest, InputError, Progress, digest_of};
 
-/// Files that are handled at the same time: a file server or a bucket takes its time for each.
-const THREADS: usize = 8;
+/// Files that are read at the same time: a file server takes milliseconds for each.
+const THREADS: usize = 32;
 /// Read at a time.
 const BUFFER_BYTES: u64 = 256 << 10;
 /// A stamp, a length, a digest and their CRC-32C.
@@ -136,7 +136,7 @@ impl Stamps {
         progress: &Progress,
     ) -> Result<Vec<io::Result<Content>>, InputError> {
         progress.begin(what, 0);
-        let looked = in_parallel(count, |index| {
+        let looked = in_parallel(THREADS, count, |index| {
             progress.advance(0)?;
             let path = path(index);
             let file = regular(&path);
@@ -151,7 +151,7 @@ impl Stamps {
         let unread: Vec<usize> = (0..count)
             .filter(|at| unknown(&looked[*at]).is_some())
             .collect();
-        let read = in_parallel(unread.len(), |at| {
+        let read = in_parallel(THREADS, unread.len(), |at| {
             let content = self.read(&path(unread[at]), progress);
             progress.advance(0).map(|()| content)
         })?;
@@ -240,6 +240,7 @@ impl Drop for Stamps {
 /// # Errors
 /// The error of a call, after which no other begins.
 pub fn in_parallel<T: Send, E: Send>(
+    threads: usize,
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
 ) -> Result<Vec<T>, E> {
@@ -254,7 +255,7 @@ pub fn in_parallel<T: Send, E: Send>(
     };
     let mut all = Vec::with_capacity(count);
     thread::scope(|scope| {
-        let threads: Vec<_> = (0..THREADS.min(count)).map(|_| scope.spawn(run)).collect();
+        let threads: Vec<_> = (0..threads.min(count)).map(|_| scope.spawn(run)).collect();
         for thread in threads {
             all.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
         }

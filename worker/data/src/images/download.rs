@@ -20,6 +20,9 @@ use super::remote::{RemoteFiles, remote_files_with};
 /// A file of unknown length is checked against the store's limit after so many bytes.
 const UNCHECKED_BYTES: u64 = 256 << 20;
 
+/// Hides the latency of a bucket without running into rate limits.
+const CONCURRENT_DOWNLOADS: usize = 8;
+
 /// Far below any timeout for lack of progress.
 const WATCH_PERIOD: Duration = Duration::from_millis(250);
 
@@ -151,7 +154,7 @@ fn download(
         stamps: &stamps,
         progress,
     };
-    let contents = in_parallel(files.len(), |index| {
+    let contents = in_parallel(CONCURRENT_DOWNLOADS, files.len(), |index| {
         let file = &files[index];
         let known = known[index].filter(is_there);
         known.map_or_else(|| into.download(found, file, stamp(file)), Ok)
