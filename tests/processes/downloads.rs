@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
 
 use harness::{Bench, files_below};
@@ -110,18 +111,21 @@ fn serve_bucket() -> (SocketAddr, Receiver<()>) {
     (address, downloads)
 }
 
+fn check_bucket(bench: &Bench, address: SocketAddr, folder: &str) -> Command {
+    let mut command = bench.command(&format!("data check s3://photos/{folder}"));
+    command
+        .env("CONVOY_CACHE", bench.folder.path().join("store"))
+        .env("AWS_ENDPOINT_URL", format!("http://{address}"))
+        .envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "test")))
+        .env("AWS_EC2_METADATA_DISABLED", "true");
+    command
+}
+
 #[test]
 fn folder_of_a_bucket_is_not_downloaded_again_after_the_one_above_it() {
     let (bench, (address, downloads)) = (Bench::new(), serve_bucket());
     for (folder, requests) in [("all", 1), ("all/train", 0)] {
-        let output = bench
-            .command(&format!("data check s3://photos/{folder}"))
-            .env("CONVOY_CACHE", bench.folder.path().join("store"))
-            .env("AWS_ENDPOINT_URL", format!("http://{address}"))
-            .envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "test")))
-            .env("AWS_EC2_METADATA_DISABLED", "true")
-            .output()
-            .unwrap();
+        let output = check_bucket(&bench, address, folder).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(downloads.try_iter().count(), requests, "{folder}");
     }
@@ -159,4 +163,27 @@ fn proxy_of_the_scheme_is_used_and_its_refusal_names_no_proxy() {
         &String::from_utf8_lossy(&output.stderr),
         &["403", "no_proxy"],
     );
+}
+
+#[test]
+fn tasks_download_a_bucket_once_where_flock_does_nothing() {
+    let (bench, (address, downloads)) = (Bench::new(), serve_bucket());
+    let folder = bench.folder.path();
+    fs::write(
+        folder.join("flock.c"),
+        "int flock(int fd, int how) { return 0; }",
+    )
+    .unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-o", "flock.so", "flock.c"]);
+    assert!(compiler.current_dir(folder).status().unwrap().success());
+    let tasks = [(); 8].map(|()| {
+        let mut task = check_bucket(&bench, address, "all");
+        task.env("LD_PRELOAD", folder.join("flock.so"));
+        std::thread::spawn(move || task.output().unwrap())
+    });
+    for output in tasks.map(|task| task.join().unwrap()) {
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(downloads.try_iter().count(), 1);
 }

@@ -1,7 +1,10 @@
 //! Writes objects into a store: verified, made durable in groups, and only then named.
+//!
+//! Partial files are never truncated or opened for appending. Should two processes share one in
+//! spite of lock and lease, they write the same bytes to the same offsets.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,6 +14,7 @@ use convoy_files::{FileError, ensure_folder};
 use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
 
+use crate::lease::{Lease, remove_if_present};
 use crate::stamps::copy;
 use crate::store::open_to_append;
 use crate::{Claim, Content, Digest, InputError, Progress, Store};
@@ -28,6 +32,7 @@ const MAX_SINGLE_SYNCS: usize = 64;
 pub struct Intake<'a> {
     claim: &'a Claim,
     folder: PathBuf,
+    _lease: Lease,
     /// With an exclusive lock.
     _lock: File,
     group: Mutex<Group>,
@@ -105,6 +110,7 @@ impl<'a> Intake<'a> {
         let _ = lock.lock();
         Ok(Self {
             claim,
+            _lease: Lease::acquire(folder.join(".lease"), &Progress::default())?,
             folder,
             _lock: lock,
             group: Mutex::default(),
@@ -123,7 +129,9 @@ impl<'a> Intake<'a> {
     /// If the file can't be made.
     pub fn create(&self, key: &Digest) -> Result<Partial, InputError> {
         let path = self.folder.join(key.to_string());
-        let file = File::create(&path).map_err(|source| FileError::new("create", &path, source))?;
+        remove_if_present(&path)?;
+        let file =
+            File::create_new(&path).map_err(|source| FileError::new("create", &path, source))?;
         let hasher = Box::default();
         Ok(Partial { path, file, hasher })
     }
@@ -133,15 +141,7 @@ impl<'a> Intake<'a> {
     /// # Errors
     /// If that can't be read.
     pub fn resume(&self, key: &Digest, progress: &Progress) -> Result<Partial, InputError> {
-        let path = self.folder.join(key.to_string());
-        let mut file = open_to_append(&path)?;
-        let mut hasher = Box::<blake3::Hasher>::default();
-        let mut hashing = Moving(&mut hasher, progress);
-        let bytes = file.metadata().map(|file| file.len());
-        bytes
-            .and_then(|bytes| copy(&mut file, bytes, &mut hashing, &Progress::default()))
-            .map_err(|source| FileError::new("read", &path, source))?;
-        Ok(Partial { path, file, hasher })
+        self.reopen(key, |bytes| bytes, progress)
     }
 
     /// As [`Intake::resume`] for an object that no digest will verify: of what is there, it keeps
@@ -150,14 +150,28 @@ impl<'a> Intake<'a> {
     /// # Errors
     /// As there.
     pub fn resume_synced(&self, key: &Digest, progress: &Progress) -> Result<Partial, InputError> {
-        let path = self.folder.join(key.to_string());
-        let file = open_to_append(&path)?;
         // Whatever lies well past a multiple was written after the sync there.
         let synced = |bytes: u64| bytes.saturating_sub(GROUP_BYTES / 4) / GROUP_BYTES * GROUP_BYTES;
-        file.metadata()
-            .and_then(|known| file.set_len(synced(known.len())))
-            .map_err(|source| FileError::new("write", &path, source))?;
-        self.resume(key, progress)
+        self.reopen(key, synced, progress)
+    }
+
+    /// Continues at the offset that `kept` derives from the file's length.
+    fn reopen(
+        &self,
+        key: &Digest,
+        kept: fn(u64) -> u64,
+        progress: &Progress,
+    ) -> Result<Partial, InputError> {
+        let path = self.folder.join(key.to_string());
+        let failed = |source| FileError::new("open", &path, source);
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false);
+        let file = options.open(&path).map_err(failed)?;
+        let bytes = kept(file.metadata().map_err(failed)?.len());
+        let mut hasher = Box::<blake3::Hasher>::default();
+        let (mut prefix, mut hashing) = ((&file).take(bytes), Moving(&mut hasher, progress));
+        copy(&mut prefix, bytes, &mut hashing, &Progress::default()).map_err(failed)?;
+        Ok(Partial { path, file, hasher })
     }
 
     /// Takes an object that was reserved. If it is not `expected` it is deleted, and false returned.
@@ -267,6 +281,14 @@ fn publish(store: &Store, folder: &Path, objects: &[(PathBuf, Content)]) -> Resu
     )?;
     let mut folders = std::collections::BTreeSet::new();
     for (path, content) in objects {
+        if path
+            .metadata()
+            .is_ok_and(|file| file.len() != content.bytes)
+        {
+            remove_if_present(path)?;
+            let reason = io::Error::other("another process wrote to it; try again");
+            return Err(FileError::new("store", path, reason));
+        }
         let name = store.object(&content.digest);
         let parent = name.parent().unwrap_or(folder).to_path_buf();
         if !folders.contains(&parent) {

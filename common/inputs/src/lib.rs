@@ -12,6 +12,7 @@
 mod batches;
 mod error;
 mod intake;
+mod lease;
 mod list;
 mod pinned;
 mod progress;
@@ -24,6 +25,7 @@ pub use batches::{BATCH_BYTES, Batch, Span, Wanted};
 pub use convoy_common::inputs::Digest;
 pub use error::InputError;
 pub use intake::{Intake, Partial};
+pub use lease::Lease;
 pub use list::{
     Content, Entry, EntryKind, FileList, MAX_FILES, MAX_LIST_BYTES, Origin, Root, entry_name,
 };

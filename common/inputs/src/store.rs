@@ -23,7 +23,7 @@ use std::time::SystemTime;
 
 use convoy_files::{FileError, ensure_folder};
 
-use crate::{Digest, FileList, InputError, Stamps};
+use crate::{Digest, FileList, InputError, Lease, Progress, Stamps};
 
 pub use claim::Claim;
 pub(crate) use eviction::on_disk;
@@ -192,6 +192,15 @@ impl Store {
         let mut claimed: Vec<(SystemTime, Digest)> = entries.flatten().filter_map(dated).collect();
         claimed.sort_unstable();
         claimed.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Waits until no process on any node downloads the origin with this key.
+    ///
+    /// # Errors
+    /// If the store can't be written, or `progress` is cancelled.
+    pub fn lease(&self, key: &Digest, progress: &Progress) -> Result<Lease, InputError> {
+        ensure_folder(&self.folder.join(INCOMING))?;
+        Lease::acquire(self.path(INCOMING, key).with_extension("lease"), progress)
     }
 
     /// Held while claims are made, extended or evicted.

@@ -265,3 +265,26 @@ fn status_shows_bytes_and_time_left() {
         "fetching the data: 1.2 GB of 4.0 GB, 25 s left"
     );
 }
+
+#[test]
+fn second_writer_of_a_partial_file_never_damages_the_object() {
+    for restarts in [false, true] {
+        let (_folder, store) = store(100);
+        let (key, progress) = (digest_of(b"key"), Progress::default());
+        let claim = store.claim(key).unwrap();
+        let intake = Intake::new(&claim).unwrap();
+        let mut first = intake.resume_synced(&key, &progress).unwrap();
+        first.append(b"abcd").unwrap();
+        let mut second = match restarts {
+            true => intake.create(&key).unwrap(),
+            false => intake.resume_synced(&key, &progress).unwrap(),
+        };
+        second.append(b"ab").unwrap();
+        first.append(b"ef").unwrap();
+        let content = intake.accept_new(first).unwrap();
+        assert_eq!(intake.finish().is_err(), restarts);
+        second.append(b"c").unwrap();
+        let stored = fs::read(store.object(&content.digest)).ok();
+        assert_eq!(stored, (!restarts).then(|| b"abcdef".to_vec()));
+    }
+}

@@ -71,6 +71,9 @@ pub(crate) fn into_store(
         None => root.clone(),
     };
     let origin = origin(&root, base);
+    progress.begin("waiting for another download of the same data", 0);
+    let _lease = store.lease(&origin.key(), progress)?;
+    progress.pause();
     // Until the digests are known, and with them the input's own name.
     let unnamed = store.claim(origin.key())?;
     let contents = watching_servers(progress, || download(&found, &root, &unnamed, progress))?;

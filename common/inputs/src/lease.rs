@@ -1,0 +1,114 @@
+//! Lets processes take turns where `flock` does not reach other nodes, as on NFS with `nolock`.
+//!
+//! The holder creates a file and keeps touching it. One that is suspended loses its turn without
+//! noticing, so the integrity of objects must not depend on a lease.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use convoy_files::FileError;
+
+use crate::{InputError, Progress};
+
+const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
+/// Polls without a renewal until a lease expires. Unlike times, they are immune to clock skew and
+/// to a file server that stalls everybody.
+const EXPIRY_POLLS: u32 = 200;
+
+/// Held until it is dropped.
+#[derive(Debug)]
+pub struct Lease {
+    path: PathBuf,
+    /// `HOST PID`, as in the file.
+    holder: String,
+    _renewal: mpsc::Sender<()>,
+}
+
+impl Lease {
+    /// Waits while another holder is alive. Its renewals count as `progress`.
+    pub(crate) fn acquire(path: PathBuf, progress: &Progress) -> Result<Self, InputError> {
+        let failed = |source| FileError::new("create", &path, source);
+        let host = format!("{} ", rustix::system::uname().nodename().to_string_lossy());
+        let (mut last_renewal, mut polls) = (None, 0);
+        let mut file = loop {
+            match File::create_new(&path) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => polls += 1,
+                created => break created.map_err(failed)?,
+            }
+            // Opening the file also refreshes the attributes that NFS has cached.
+            let holder = fs::read_to_string(&path).unwrap_or_default();
+            let renewal = path.metadata().and_then(|file| file.modified()).ok();
+            let has_exited = |pid| !Path::new("/proc").join(pid).exists();
+            if renewal != last_renewal {
+                (last_renewal, polls) = (renewal, 0);
+                progress.advance(0)?;
+            } else if polls > EXPIRY_POLLS || holder.strip_prefix(&host).is_some_and(has_exited) {
+                remove_if_present(&path)?;
+            }
+            thread::sleep(POLL_PERIOD);
+        };
+        let holder = format!("{host}{}", std::process::id());
+        // On a full disk the file stays empty, and the holder goes on to make room.
+        let _ = file.write_all(holder.as_bytes());
+        let (sender, dropped) = mpsc::channel();
+        let renew = move || {
+            while dropped.recv_timeout(RENEWAL_PERIOD) == Err(RecvTimeoutError::Timeout) {
+                let _ = file.set_modified(SystemTime::now());
+            }
+        };
+        thread::Builder::new().spawn(renew).map_err(failed)?;
+        Ok(Self {
+            path,
+            holder,
+            _renewal: sender,
+        })
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if fs::read_to_string(&self.path).is_ok_and(|text| text.is_empty() || text == self.holder) {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+pub(crate) fn remove_if_present(path: &Path) -> Result<(), FileError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(|source| FileError::new("remove", path, source)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn take_over(edit: impl Fn(&str) -> String) {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("lease");
+        let acquire = || Lease::acquire(path.clone(), &Progress::default()).unwrap();
+        let first = acquire();
+        fs::write(&path, edit(&first.holder)).unwrap();
+        drop(first);
+        assert!(path.exists(), "it belongs to another process");
+        drop(acquire());
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn lease_of_a_process_that_has_exited_is_taken_over() {
+        take_over(|holder| format!("{holder}0000000"));
+    }
+
+    #[test]
+    #[ignore = "waits for the lease to expire"]
+    fn long_lease_of_a_lost_node_is_taken_over() {
+        take_over(|holder| format!("other-{holder}"));
+    }
+}
