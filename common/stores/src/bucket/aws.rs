@@ -51,6 +51,7 @@ impl Aws {
         let endpoint = environment
             .first(&ENDPOINT_VARIABLES)
             .or(profiles.s3_setting("endpoint_url"));
+        let style = profiles.s3_setting("addressing_style").unwrap_or_default();
         let bundle = profiles.get(&profiles.selected, "ca_bundle");
         let bundle = bundle.filter(|_| environment.get("AWS_CA_BUNDLE").is_none());
         let bundle = bundle.map(|path| environment.expand_home(path));
@@ -61,7 +62,7 @@ impl Aws {
             client,
             endpoint: endpoint.map(checked_endpoint).transpose()?,
             is_virtual_hosted: environment.is_on("AWS_VIRTUAL_HOSTED_STYLE_REQUEST"),
-            prepends_bucket: profiles.s3_setting("addressing_style") == Some("virtual"),
+            prepends_bucket: style.trim_matches(['"', '\'']).starts_with("virtual"),
             configured_region: region.to_owned(),
             bucket_region: Mutex::new(region.to_owned()),
             credentials: Credentials::new(),
@@ -243,6 +244,7 @@ mod tests {
             ("virtual", "s3.test:9000", "photos", "photos.s3.test:9000"),
             ("virtual", "s3.test", "my.photos", "s3.test/my.photos"),
             ("virtual", "127.0.0.1", "photos", "127.0.0.1/photos"),
+            ("'virtual' # needed", "s3.test", "photos", "photos.s3.test"),
             ("path", "s3.test", "photos", "s3.test/photos"),
         ] {
             let text = format!(
