@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
@@ -12,10 +12,13 @@ use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody, Body, Proxy};
 
 use crate::error::{Failure, one_line};
+use crate::proxy::Proxies;
 use crate::transfer::Range;
 use crate::{Environment, retry};
 
-/// For a connection, and for any next bytes on it.
+/// A firewall that drops packets costs this for each attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// For any next bytes on a connection.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// For a metadata service, which is near or absent. AWS's own tools wait as long.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,18 +31,26 @@ const CA_BUNDLES: [&str; 3] = ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "CURL_CA_B
 /// Sends requests, and follows no redirect. Clones share their connections.
 #[derive(Clone)]
 pub(crate) struct Client {
-    proxied: Agent,
+    proxies: Proxies,
+    http: Agent,
+    https: Agent,
     direct: Agent,
     has_contact: Arc<AtomicBool>,
+    /// For a whole request, from the DNS lookup to the last byte.
+    pub(crate) request_timeout: Option<Duration>,
 }
 
 impl Client {
-    pub(crate) fn new(environment: &Environment) -> Result<Self, Failure> {
-        let roots = root_certificates(environment)?;
-        let agent = |proxy| agent(roots.clone(), proxy, TIMEOUT, TIMEOUT);
+    /// `bundle` is the `ca_bundle` of an AWS profile.
+    pub(crate) fn new(environment: &Environment, bundle: Option<PathBuf>) -> Result<Self, Failure> {
+        let roots = root_certificates(environment, bundle)?;
+        let agent = |proxy| agent(roots.clone(), proxy, CONNECT_TIMEOUT, TIMEOUT);
         Ok(Self {
-            proxied: agent(environment.proxy.clone()),
+            proxies: environment.proxies.clone(),
+            http: agent(environment.proxies.http.clone()),
+            https: agent(environment.proxies.https.clone()),
             direct: agent(None),
+            request_timeout: None,
             has_contact: Arc::default(),
         })
     }
@@ -49,8 +60,11 @@ impl Client {
         let roots = RootCerts::PlatformVerifier;
         let direct = agent(roots, None, METADATA_CONNECT_TIMEOUT, METADATA_TIMEOUT);
         Self {
-            proxied: direct.clone(),
+            proxies: Proxies::default(),
+            http: direct.clone(),
+            https: direct.clone(),
             direct,
+            request_timeout: None,
             has_contact: Arc::default(),
         }
     }
@@ -58,27 +72,35 @@ impl Client {
     /// The answer, whatever its status.
     pub(crate) fn send(
         &self,
-        request: Request<impl AsSendBody>,
+        mut request: Request<impl AsSendBody>,
     ) -> Result<Response<Body>, Failure> {
         let host = request.uri().host().unwrap_or_default();
         #[cfg(test)]
         assert_eq!(host, "127.0.0.1", "tests talk to their own servers only");
-        let agent = match is_local(host) {
-            true => &self.direct,
-            false => &self.proxied,
+        let agent = match request.uri().scheme_str() {
+            _ if self.proxies.bypasses(host) => &self.direct,
+            Some("https") => &self.https,
+            _ => &self.http,
         };
+        if self.request_timeout.is_some() {
+            let config = agent.configure_request(request);
+            request = config.timeout_global(self.request_timeout).build();
+        }
         let response = agent
             .run(request)
-            .map_err(|error| self.connection_failure(&error))?;
+            .map_err(|error| self.connection_failure(agent, &error))?;
         self.has_contact.store(true, Ordering::Relaxed);
         Ok(response)
     }
 
-    fn connection_failure(&self, error: &ureq::Error) -> Failure {
-        let reason = || one_line(&error.to_string());
+    fn connection_failure(&self, agent: &Agent, error: &ureq::Error) -> Failure {
+        let mut reason = one_line(&error.to_string());
+        if agent.config().proxy().is_some() {
+            reason += " (through a proxy, which must allow CONNECT to this port; list the host in no_proxy to bypass it)";
+        }
         lasting_failure(error).unwrap_or_else(|| match self.has_contact.load(Ordering::Relaxed) {
-            true => Failure::transient(reason()),
-            false => Failure::NoContact(reason()),
+            true => Failure::transient(reason),
+            false => Failure::NoContact(reason),
         })
     }
 }
@@ -114,15 +136,20 @@ fn agent(roots: RootCerts, proxy: Option<Proxy>, connect: Duration, idle: Durati
     config.build().into()
 }
 
-fn root_certificates(environment: &Environment) -> Result<RootCerts, Failure> {
+fn root_certificates(
+    environment: &Environment,
+    profile_bundle: Option<PathBuf>,
+) -> Result<RootCerts, Failure> {
     let mut roots = Vec::new();
-    for variable in CA_BUNDLES {
-        let Some(path) = environment.path(variable) else {
+    let mut bundles = Vec::from(CA_BUNDLES.map(|name| (name, environment.path(name))));
+    bundles.push(("ca_bundle of the AWS profile", profile_bundle));
+    for (setting, path) in bundles {
+        let Some(path) = path else {
             continue;
         };
         let wrong = |reason: &str| {
             Failure::Settings(format!(
-                "{variable} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
+                "{setting} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
             ))
         };
         let pem = fs::read(&path).map_err(|error| wrong(&error.to_string()))?;
@@ -148,15 +175,6 @@ fn root_certificates(environment: &Environment) -> Result<RootCerts, Failure> {
     Ok(RootCerts::Specific(Arc::new(roots)))
 }
 
-/// Whether a proxy would reach another machine under this name than we do.
-fn is_local(host: &str) -> bool {
-    match host.trim_matches(['[', ']']).parse() {
-        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_link_local(),
-        Ok(IpAddr::V6(address)) => address.is_loopback(),
-        Err(_) => host == "localhost",
-    }
-}
-
 fn lasting_failure(error: &ureq::Error) -> Option<Failure> {
     let is_certificate = |error: &io::Error| {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
@@ -165,8 +183,15 @@ fn lasting_failure(error: &ureq::Error) -> Option<Failure> {
     if matches!(error, ureq::Error::Io(error) if is_certificate(error))
         || matches!(error, ureq::Error::Rustls(_))
     {
+        // rustls has no variant for this error of webpki.
+        let hint = match error.to_string().contains("CaUsedAsEndEntity") {
+            true => {
+                "the server's certificate is marked as an authority, which no bundle makes valid: have it issued again with `-addext basicConstraints=critical,CA:FALSE` and a subjectAltName, and name that certificate"
+            }
+            false => "name the server's certificate authority",
+        };
         return Some(Failure::Refused(format!(
-            "{error}; name the server's certificate authority in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
+            "{error}; {hint} in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
         )));
     }
     // These would quote the query.

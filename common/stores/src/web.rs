@@ -28,14 +28,14 @@ const FILE_SIGNATURES: [&str; 4] = [
 
 /// Follows redirects, and decides anew for each host what it may see.
 pub(crate) struct Browser {
-    client: Client,
+    pub(crate) client: Client,
     hub: HubToken,
 }
 
 impl Browser {
     pub(crate) fn new(environment: &Environment) -> Result<Self, Failure> {
         Ok(Self {
-            client: Client::new(environment)?,
+            client: Client::new(environment, None)?,
             hub: HubToken::new(environment),
         })
     }

@@ -258,3 +258,37 @@ fn wrong_addresses_and_settings_are_named() {
         );
     }
 }
+
+#[test]
+fn object_that_google_decompresses_may_outgrow_its_listed_size() {
+    const CONTENT: &str = "much longer than what is stored";
+    for absent in ["", "content-length", "etag"] {
+        let server = Server::new(move |request| {
+            let reply = Reply::new(200, CONTENT)
+                .with("x-goog-stored-content-encoding", "gzip")
+                .with("etag", "W/\"v1\"")
+                .with("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+                .without(absent);
+            match request.number {
+                0 => bucket(request, &["a.csv"]),
+                1 if absent != "content-length" => reply.cut(9),
+                _ => reply,
+            }
+        });
+        let remote = open_at(&server, "gs://bucket", &[]);
+        let files = remote.list().unwrap();
+        assert_eq!(read(&remote, &files[0], 0).unwrap(), CONTENT, "{absent}");
+    }
+}
+
+#[test]
+fn bucket_in_the_host_is_listed_at_the_root_path() {
+    let style = [("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true")];
+    for keys in [&KEYS[..], &[]] {
+        let server = Server::new(|_| Reply::new(200, "<ListBucketResult/>"));
+        open_at(&server, "s3://bucket/p", &[keys, &style].concat())
+            .list()
+            .unwrap();
+        assert_eq!(server.targets(), ["/?list-type=2&prefix=p%2F"]);
+    }
+}

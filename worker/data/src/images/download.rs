@@ -20,6 +20,9 @@ use super::remote::{RemoteFiles, remote_files_with};
 /// A file of unknown length is checked against the store's limit after so many bytes.
 const UNCHECKED_BYTES: u64 = 256 << 20;
 
+/// Hides the latency of a bucket without running into rate limits.
+const CONCURRENT_DOWNLOADS: usize = 8;
+
 /// Far below any timeout for lack of progress.
 const WATCH_PERIOD: Duration = Duration::from_millis(250);
 
@@ -68,6 +71,9 @@ pub(crate) fn into_store(
         None => root.clone(),
     };
     let origin = origin(&root, base);
+    progress.begin("waiting for another download of the same data", 0);
+    let _lease = store.lease(&origin.key(), progress)?;
+    progress.pause();
     // Until the digests are known, and with them the input's own name.
     let unnamed = store.claim(origin.key())?;
     let contents = watching_servers(progress, || download(&found, &root, &unnamed, progress))?;
@@ -151,7 +157,7 @@ fn download(
         stamps: &stamps,
         progress,
     };
-    let contents = in_parallel(files.len(), |index| {
+    let contents = in_parallel(CONCURRENT_DOWNLOADS, files.len(), |index| {
         let file = &files[index];
         let known = known[index].filter(is_there);
         known.map_or_else(|| into.download(found, file, stamp(file)), Ok)
@@ -241,7 +247,7 @@ impl Destination<'_> {
         let mut sink = Sink {
             object,
             to: self,
-            is_reserved: file.bytes.is_some(),
+            reserved_bytes: file.bytes.unwrap_or(0),
             failure: None,
         };
         let read = found.remote.read(file, offset, &mut sink);
@@ -257,7 +263,7 @@ impl Destination<'_> {
 struct Sink<'a> {
     object: Partial,
     to: &'a Destination<'a>,
-    is_reserved: bool,
+    reserved_bytes: u64,
     failure: Option<InputError>,
 }
 
@@ -266,7 +272,7 @@ impl Sink<'_> {
         let before = self.object.written_bytes();
         self.object.append(bytes)?;
         let after = self.object.written_bytes();
-        if !self.is_reserved && before / UNCHECKED_BYTES != after / UNCHECKED_BYTES {
+        if after > self.reserved_bytes && before / UNCHECKED_BYTES != after / UNCHECKED_BYTES {
             self.to.claim.extend(&[], after)?;
         }
         self.to.progress.advance(bytes.len() as u64)
