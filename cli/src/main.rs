@@ -38,6 +38,7 @@ fn main() -> ExitCode {
 }
 
 fn perform(command: &Command) -> anyhow::Result<ExitCode> {
+    convoy_process::check_timeouts()?;
     match command {
         Command::Run(arguments) => run::run(arguments),
         Command::Runs(arguments) => commands::runs(arguments),

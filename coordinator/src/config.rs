@@ -12,6 +12,7 @@ use convoy_common::config::CoordinatorConfig;
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 use convoy_consensus::{ReplicaId, ReplicaLimits};
 use convoy_journal::JournalLimits;
+use convoy_process::{HEARTBEAT_TIMEOUT, STARTUP_TIMEOUT};
 use tokio::sync::mpsc;
 
 use crate::certificates::CertificateSettings;
@@ -143,8 +144,12 @@ impl CoordinatorSettings {
                 silence: Duration::from_millis(timings.silence_ms),
                 grace: Duration::from_millis(timings.silence_ms),
                 hello: Duration::from_millis(timings.hello_ms),
-                attach: Duration::from_millis(timings.attach_ms),
-                forming: Duration::from_millis(timings.forming_ms),
+                attach: timings
+                    .attach_ms
+                    .map_or_else(startup_timeout, Duration::from_millis),
+                forming: timings
+                    .forming_ms
+                    .map_or_else(startup_timeout, Duration::from_millis),
                 finish: Duration::from_millis(timings.finish_ms),
                 other_hardware: Duration::from_millis(timings.other_hardware_ms),
                 resize: Duration::from_millis(timings.resize_ms),
@@ -244,13 +249,13 @@ impl Default for Timings {
     fn default() -> Self {
         Self {
             tick: Duration::from_millis(100),
-            silence: Duration::from_secs(3),
-            grace: Duration::from_secs(3),
+            silence: HEARTBEAT_TIMEOUT.get(),
+            grace: HEARTBEAT_TIMEOUT.get(),
             hello: Duration::from_secs(5),
             settle: Duration::from_millis(300),
             symptom: Duration::from_secs(5),
-            attach: Duration::from_secs(120),
-            forming: Duration::from_secs(120),
+            attach: startup_timeout(),
+            forming: startup_timeout(),
             switch: Duration::from_secs(15),
             gather: Duration::from_secs(3),
             last_checkpoint: Duration::from_secs(300),
@@ -260,6 +265,11 @@ impl Default for Timings {
             progress_record: Duration::from_secs(5),
         }
     }
+}
+
+/// Longer than that of agents and workers, whose errors say more.
+fn startup_timeout() -> Duration {
+    STARTUP_TIMEOUT.get() + Duration::from_secs(60)
 }
 
 /// Whole milliseconds of a duration.

@@ -52,6 +52,7 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> anyhow::Result<()> {
     convoy_telemetry::init(&LogTarget::Stderr, convoy_coordinator::LOG_FILTER)?;
+    convoy_process::check_timeouts()?;
     // Every agent and worker of the cluster holds a connection.
     if let Err(error) = convoy_process::raise_open_files() {
         tracing::warn!(%error, "the limit of open files stays as it is");

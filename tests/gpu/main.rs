@@ -15,6 +15,7 @@ mod options;
 mod pixels;
 mod pytorch;
 mod stages;
+mod startup;
 mod step;
 mod submit;
 mod training;

@@ -30,7 +30,7 @@ pub(crate) struct DoctorArguments {
     /// Measure the disk of this folder; by default the coordinator's data_dir, or the current folder.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Try this machine's GPUs instead, for at most two minutes: train, all-reduce, kill a worker, and compare the weights.
+    /// Try this machine's GPUs instead: train, all-reduce, kill a worker, and compare the weights.
     #[arg(long, conflicts_with_all = ["config_dir", "data_dir", "work_dir", "RendezvousFlags"])]
     pub(crate) gpus: bool,
     /// Where --gpus writes its report, to be attached to a bug.

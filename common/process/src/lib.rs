@@ -19,6 +19,7 @@ mod parent_death;
 mod resources;
 mod sibling;
 mod spawner;
+mod timeouts;
 
 #[cfg(test)]
 mod tests;
@@ -34,3 +35,6 @@ pub use resources::{SLOT_CPUS_VARIABLE, available_cpus, cpus_per_slot, memory_li
 pub use rustix::process::Signal;
 pub use sibling::{MissingSibling, sibling_binary};
 pub use spawner::{PARENT_PID_FLAG, SpawnError, Spawner};
+pub use timeouts::{
+    HEARTBEAT_TIMEOUT, InvalidTimeout, STARTUP_TIMEOUT, TimeoutVariable, check_timeouts,
+};

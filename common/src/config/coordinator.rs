@@ -114,11 +114,13 @@ pub struct TimingsConfig {
     #[garde(range(min = 100, max = 60_000))]
     pub hello_ms: u64,
     /// Without progress between a worker's placement and its having loaded the job: its node stages the inputs, it starts and opens them.
+    /// By default a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
     #[garde(range(min = 1_000, max = 3_600_000))]
-    pub attach_ms: u64,
+    pub attach_ms: Option<u64>,
     /// From the first directive of an attempt until all its members are ready.
+    /// By default a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
     #[garde(range(min = 1_000, max = 3_600_000))]
-    pub forming_ms: u64,
+    pub forming_ms: Option<u64>,
     /// From a job's end to the end of its workers, before the agent ends them.
     #[garde(range(min = 100, max = 3_600_000))]
     pub finish_ms: u64,
@@ -139,8 +141,8 @@ impl Default for TimingsConfig {
             heartbeat_ticks: 1,
             silence_ms: 3_000,
             hello_ms: 5_000,
-            attach_ms: 120_000,
-            forming_ms: 120_000,
+            attach_ms: None,
+            forming_ms: None,
             finish_ms: 10_000,
             other_hardware_ms: 600_000,
             resize_ms: 30_000,

@@ -39,6 +39,8 @@ struct Config {
   int blocking;
 };
 
+using Clock = std::chrono::steady_clock;
+
 struct Communicator {
   Group group;
   int64_t sequence = 0;
@@ -48,6 +50,8 @@ struct Communicator {
   std::atomic<bool> is_broken{false};
   std::atomic<bool> hangs_in_abort{false};
   bool is_revoked = false;
+  const Clock::time_point ready_at =
+      Clock::now() + std::chrono::seconds(number_setting("CONNECT_DELAY_S", 0));
   // Of a shrink in progress, and where the caller gets it when that ends.
   Communicator* child = nullptr;
   Communicator** child_slot = nullptr;
@@ -129,7 +133,7 @@ Result state_of(Communicator* comm) {
     end_shrink(comm);
     ++shrinks;
   }
-  if (!comm->group.is_complete()) return IN_PROGRESS;
+  if (!comm->group.is_complete() || Clock::now() < comm->ready_at) return IN_PROGRESS;
   if (comm->group.shares_a_device()) return failure(INVALID_USAGE, "Duplicate GPU detected");
   const bool was_pending = comm->is_pending;
   comm->is_pending = false;

@@ -7,6 +7,7 @@ namespace stand_in {
 namespace {
 
 const bool is_loaded = [] {
+  std::this_thread::sleep_for(std::chrono::seconds(number_setting("LOAD_DELAY_S", 0)));
   record_host_accesses();
   register_hooks();
   register_kernels();

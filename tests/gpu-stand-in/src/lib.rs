@@ -109,6 +109,18 @@ impl StandIn {
             .with("FAULT_ONCE", true)
     }
 
+    /// Loading the CUDA part of libtorch takes so long.
+    #[must_use]
+    pub fn load_delay_s(self, seconds: u32) -> Self {
+        self.with("LOAD_DELAY_S", seconds)
+    }
+
+    /// Making a communicator takes so long.
+    #[must_use]
+    pub fn connect_delay_s(self, seconds: u32) -> Self {
+        self.with("CONNECT_DELAY_S", seconds)
+    }
+
     /// The default stream waits for each collective, as it can after an allocation.
     #[must_use]
     pub fn collectives_hold_default_stream(self) -> Self {

@@ -71,6 +71,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         // SIGTERM leaves the agent time to end its workers in order. Its own limit on that makes the end certain.
         die_with_parent(parent, Signal::TERM)?;
     }
+    convoy_process::check_timeouts()?;
     let (tries_workers, specs_from) = (!arguments.untried, arguments.specs_from.clone());
     let only_checks = arguments.check;
     let config = arguments.into_config()?;

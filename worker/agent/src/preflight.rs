@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use convoy_process::{Child, ExitDescription, SpawnError, Spawner};
+use convoy_process::{Child, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
 use convoy_setup::libtorch::{self, CURE, VERSION as LIBTORCH_VERSION};
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
@@ -19,10 +19,6 @@ const CHECK_FLAG: &str = "--check";
 
 /// Has a worker compute on a GPU.
 pub(crate) const GPU_FLAG: &str = "--gpu";
-
-/// Loading libtorch from a cold disk takes tens of seconds. The coordinator waits 120 s for a worker's session, and must hear
-/// of a check that hangs before it gives up for a reason that explains less.
-const CHECK_LIMIT: Duration = Duration::from_secs(60);
 
 /// How the dynamic linker begins its complaint; the name of the library follows.
 const LINKER_COMPLAINT: &str = "error while loading shared libraries: ";
@@ -46,7 +42,7 @@ pub(crate) enum CheckFailure {
     Log { path: PathBuf, source: io::Error },
     #[error("{0}; another worker binary is named with --worker-binary")]
     Spawn(#[from] SpawnError),
-    #[error("{program} {CHECK_FLAG} gave no answer within {} s; its output is in {log}", CHECK_LIMIT.as_secs())]
+    #[error("{program} {CHECK_FLAG} gave no answer within {} s; its output is in {log}; if libraries load slowly here, raise {}", STARTUP_TIMEOUT.get().as_secs(), STARTUP_TIMEOUT.name)]
     Silent { program: PathBuf, log: PathBuf },
     #[error("{0:#}")]
     Libtorch(anyhow::Error),
@@ -147,7 +143,7 @@ async fn run(
         let _ = sender.send(exit.clone());
     })?;
     let _ended_with_this_call = EndOnDrop(child);
-    let Ok(Ok(exit)) = timeout(CHECK_LIMIT, ended).await else {
+    let Ok(Ok(exit)) = timeout(STARTUP_TIMEOUT.get(), ended).await else {
         return Err(CheckFailure::Silent {
             program: program.to_owned(),
             log: log.path,

@@ -70,8 +70,6 @@ const MAX_COMMANDS: usize = 64;
 /// Events come a few per epoch.
 const MAX_EVENTS: usize = 64;
 
-/// All members' GPUs reach each other in a few seconds, also in large groups.
-const GPU_CONNECT_LIMIT: Duration = Duration::from_secs(60);
 /// NCCL lets go of a GPU within a second, if it does.
 const GPU_ABORT_LIMIT: Duration = Duration::from_secs(10);
 
@@ -259,7 +257,7 @@ impl Replica {
 /// How long a group of GPUs may take for its parts, where a step has so many seconds.
 pub(crate) fn gpu_limits(step_timeout_s: u32) -> Limits {
     Limits {
-        connect: GPU_CONNECT_LIMIT,
+        connect: convoy_process::STARTUP_TIMEOUT.get(),
         // Whoever stands still is given up on first.
         operation: 2 * Duration::from_secs(step_timeout_s.into()),
         abort: GPU_ABORT_LIMIT,

@@ -21,8 +21,8 @@ use serde_json::Value;
 use super::{Report, libraries};
 use trial::{Ended, Trial};
 
-/// With the time that a command gets to stop, the whole check ends within two minutes.
-const TIME_LIMIT: Duration = Duration::from_secs(110);
+/// For the jobs themselves; a cold start adds its own timeout.
+const TRAINING_TIMEOUT: Duration = Duration::from_secs(110);
 
 /// Guessing gets a quarter of the synthetic images right.
 const MIN_ACCURACY: f64 = 0.6;
@@ -35,7 +35,7 @@ const SHARING_CURE: &str = "see NCCL's lines in the report; two workers can shar
 /// Runs the checks, and writes the report to `file` however they end.
 pub(super) fn check(file: &Path) -> anyhow::Result<ExitCode> {
     result_file::check("--report", file)?;
-    let deadline = Instant::now() + TIME_LIMIT;
+    let deadline = Instant::now() + convoy_process::STARTUP_TIMEOUT.get() + TRAINING_TIMEOUT;
     let (mut report, mut logs) = (Report::default(), String::new());
     let mut interrupt = None;
     notice("checking driver, libraries and kernels");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_process::Spawner;
+use convoy_process::{STARTUP_TIMEOUT, Spawner};
 use convoy_setup::libtorch::{self, CURE, VERSION};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
@@ -18,8 +18,6 @@ use crate::checks::driver::{self, INSTALL_HINT};
 use crate::checks::{Finding, spawn};
 
 const CUDA_CURE: &str = "if CUDA or NCCL is missing, `pip install 'convoy-train[torch]'` brings them; or name a torch for CUDA in CONVOY_LIBTORCH";
-/// CUDA's libraries take tens of seconds from a cold disk; a broken driver may never answer.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What NVML reports.
 struct Driver {
@@ -34,7 +32,7 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         left.map_or(timeout, |left| left.min(timeout))
     };
-    match ask_worker(&["--check"], limited(WORKER_TIMEOUT)) {
+    match ask_worker(&["--check"], limited(STARTUP_TIMEOUT.get())) {
         Ok(_) => {
             let place = libtorch::find()
                 .ok()
@@ -51,7 +49,7 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         Err(reason) => report.problem("libtorch", &reason, CURE),
     }
     driver(report, Driver::ask, driver::TIMEOUT)?.report(report);
-    kernels(report, limited(WORKER_TIMEOUT))
+    kernels(report, limited(STARTUP_TIMEOUT.get()))
 }
 
 /// The answer of `ask`; if there is none, it reports why. A call that hangs is left behind.
@@ -152,8 +150,9 @@ fn ask_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
         let Some(exit) = child.wait_for(timeout) else {
             child.begin_stop(Duration::ZERO);
             bail!(
-                "a test worker gave no answer within {} s",
-                timeout.as_secs()
+                "a test worker gave no answer within {} s; if libraries load slowly here, raise {}",
+                timeout.as_secs(),
+                STARTUP_TIMEOUT.name
             );
         };
         // CUDA's libraries may log to the same stream.

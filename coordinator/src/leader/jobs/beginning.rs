@@ -155,7 +155,8 @@ impl LiveJob {
             WorkerProcess::Ended(obituary) => obituary.how.clone(),
         };
         let reason = format!(
-            "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms): {process}"
+            "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms): {process}; if it is only slow, raise that or {}",
+            convoy_process::STARTUP_TIMEOUT.name
         );
         let worker = *worker;
         Some(Cause::Unfit { worker, reason })

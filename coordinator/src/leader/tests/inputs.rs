@@ -8,9 +8,9 @@ use convoy_common::inputs::{
 };
 use convoy_state_machine::job::JobPhase;
 
-use super::scene::{Scene, job_id, node, position, progress};
+use super::scene::{STARTUP_TIMEOUT, Scene, job_id, node, position, progress};
 use crate::command_log::InMemoryLog;
-use crate::config::{Timings, ms};
+use crate::config::ms;
 use crate::leader::{AgentDirective, AgentReport, WorkerReport};
 
 const STATUS: &str = "fetching the data from node n2: 1.2 GB of 4.0 GB, 25 s left";
@@ -44,7 +44,7 @@ fn newest_orders(scene: &mut Scene<InMemoryLog>) -> Option<InputOrders> {
 }
 
 fn attach_ms() -> u64 {
-    ms(Timings::default().attach)
+    ms(STARTUP_TIMEOUT)
 }
 
 #[test]

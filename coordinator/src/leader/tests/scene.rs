@@ -5,6 +5,7 @@ mod nodes;
 mod words;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use convoy_common::ids::{
     Attempt, EpochIndex, Generation, JobId, Phase, Position, Rank, ReplicaId, StepIndex, WorkerId,
@@ -41,6 +42,9 @@ pub(super) use words::{
     progress, worker_hello,
 };
 
+/// Shorter than the default, so that tests pass fewer ticks.
+pub(super) const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+
 const SPEC: &str = r#"{
   "name": "talk", "model": {"name": "small_cnn", "classes": 4},
   "data": {"format": "idx", "train_images": "/a", "train_labels": "/b", "test_images": "/c", "test_labels": "/d", "mean": [0.3], "std": [0.3]},
@@ -68,7 +72,11 @@ pub(super) fn beginning<L>(log: L) -> Beginning<L> {
         cluster,
         directory: Directory::of_one(ReplicaId(1)),
         introduction: (ReplicaId(1), own),
-        timings: Timings::default(),
+        timings: Timings {
+            attach: STARTUP_TIMEOUT,
+            forming: STARTUP_TIMEOUT,
+            ..Timings::default()
+        },
         shutdown_ends_agents: true,
         is_run: true,
         failure: Failure::default(),

@@ -209,7 +209,7 @@ impl DeviceGroup {
         while communicator.progress()? == Progress::Pending {
             self.ring.check()?;
             in_time(
-                &"connecting the members' GPUs",
+                &"connecting the members' GPUs (CONVOY_STARTUP_TIMEOUT_S)",
                 began,
                 self.gpus.limits.connect,
             )?;

@@ -205,7 +205,7 @@ std = [0.25]
                 () = sleep_until(self.deadline.into()) => {
                     let seconds = began.elapsed().as_secs();
                     return Err(anyhow!(
-                        "{activity} was stopped after {seconds} s, at the time limit; a second try is faster if CUDA's libraries came from a slow disk"
+                        "{activity} was stopped after {seconds} s, at the time limit; if CUDA or NCCL start slowly here, raise {}", convoy_process::STARTUP_TIMEOUT.name
                     ));
                 }
                 interrupt = self.interrupts.next() => {

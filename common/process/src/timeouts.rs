@@ -1,0 +1,75 @@
+//! Timeouts that users set in the environment, so that all processes of a run inherit them.
+
+use std::env;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// For each part of a cold start: loading CUDA's libraries, and connecting NCCL. Each can take
+/// minutes when all nodes read from one file server, or on thousands of GPUs.
+pub const STARTUP_TIMEOUT: TimeoutVariable = TimeoutVariable {
+    name: "CONVOY_STARTUP_TIMEOUT_S",
+    default_s: 600,
+    allowed_s: 1..=86_400,
+};
+
+/// Without a heartbeat for so long, a node or worker of `convoy run` is lost. With less than the
+/// default, they could not find a new leader in time.
+pub const HEARTBEAT_TIMEOUT: TimeoutVariable = TimeoutVariable {
+    name: "CONVOY_HEARTBEAT_TIMEOUT_S",
+    default_s: 3,
+    allowed_s: 3..=3_600,
+};
+
+/// An environment variable that holds whole seconds.
+#[derive(Clone, Debug)]
+pub struct TimeoutVariable {
+    /// For messages that say how to raise it.
+    pub name: &'static str,
+    default_s: u64,
+    allowed_s: RangeInclusive<u64>,
+}
+
+/// A [`TimeoutVariable`] holds something else.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} is {value:?}: set it to a number of seconds from {} to {}",
+    variable.name, variable.allowed_s.start(), variable.allowed_s.end()
+)]
+pub struct InvalidTimeout {
+    variable: TimeoutVariable,
+    value: String,
+}
+
+impl TimeoutVariable {
+    /// The default if the variable is unset, empty or invalid; see [`check_timeouts`].
+    #[must_use]
+    pub fn get(&self) -> Duration {
+        Duration::from_secs(self.parse().unwrap_or(self.default_s))
+    }
+
+    fn parse(&self) -> Result<u64, InvalidTimeout> {
+        let value = env::var_os(self.name)
+            .unwrap_or_default()
+            .display()
+            .to_string();
+        match value.trim().parse() {
+            Ok(seconds) if self.allowed_s.contains(&seconds) => Ok(seconds),
+            _ if value.is_empty() => Ok(self.default_s),
+            _ => Err(InvalidTimeout {
+                variable: self.clone(),
+                value,
+            }),
+        }
+    }
+}
+
+/// Programs call this when they start.
+///
+/// # Errors
+/// If one of the variables is invalid.
+pub fn check_timeouts() -> Result<(), InvalidTimeout> {
+    STARTUP_TIMEOUT
+        .parse()
+        .and(HEARTBEAT_TIMEOUT.parse())
+        .map(drop)
+}
