@@ -125,3 +125,15 @@ fn every_step_of_a_group_computes_on_the_gpu_and_reduces_with_nccl() {
         assert!(step.collective_bytes > 0, "{step:?}");
     }
 }
+
+#[test]
+fn each_mig_slice_gets_a_worker_without_being_named() {
+    let Some(gpus) = Gpus::stand_in(StandIn::new().devices(1).slices(2)) else {
+        return;
+    };
+    let bench = Bench::new();
+    assert_eq!(
+        gpus.train(&bench, &bench.spec(1, |text| text), 2)["workers"],
+        2
+    );
+}

@@ -32,22 +32,13 @@ pub(super) fn visible(wanted: Option<u32>) -> anyhow::Result<Vec<Gpu>> {
     let nvml = Nvml::init().with_context(|| {
         format!("the NVIDIA driver can't be used: `convoy doctor` says more; to train on CPUs, leave --gpus out and unset {VISIBLE}")
     })?;
-    let names: Vec<String> = match std::env::var(VISIBLE) {
-        Ok(list) => list.split(',').map(|name| name.trim().to_owned()).collect(),
-        Err(_) => (0..nvml.device_count()?)
-            .map(|index| index.to_string())
-            .collect(),
-    };
+    let found = convoy_process::gpus::visible(&nvml, std::env::var(VISIBLE).ok().as_deref())?;
     // As CUDA does, which ignores all from the first invalid entry on.
-    let gpus = names.into_iter().map_while(|name| {
-        let uuid = match name.parse() {
-            Ok(index) => nvml
-                .device_by_index(index)
-                .and_then(|gpu| gpu.uuid())
-                .ok()?,
-            Err(_) if name.starts_with("GPU-") || name.starts_with("MIG-") => name.clone(),
-            Err(_) => return None,
-        };
+    let gpus = found.into_iter().map_while(|gpu| {
+        let uuid = gpu.uuid.ok()?;
+        let name = gpu
+            .index
+            .map_or_else(|| uuid.clone(), |index| index.to_string());
         Some(Gpu { name, uuid })
     });
     let gpus = Vec::from_iter(gpus.take(wanted.unwrap_or(MAX_SLOTS) as usize));

@@ -83,7 +83,7 @@ fn binding(own: &Placement, tasks: &[(&Hello, u32)]) -> Option<Finding> {
     let accessible = own.accessible_gpus.as_ref()?;
     let is_accessible = |gpu: &str| accessible.iter().any(|uuid| uuid.starts_with(gpu));
     let mut used = tasks.iter().flat_map(|(task, _)| &task.gpus);
-    if used.all(|gpu| gpu.starts_with("MIG-") || is_accessible(gpu)) {
+    if used.all(|gpu| gpu.starts_with(convoy_process::gpus::MIG_PREFIX) || is_accessible(gpu)) {
         return Some(Finding::new("binding", "no GPU is hidden from a task"));
     }
     let found = "tasks of one node can't access each other's GPUs, so NCCL is likely to fail with CUDA error 101";

@@ -13,6 +13,7 @@ mod child;
 mod end_request;
 mod exit;
 mod forced_end;
+pub mod gpus;
 pub mod nccl;
 mod open_files;
 mod parent_death;

@@ -13,6 +13,9 @@ namespace {
 std::optional<int> index_named(const std::string& name) {
   for (int index = first_device(); index < installed_devices(); ++index) {
     if (name == std::to_string(index - first_device()) || name == device_uuid(index)) return index;
+    for (int slice = 0; slice < slices_per_device(); ++slice) {
+      if (name == slice_uuid(index, slice)) return index;
+    }
   }
   return std::nullopt;
 }
@@ -50,6 +53,12 @@ bool is_lost(int index) {
 std::string device_uuid(int index) {
   const std::string digits = std::to_string(index);
   return "GPU-00000000-0000-0000-0000-" + std::string(12 - digits.size(), '0') + digits;
+}
+
+int slices_per_device() { return number_setting("SLICES", 0); }
+
+std::string slice_uuid(int index, int slice) {
+  return device_uuid(index).replace(0, 5, "MIG-" + std::to_string(slice));
 }
 
 size_t device_capacity_bytes() {

@@ -18,6 +18,9 @@ int installed_devices();
 int first_device();
 bool is_lost(int index);
 std::string device_uuid(int index);
+// In MIG mode each GPU has so many slices, which CUDA shows as that GPU.
+int slices_per_device();
+std::string slice_uuid(int index, int slice);
 size_t device_capacity_bytes();
 
 // The index of each ordinal.

@@ -9,10 +9,18 @@ using namespace stand_in;
 
 namespace {
 
-enum Result { SUCCESS = 0, INVALID_ARGUMENT = 2, NOT_SUPPORTED = 3, GPU_IS_LOST = 15 };
+enum Result {
+  SUCCESS = 0,
+  INVALID_ARGUMENT = 2,
+  NOT_SUPPORTED = 3,
+  NOT_FOUND = 6,
+  GPU_IS_LOST = 15,
+};
 
 // The index plus one, as a handle is never null.
 using Handle = intptr_t;
+// The handle of a slice adds this, times the slice's number plus one.
+constexpr Handle SLICE = 1000;
 
 struct Memory {
   unsigned version;
@@ -61,7 +69,16 @@ Result nvmlDeviceGetHandleByIndex_v2(int number, Handle* device) {
 }
 
 Result nvmlDeviceGetUUID(Handle device, char* text, unsigned length) {
-  return answer_text(text, length, device_uuid(device - 1));
+  const int index = device % SLICE - 1, slice = device / SLICE - 1;
+  return answer_text(text, length, slice < 0 ? device_uuid(index) : slice_uuid(index, slice));
+}
+
+Result nvmlDeviceGetMaxMigDeviceCount(Handle, unsigned* count) { return answer(count, 7); }
+
+// Index 0 is unused, as when that slice belongs to another pod.
+Result nvmlDeviceGetMigDeviceHandleByIndex(Handle device, int index, Handle* slice) {
+  if (index == 0 || index > slices_per_device()) return NOT_FOUND;
+  return answer(slice, device + index * SLICE);
 }
 
 Result nvmlDeviceGetName(Handle, char* text, unsigned length) {

@@ -78,6 +78,12 @@ impl StandIn {
             .map(|(name, value)| (format!("{SETTING_PREFIX}{name}"), value.to_string()))
     }
 
+    /// Puts each GPU into MIG mode, with so many slices.
+    #[must_use]
+    pub fn slices(self, count: u32) -> Self {
+        self.with("SLICES", count)
+    }
+
     /// Limits what a process can allocate on a GPU. Kernels' own workspaces don't count.
     #[must_use]
     pub fn memory_bytes(self, bytes: u64) -> Self {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow, ensure};
 use convoy_common::ids::SlotIndex;
+use convoy_process::gpus::{self, Gpu, MIG_PREFIX};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 
@@ -19,9 +20,6 @@ const VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
 
 /// By what CUDA counts GPUs, unless it is this: the fastest first.
 const ORDER: (&str, &str) = ("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
-
-/// Parts of a GPU are named by this and are no devices of their own for the driver's management library.
-const PART: &str = "MIG-";
 
 /// How NCCL tells hosts apart.
 const NCCL_HOST: &str = "NCCL_HOSTID";
@@ -50,15 +48,6 @@ struct State {
     partners: Vec<usize>,
 }
 
-/// One of them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Gpu {
-    /// As the driver numbers it; none of parts.
-    index: Option<u32>,
-    /// `GPU-` or `MIG-` and a number that no other has; or why the driver does not tell it.
-    uuid: Result<String, String>,
-}
-
 /// A GPU that no worker has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SpareGpu {
@@ -75,19 +64,16 @@ impl Gpus {
     /// If there is no driver, or it has fewer GPUs than `slots` or none that can be used.
     pub(crate) fn find(slots: Option<u32>) -> anyhow::Result<Self> {
         let nvml = Nvml::init().map_err(without_driver)?;
-        // Also those that it does not let us use.
-        let count = nvml.device_count();
-        let count = count.context("the NVIDIA driver does not count its GPUs")?;
-        let all: Vec<Gpu> = (0..count).map(|index| identify(&nvml, index)).collect();
         let visible = env::var(VISIBLE).ok();
         warn_of_order(visible.as_deref(), env::var(ORDER.0).ok().as_deref());
-        let mut gpus = visible_of(&all, visible.as_deref());
+        let mut gpus = gpus::visible(&nvml, visible.as_deref())
+            .context("the NVIDIA driver does not count its GPUs")?;
         let found = gpus.len();
-        let refused: Vec<String> = gpus.iter().filter_map(Gpu::refusal).collect();
+        let refused: Vec<String> = gpus.iter().filter_map(Gpu::error).collect();
         ensure!(
             found > refused.len(),
             "no GPU can be used: the driver has {}, {VISIBLE} is {visible:?}{}{}",
-            all.len(),
+            nvml.device_count().unwrap_or(0),
             if refused.is_empty() { "" } else { "; " },
             refused.join("; ")
         );
@@ -204,7 +190,7 @@ impl Gpus {
             is_free.then_some((place, uuid))
         });
         let mut free = Vec::from_iter(free);
-        if count > 1 && free.iter().any(|(_, uuid)| uuid.starts_with(PART)) {
+        if count > 1 && free.iter().any(|(_, uuid)| uuid.starts_with(MIG_PREFIX)) {
             return Err(NoGpu::Slices);
         }
         free.sort_by_key(|(place, _)| (*place != own, *place));
@@ -243,24 +229,7 @@ impl State {
     fn why_not(&self, place: usize, gpu: &Gpu) -> Option<String> {
         let known = self.fault_of(gpu).or_else(|| self.failed.get(&place));
         let told = known.map(|why| format!("{}: {why}", gpu.name()));
-        gpu.refusal().or(told)
-    }
-}
-
-impl Gpu {
-    /// For people.
-    fn name(&self) -> String {
-        match (self.index, &self.uuid) {
-            (Some(index), _) => format!("GPU {index}"),
-            (None, Ok(uuid)) => uuid.clone(),
-            (None, Err(_)) => "a GPU".to_owned(),
-        }
-    }
-
-    /// Why the driver does not let us use it.
-    fn refusal(&self) -> Option<String> {
-        let why = self.uuid.as_ref().err()?;
-        Some(format!("{}: {why}", self.name()))
+        gpu.error().or(told)
     }
 }
 
@@ -274,19 +243,11 @@ impl SpareGpu {
 /// What a worker's environment needs to see this GPU alone.
 fn environment(uuid: &str) -> Vec<(String, String)> {
     let mut environment = vec![(VISIBLE.to_owned(), uuid.to_owned())];
-    if uuid.starts_with(PART) {
+    if uuid.starts_with(MIG_PREFIX) {
         // All parts of a GPU have its address on the bus, and NCCL refuses the same one twice on a host.
         environment.push((NCCL_HOST.to_owned(), uuid.to_owned()));
     }
     environment
-}
-
-fn identify(nvml: &Nvml, index: u32) -> Gpu {
-    let uuid = nvml.device_by_index(index).and_then(|device| device.uuid());
-    Gpu {
-        index: Some(index),
-        uuid: uuid.map_err(|error| error.to_string()),
-    }
 }
 
 /// The driver's management library counts GPUs by their places on the bus.
@@ -362,33 +323,6 @@ impl Drop for LentGpu {
             .used
             .retain(|place| !self.places.contains(place));
     }
-}
-
-/// The GPUs that `visible` names, in its order: by number or by the beginning of their identifier. What comes after one that there is not
-/// does not count (CUDA C++ Programming Guide, "CUDA Environment Variables"). Numbers are the driver's, as with
-/// `CUDA_DEVICE_ORDER=PCI_BUS_ID`, whatever that is.
-fn visible_of(all: &[Gpu], visible: Option<&str>) -> Vec<Gpu> {
-    let Some(visible) = visible else {
-        return all.to_vec();
-    };
-    let named = visible.split(',').map(str::trim);
-    let known = |name: &str| {
-        if name.starts_with(PART) {
-            return Some(Gpu {
-                index: None,
-                uuid: Ok(name.to_owned()),
-            });
-        }
-        let is_meant = |gpu: &&Gpu| match name.parse::<u32>() {
-            Ok(index) => gpu.index == Some(index),
-            Err(_) => {
-                let uuid = gpu.uuid.as_ref();
-                name.starts_with("GPU-") && uuid.is_ok_and(|uuid| uuid.starts_with(name))
-            }
-        };
-        all.iter().find(is_meant).cloned()
-    };
-    named.map_while(known).collect()
 }
 
 #[cfg(test)]

@@ -10,34 +10,13 @@ fn all() -> Vec<Gpu> {
         .to_vec()
 }
 
-fn seen(visible: Option<&str>) -> Vec<String> {
-    let gpus = visible_of(&all(), visible);
-    gpus.into_iter().map(|gpu| gpu.uuid.unwrap()).collect()
-}
-
-#[test]
-fn workers_get_the_gpus_that_cuda_would_show() {
-    assert_eq!(seen(None), ["GPU-aa11", "GPU-bb22", "GPU-bc33"]);
-    assert_eq!(seen(Some("2, 0")), ["GPU-bc33", "GPU-aa11"]);
-    assert_eq!(seen(Some("GPU-bc,1")), ["GPU-bc33", "GPU-bb22"]);
-    assert_eq!(
-        seen(Some("1,7,0")),
-        ["GPU-bb22"],
-        "nothing after one that is not there"
-    );
-    assert_eq!(seen(Some("MIG-5f,0")), ["MIG-5f", "GPU-aa11"]);
-    for none in ["", "-1", "NoDevFiles"] {
-        assert!(seen(Some(none)).is_empty(), "{none}");
-    }
-}
-
 fn shown(lent: &Option<LentGpu>) -> String {
     lent.as_ref().unwrap().environment()[0].1.clone()
 }
 
 #[test]
 fn each_worker_has_a_gpu_of_its_own_until_it_ends() {
-    let gpus = Gpus::of(visible_of(&all(), Some("2,0")));
+    let gpus = Gpus::of(vec![all().remove(2), all().remove(0)]);
     assert_eq!(gpus.count(), 2);
     let first = gpus.lend(SlotIndex(0), 1).unwrap();
     let second = gpus.lend(SlotIndex(1), 1).unwrap();
@@ -50,7 +29,7 @@ fn each_worker_has_a_gpu_of_its_own_until_it_ends() {
 
 #[test]
 fn gpu_that_cannot_be_used_is_left_out_and_named_once_there_is_no_other() {
-    let gpus = Gpus::of(visible_of(&all(), None));
+    let gpus = Gpus::of(all());
     let fault = |index, fault: Option<&str>| Device {
         index,
         fault: fault.map(str::to_owned),
@@ -69,7 +48,7 @@ fn gpu_that_cannot_be_used_is_left_out_and_named_once_there_is_no_other() {
 fn gpu_that_the_driver_refuses_costs_its_own_slot_alone() {
     let mut all = all();
     all[1].uuid = Err("its power cable is loose".to_owned());
-    let gpus = Gpus::of(visible_of(&all, Some("0,1,2")));
+    let gpus = Gpus::of(all);
     assert_eq!(gpus.count(), 3);
     assert_eq!(gpus.unusable(), ["GPU 1: its power cable is loose"]);
     let lent = [1, 0].map(|slot| gpus.lend(SlotIndex(slot), 1).unwrap());
@@ -83,7 +62,7 @@ fn places(gpus: &Gpus) -> Vec<usize> {
 
 #[test]
 fn gpu_on_which_a_worker_ended_is_tried_first_and_left_out_if_it_fails() {
-    let gpus = Gpus::of(visible_of(&all(), None));
+    let gpus = Gpus::of(all());
     assert_eq!(places(&gpus), [0, 1, 2]);
     gpus.lend(SlotIndex(2), 1).unwrap().unwrap().suspect();
     let tried = gpus.to_try();
@@ -100,7 +79,14 @@ fn gpu_on_which_a_worker_ended_is_tried_first_and_left_out_if_it_fails() {
 
 #[test]
 fn parts_of_a_gpu_are_hosts_of_their_own_to_nccl() {
-    let gpus = Gpus::of(visible_of(&all(), Some("MIG-5f,MIG-60")));
+    let gpus = Gpus::of(
+        ["MIG-5f", "MIG-60"]
+            .map(|uuid| Gpu {
+                index: None,
+                uuid: Ok(uuid.to_owned()),
+            })
+            .into(),
+    );
     let hosts = [0, 1].map(|slot| {
         let lent = gpus.lend(SlotIndex(slot), 1).unwrap().unwrap();
         lent.environment().pop().unwrap()
