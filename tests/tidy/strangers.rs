@@ -6,11 +6,12 @@ use crate::tree::{File, Finding};
 const OWN_FOLDERS: [&str; 5] = ["Users", "builds", "home", "root", "work"];
 
 /// Hosts that everybody can reach, and that a reader expects here.
-const HOSTS: [&str; 20] = [
+const HOSTS: [&str; 21] = [
     "arxiv.org",
     "crates.io",
     "docs.rs",
     "doc.rust-lang.org",
+    "download.pytorch.org",
     "eslint.org",
     "git-lfs.github.com",
     "github.com",
