@@ -1,22 +1,23 @@
 //! Several tasks of a Slurm step, as its variables describe them, share the GPUs of one host.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::Path;
+use std::process::Command;
+use std::{fs, thread};
 
-use harness::{Bench, Run};
+use convoy_gpu_stand_in::StandIn;
+use harness::{Bench, Run, binary, files_below, say_skipped};
 
 use crate::gpus::Gpus;
 
-/// Two tasks, which see these GPUs. Returns what the first has printed.
-fn run_step(
-    gpus: &Gpus,
-    visible: [&str; 2],
-    folder: &Path,
-    line: impl Fn(usize) -> String,
-) -> String {
-    let tasks = [0, 1].map(|task| {
+/// Two tasks, which see these GPUs.
+fn step(gpus: &Gpus, visible: [&str; 2], line: impl Fn(usize) -> String) -> [Command; 2] {
+    [0, 1].map(|task| {
         let mut command = gpus.convoy();
-        command.args(line(task).split(' ')).current_dir(folder);
+        command.args(line(task).split(' '));
         command.envs([
+            ("HF_HUB_OFFLINE", "1"),
             ("SLURM_JOB_ID", "7"),
             ("SLURM_STEP_ID", "0"),
             ("SLURM_STEP_NUM_NODES", "1"),
@@ -25,12 +26,29 @@ fn run_step(
         command
             .env("SLURM_PROCID", task.to_string())
             .env("CUDA_VISIBLE_DEVICES", visible[task]);
-        Run::start(command, folder)
+        command
+    })
+}
+
+/// As `--gpus-per-task=1` starts them where Slurm constrains devices.
+fn confined_step(gpus: &Gpus, line: &str) -> [Command; 2] {
+    let mut tasks = step(gpus, ["0"; 2], |_| line.to_owned());
+    for (index, task) in (0..).zip(&mut tasks) {
+        task.envs(StandIn::confined_to(index));
+    }
+    tasks
+}
+
+/// Returns the output of the first task, which must exit with `code`.
+fn run_step(tasks: [Command; 2], folder: &Path, code: i32) -> String {
+    let tasks = tasks.map(|mut task| {
+        task.current_dir(folder);
+        Run::start(task, folder)
     });
     let [first, second] = tasks.map(Run::wait);
     assert_eq!(
         (first.code, second.code),
-        (Some(0), Some(0)),
+        (Some(code), Some(0)),
         "{}\n{}",
         first.text,
         second.text
@@ -39,21 +57,183 @@ fn run_step(
     first.text
 }
 
+#[track_caller]
+fn assert_once(text: &str, phrases: &[&str]) {
+    for phrase in phrases {
+        assert_eq!(text.matches(phrase).count(), 1, "{phrase}: {text}");
+    }
+}
+
+fn logs(folder: &Path) -> String {
+    let files = files_below(folder).into_iter();
+    let logs = files.filter(|file| file.extension().is_some_and(|suffix| suffix == "log"));
+    logs.map(|log| fs::read_to_string(folder.join(log)).unwrap())
+        .collect()
+}
+
+fn with_cpu_augmentation(spec: String) -> String {
+    spec.replace("[training]", "augment = { grayscale = 0.5 }\n[training]")
+}
+
 #[test]
-fn tasks_of_a_step_get_one_worker_for_each_gpu() {
+fn tasks_of_a_step_get_one_worker_for_each_gpu_and_share_the_cpus() {
     let Some(gpus) = Gpus::at_least(2) else {
         return;
     };
     let bench = Bench::new();
-    let spec = bench.spec(1, |spec| spec);
-    let text = run_step(&gpus, ["0,1"; 2], bench.folder.path(), |_| {
-        format!("run {}", spec.display())
-    });
-    assert!(
-        text.contains("on 2 tasks with 2 GPUs and 1 coordinator"),
-        "{text}"
-    );
+    let spec = bench.spec(1, with_cpu_augmentation);
+    let tasks = step(&gpus, ["0,1"; 2], |_| format!("run {}", spec.display()));
+    let text = run_step(tasks, bench.folder.path(), 0);
+    assert_once(&text, &["on 2 tasks with 2 GPUs and 1 coordinator"]);
     assert!(text.contains("begins with 2 workers"), "{text}");
+    assert!(!text.contains("--gpu-bind"), "{text}");
+    let cpus = thread::available_parallelism().unwrap().get() / 2;
+    assert_eq!(text.contains("--cpus-per-gpu"), cpus < 3, "{text}");
+    let (logs, threads) = (logs(bench.folder.path()), cpus.clamp(2, 17) - 1);
+    assert!(
+        logs.contains(&format!("data threads start threads={threads}\n")),
+        "{logs}"
+    );
+}
+
+#[test]
+fn data_threads_take_all_but_one_of_the_cpus_of_a_slot() {
+    let Some(gpus) = Gpus::at_least(1) else {
+        return;
+    };
+    let (bench, mut command) = (Bench::new(), gpus.convoy());
+    command.env("CONVOY_SLOT_CPUS", "6");
+    let spec = bench.spec(1, with_cpu_augmentation);
+    let ended = bench.run_by(command, &spec, 1, &["--gpus"]).wait();
+    assert!(!ended.text.contains("--cpus-per-gpu"), "{}", ended.text);
+    let logs = logs(bench.folder.path());
+    assert!(logs.contains("data threads start threads=5\n"), "{logs}");
+}
+
+#[test]
+fn run_warns_once_of_hidden_gpus_and_an_old_driver_and_still_tries() {
+    let Some(gpus) = Gpus::stand_in(StandIn::new().cuda_version(11_080)) else {
+        return;
+    };
+    let bench = Bench::new();
+    let line = format!("run {}", bench.spec(1, |spec| spec).display());
+    let text = run_step(confined_step(&gpus, &line), bench.folder.path(), 0);
+    assert_once(&text, &["--gpu-bind=none", "CUDA up to 11.8"]);
+}
+
+#[test]
+fn doctor_prints_one_report_for_a_step_and_names_the_flags() {
+    let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let hub = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut tasks = confined_step(&gpus, "doctor");
+    for task in &mut tasks {
+        task.env_remove("HF_HUB_OFFLINE");
+        task.env(
+            "HF_ENDPOINT",
+            format!("http://{}", hub.local_addr().unwrap()),
+        );
+    }
+    thread::spawn(move || {
+        for status in ["200 OK", "503 Unavailable"] {
+            let (mut stream, _) = hub.accept().unwrap();
+            BufReader::new(&stream)
+                .lines()
+                .find(|line| line.as_ref().unwrap().is_empty());
+            write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n").unwrap();
+        }
+    });
+    let phrases = [
+        "PROBLEM binding",
+        "--gpu-bind=none",
+        "of RAM for each GPU",
+        "ok      Hub",
+        "HF_HUB_OFFLINE=1",
+        "ok      driver",
+        "ok      kernels",
+        "ok      locks",
+        "2 of 2 have reported",
+        "1 problem",
+    ];
+    assert_once(&run_step(tasks, folder.path(), 1), &phrases);
+    assert_eq!(files_below(folder.path()).len(), 0);
+
+    let mut tasks = confined_step(&gpus, "doctor");
+    for task in &mut tasks {
+        task.env("NCCL_P2P_DISABLE", "1");
+    }
+    run_step(tasks, folder.path(), 0);
+}
+
+#[test]
+fn doctor_names_the_build_of_torch_that_fits_the_driver() {
+    for (cuda, build, expected) in [
+        (
+            12_080,
+            "cu130",
+            "pip install torch==2.11.0+cu128 --index-url",
+        ),
+        (12_020, "cu130", "/whl/cu126"),
+        (12_080, "cu128", "ok      driver"),
+        (13_000, "cu126", "ok      driver"),
+        (13_000, "cpu", "/whl/cu130"),
+        (11_080, "cu126", "driver 580 or newer"),
+    ] {
+        let Some(gpus) = Gpus::stand_in(StandIn::new().cuda_version(cuda)) else {
+            return;
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let torch = folder.path();
+        fs::create_dir(torch.join("lib")).unwrap();
+        fs::write(torch.join("lib/libtorch_cpu.so"), "").unwrap();
+        fs::write(
+            torch.join("version.py"),
+            format!("__version__ = '2.11.0+{build}'"),
+        )
+        .unwrap();
+        let mut doctor = gpus.convoy();
+        doctor
+            .args(["doctor", "--gpus"])
+            .current_dir(torch)
+            .env("CONVOY_LIBTORCH", torch);
+        assert_once(&Run::start(doctor, torch).wait().text, &[expected]);
+    }
+}
+
+#[test]
+fn run_and_its_agent_warn_if_rdma_can_lock_too_little_memory() {
+    const WITH_RDMA: &str = r#"set -e; mkdir -p dev/infiniband dev/shm
+for name in null urandom; do touch dev/$name; mount --bind /dev/$name dev/$name; done
+mount --rbind dev /dev; ulimit -l 64; ulimit -Sl 32; exec "$@""#;
+    let Some(gpus) = Gpus::stand_in(StandIn::new()) else {
+        return;
+    };
+    let bench = Bench::new();
+    let with_rdma = |program: &Path| {
+        let mut command = Command::new("unshare");
+        command
+            .args(["-rm", "sh", "-c", WITH_RDMA, "sh"])
+            .arg(program)
+            .current_dir(&bench.folder);
+        gpus.offer_to(&mut command);
+        command
+    };
+    if !with_rdma(Path::new("true"))
+        .status()
+        .is_ok_and(|status| status.success())
+    {
+        return say_skipped("needs `unshare -rm`, which this machine forbids");
+    }
+    let spec = bench.spec(1, |spec| spec);
+    let ended = bench
+        .run_by(with_rdma(&binary("convoy")), &spec, 1, &["--gpus"])
+        .wait();
+    assert_eq!(ended.code, Some(0), "{}", ended.text);
+    for text in [ended.text, logs(bench.folder.path())] {
+        assert_once(&text, &["limited to 64 KiB", "LimitMEMLOCK=infinity"]);
+    }
 }
 
 #[test]
@@ -70,6 +250,6 @@ fn long_allreduce_across_nodes_with_gpus_goes_over_nccl() {
             task + 1
         )
     };
-    let text = run_step(&gpus, ["0", "1"], folder.path(), line);
+    let text = run_step(step(&gpus, ["0", "1"], line), folder.path(), 0);
     assert!(text.contains("on 2 nodes, over NCCL"), "{text}");
 }

@@ -223,3 +223,51 @@ fn libraries_that_lack_a_symbol_are_told_with_what_to_run() {
     let words = ["lack _ZN2at4sumE", "2.11.0", "convoy setup"];
     refused(&bench, &ended, &words);
 }
+
+/// Fails the system call as Lustre's `noflock` does. The journal bypasses libc's `flock`.
+const NO_FLOCK: &str = "#include <errno.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+__attribute__((constructor)) static void fail_flock(void) {
+  struct sock_filter rules[] = {
+    BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0),
+    BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_flock, 0, 1),
+    BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | ENOSYS),
+    BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+  };
+  prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+  prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, rules});
+}";
+
+#[test]
+fn work_folder_without_locks_is_refused_with_the_flag_to_change() {
+    let bench = Bench::new();
+    let folder = bench.folder.path();
+    fs::write(folder.join("noflock.c"), NO_FLOCK).unwrap();
+    let mut compile = Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-o", "noflock.so", "noflock.c"]);
+    assert!(compile.current_dir(folder).status().unwrap().success());
+    let spec = bench.spec(1, unchanged);
+    let spec = spec.to_str().unwrap();
+    for arguments in [
+        &["run", spec, "--workers=1"][..],
+        &["run", spec, "--nnodes=1"],
+        &["doctor", "--nnodes=1"],
+    ] {
+        let mut command = convoy();
+        command
+            .args(arguments)
+            .current_dir(folder)
+            .env("HF_HUB_OFFLINE", "1");
+        command.env("LD_PRELOAD", folder.join("noflock.so"));
+        let ended = harness::Run::start(command, folder).wait();
+        assert_eq!(ended.code, Some(1), "{}", ended.text);
+        assert!(
+            ended.text.contains("flock with --work-dir"),
+            "{}",
+            ended.text
+        );
+    }
+}
