@@ -1,5 +1,6 @@
 """A real Slurm whose nodes are network namespaces with host names of their own. They share the file system."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -18,9 +19,11 @@ SETTINGS = {
     "MpiDefault": "none",
     # Nothing that needs cgroups.
     "ProctrackType": "proctrack/linuxproc",
-    "TaskPlugin": "task/none",
+    "TaskPlugin": "task/affinity",
     "SelectType": "select/cons_tres",
-    "SelectTypeParameters": "CR_CPU",
+    "SelectTypeParameters": "CR_CPU_Memory",
+    "DefMemPerCPU": "1000",
+    "GresTypes": "gpu",
     "SlurmdParameters": "config_overrides",
     "ReturnToService": "2",
     # By default a lost node takes 300 s to be noticed, and a requeued job waits for 120 s.
@@ -28,7 +31,7 @@ SETTINGS = {
     "MessageTimeout": "3",
     "AuthInfo": "cred_expire=10",
     "SchedulerParameters": "sched_interval=2",
-    "NodeName": "n[1-3] CPUs=8",
+    "NodeName": "n[1-3] CPUs=32 RealMemory=200000 Gres=gpu:4",
     "PartitionName": "main Nodes=ALL Default=YES",
 }
 
@@ -41,6 +44,10 @@ def set_up():
     set_up_network({"head": HEAD, **NODES, **mapped}, "switch", HEAD, "127.0.0.1")
     places = {"StateSaveLocation": folder("slurm/state"), "SlurmdSpoolDir": home / "spool-%n"}
     (home / "slurm.conf").write_text("".join(f"{key}={value}\n" for key, value in {**SETTINGS, **places}.items()))
+    # Slurm schedules these GPUs but does not announce them to tasks, which so train on CPUs.
+    run("for index in 0 1 2 3; do mknod /run/gpu$index c 1 3; done")
+    (home / "gres.conf").write_text("Name=gpu File=/run/gpu[0-3] Flags=no_gpu_env\n")
+    os.environ["HF_HUB_OFFLINE"] = "1"
     os.environ["SLURM_CONF"] = str(home / "slurm.conf")
     run("mkdir /run/munge && mungekey --keyfile /run/munge/key")
     run("munged --key-file /run/munge/key --seed-file /run/munge/seed --log-file /run/munge/log")
@@ -49,6 +56,19 @@ def set_up():
         run(f"ip netns add {node} && ip link add {node} master switch up type veth peer name eth0 netns {node}")
         run(f"ip -n {node} address add {address}/24 dev eth0 && ip -n {node} link set eth0 up && ip -n {node} link set lo up")
     boot_nodes()
+
+
+@contextlib.contextmanager
+def second_network(name):
+    """Gives each node another interface."""
+    for node, address in NODES.items():
+        run(f"ip link add {node}-{name} master switch up type veth peer name {name} netns {node}")
+        run(f"ip -n {node} address add {address.replace('.77.', '.78.')}/24 dev {name} && ip -n {node} link set {name} up")
+    try:
+        yield
+    finally:
+        for node in NODES:
+            run(f"ip link delete {node}-{name}")
 
 
 def boot_nodes():

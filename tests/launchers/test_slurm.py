@@ -1,6 +1,7 @@
 """The commands of docs/slurm.md on a real Slurm; `cargo xtask test --long slurm` runs this."""
 
 import json
+import os
 import re
 import statistics
 import subprocess
@@ -19,7 +20,8 @@ SAVED = r"continues after step (\d+)"
 
 
 def documented(beginning):
-    return sandbox.documented("slurm.md", beginning)
+    flags = sandbox.documented("slurm.md", "GPUS=").split('"')[1]
+    return sandbox.documented("slurm.md", beginning).replace("$GPUS", flags)
 
 
 def wait_for(log, pattern, times=1):
@@ -111,7 +113,7 @@ class Slurm(unittest.TestCase):
     def test_error_is_printed_once_and_ends_all_tasks(self):
         write_job(self.path, 1)
         (self.path / "data/train-labels").unlink()
-        ended = attempt(documented("srun -N3 convoy run"), cwd=self.path)
+        ended = attempt(documented("srun -N3 $GPUS convoy run"), cwd=self.path)
         self.assertNotEqual(ended.returncode, 0)
         self.assertEqual(len([line for line in ended.stderr.splitlines() if line.startswith("error:")]), 1, ended.stderr)
         self.assertIn("train-labels", ended.stderr)
@@ -134,11 +136,60 @@ class Slurm(unittest.TestCase):
         self.assertEqual((ended.returncode, ended.stderr.count("each of the 3 tasks trains a job of its own")), (0, 1), ended.stderr)
         self.assertEqual(len(list((self.path / "checkpoints").iterdir())), 3)
 
+    def test_task_of_an_array_requeues_only_itself(self):
+        job, _ = self.submit(100_000, "sbatch --array=0-1 train.sbatch job.toml")
+        self.addCleanup(run, f"scancel {job}")
+        logs = [self.path / f"slurm-{job}_{task}.out" for task in (0, 1)]
+        for log in logs:
+            wait_for(log, "epoch 2/")
+        # The last task has the id of the array.
+        run(f"scancel --signal=TERM {job}_1")
+        wait_for(logs[1], "resumed from")
+        self.assertIn("Restarts=0", run(f"scontrol show job {job}_0"))
+
+    def on_terminal(self, line, typed=""):
+        write_job(self.path, 1)
+        log = self.path / "output"
+        script = ["script", "--quiet", "--flush", "--return", "--command", line, log]
+        with subprocess.Popen(script, cwd=self.path, text=True, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as terminal:
+            print(typed, file=terminal.stdin, flush=True)
+            self.assertEqual(terminal.wait(sandbox.TIMEOUT_S), 0, log.read_text())
+        return log.read_text()
+
+    def test_interactive_shell_trains_on_its_own_node_and_can_launch_on_all(self):
+        typed = "convoy run job.toml && srun --overlap bash -c 'convoy run job.toml; exit $?'; exit"
+        output = self.on_terminal("srun -N2 --pty env HISTFILE= bash --norc", typed)
+        self.assertEqual(re.findall(r"only this node|on \d tasks?", output), ["only this node", "on 1 task", "on 2 tasks"], output)
+
+    def test_script_on_a_terminal_trains_on_all_nodes(self):
+        self.assertIn("on 2 tasks", self.on_terminal("srun -N2 --pty bash -c 'convoy run job.toml; exit $?'"))
+
+    def test_run_names_its_interface_and_suggests_infiniband(self):
+        write_job(self.path, 1)
+        with slurm_cluster.second_network("ib0"):
+            default, chosen = (run(f"srun -N3 convoy run job.toml {flags} 2>&1", cwd=self.path) for flags in ("", "--local-addr ib0"))
+        self.assertIn("warning: gradients use eth0 [n1, n2, n3]; InfiniBand is up: add --local-addr ib0", default)
+        self.assertIn("gradients use ib0 [n1, n2, n3]\n", chosen)
+
+    def test_doctor_reports_once_on_what_the_flags_grant(self):
+        report = run(documented("srun -N3 $GPUS convoy doctor"), cwd=self.path)
+        for subject in ("CPUs", "memory", "network", "locks", "space", "Hub", "libtorch", "tasks"):
+            self.assertEqual(report.count(f"ok      {subject} "), 1, report)
+        if len(os.sched_getaffinity(0)) > 1:
+            self.assertNotIn("1 CPU for", report)
+        report = run("srun -N3 convoy doctor", cwd=self.path)
+        self.assertIn("1 CPU for each worker [n1, n2, n3]", report)
+
+    def test_doctor_names_the_flag_if_nodes_do_not_share_the_work_folder(self):
+        ended = attempt("srun -N3 sh -c 'convoy doctor --work-dir $SLURMD_NODENAME'", cwd=self.path)
+        self.assertEqual(ended.returncode, 1, ended.stderr)
+        self.assertRegex(ended.stdout, r"PROBLEM tasks +1 of 3 have reported\s+-> name a --work-dir")
+
     def test_benchmarks_run_inside_an_allocation(self):
         write_job(self.path, 1)
-        print(run(documented("srun -N3 convoy bench allreduce") + " --sizes 1KiB,1MiB --json allreduce.json", cwd=self.path))
+        print(run(documented("srun -N3 $GPUS convoy bench allreduce") + " --sizes 1KiB,1MiB --json allreduce.json", cwd=self.path))
         self.assertEqual(json.loads((self.path / "allreduce.json").read_text())["nodes"], ["n1", "n2", "n3"])
-        print(run(documented("srun -N3 convoy bench scaling") + " --seconds 2 --json scaling.json", cwd=self.path))
+        print(run(documented("srun -N3 $GPUS convoy bench scaling") + " --seconds 2 --json scaling.json", cwd=self.path))
         rows = json.loads((self.path / "scaling.json").read_text())["rows"]
         self.assertEqual([(row["workers"], row["nodes"]) for row in rows], [(1, 1), (2, 2), (3, 3)])
 
@@ -148,7 +199,7 @@ class Slurm(unittest.TestCase):
         python = f"env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX={folder('bytecode')} {sys.executable}"
         torchrun = f"{python} -m torch.distributed.run --nnodes 3 --rdzv-backend c10d --rdzv-endpoint n1 {ROOT}/tests/launchers/first_step.py"
         # Convoy's line comes later than its first step, with the first report of one.
-        contenders = {"convoy": (documented("srun -N3 convoy run"), r"step [1-9]"), "torchrun": (f"srun -N3 {torchrun}", "step 1 is done")}
+        contenders = {"convoy": (documented("srun -N3 $GPUS convoy run"), r"step [1-9]"), "torchrun": (f"srun -N3 {torchrun}", "step 1 is done")}
         seconds = {name: [] for name in contenders}
         # The first round fills the caches.
         for _ in range(4):
