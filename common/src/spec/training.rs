@@ -95,8 +95,9 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.0001, max = 1.0))]
     pub adversarial_epsilon: Option<f64>,
-    /// Threads of each worker that read, decode and change images. Default: 1; on a GPU 8, if images are
-    /// decoded or need augmentations that run on the CPU.
+    /// Threads of each worker that read, decode and change images. Default: 1; on a GPU the
+    /// worker's CPUs minus one (1 to 16), if images are decoded or need augmentations that run on
+    /// the CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 256))]
     pub data_threads: Option<u32>,
