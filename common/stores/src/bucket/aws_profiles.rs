@@ -41,10 +41,9 @@ impl Profiles {
     }
 
     pub(super) fn get(&self, profile: &str, key: &str) -> Option<&str> {
-        let mut values = self
-            .sections(profile)
-            .filter_map(|section| section.get(key));
-        values.find(|value| !value.is_empty())
+        let mut pairs = self.sections(profile).flat_map(Properties::iter);
+        let found = pairs.find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_empty());
+        found.map(|(_, value)| value)
     }
 
     /// A setting of the selected profile: in its `services`, under its `s3`, or for all services.
@@ -56,7 +55,9 @@ impl Profiles {
         let mut settings = blocks.into_iter().flatten().flat_map(str::lines);
         let nested = settings.find_map(|line| {
             let (key, value) = line.split_once('=')?;
-            (key.trim() == name).then_some(value.trim())
+            key.trim()
+                .eq_ignore_ascii_case(name)
+                .then_some(value.trim())
         });
         nested.or(get(name))
     }

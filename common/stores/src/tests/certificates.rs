@@ -72,7 +72,7 @@ fn read_with_profile(server: &Server, pem: &str) -> Result<String, crate::StoreE
     fs::write(home.path().join("ca.pem"), pem).unwrap();
     fs::write(
         home.path().join("config"),
-        "[default]\nca_bundle = ~/ca.pem",
+        "[default]\nCA_Bundle = ~/ca.pem",
     )
     .unwrap();
     let environment = environment(&[
