@@ -4,10 +4,10 @@
 #include <ATen/Context.h>
 #include <c10/core/Event.h>
 #include <c10/core/impl/VirtualGuardImpl.h>
+#include <dirent.h>
 #include <dlfcn.h>
 #include <unistd.h>
 
-#include <filesystem>
 #include <memory>
 #include <string>
 #include <vector>
@@ -22,12 +22,15 @@ c10::Stream current_stream(int8_t ordinal) { return c10::impl::VirtualGuardImpl(
 // NVRTC, which compiles kernels such as `prod` at run time, opens its built-ins by name and has no
 // search path of its own. It finds them once they are loaded. They lie with NVIDIA's wheels, or
 // beside a libtorch that is no wheel; where neither has them, the dynamic linker may.
-void load_nvrtc_builtins(const std::filesystem::path& libraries) {
-  for (const auto& folder : {libraries / "../../nvidia/cu13/lib", libraries}) {
-    std::error_code missing;
-    for (const auto& file : std::filesystem::directory_iterator(folder, missing)) {
-      if (file.path().filename().string().rfind("libnvrtc-builtins.so.", 0) != 0) continue;
-      TORCH_CHECK(dlopen(file.path().c_str(), RTLD_NOW) != nullptr, dlerror());
+void load_nvrtc_builtins(const std::string& libraries) {
+  for (const auto& folder : {libraries + "../../nvidia/cu13/lib/", libraries}) {
+    // Not std::filesystem, which the libstdc++ of manylinux_2_28 lacks.
+    const std::unique_ptr<DIR, int (*)(DIR*)> listing(opendir(folder.c_str()), closedir);
+    if (!listing) continue;
+    while (const dirent* entry = readdir(listing.get())) {
+      const std::string name = entry->d_name;
+      if (name.rfind("libnvrtc-builtins.so.", 0) != 0) continue;
+      TORCH_CHECK(dlopen((folder + name).c_str(), RTLD_NOW) != nullptr, dlerror());
     }
   }
 }
@@ -45,8 +48,9 @@ char* convoy_load_cuda() {
   // Found beside what is loaded, so that both are of one build.
   Dl_info found;
   if (dladdr(reinterpret_cast<void*>(&at::globalContext), &found) == 0) return convoy::copy_message("libtorch_cpu.so can't be found");
-  std::string path = found.dli_fname;
-  path = path.substr(0, path.rfind('/') + 1) + "libtorch_cuda.so";
+  const std::string loaded = found.dli_fname;
+  const std::string libraries = loaded.substr(0, loaded.rfind('/') + 1);
+  const std::string path = libraries + "libtorch_cuda.so";
   if (access(path.c_str(), R_OK) != 0) {
     return convoy::copy_message(
         "there is no " + path + ", so that this libtorch is one for processors: install torch 2.11.0 for CUDA (`pip install torch==2.11.0`), "
@@ -54,8 +58,10 @@ char* convoy_load_cuda() {
   }
   if (dlopen(path.c_str(), RTLD_NOW | RTLD_GLOBAL) == nullptr) return convoy::copy_message(dlerror());
   return convoy::guarded([&] {
-    load_nvrtc_builtins(std::filesystem::path(path).parent_path());
-    TORCH_CHECK(at::hasCUDA(), "libtorch has its part for CUDA and finds no GPU: look whether `nvidia-smi` lists one that CUDA_VISIBLE_DEVICES allows");
+    load_nvrtc_builtins(libraries);
+    TORCH_CHECK(at::hasCUDA(),
+                "libtorch is built for CUDA but finds no GPU: check that `nvidia-smi` lists one that CUDA_VISIBLE_DEVICES allows. "
+                "If it does, the driver may be too old for this torch: `convoy doctor` names the torch build that fits");
   });
 }
 
