@@ -24,7 +24,7 @@ def build_wheel(wheel_directory: str, config_settings: object = None, metadata_d
         if not shutil.which(program, path=environment["PATH"]):
             sys.exit(f"error: building Convoy needs {program}: {cure}; or install a wheel, which needs no compiler")
     with tempfile.TemporaryDirectory() as folder:
-        if subprocess.call(["cargo", "xtask", "dist", "--wheel-only", "--out", folder, "--for-python", sys.executable], env=environment):
+        if subprocess.call(["cargo", "xtask", "dist", "--wheel-only", "--system-compiler", "--out", folder, "--for-python", sys.executable], env=environment):
             sys.exit("error: `cargo xtask dist` failed; the lines above say why")
         (wheel,) = Path(folder).glob("*.whl")
         shutil.copy(wheel, wheel_directory)

@@ -2,6 +2,7 @@
 
 mod deb;
 mod image;
+mod manylinux;
 mod wheel;
 
 use std::fs;
@@ -43,6 +44,10 @@ pub(crate) struct Wanted {
     /// Leave out the images, and the .deb, which needs dpkg-deb.
     #[arg(long)]
     wheel_only: bool,
+    /// Build with this system's compiler, for systems as new as this one, instead of with
+    /// conda-forge's for glibc 2.28.
+    #[arg(long)]
+    system_compiler: bool,
     /// The images to write as OCI archives.
     #[arg(
         long,
@@ -72,9 +77,7 @@ pub(crate) fn run(
         .map(|found| found.folder);
     setup::build_only(workspace, named.or(found.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
-    steps.run("build", "the programs, fully optimised", || {
-        commands::run(&mut build(workspace), "the build").map(|()| Ending::Done)
-    })?;
+    build_programs(workspace, wanted, steps)?;
     let out = wanted
         .out
         .clone()
@@ -107,6 +110,29 @@ pub(crate) fn run(
     })?;
     let mut images = wanted.images.iter().filter(|_| !wanted.wheel_only);
     images.try_for_each(|variant| pack_image(workspace, *variant, &out, steps))
+}
+
+fn build_programs(workspace: &Workspace, wanted: &Wanted, steps: &mut Steps) -> Result<()> {
+    let mut build = build(workspace);
+    if !wanted.system_compiler {
+        steps.run(
+            "toolchain",
+            "GCC for manylinux, into .tools; 650 MB",
+            || {
+                manylinux::use_toolchain(&workspace.tools().join("manylinux"), &mut build)
+                    .context("cannot install the toolchain; --system-compiler builds without it")
+            },
+        )?;
+    }
+    steps.run("build", "the programs, fully optimised", || {
+        commands::run(&mut build, "the build")?;
+        if !wanted.system_compiler {
+            for program in PROGRAMS {
+                manylinux::check(&workspace.target.join(PROFILE).join(program))?;
+            }
+        }
+        Ok(Ending::Done)
+    })
 }
 
 fn pack_image(
@@ -171,13 +197,7 @@ fn fill(workspace: &Workspace, bin: &Path, share: &Path) -> Result<u32> {
         &share.join("doc").join(NAME).join("copyright"),
         &(read(workspace, "LICENSE-MIT")? + &read(workspace, "LICENSE-APACHE")? + JPEG_CREDIT),
     )?;
-    let headers = commands::capture(
-        Command::new("objdump")
-            .arg("-p")
-            .args(PROGRAMS.map(|program| bin.join(program))),
-        "objdump",
-    )?;
-    oldest_glibc(&headers).context("the programs name no version of glibc")
+    manylinux::oldest_glibc(&PROGRAMS.map(|program| bin.join(program)))
 }
 
 /// Copies a program without its symbols, which are half of it.
@@ -187,20 +207,6 @@ pub(crate) fn strip(from: &Path, to: &Path) -> Result<()> {
         "taking the symbols away",
     )
     .map(drop)
-}
-
-/// By the versions of symbols. Those of libstdc++ count as the glibc that distributions ship them with.
-fn oldest_glibc(headers: &str) -> Option<u32> {
-    let needed = |word: &str| match word.strip_prefix("GLIBCXX_3.4.") {
-        Some(minor) => match minor.parse().ok()? {
-            ..29_u32 => Some(31),
-            29 => Some(34),
-            30 => Some(35),
-            _ => Some(39),
-        },
-        None => word.strip_prefix("GLIBC_2.")?.parse().ok(),
-    };
-    headers.split_whitespace().filter_map(needed).max()
 }
 
 /// Without keys, data and checkpoints that somebody made among the examples.
@@ -279,15 +285,6 @@ mod tests {
                 "{file} lacks {text}"
             );
         }
-    }
-
-    #[test]
-    fn newest_symbol_decides_which_systems_a_package_is_for() {
-        assert_eq!(
-            oldest_glibc("02 GLIBC_2.2.5\n03 GLIBC_2.34\n04 GLIBC_2.9 GLIBCXX_3.4.21"),
-            Some(34)
-        );
-        assert_eq!(oldest_glibc("GLIBC_2.34 GLIBCXX_3.4.30"), Some(35));
     }
 
     #[test]

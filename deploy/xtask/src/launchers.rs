@@ -4,13 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use convoy_setup::commands;
 
 use crate::dist::{Image, Variant};
 use crate::steps::{Ending, Steps};
 use crate::workspace::Workspace;
-use crate::{python, system_packages};
+use crate::{conda, python, system_packages};
 
 const SLURM_PACKAGES: [(&str, &str); 2] = [
     ("slurm-wlm", "/usr/sbin/slurmctld"),
@@ -55,7 +55,8 @@ pub(crate) fn kubernetes(workspace: &Workspace, steps: &mut Steps) -> Result<()>
         "containerd, the control plane and Helm: 1 GB",
         || {
             system_packages::establish_files(&KUBERNETES_PACKAGES)?;
-            install_tools(&tools)
+            let files = ["bin/kubelet", "bin/helm", "bin/etcd", "bin/coredns"];
+            conda::install(&tools, &KUBERNETES_TOOLS, &files)
         },
     )?;
     steps.run(
@@ -94,32 +95,4 @@ fn script(workspace: &Workspace, name: &str) -> Result<Command> {
         .env("CONVOY_BIN_DIR", programs(workspace))
         .env("CONVOY_LIBTORCH", workspace.libtorch_link());
     Ok(script)
-}
-
-fn install_tools(folder: &Path) -> Result<Ending> {
-    if ["kubelet", "helm", "etcd", "coredns"]
-        .iter()
-        .all(|tool| folder.join("bin").join(tool).exists())
-    {
-        return Ok(Ending::AlreadyRight("nothing is missing".to_owned()));
-    }
-    let mut create = Command::new("micromamba");
-    create.args([
-        "create",
-        "--yes",
-        "--quiet",
-        "--channel",
-        "conda-forge",
-        "--prefix",
-    ]);
-    create.arg(folder).args(KUBERNETES_TOOLS);
-    let created = commands::capture(&mut create, "micromamba");
-    created.with_context(|| {
-        format!(
-            "install micromamba, or put these into {}/bin: {}",
-            folder.display(),
-            KUBERNETES_TOOLS.join(" ")
-        )
-    })?;
-    Ok(Ending::Done)
 }

@@ -3,6 +3,7 @@
 //! Nothing here needs libtorch; whatever is fetched lands whole under `.libtorch`, `.data` or `.tools` or not at all.
 
 mod browser;
+mod conda;
 mod dist;
 mod fuzz;
 mod gpu_bundle;
