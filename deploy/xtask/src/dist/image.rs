@@ -178,6 +178,8 @@ fn configuration(layers: &[Value]) -> Value {
                 "PATH=/usr/local/bin",
                 format!("CONVOY_LIBTORCH=/{PACKAGES}/torch"),
                 "NVIDIA_DRIVER_CAPABILITIES=compute,utility",
+                // GKE mounts the driver here, and leaves the search path to the image.
+                "LD_LIBRARY_PATH=/usr/local/nvidia/lib64",
             ],
             "Labels": {
                 "org.opencontainers.image.description": SUMMARY,
