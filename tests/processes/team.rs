@@ -229,6 +229,8 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
     let (code, log) = team.ended(2);
     assert_eq!(code, Some(1));
     assert!(log.contains("node gpu was revoked"), "{log}");
+    let nodes = team.run(1, "convoy nodes -o json");
+    assert!(nodes.contains(r#""state": "revoked""#), "{nodes}");
     assert!(
         team.try_run(2, &join)
             .unwrap_err()
@@ -237,6 +239,7 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
     let again = team.run(1, "convoy cluster token node");
     team.start(2, &again);
     goes_on(&team, 1, 1);
+    assert!(!team.run(1, "convoy nodes").contains("revoked"));
 }
 
 #[test]

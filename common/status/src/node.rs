@@ -74,6 +74,8 @@ pub enum NodeState {
     Drained,
     /// Nothing is heard of its agent.
     Lost,
+    /// Its certificate was revoked, and it has not joined again.
+    Revoked,
 }
 
 /// A slot that is held.
@@ -167,6 +169,7 @@ impl From<v1::NodeView> for Node {
         });
         let withheld = node.withheld.as_ref();
         let state = match (&node.lost, &node.drains) {
+            (Some(_), _) if node.is_revoked => NodeState::Revoked,
             (Some(_), _) => NodeState::Lost,
             (None, Some(_)) if node.is_drained => NodeState::Drained,
             (None, Some(_)) => NodeState::Drains,

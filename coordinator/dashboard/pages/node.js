@@ -53,6 +53,7 @@ export function nodePage({ id, signal, refresh, go }) {
     switch (node.state) {
       case 'alive':
       case 'unusable': return button('Drain', questions(drainDialog));
+      case 'revoked':
       case 'lost': return button('Remove', questions(removeDialog));
       default: return button('Undo drain', undo);
     }

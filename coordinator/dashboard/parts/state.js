@@ -18,6 +18,7 @@ const SIGNS = {
   drains: ['leave', 'warn', 'draining'],
   drained: ['done', 'warn'],
   lost: ['wrong', 'bad'],
+  revoked: ['stop', 'warn'],
   leads: ['run', 'good', 'leader'],
   follows: ['done', 'good', 'follower'],
   silent: ['wrong', 'bad', 'not responding'],

@@ -26,6 +26,9 @@ pub struct Node {
     /// Why its agent is about to go, if it is: until its next life.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving: Option<String>,
+    /// Whether it is lost because its certificate was revoked: until it registers again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_revoked: bool,
 }
 
 /// What an agent offers, and what it is.

@@ -32,7 +32,8 @@ impl ClusterVersion {
     pub const PORTABLE: Self = Self(5);
 
     /// Copies of checkpoints are verified, and their loss is recorded. A job is queued again after
-    /// a start on a bad node, slow workers are events, and a quota ends with its user.
+    /// a start on a bad node, slow workers are events, a quota ends with its user, and revoked
+    /// nodes are marked.
     pub const DURABLE: Self = Self(6);
 
     /// The newest one that this build knows.

@@ -73,6 +73,7 @@ pub fn node_state(state: NodeState) -> Cell {
         NodeState::Unusable => Cell::new("unusable").fg(Color::Red),
         NodeState::Drains => Cell::new("drains").fg(Color::Yellow),
         NodeState::Drained => Cell::new("drained").fg(Color::Yellow),
+        NodeState::Revoked => Cell::new("revoked").fg(Color::Yellow),
         NodeState::Lost => Cell::new("lost").fg(Color::Red),
     }
 }

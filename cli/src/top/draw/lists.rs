@@ -30,6 +30,7 @@ pub(super) fn nodes(top: &mut Top, ink: Ink, frame: &mut Frame<'_>, area: Rect) 
             NodeState::Unusable => ("unusable", ink.bad()),
             NodeState::Drains => ("drains", ink.doubtful()),
             NodeState::Drained => ("drained", ink.doubtful()),
+            NodeState::Revoked => ("revoked", ink.doubtful()),
             NodeState::Lost => ("lost", ink.bad()),
         };
         let cells = [

@@ -120,6 +120,7 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
     v1::NodeView {
         node_id: node.id.to_string(),
         lost: node.lost,
+        is_revoked: node.is_revoked,
         slots: node.slots,
         used: node.used.iter().map(slot_use).collect(),
         advertised_host: node.advertised_host,

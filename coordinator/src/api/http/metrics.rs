@@ -120,12 +120,13 @@ async fn nodes(registry: &mut Registry, api: &Api) -> Result<(), Refusal> {
                 NodeState::Drains => "drains",
                 NodeState::Drained => "drained",
                 NodeState::Lost => "lost",
+                NodeState::Revoked => "revoked",
             };
             by_state
                 .get_or_create(&vec![("state", state.to_owned())])
                 .inc();
             warnings.inc_by(node.warnings.len() as i64);
-            if node.state != NodeState::Lost {
+            if !matches!(node.state, NodeState::Lost | NodeState::Revoked) {
                 slots.inc_by(node.slots.into());
             }
             used.inc_by(i64::try_from(node.used.len()).unwrap_or(i64::MAX));

@@ -17,7 +17,12 @@ impl Cluster {
     }
 
     pub(super) fn change_accounts(&mut self, change: AccountChange) -> Answer {
-        self.accounts.apply(change).map_err(Refusal::Account)?;
+        self.accounts
+            .apply(change.clone())
+            .map_err(Refusal::Account)?;
+        if let AccountChange::RevokeNode { node } = change {
+            self.mark_revoked(&node);
+        }
         self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)
     }

@@ -110,6 +110,7 @@ impl Cluster {
         }
         if let Some(known) = self.nodes.get_mut(&agent.node) {
             known.state = NodeState::Alive;
+            known.is_revoked = false;
             known.offer = offer;
         }
         Outcome::Done
@@ -177,6 +178,18 @@ impl Cluster {
             node.state = NodeState::Lost { reason };
         }
         Ok(Outcome::Done)
+    }
+
+    /// An agent that uses the cluster key has no certificate to lose, and stays connected.
+    pub(super) fn mark_revoked(&mut self, id: &NodeId) {
+        if self.version >= ClusterVersion::DURABLE
+            && let Some(node) = self.nodes.get_mut(id)
+            && node.offer.has_certificate
+        {
+            let reason = "an admin revoked its certificate".to_owned();
+            node.state = NodeState::Lost { reason };
+            node.is_revoked = true;
+        }
     }
 
     pub(super) fn agent_leaves(&mut self, agent: &AgentRef, reason: String) -> Answer {
@@ -299,6 +312,7 @@ fn alive(
         retired,
         drained,
         leaving: None,
+        is_revoked: false,
     }
 }
 

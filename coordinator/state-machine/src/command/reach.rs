@@ -1,5 +1,7 @@
 //! How far the consequences of a command reach.
 
+use convoy_common::accounts::AccountChange;
+
 use super::Command;
 
 /// What has to be looked at again after a command.
@@ -16,6 +18,7 @@ impl Command {
     #[must_use]
     pub fn reach(&self) -> Reach {
         match self {
+            Self::ChangeAccounts(AccountChange::RevokeNode { .. }) => Reach::Decided,
             Self::AnnotateJob { .. }
             | Self::RemoveJob { .. }
             | Self::RecordProgress { .. }

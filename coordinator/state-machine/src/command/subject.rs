@@ -1,5 +1,6 @@
 //! Which job or node a command is about.
 
+use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{JobId, NodeId};
 
 use super::{AgentRef, Command, NodeRemoval};
@@ -21,6 +22,7 @@ impl Command {
             ..
         }
         | Self::DrainNode { node, .. }
+        | Self::ChangeAccounts(AccountChange::RevokeNode { node })
         | Self::RemoveNode { node }
         | Self::ForgetNode(NodeRemoval { node, .. })) = self
         else {

@@ -177,6 +177,30 @@ fn node_is_revoked_with_all_join_tokens_even_if_it_never_registered() {
 }
 
 #[test]
+fn node_is_marked_as_revoked_until_it_registers_again() {
+    for (version, has_certificate, is_marked) in [
+        (ClusterVersion::DURABLE, true, true),
+        (ClusterVersion::DURABLE, false, false),
+        (ClusterVersion::PORTABLE, true, false),
+    ] {
+        let mut cluster = submitted();
+        cluster
+            .apply(Command::SetClusterVersion { version })
+            .unwrap();
+        register(&mut cluster, "a", has_certificate);
+        change(&mut cluster, AccountChange::RevokeNode { node: node("a") }).unwrap();
+        let known = cluster.node(&node("a")).unwrap();
+        assert_eq!(
+            (known.is_revoked, known.is_alive()),
+            (is_marked, !is_marked)
+        );
+        register(&mut cluster, "a", has_certificate);
+        let known = cluster.node(&node("a")).unwrap();
+        assert!(known.is_alive() && !known.is_revoked);
+    }
+}
+
+#[test]
 fn coordinator_id_is_reserved_once() {
     let reserve = AccountChange::ReserveCoordinator { id: ReplicaId(2) };
     let mut cluster = submitted();

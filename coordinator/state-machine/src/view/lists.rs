@@ -71,6 +71,8 @@ pub struct NodeView {
     pub id: NodeId,
     /// Why it is not there; none while it is alive.
     pub lost: Option<String>,
+    /// Whether it is lost because its certificate was revoked.
+    pub is_revoked: bool,
     /// Why its workers leave it and no others are placed on it; none while that is not so.
     pub drains: Option<String>,
     /// Whether it drains, and no worker is left. The leader also waits for copies of its files.
@@ -171,6 +173,7 @@ pub fn node_view(cluster: &Cluster, id: &NodeId, node: &Node) -> NodeView {
             NodeState::Alive => None,
             NodeState::Lost { reason } => Some(reason.clone()),
         },
+        is_revoked: node.is_revoked,
         drains: node.drains().map(str::to_owned),
         is_drained: node.drains().is_some() && !cluster.has_workers_on(id),
         slots: offer.slots,
