@@ -103,6 +103,11 @@ fn is_ready(report: &mut Report, node: &v1::NodeView, skew_ms: Result<u64, Strin
             "`convoy ps --all` has the warning of each job, with its cause",
         );
     }
+    if node.is_revoked {
+        let hint = format!("join it with a new token, or remove it with `convoy forget {name}`");
+        report.note("node", &format!("{name} is revoked"), &hint);
+        return false;
+    }
     if let Some(reason) = &node.lost {
         report.problem(
             "node",
