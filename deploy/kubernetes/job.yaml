@@ -34,6 +34,7 @@ spec:
         runAsNonRoot: true
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: convoy
           image: convoy:0.1.0-cuda
@@ -47,8 +48,13 @@ spec:
             - --resume-or-start
             - --gpus
           resources:
+            # The minimum for each GPU. Pods without requests are evicted first.
+            requests: {cpu: 2, memory: 8Gi}
             limits:
               nvidia.com/gpu: 1
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: files, mountPath: /work}
             - {name: key, mountPath: /secret, readOnly: true}

@@ -67,6 +67,7 @@ def set_up():
     start_node(home)
     eventually("the node is ready", lambda: attempt("kubectl wait --for=condition=Ready node/node1 --timeout=1s").returncode == 0)
     eventually("pods can be made", lambda: attempt("kubectl get serviceaccount default").returncode == 0)
+    run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted pod-security.kubernetes.io/warn=restricted")
 
 
 def isolate_host():

@@ -4,6 +4,13 @@
 {{- $devices := dict -}}
 {{- if gt (int $own.gpus) 0 }}{{ $_ := set $devices "nvidia.com/gpu" $own.gpus }}{{ end -}}
 {{- with $own.rdma.resource }}{{ $_ := set $devices . $own.rdma.count }}{{ end -}}
+{{- /* Pods without requests are evicted first. A default must not exceed the user's limit. */ -}}
+{{- $resources := mergeOverwrite (dict "limits" $devices) (deepCopy $own.resources) -}}
+{{- range $resource, $amount := dict "cpu" (mul 2 $own.gpus) "memory" (printf "%dGi" (mul 8 $own.gpus)) -}}
+{{- $requests := $resources.requests | default dict -}}
+{{- $isSet := or (hasKey $requests $resource) (hasKey ($resources.limits | default dict) $resource) -}}
+{{- if and (gt (int $own.gpus) 0) (not $isSet) }}{{ $_ := set $resources "requests" (set $requests $resource $amount) }}{{ end -}}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -71,15 +78,11 @@ spec:
             - {name: metrics, containerPort: 7710}
             - {name: copies, containerPort: 7799}
           {{- include "convoy.probes" "metrics" | nindent 10 }}
-          resources: {{ mergeOverwrite (dict "limits" $devices) (deepCopy $own.resources) | toJson }}
+          resources: {{ toJson $resources }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-              {{- if $own.rdma.resource }}
-              add: [IPC_LOCK]
-              {{- end }}
+            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/convoy}
             - {name: config, mountPath: /etc/convoy, readOnly: true}
