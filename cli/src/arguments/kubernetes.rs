@@ -15,6 +15,12 @@ pub(crate) enum KubernetesCommand {
     Coordinator(Box<CoordinatorPod>),
     /// Get a certificate, and start an agent.
     Agent(AgentPod),
+    /// Pass the backup on standard input to this pod's coordinator, which is waiting for it.
+    Recover {
+        /// Folder on the pod's volume.
+        #[arg(long, value_name = "FOLDER", default_value = "/var/lib/convoy")]
+        dir: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -34,6 +40,9 @@ pub(crate) struct CoordinatorPod {
     /// The Secret, in the pod's namespace, that is filled when the cluster is created.
     #[arg(long, value_name = "NAME")]
     pub(crate) secret: String,
+    /// Instead of creating an empty cluster, wait for `convoy kubernetes recover`.
+    #[arg(long)]
+    pub(crate) recover: bool,
 }
 
 #[derive(Debug, Args)]

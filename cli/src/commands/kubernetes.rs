@@ -3,9 +3,11 @@
 
 mod agent;
 mod coordinator;
+mod recovery;
 mod secret;
 
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -22,23 +24,29 @@ const RETRY_PERIOD: Duration = Duration::from_millis(500);
 const NOTICE_PERIOD: Duration = Duration::from_secs(60);
 
 pub(crate) fn kubernetes(command: &KubernetesCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        KubernetesCommand::Coordinator(pod) => {
+            start("convoy-coordinator", coordinator::prepare(pod))
+        }
+        KubernetesCommand::Agent(pod) => start("convoy-agent", agent::prepare(pod)),
+        KubernetesCommand::Recover { dir } => recovery::receive(dir).map(|()| ExitCode::SUCCESS),
+    }
+}
+
+/// Replaces this process with `program`, once `prepare` has returned its configuration file.
+fn start(
+    program: &str,
+    prepare: impl Future<Output = anyhow::Result<PathBuf>>,
+) -> anyhow::Result<ExitCode> {
     let prepared = block_on(async {
         // The first process of a container gets only the signals that it handles.
         let mut interrupts = Interrupts::listen()?;
-        let prepare = async {
-            anyhow::Ok(match command {
-                KubernetesCommand::Coordinator(pod) => {
-                    ("convoy-coordinator", coordinator::prepare(pod).await?)
-                }
-                KubernetesCommand::Agent(pod) => ("convoy-agent", agent::prepare(pod).await?),
-            })
-        };
         tokio::select! {
             prepared = prepare => prepared.map(Ok),
             interrupt = interrupts.next() => Ok(Err(interrupt)),
         }
     })?;
-    let (program, config) = match prepared {
+    let config = match prepared {
         Ok(prepared) => prepared,
         Err(interrupt) => return Ok(ExitCode::from(interrupt.exit_code())),
     };

@@ -19,6 +19,8 @@ podSecurityContext:
 coordinators:
   # Three tolerate the loss of one.
   replicas: 3
+  # Wait for a backup instead of creating an empty cluster. No effect once the cluster exists.
+  recover: false
   storage:
     size: 10Gi
     # Empty takes the default class. Choose one with a fast fsync.
@@ -44,7 +46,8 @@ agents:
   drainSeconds: 60
   # Of /dev/shm, which NCCL uses within a node. It counts toward the pod's memory.
   shmSize: 2Gi
-  # Use the node's network, with at most one agent on each node.
+  # Use the node's network, with at most one agent on each node. Needs the Pod Security level
+  # `privileged`.
   hostNetwork: false
   # The interface over which workers reach each other; by default that of the pod's address.
   interface: ""
@@ -56,6 +59,8 @@ agents:
   storage:
     size: 100Gi
     className: ""
+  # Each GPU requests 2 CPUs and 8Gi of memory. A request or limit here replaces that resource's
+  # default. Decoding photos needs more CPUs.
   resources: {}
   runtimeClassName: ""
   nodeSelector: {}
@@ -77,7 +82,7 @@ tls:
   siteSecret: ""
 
 # For the dashboard and the command line. The annotations that name the backend's protocols are
-# those of ingress-nginx.
+# those of ingress-nginx, which is retired; docs/kubernetes.md describes TLS passthrough instead.
 ingress:
   enabled: false
   host: ""

@@ -5,7 +5,8 @@
 //! **Invariant:** a cluster counts as created only once its authority is in the Secret. That is put
 //! there only while the Secret has none, and after all other pods have noted in it that they have
 //! no data. So no loss of volumes, or of the Secret, starts a second cluster: a pod without data
-//! takes a new id in the one that exists, or waits for it.
+//! takes a new id in the one that exists, or waits for it. A recovery from a backup is a creation
+//! with another initial state, under the same conditions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,10 +19,12 @@ use convoy_cli::config_file::ConfigFile;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient};
 use convoy_common::accounts::HostRole;
 use convoy_common::config::CoordinatorConfig;
-use convoy_coordinator::CertificateSettings;
+use convoy_coordinator::recovery::recover;
+use convoy_coordinator::{Begin, CertificateSettings};
 use convoy_output::notice;
 use serde::{Deserialize, Serialize};
 
+use super::recovery::{close_inbox, received_backup};
 use super::retry;
 use super::secret::Secret;
 use crate::arguments::CoordinatorPod;
@@ -31,6 +34,7 @@ use crate::commands::users::add_join_token;
 /// Entries of the Secret, beside [`AUTHORITY_FILE`].
 const AUTHORITY_WITH_KEY: &str = "authority-with-key.pem";
 const NODE_TOKEN: &str = "node-token";
+const RECOVERED_NAME: &str = "recovered-name";
 
 /// In the pod's folder.
 const DATA: &str = "data";
@@ -46,19 +50,24 @@ struct Membership {
     id: u64,
     /// With itself; none for the one that created the cluster.
     peers: BTreeMap<u64, CoordinatorAddress>,
+    /// Overrides the configured name of the cluster after a recovery.
+    recovered_name: Option<String>,
 }
 
 impl Membership {
-    const FOUNDER: Self = Self {
-        id: 1,
-        peers: BTreeMap::new(),
-    };
+    fn founder(recovered_name: Option<String>) -> Self {
+        Self {
+            id: 1,
+            peers: BTreeMap::new(),
+            recovered_name,
+        }
+    }
 }
 
 /// Returns the file of its configuration.
 pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
     // Before anything is waited for.
-    let config: CoordinatorConfig = configuration(pod, &Membership::FOUNDER)?.checked()?;
+    let config: CoordinatorConfig = configuration(pod, &Membership::founder(None))?.checked()?;
     let path = pod.dir.join(MEMBERSHIP);
     let stored = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -72,6 +81,7 @@ pub(super) async fn prepare(pod: &CoordinatorPod) -> anyhow::Result<PathBuf> {
         None => retry(async || enter(pod, &config).await).await,
     };
     convoy_files::replace(&path, |file| Ok(serde_json::to_writer(file, &membership)?))?;
+    close_inbox(&pod.dir).context("cannot delete the received backup")?;
     let file = configuration(pod, &membership)?;
     file.save()?;
     Ok(file.file().to_owned())
@@ -83,6 +93,9 @@ fn configuration(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Resul
     file.set("advertised_address", pod.address.to_string());
     file.set("data_dir", DATA);
     file.set("credentials", CREDENTIALS);
+    if let Some(name) = &membership.recovered_name {
+        file.set("cluster", name);
+    }
     if !membership.peers.is_empty() {
         file.set("join", true);
         file.set_peers(&membership.peers)?;
@@ -94,8 +107,7 @@ fn configuration(pod: &CoordinatorPod, membership: &Membership) -> anyhow::Resul
 async fn enter(pod: &CoordinatorPod, config: &CoordinatorConfig) -> anyhow::Result<Membership> {
     let (secret, credentials) = (Secret::read(&pod.secret)?, pod.dir.join(CREDENTIALS));
     let Some(pem) = secret.get(AUTHORITY_WITH_KEY) else {
-        create(pod, config, secret).await?;
-        return Ok(Membership::FOUNDER);
+        return create(pod, config, secret).await;
     };
     let authority = Authority::from_pem(&pem)
         .with_context(|| format!("the Secret {} is damaged", pod.secret))?;
@@ -106,10 +118,10 @@ async fn enter(pod: &CoordinatorPod, config: &CoordinatorConfig) -> anyhow::Resu
             "{} holds the data of another cluster: delete this pod's volume",
             config.data_dir.display()
         );
-        return Ok(Membership::FOUNDER);
+        return Ok(Membership::founder(secret.get(RECOVERED_NAME)));
     }
     authority.write(&credentials)?;
-    join(pod, authority).await.with_context(|| {
+    join(pod, authority, &secret).await.with_context(|| {
         format!(
             "this volume is empty, and the Secret {} shows that the cluster exists, so this pod joins it and creates no other. If a majority of the volumes is lost, see \"Lost volumes\" in docs/kubernetes.md",
             pod.secret
@@ -121,7 +133,7 @@ async fn create(
     pod: &CoordinatorPod,
     config: &CoordinatorConfig,
     secret: Secret,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Membership> {
     let addresses = pod.coordinators.addresses();
     let notes =
         Vec::from_iter((1..addresses.len()).map(|index| format!("volume-{index}-is-empty")));
@@ -146,27 +158,45 @@ async fn create(
     }
     // That of lost data must not be taken for that of the new ones.
     drop(fs::remove_file(pod.dir.join(MEMBERSHIP)));
-    let (authority, credentials) = (Authority::generate()?, pod.dir.join(CREDENTIALS));
-    authority.write(&credentials)?;
+    let credentials = pod.dir.join(CREDENTIALS);
+    let (membership, begin) = if pod.recover {
+        let backup = received_backup(&pod.dir)?;
+        // An earlier attempt may have left another authority; `recover` reports one that stays.
+        drop(fs::remove_dir_all(&credentials));
+        let name = recover(config, &backup)?.name;
+        (Membership::founder(Some(name)), Begin::Open)
+    } else {
+        Authority::generate()?.write(&credentials)?;
+        (Membership::founder(None), Begin::Create)
+    };
+    let config: CoordinatorConfig = configuration(pod, &membership)?.checked()?;
+    let authority = Authority::read(&credentials)?;
     let fingerprint = authority.fingerprint();
     let add_token = async |accounts: &AccountsClient| {
         add_join_token(accounts, fingerprint, HostRole::Node, NODE_TOKEN_HOURS).await
     };
-    let token = create_cluster(config, authority.clone(), add_token).await?;
+    let token = create_cluster(&config, begin, authority.clone(), add_token).await?;
     let (pem, token) = (authority.to_pem(), token.expose().to_string());
     let public = fs::read_to_string(credentials.join(AUTHORITY_FILE))?;
-    let entries = [
+    let mut entries = vec![
         (AUTHORITY_WITH_KEY, pem.as_str()),
         (AUTHORITY_FILE, public.as_str()),
         (NODE_TOKEN, token.as_str()),
     ];
+    if let Some(name) = &membership.recovered_name {
+        entries.push((RECOVERED_NAME, name));
+    }
     secret.update(&entries, &notes)?;
     notice(format_args!("created the cluster {}", config.cluster));
-    Ok(())
+    Ok(membership)
 }
 
 /// Under a new id, as the votes of the one that had this address are lost with its data.
-async fn join(pod: &CoordinatorPod, authority: Authority) -> anyhow::Result<Membership> {
+async fn join(
+    pod: &CoordinatorPod,
+    authority: Authority,
+    secret: &Secret,
+) -> anyhow::Result<Membership> {
     let identity = CertificateSettings::default().identity(authority)?;
     let credentials = Credentials::default().with_identity(identity);
     let caller = Caller::new(pod.coordinators.clone().with_credentials(credentials));
@@ -182,5 +212,9 @@ async fn join(pod: &CoordinatorPod, authority: Authority) -> anyhow::Result<Memb
     add_coordinator(&coordinators, id, &pod.address).await?;
     peers.insert(id, pod.address.clone());
     notice(format_args!("joins the cluster as coordinator {id}"));
-    Ok(Membership { id, peers })
+    Ok(Membership {
+        id,
+        peers,
+        recovered_name: secret.get(RECOVERED_NAME),
+    })
 }

@@ -81,6 +81,9 @@ spec:
             - --address=http://$(POD_NAME){{ include "convoy.coordinatorSuffix" . }}
             - --coordinators=$(CONVOY_COORDINATORS)
             - --secret={{ $name }}-credentials
+            {{- if $own.recover }}
+            - --recover
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

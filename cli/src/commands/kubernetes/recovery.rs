@@ -1,0 +1,57 @@
+//! How a backup reaches the first coordinator's pod. It may be too large for a Secret, and the
+//! image has no `tar` for `kubectl cp`, so it arrives on the standard input of `kubectl exec`.
+
+use std::fs;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
+use convoy_output::answer;
+
+/// In the pod's folder. It exists only while the pod accepts a backup.
+const INBOX: &str = "recovery";
+const BACKUP: &str = "cluster.backup";
+const USAGE: &str = "run `kubectl exec -i POD -- convoy kubernetes recover < FILE`";
+
+/// Verifies the backup on standard input, and stores it for the pod's main process.
+pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        dir.join(INBOX).is_dir(),
+        "this pod is not waiting for a backup. Only the first coordinator does, with \
+         coordinators.recover=true, once the Secret and all coordinators' volumes are empty: see \
+         its log, and \"Recover from a backup\" in docs/kubernetes.md"
+    );
+    let mut bytes = Vec::new();
+    if !io::stdin().is_terminal() {
+        io::stdin().take(MAX_BACKUP_BYTES).read_to_end(&mut bytes)?;
+    }
+    ensure!(!bytes.is_empty(), "no backup on standard input: {USAGE}");
+    let backup = Backup::decode(&bytes).context("cannot recover from standard input")?;
+    ensure!(
+        backup.authority.is_some(),
+        "this backup has no certificate authority: the chart needs one taken with an admin's token"
+    );
+    convoy_files::replace_private(&dir.join(INBOX).join(BACKUP), |file| file.write_all(&bytes))?;
+    answer(format_args!(
+        "received {}; this pod's log shows the recovery",
+        contents(&backup.cluster)
+    ));
+    Ok(())
+}
+
+/// Starts accepting a backup, and fails until one has arrived.
+pub(super) fn received_backup(dir: &Path) -> anyhow::Result<PathBuf> {
+    convoy_files::ensure_folder(&dir.join(INBOX))?;
+    let backup = dir.join(INBOX).join(BACKUP);
+    ensure!(backup.exists(), "ready for the backup: {USAGE}");
+    Ok(backup)
+}
+
+/// Stops accepting backups, and deletes the one that was received.
+pub(super) fn close_inbox(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir.join(INBOX)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
