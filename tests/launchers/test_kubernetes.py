@@ -5,6 +5,7 @@ import os
 import re
 import sys
 import unittest
+from pathlib import Path
 
 import kubernetes_cluster
 import sandbox
@@ -14,6 +15,7 @@ from sandbox import ROOT, attempt, folder, run, start, weights, write_job
 # Long enough for all that a test does to it.
 CHART_EPOCHS = 200
 JOB_EPOCHS = 60
+RECOVERY_EPOCHS = 40
 # The image has no CUDA, and comes from no registry.
 ON_CPUS = " --set agents.gpus=0,image.repository=convoy"
 EVERYTHING = "ingress.enabled=true,ingress.host=convoy.example,tls.siteSecret=site,agents.hostNetwork=true,agents.rdma.resource=rdma/hca"
@@ -43,6 +45,22 @@ def wait_until_ready(*sets):
         eventually(f"{name} is rolled out", lambda name=name: attempt(f"kubectl rollout status statefulset/{name} --timeout=5s").returncode == 0)
 
 
+def add_claim(name):
+    """Makes a claim that pods can share, and returns the folder of its volume."""
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec})
+    return add_volume(name, "ReadWriteMany")
+
+
+def admitted_pod(manifests):
+    """The pod of the one workload in `manifests`, as the API server would store it."""
+    spec = json.loads(run("kubectl create --dry-run=client -f - -o jsonpath={.spec.template.spec}", input=manifests))
+    # A StatefulSet adds this one.
+    spec["volumes"].append({"name": "data", "emptyDir": {}})
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "checked"}, "spec": spec}
+    return json.loads(run("kubectl create --dry-run=server -f - -o json", input=json.dumps(pod)))
+
+
 class Client:
     """`convoy` outside the cluster, behind a forwarded port, which ends with the pod that it leads to."""
 
@@ -55,7 +73,7 @@ class Client:
             log.write_text("")
             self.forward = start(documented("kubectl port-forward").rstrip(" &"), log)
             eventually("the port is forwarded", lambda: "Forwarding" in log.read_text() or self.forward.poll() is not None)
-        return attempt(line, cwd=self.path)
+        return attempt(line, cwd=self.path, env={**os.environ, "XDG_CONFIG_HOME": str(self.path)})
 
     def run(self, line):
         ended = self.attempt(line)
@@ -77,6 +95,17 @@ class Client:
         first = eventually(f"{workers} workers train", step)
         eventually("the job goes on", lambda: (step() or 0) > first)
 
+    def finished(self, job):
+        eventually("the job ends", lambda: self.shown(f"describe {job}")["state"] in ("finished", "failed"))
+        shown = self.shown(f"describe {job}")
+        assert shown["state"] == "finished", shown["reason"]
+        return shown
+
+    def close(self):
+        if self.forward is not None:
+            self.forward.kill()
+            self.forward.wait()
+
     def voters(self):
         return sorted(one["id"] for one in self.shown("cluster status")["coordinators"] if one["standing"] == "voter")
 
@@ -96,14 +125,23 @@ class Kubernetes(unittest.TestCase):
         for wrong in ("coordinators.replicas=2", "agents.gpu=8", "ingress.enabled=true"):
             self.assertIn("schema", attempt(f"helm template deploy/helm/convoy --set {wrong}", cwd=ROOT).stderr)
 
+    def test_gpu_pods_are_admitted_with_requests_that_yield_to_the_values(self):
+        with self.subTest("the single Job"):
+            self.assertEqual(admitted_pod((ROOT / "deploy/kubernetes/job.yaml").read_text())["status"]["qosClass"], "Burstable")
+        for values, cpu, memory in (
+            ("gpus=8", "16", "64Gi"),
+            ("rdma.resource=rdma/hca", "2", "8Gi"),
+            ("resources.limits.memory=1Gi", "2", "1Gi"),
+            ("resources.requests.cpu=0", "0", "8Gi"),
+        ):
+            with self.subTest(values):
+                pod = admitted_pod(run(f"helm template deploy/helm/convoy -s templates/agents.yaml --set agents.{values}", cwd=ROOT))
+                self.assertEqual(pod["status"]["qosClass"], "Burstable")
+                requests = pod["spec"]["containers"][0]["resources"]["requests"]
+                self.assertEqual((requests["cpu"], requests["memory"]), (cpu, memory))
+
     def test_job_outlives_deleted_pods_an_upgrade_and_scaling_and_no_second_cluster_starts(self):
-        for claim in [f"data-convoy-{kind}-{index}" for kind in ("coordinator", "agent") for index in range(3)]:
-            add_volume(claim)
-        run(documented("helm install") + ON_CPUS + ",agents.replicas=2", cwd=ROOT)
-        wait_until_ready("convoy-coordinator", "convoy-agent")
-        client = Client(write_job(folder("client"), CHART_EPOCHS))
-        token = run(documented("kubectl exec")).split()[-1]
-        client.run(documented("convoy login").replace("TOKEN", token))
+        client = self.install("client", CHART_EPOCHS, ON_CPUS)
         job = client.run(documented("convoy submit"))
         client.trains_on(job, 2)
 
@@ -115,23 +153,91 @@ class Kubernetes(unittest.TestCase):
         wait_until_ready("convoy-agent")
         client.trains_on(job, 2)
 
-        run(documented("helm upgrade") + " --set agents.replicas=3,agents.drainSeconds=50,coordinators.config='allow_chaos = false'", cwd=ROOT)
+        run(documented("helm upgrade convoy") + " --set agents.replicas=3,agents.drainSeconds=50,coordinators.config='allow_chaos = false'", cwd=ROOT)
         wait_until_ready("convoy-coordinator", "convoy-agent")
         client.trains_on(job, 3)
-        run(documented("helm upgrade") + " --set agents.replicas=2", cwd=ROOT)
+        run(documented("helm upgrade convoy") + " --set agents.replicas=2", cwd=ROOT)
         client.trains_on(job, 2)
 
         # The one that created the cluster loses its volume.
         self.replace_volumes("convoy-coordinator-0")
         eventually("it is a new member of the same cluster", lambda: client.voters() == [2, 3, 4])
-        eventually("the job ends", lambda: client.shown(f"describe {job}")["state"] in ("finished", "failed"))
+        client.finished(job)
         client.run(f"convoy audit {job}")
         self.assertEqual(client.shown(f"describe {job}")["checkpoints"][-1]["weights_sha256"], sandbox.reference_weights(CHART_EPOCHS))
 
         self.replace_volumes(*(f"convoy-coordinator-{index}" for index in range(3)))
         eventually("it waits for the cluster", lambda: "creates no other" in log_of("convoy-coordinator-0"))
         self.assertNotIn("created the cluster", log_of("convoy-coordinator-0"))
-        run("helm uninstall convoy --wait")
+
+    def test_cluster_recovers_from_a_backup_and_its_job_ends_with_the_same_weights(self):
+        client = self.install("recovery", RECOVERY_EPOCHS, ON_CPUS + ",agents.drainSeconds=0")
+        (client.path / "deploy").symlink_to(ROOT / "deploy")
+        job = client.run(documented("convoy submit"))
+        client.trains_on(job, 2)
+        client.run(documented("convoy cluster backup"))
+        send = documented("kubectl exec -i")
+        self.assertIn("not waiting for a backup", client.attempt(send).stderr)
+        eventually("a checkpoint is saved", lambda: client.shown(f"describe {job}")["checkpoints"])
+
+        for step in ("helm get values", "helm uninstall", "kubectl delete secret", "kubectl delete pvc", "helm install -f"):
+            run(documented(step), cwd=client.path)
+        for index in range(3):
+            add_volume(f"data-convoy-coordinator-{index}")
+        eventually("it waits for the backup", lambda: "ready for the backup" in log_of("convoy-coordinator-0"))
+        self.assertIn("damaged", attempt(f"head -c 100 cluster.backup | {send.split('<')[0]}", cwd=client.path).stderr)
+        self.assertIn("no backup on standard input", attempt(send.replace(" -i", ""), cwd=client.path).stderr)
+        run(send, cwd=client.path)
+        wait_until_ready("convoy-coordinator")
+        run(documented("helm upgrade -f"), cwd=client.path)
+        eventually("all coordinators vote", lambda: len(client.voters()) == 3)
+
+        run("kubectl delete pod -l app.kubernetes.io/component=coordinator")
+        wait_until_ready("convoy-coordinator", "convoy-agent")
+        self.assertIn("not waiting for a backup", client.attempt(send).stderr)
+        self.assertEqual(client.finished(job)["checkpoints"][-1]["weights_sha256"], sandbox.reference_weights(RECOVERY_EPOCHS))
+        self.assertIn("job-restored", client.run(f"convoy events --job {job} -o json"))
+
+    def test_agent_trains_with_a_driver_that_is_only_mounted(self):
+        built = Path(os.environ["CONVOY_BIN_DIR"]).glob("build/*stand-in-*/out/libtorch/torch/lib/libtorch_cuda.so")
+        cuda_part, volume = max(built, key=os.path.getmtime), add_claim("driver")
+        run(f"cp -r {cuda_part.parents[3]}/driver {volume}/lib64 && cp {cuda_part} {volume}")
+        run("""kubectl patch node node1 --subresource=status -p '{"status": {"capacity": {"nvidia.com/gpu": "1"}}}'""")
+        agents = {
+            "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
+            "volumes": [{"name": "driver", "persistentVolumeClaim": {"claimName": "driver"}}],
+            "volumeMounts": [
+                {"name": "driver", "mountPath": "/usr/local/nvidia"},
+                {"name": "driver", "mountPath": f"/opt/torch/lib/{cuda_part.name}", "subPath": cuda_part.name},
+            ],
+        }
+        tag = Path(os.environ["CONVOY_IMAGE"]).name.removeprefix("convoy-").removesuffix(".oci.tar")
+        values = folder("values") / "gpu.json"
+        values.write_text(json.dumps({"agents": agents, "coordinators": {"replicas": 1}, "image": {"tag": tag}}))
+        client = self.install("gpu", 1, f" -f {values} --set image.repository=convoy,agents.replicas=1,agents.gpus=1")
+        client.finished(client.run(documented("convoy submit")))
+
+    def test_command_line_reaches_the_site_certificate_through_tls_passthrough(self):
+        site, home = folder("site"), folder("kubernetes")
+        signed = f"-CA {home}/ca.pem -CAkey {home}/ca.key -addext basicConstraints=CA:false -addext subjectAltName=DNS:localhost"
+        run(f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost {signed} -keyout key.pem -out site.pem", cwd=site)
+        run("kubectl create secret tls site --cert site.pem --key key.pem", cwd=site)
+        client = self.install("passthrough", 1, ON_CPUS + ",agents.replicas=0,coordinators.replicas=1,tls.siteSecret=site")
+        token = client.run("convoy user add outside").split()[-1]
+        client.run(f"export XDG_CONFIG_HOME={site} SSL_CERT_FILE={home}/ca.pem; convoy login https://localhost:7700 --token {token} && convoy nodes")
+
+    def install(self, name, epochs, options):
+        """Installs the chart for this test, and returns an admin's client with a job in its folder."""
+        client = Client(write_job(folder(name), epochs))
+        self.addCleanup(client.close)
+        self.addCleanup(run, "helm uninstall convoy --wait && kubectl delete secret,pvc -l app.kubernetes.io/instance=convoy")
+        for claim in [f"data-convoy-{kind}-{index}" for kind in ("coordinator", "agent") for index in range(3)]:
+            add_volume(claim)
+        run(documented("helm install convoy") + options, cwd=ROOT)
+        wait_until_ready("convoy-coordinator", "convoy-agent")
+        token = run(documented("kubectl exec convoy")).split()[-1]
+        client.run(documented("convoy login").replace("TOKEN", token))
+        return client
 
     def replace_volumes(self, *pods):
         claims = [f"data-{pod}" for pod in pods]
@@ -140,13 +246,11 @@ class Kubernetes(unittest.TestCase):
             add_volume(claim)
 
     def test_single_job_outlives_its_first_pod_and_takes_it_back(self):
-        files = write_job(add_volume("train-files", "ReadWriteMany"), JOB_EPOCHS)
-        claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
-        apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "train-files"}, "spec": claim})
+        files = write_job(add_claim("train-files"), JOB_EPOCHS)
         run(documented("head -c 32"))
         example = (ROOT / "deploy/kubernetes/job.yaml").read_text()
         on_cpus = example.replace("-cuda", "-cpu").replace("--gpus", "--summary=summary.json").replace("nvidia.com/gpu: 1", "memory: 4Gi")
-        (files / "job.yaml").write_text(on_cpus)
+        (files / "job.yaml").write_text(re.sub("requests: .*", "requests: {cpu: 100m, memory: 256Mi}", on_cpus))
         run(documented("kubectl apply").replace("deploy/kubernetes", str(files)))
 
         def pod(index):
