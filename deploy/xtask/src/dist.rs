@@ -130,6 +130,9 @@ fn build_programs(workspace: &Workspace, wanted: &Wanted, steps: &mut Steps) -> 
             for program in PROGRAMS {
                 manylinux::check(&workspace.target.join(PROFILE).join(program))?;
             }
+            let mut worker = Command::new(workspace.target.join(PROFILE).join("convoy-worker"));
+            worker.env("LD_LIBRARY_PATH", workspace.libtorch_link().join("lib"));
+            commands::capture(worker.arg("--version"), "starting the worker")?;
         }
         Ok(Ending::Done)
     })

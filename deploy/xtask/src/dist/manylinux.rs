@@ -28,6 +28,8 @@ pub(super) fn use_toolchain(folder: &Path, build: &mut Command) -> Result<Ending
     conda::install(&runtime, &["libstdcxx-ng=7.5"], &["lib/libstdc++.so.6"])?;
     let ending = conda::install(&gcc, &["gxx_impl_linux-64=12.4", &sysroot], &[CC, CXX])?;
     write(&folder.join("libstdc++.so"), LIBSTDCXX)?;
+    // The real one exports parts of libstdc++, for which GNU ld would link it. It needs CUDA.
+    write(&folder.join("libtorch.so"), "INPUT(-ltorch_cpu)\n")?;
     // conda's own specs would put this folder into the programs' library search path.
     let script = format!(
         r#"#!/bin/sh
