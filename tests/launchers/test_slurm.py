@@ -199,7 +199,8 @@ class Slurm(unittest.TestCase):
         python = f"env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX={folder('bytecode')} {sys.executable}"
         torchrun = f"{python} -m torch.distributed.run --nnodes 3 --rdzv-backend c10d --rdzv-endpoint n1 {ROOT}/tests/launchers/first_step.py"
         # Convoy's line comes later than its first step, with the first report of one.
-        contenders = {"convoy": (documented("srun -N3 $GPUS convoy run"), r"step [1-9]"), "torchrun": (f"srun -N3 {torchrun}", "step 1 is done")}
+        convoy = documented("srun -N3 $GPUS convoy run")
+        contenders = {"convoy": (convoy, r"step [1-9]"), "torchrun": (convoy.replace("convoy run job.toml", torchrun), "step 1 is done")}
         seconds = {name: [] for name in contenders}
         # The first round fills the caches.
         for _ in range(4):
