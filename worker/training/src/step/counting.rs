@@ -84,6 +84,10 @@ impl Trainer {
             self.gate.finish()?;
             self.gate.submit(self.control_reduction());
         } else {
+            if self.processor.is_gpu() {
+                // Or others would get this member's counts even if it aborts NCCL's part.
+                self.gate.finish()?;
+            }
             self.gate.submit(self.control_reduction());
             submit_other();
         }
