@@ -48,8 +48,16 @@ impl Drop for Watchdog {
 }
 
 fn times_out(signals: &Receiver<Signal>, limits: &Limits) -> bool {
-    signals.recv_timeout(limits.operation) != Ok(Signal::Dropped)
-        && signals.recv_timeout(limits.abort) == Err(RecvTimeoutError::Timeout)
+    if signals.recv_timeout(limits.operation) == Ok(Signal::Dropped) {
+        return false;
+    }
+    loop {
+        match signals.recv_timeout(limits.abort) {
+            Ok(Signal::KernelsEnded) => {}
+            Ok(Signal::Dropped) | Err(RecvTimeoutError::Disconnected) => return false,
+            Err(RecvTimeoutError::Timeout) => return true,
+        }
+    }
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
