@@ -170,7 +170,7 @@ impl Pump {
         done.record(Some(&self.stream))?;
         self.flying.push_back(Flying {
             header,
-            since,
+            since: Instant::now(),
             done,
             ready,
             buffer,
