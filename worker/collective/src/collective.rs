@@ -86,7 +86,7 @@ pub trait Collective: Send + Sync {
     ) -> Result<Ticket, CollectiveError>;
 
     /// As [`Collective::submit`], for a part of a step or an evaluation. A group of GPUs reduces it
-    /// by NCCL wherever it lies; see [`Collective::needs_confirmation`].
+    /// by NCCL, a small buffer in main memory too; see [`Collective::needs_confirmation`].
     ///
     /// # Errors
     /// As [`Collective::submit`].

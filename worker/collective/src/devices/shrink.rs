@@ -62,7 +62,11 @@ pub(super) fn try_shrink(
         }
         if pending == 0 {
             tracing::info!(?excluded, "the communicator was shrunk");
-            return Ok(parent.take_child());
+            return Ok(Some(
+                parent
+                    .take_child()
+                    .expect("NCCL stores the child before it reports success"),
+            ));
         }
         std::thread::sleep(JOIN_POLL_PERIOD);
         state = in_time(&"the shrink", began, limits.connect / TIMEOUT_DIVISOR);
