@@ -236,7 +236,8 @@ impl Training {
         );
         if is_disputed && joined.ring.needs_confirmation() {
             // The others must learn of the dispute too, from the sum that they still receive.
-            joined.ring.part();
+            let _trains = self.liveness.begin(position);
+            self.liveness.wait_uncounted(|| joined.ring.part());
         }
         drop(joined);
         self.leave();
