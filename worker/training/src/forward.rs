@@ -60,7 +60,12 @@ impl Trainer {
     /// other batches the host is ahead of the GPU anyway.
     pub(crate) fn prefetch(&self, source: &dyn BatchSource) {
         if self.processor.is_gpu() {
-            source.peek(&|batch| self.inputs.prefetch(batch, self.needs_images(batch)));
+            // The source is locked during the visit, and CUDA's calls may block.
+            let mut next = None;
+            source.peek(&mut |batch| next = Some((batch.pinned.clone(), self.needs_images(batch))));
+            if let Some((Some(pinned), with_images)) = next {
+                crate::inputs::prefetch(&pinned, with_images);
+            }
         }
     }
 

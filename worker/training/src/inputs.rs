@@ -9,6 +9,7 @@ use convoy_torch::{FlatBuffer, Pinned, Processor};
 use tch::{Kind, Tensor};
 
 pub use self::pinned::pin_batch;
+pub(crate) use self::pinned::prefetch;
 use self::pinned::{PinnedBatch, with_pinned};
 use self::stored::Tables;
 use crate::error::TrainingError;
@@ -84,14 +85,6 @@ impl Inputs {
                     .collect::<Result<_, _>>()?,
             })
         })
-    }
-
-    /// Begins the uploads of a later [`Inputs::fill`].
-    pub(crate) fn prefetch(&self, batch: &Batch, with_images: bool) {
-        if batch.pinned.is_some() {
-            // `fill` tries again, and reports the error.
-            let _ = with_pinned(batch, self.shape, |pinned| pinned.prefetch(with_images));
-        }
     }
 
     fn upload_images(

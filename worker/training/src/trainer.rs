@@ -74,7 +74,7 @@ pub trait BatchSource {
     fn next_batch(&mut self) -> Result<Batch, TrainingError>;
 
     /// Calls `visit` with the next batch if that is ready, without taking it.
-    fn peek(&self, _visit: &dyn Fn(&Batch)) {}
+    fn peek(&self, _visit: &mut dyn FnMut(&Batch)) {}
 
     /// Gives a batch's memory back for later ones.
     fn recycle(&mut self, batch: Batch);
@@ -87,7 +87,7 @@ impl BatchSource for Pipeline {
             .map_err(TrainingError::Data)
     }
 
-    fn peek(&self, visit: &dyn Fn(&Batch)) {
+    fn peek(&self, visit: &mut dyn FnMut(&Batch)) {
         Pipeline::peek(self, visit);
     }
 

@@ -1,7 +1,7 @@
 //! A batch on its way to a GPU: a data thread pins it, and the step uploads it on another stream
 //! while the batch before it is computed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use convoy_data::{Batch, ImageShape, PinnedCopy};
 use convoy_torch::{Pinned, TorchError};
@@ -28,11 +28,23 @@ pub(super) fn with_pinned<R>(
     shape: ImageShape,
     visit: impl FnOnce(&mut PinnedBatch) -> R,
 ) -> R {
-    let copy = batch.pinned.as_ref();
-    match copy.and_then(|copy| copy.downcast_ref::<Mutex<PinnedBatch>>()) {
-        Some(copy) => visit(&mut copy.lock().unwrap_or_else(PoisonError::into_inner)),
+    match batch.pinned.as_ref().and_then(lock) {
+        Some(mut copy) => visit(&mut copy),
         None => visit(&mut PinnedBatch::new(batch, shape)),
     }
+}
+
+/// Begins the uploads of a batch that is computed later.
+pub(crate) fn prefetch(copy: &PinnedCopy, with_images: bool) {
+    if let Some(mut copy) = lock(copy) {
+        // The step that needs them tries again, and reports the error.
+        let _ = copy.prefetch(with_images);
+    }
+}
+
+fn lock(copy: &PinnedCopy) -> Option<MutexGuard<'_, PinnedBatch>> {
+    let copy = copy.downcast_ref::<Mutex<PinnedBatch>>()?;
+    Some(copy.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
 impl PinnedBatch {
@@ -53,7 +65,7 @@ impl PinnedBatch {
         }
     }
 
-    pub(super) fn prefetch(&mut self, with_images: bool) -> Result<(), TorchError> {
+    fn prefetch(&mut self, with_images: bool) -> Result<(), TorchError> {
         let images = self.crop_indexes.iter_mut().chain([&mut self.images]);
         let targets = self.fields.iter_mut().chain([&mut self.labels]);
         images

@@ -99,7 +99,7 @@ impl BatchSource for Ready {
         Ok(self.0.pop_front().unwrap())
     }
 
-    fn peek(&self, visit: &dyn Fn(&convoy_data::Batch)) {
+    fn peek(&self, visit: &mut dyn FnMut(&convoy_data::Batch)) {
         self.0.front().into_iter().for_each(visit);
     }
 
