@@ -4,6 +4,7 @@ use convoy_data::{Batch, NO_LABEL};
 use convoy_torch::{Processor, forget_casts};
 use tch::{TchError, Tensor};
 
+use crate::batch_source::BatchSource;
 use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::forward::{Computed, Given};
@@ -11,7 +12,7 @@ use crate::metrics::MetricSums;
 use crate::model::{Model, Pass};
 use crate::predictions::PredictionCounts;
 use crate::reduce::ReduceTag;
-use crate::trainer::{BatchSource, EvaluationCounts, Trainer};
+use crate::trainer::{EvaluationCounts, Trainer};
 
 /// What is added up besides the usual counts.
 pub(crate) struct EvaluationSums {

@@ -6,12 +6,13 @@ use convoy_torch::{Autocast, CastTo};
 use tch::{Kind, TchError, Tensor};
 
 use crate::adversary::Adversary;
+use crate::batch_source::BatchSource;
 use crate::error::TrainingError;
 use crate::fields::Fields;
 use crate::loss::evaluation_sum;
 use crate::mixing::Mixed;
 use crate::model::Pass;
-use crate::trainer::{BatchSource, Trainer};
+use crate::trainer::Trainer;
 
 /// A micro-batch as tensors.
 pub(crate) struct Given {

@@ -16,6 +16,7 @@ use convoy_data::Batch;
 use convoy_torch::{backward_on_this_thread, forget_casts};
 use tch::TchError;
 
+use crate::batch_source::BatchSource;
 use crate::counts::Counts;
 use crate::error::TrainingError;
 use crate::forward::Computed;
@@ -26,7 +27,7 @@ use crate::optimizer::UpdateTime;
 use crate::reduce::ReduceTag;
 use crate::state::FlatParameters;
 use crate::times::{ShardMark, Stopwatch};
-use crate::trainer::{BatchSource, StepReport, Trainer};
+use crate::trainer::{StepReport, Trainer};
 
 /// A step whose gradients outgrew their scales is computed once more, with scales that were measured from the same gradients. The
 /// first step of a job begins so; more would mean that the same batches give other gradients each time.

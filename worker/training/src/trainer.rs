@@ -6,7 +6,7 @@ use convoy_common::course::BestEvaluation;
 use convoy_common::ids::{EpochIndex, Generation, StepIndex};
 use convoy_common::spec::{Freeze, Precision};
 use convoy_common::task::Task;
-use convoy_data::{Batch, Pipeline};
+use convoy_data::Batch;
 use convoy_torch::{FlatBuffer, GradientHooks, Processor, forget_casts};
 use tch::{Kind, TchError};
 
@@ -63,37 +63,6 @@ pub struct EvaluationCounts {
     pub loss: f64,
     /// Values of the network's own metrics ([`Trainer::metric_names`]).
     pub metrics: Vec<f64>,
-}
-
-/// Where batches come from, in the order in which the steps take them.
-pub trait BatchSource {
-    /// The next batch.
-    ///
-    /// # Errors
-    /// If it could not be read, or if there is none.
-    fn next_batch(&mut self) -> Result<Batch, TrainingError>;
-
-    /// Calls `visit` with the next batch if that is ready, without taking it.
-    fn peek(&self, _visit: &mut dyn FnMut(&Batch)) {}
-
-    /// Gives a batch's memory back for later ones.
-    fn recycle(&mut self, batch: Batch);
-}
-
-impl BatchSource for Pipeline {
-    fn next_batch(&mut self) -> Result<Batch, TrainingError> {
-        self.next()
-            .ok_or(TrainingError::NoMoreBatches)?
-            .map_err(TrainingError::Data)
-    }
-
-    fn peek(&self, visit: &mut dyn FnMut(&Batch)) {
-        Pipeline::peek(self, visit);
-    }
-
-    fn recycle(&mut self, batch: Batch) {
-        Pipeline::recycle(self, batch);
-    }
 }
 
 /// One replica of the job's state, and the step that advances it.

@@ -15,6 +15,7 @@ mod nccl;
 mod pump;
 mod running;
 mod shrink;
+mod verify;
 mod watchdog;
 mod worker_gpus;
 
@@ -28,18 +29,18 @@ use convoy_common::ids::Rank;
 use crate::abort::{AbortHandle, Wake};
 use crate::buffer::{HostBuffer, Place, SharedBuffer};
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
-use crate::element::{Dtype, ReduceOp};
+use crate::element::ReduceOp;
 use crate::error::{CollectiveError, Failure};
 use crate::holders::Holders;
 use crate::operation::Request;
 use crate::queue::Queue;
 use crate::ring::TcpRing;
-use crate::verify::{CHECKSUM_TAG, check, contributions};
+use crate::verify::CHECKSUM_TAG;
 use crate::wake::WakeEvent;
 
 use bounce::BounceBuffer;
 pub use driver::check_driver;
-use driver::{Device, Events, Memory, Stream};
+use driver::{Device, Events, Stream};
 use nccl::{Communicator, Nccl, Progress, UniqueId};
 use pump::{Pump, in_time};
 use running::{ON_DEVICE, ORDINAL_SHIFT, Running};
@@ -218,23 +219,6 @@ impl DeviceGroup {
         Ok(())
     }
 
-    /// Proves that the GPUs' group adds up.
-    fn verify(&self, running: &Running) -> Result<(), CollectiveError> {
-        let own = contributions(self.rank());
-        let memory = Arc::new(Memory::copy_of(&running.device, &own)?);
-        let buffer = Arc::new(Checksum {
-            ordinal: running.ordinal,
-            memory: Arc::clone(&memory),
-            len: own.len(),
-        });
-        let request = Request::Reduce(ReduceOp::Sum);
-        let ticket = running.submit(&self.ring, buffer, request, CHECKSUM_TAG)?;
-        running.wait(&self.ring, ticket)?;
-        let mut summed = own;
-        memory.read(&mut summed)?;
-        check(self.world(), &summed)
-    }
-
     /// None where the ring serves.
     fn running_for(&self, buffer: &dyn SharedBuffer) -> Result<Option<&Running>, CollectiveError> {
         let (Place::Device { ordinal, .. }, 2..) = (buffer.place(), self.world()) else {
@@ -265,31 +249,6 @@ fn sum_over(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
 /// Making a communicator takes tenths of a second at least.
 const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
 
-struct Checksum {
-    ordinal: usize,
-    memory: Arc<Memory>,
-    len: usize,
-}
-
-impl SharedBuffer for Checksum {
-    fn dtype(&self) -> Dtype {
-        Dtype::I64
-    }
-
-    fn len(&self) -> usize {
-        self.len
-    }
-
-    fn place(&self) -> Place {
-        Place::Device {
-            ordinal: self.ordinal,
-            address: self.memory.address(),
-        }
-    }
-
-    fn with_elements(&self, _visit: &mut dyn FnMut(crate::Elements<'_>)) {}
-}
-
 impl Collective for DeviceGroup {
     fn connect_devices(&self) -> Result<(), CollectiveError> {
         if self.world() == 1 {
@@ -302,7 +261,7 @@ impl Collective for DeviceGroup {
         let mut running = Vec::new();
         for ordinal in 0..self.gpus.count {
             running.push(self.connect(ordinal)?);
-            self.verify(&running[ordinal])?;
+            verify::verify(&self.ring, &running[ordinal])?;
         }
         // Set once: this is called by one thread, before the group is used.
         let _ = self.running.set(running);

@@ -1,0 +1,36 @@
+//! What steps and evaluations need of the data pipeline.
+
+use convoy_data::{Batch, Pipeline};
+
+use crate::error::TrainingError;
+
+/// Where batches come from, in the order in which the steps take them.
+pub trait BatchSource {
+    /// The next batch.
+    ///
+    /// # Errors
+    /// If it could not be read, or if there is none.
+    fn next_batch(&mut self) -> Result<Batch, TrainingError>;
+
+    /// Calls `visit` with the next batch if that is ready, without taking it.
+    fn peek(&self, _visit: &mut dyn FnMut(&Batch)) {}
+
+    /// Gives a batch's memory back for later ones.
+    fn recycle(&mut self, batch: Batch);
+}
+
+impl BatchSource for Pipeline {
+    fn next_batch(&mut self) -> Result<Batch, TrainingError> {
+        self.next()
+            .ok_or(TrainingError::NoMoreBatches)?
+            .map_err(TrainingError::Data)
+    }
+
+    fn peek(&self, visit: &mut dyn FnMut(&Batch)) {
+        Pipeline::peek(self, visit);
+    }
+
+    fn recycle(&mut self, batch: Batch) {
+        Pipeline::recycle(self, batch);
+    }
+}
