@@ -32,7 +32,7 @@ pub struct TimeoutVariable {
 /// A [`TimeoutVariable`] holds something else.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{} is {value:?}: set it to a number of seconds from {} to {}",
+    "{} is {value:?}: set it to a whole number of seconds from {} to {}",
     variable.name, variable.allowed_s.start(), variable.allowed_s.end()
 )]
 pub struct InvalidTimeout {
