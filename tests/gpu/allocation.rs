@@ -168,6 +168,16 @@ fn doctor_prints_one_report_for_a_step_and_names_the_flags() {
 }
 
 #[test]
+fn doctor_accepts_an_allocation_without_gpus_on_a_node_that_has_some() {
+    let Some(gpus) = Gpus::at_least(1) else {
+        return;
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let tasks = step(&gpus, [""; 2], |_| "doctor".to_owned());
+    assert_once(&run_step(tasks, folder.path(), 0), &["Slurm granted none"]);
+}
+
+#[test]
 fn doctor_names_the_build_of_torch_that_fits_the_driver() {
     for (cuda, build, expected) in [
         (

@@ -139,8 +139,9 @@ pub(crate) async fn survey(
         hello.findings.push(finding);
     }
     match timeout_at(deadline + HELLO_TIMEOUT, arrive(launch, &mut hello)).await {
-        // Task 0 has reported how many are missing.
-        Err(_) if !launch.has_endpoint() => Ok(None),
+        Err(_) if !launch.has_endpoint() => {
+            anyhow::bail!("this task did not reach task 0, so its node is missing from the report")
+        }
         arrival => match arrival.context("no node answers at --rdzv-endpoint")?? {
             Arrival::Host(listener) => host::survey(launch, listener, hello, deadline)
                 .await

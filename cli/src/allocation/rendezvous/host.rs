@@ -153,7 +153,7 @@ pub(super) async fn survey(
     join_all(guests.into_iter().map(dismiss)).await;
     let mut findings = placement::assess(launch, &hellos, &mut seats(&hellos)?);
     let found = format!("{} of {} have reported", hellos.len(), launch.nodes);
-    let hint = "name a --work-dir that all nodes share, and with --local-addr an interface on which they reach each other";
+    let hint = "name a --work-dir that all nodes share, and with --local-addr an interface on which they reach each other; srun names tasks that failed";
     findings.push(match hellos.len() < launch.nodes.min as usize {
         true => Finding::new("tasks", found).problem(hint),
         false => Finding::new("tasks", found),

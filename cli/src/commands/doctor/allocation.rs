@@ -17,16 +17,21 @@ const RENDEZVOUS_TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Any public file would do; only its headers are requested.
 const HUB_FILE: &str = "timm/resnet18.a1_in1k/resolve/main/model.safetensors";
-const HUB_HINT: &str = "set HTTPS_PROXY or HF_ENDPOINT; or run `convoy validate SPEC` on the login node, and set HF_HUB_OFFLINE=1 for the job";
+const HUB_HINT: &str = "jobs use the weights that `convoy new` or `convoy validate` cached on the login node, and HF_HUB_OFFLINE=1 skips the attempt; for other weights set HTTPS_PROXY or HF_ENDPOINT";
 
 /// The findings of all tasks, or none if another task prints them.
 pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Option<Vec<Finding>>> {
     let began = Instant::now();
     let left = |timeout: Duration| timeout.saturating_sub(began.elapsed());
     let (hub, driver) = (spawn(hub), spawn(|| Nvml::init().is_ok()));
-    let libraries = spawn(|| {
+    let may_use_gpus = launch.gpus || launch.slurm.is_none();
+    let libraries = spawn(move || {
         let mut report = Report::collecting();
-        libraries::check(&mut report, None);
+        if may_use_gpus {
+            libraries::check(&mut report, None);
+        } else {
+            libraries::check_libtorch(&mut report, convoy_process::STARTUP_TIMEOUT.get());
+        }
         report.collected.unwrap_or_default().into_inner()
     });
     let silent = |_| Finding::new("Hub", "does not answer").note(HUB_HINT);

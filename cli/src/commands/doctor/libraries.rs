@@ -32,7 +32,14 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         left.map_or(timeout, |left| left.min(timeout))
     };
-    match ask_worker(&["--check"], limited(STARTUP_TIMEOUT.get())) {
+    check_libtorch(report, limited(STARTUP_TIMEOUT.get()));
+    driver(report, Driver::ask, driver::TIMEOUT)?.report(report);
+    kernels(report, limited(STARTUP_TIMEOUT.get()))
+}
+
+/// The part of [`check`] that needs no GPU.
+pub(super) fn check_libtorch(report: &mut Report, timeout: Duration) {
+    match ask_worker(&["--check"], timeout) {
         Ok(_) => {
             let place = libtorch::find()
                 .ok()
@@ -48,8 +55,6 @@ pub(super) fn check(report: &mut Report, deadline: Option<Instant>) -> Option<u3
         }
         Err(reason) => report.problem("libtorch", &reason, CURE),
     }
-    driver(report, Driver::ask, driver::TIMEOUT)?.report(report);
-    kernels(report, limited(STARTUP_TIMEOUT.get()))
 }
 
 /// The answer of `ask`; if there is none, it reports why. A call that hangs is left behind.
