@@ -21,7 +21,9 @@ impl Proxies {
     pub(crate) fn new(environment: &Environment) -> Self {
         let get = |name: &str| environment.first(&[name, &name.to_uppercase()]);
         let proxy = |name| {
-            let proxy = Proxy::new(get(name).or(get("all_proxy"))?.trim()).ok()?;
+            // Unlike curl: set-ups with only `http_proxy` rely on it for https too.
+            let address = get(name).or(get("all_proxy")).or(get("http_proxy"))?;
+            let proxy = Proxy::new(address.trim()).ok()?;
             // ureq is built without SOCKS, and would panic.
             matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https).then_some(proxy)
         };
@@ -76,7 +78,7 @@ mod tests {
         for (variables, expected) in [
             ("HTTPS_PROXY=a:3128", [None, Some("a")]),
             ("HTTP_PROXY=http://a;ALL_PROXY=b", [Some("a"), Some("b")]),
-            ("HTTP_PROXY=a;http_proxy=b", [Some("b"), None]),
+            ("HTTP_PROXY=a;http_proxy=b", [Some("b"), Some("b")]),
             ("ALL_PROXY=socks5://a;https_proxy=b", [None, Some("b")]),
             ("ALL_PROXY=://", [None, None]),
         ] {
