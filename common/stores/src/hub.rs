@@ -20,7 +20,7 @@ const HUB: &str = "https://huggingface.co";
 /// The Hub's short name. The hosts that large files are redirected to need no token, and get none.
 const HUB_ALIAS: &str = "https://hf.co";
 /// For an answer that the caller can do without. The firewalls of compute nodes often drop packets.
-const FALLBACK_TIMEOUT: Duration = Duration::from_secs(3);
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The user's token, and the hosts that may see it.
 #[derive(Clone)]
