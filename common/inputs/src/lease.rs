@@ -24,7 +24,7 @@ const EXPIRY_POLLS: u32 = 200;
 #[derive(Debug)]
 pub struct Lease {
     path: PathBuf,
-    /// `HOST PID`, as in the file.
+    /// `HOST PID_NAMESPACE PID`, as in the file.
     holder: String,
     _renewal: mpsc::Sender<()>,
 }
@@ -33,7 +33,14 @@ impl Lease {
     /// Waits while another holder is alive. Its renewals count as `progress`.
     pub(crate) fn acquire(path: PathBuf, progress: &Progress) -> Result<Self, InputError> {
         let failed = |source| FileError::new("create", &path, source);
-        let host = format!("{} ", rustix::system::uname().nodename().to_string_lossy());
+        // Containers can share a host name without seeing each other's processes.
+        let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+        let system = rustix::system::uname();
+        let host = format!(
+            "{} {} ",
+            system.nodename().to_string_lossy(),
+            namespace.display()
+        );
         let (mut last_renewal, mut polls) = (None, 0);
         let mut file = loop {
             match File::create_new(&path) {
