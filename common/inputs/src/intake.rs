@@ -280,7 +280,10 @@ fn publish(store: &Store, folder: &Path, objects: &[(PathBuf, Content)]) -> Resu
         objects.iter().map(|(path, _)| path.clone()).collect(),
     )?;
     let mut folders = std::collections::BTreeSet::new();
-    for (path, content) in objects {
+    for (shared, content) in objects {
+        // Under this name no other process replaces the file after the check.
+        let path = &shared.with_extension(std::process::id().to_string());
+        fs::rename(shared, path).map_err(|source| FileError::new("rename", shared, source))?;
         if path
             .metadata()
             .is_ok_and(|file| file.len() != content.bytes)
