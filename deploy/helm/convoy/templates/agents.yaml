@@ -82,7 +82,12 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            capabilities:
+              drop: [ALL]
+              {{- if and $own.rdma.resource (eq (toString (.Values.podSecurityContext).runAsUser) "0") }}
+              # Only root gains added capabilities.
+              add: [IPC_LOCK]
+              {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/convoy}
             - {name: config, mountPath: /etc/convoy, readOnly: true}
