@@ -49,8 +49,10 @@ pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Optio
     if let Err(error) = convoy_files::probe_writable(work_dir) {
         findings.push(Finding::new("disk", error.to_string()).problem("name another --work-dir"));
     }
-    let hint = "run this again, as a first load from a network disk can take minutes";
-    let slow = |_| vec![Finding::new("libtorch", "did not load in time").problem(hint)];
+    let hint = "a first load from a network disk can take minutes: run this again, or `convoy doctor --gpus`, which waits longer";
+    let slow = |_| {
+        vec![Finding::new("libtorch", "it and the GPUs could not be checked in time").problem(hint)]
+    };
     let libraries = libraries.recv_timeout(left(LIBRARIES_TIMEOUT));
     findings.extend(libraries.unwrap_or_else(slow));
     let deadline = (began + RENDEZVOUS_TIMEOUT).into();
