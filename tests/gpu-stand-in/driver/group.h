@@ -79,6 +79,13 @@ class Group {
     if (!setting("ABORT_CORRUPTS").empty()) shared_->is_corrupt = true;
   }
 
+  void count_queued() { ++shared_->members[rank_].queued; }
+
+  bool have_all_queued(int64_t collectives) const {
+    return std::all_of(shared_->members, shared_->members + ranks_,
+                       [&](const Member& member) { return member.queued >= collectives; });
+  }
+
   // NCCL refuses that. Ranks that are threads of one test have no choice, and may.
   bool shares_a_device() const {
     const Member& own = shared_->members[rank_];
@@ -115,6 +122,7 @@ class Group {
     pid_t process;
     size_t device;
     std::atomic<uint64_t> barriers;
+    std::atomic<int64_t> queued;
     Collective collective;
     alignas(8) char chunk[CHUNK_BYTES];
   };

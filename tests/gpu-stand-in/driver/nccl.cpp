@@ -106,7 +106,13 @@ Result begin(Communicator* comm, const Collective& collective, const void* from,
     fatal_fault("the buffer of a collective is not device memory");
   }
   const CollectiveFault fault = faults.take(buffer, comm->sequence++);
-  if (fault == CollectiveFault::KILLS) std::raise(SIGKILL);
+  comm->group.count_queued();
+  if (fault == CollectiveFault::KILLS) {
+    stream->enqueue([comm, with_next = comm->sequence + 1] {
+      poll_until([&] { return comm->group.have_all_queued(with_next); });
+      std::raise(SIGKILL);
+    });
+  }
   if (fault == CollectiveFault::REFUSED) return failure(SYSTEM_ERROR, "socket closed\n");
   trace_collective(collective.operation == BROADCAST ? "broadcast" : "all_reduce", bytes);
   begin_flight(buffer, bytes);

@@ -38,7 +38,7 @@ pub enum CollectiveFault {
     Hangs = 3,
     /// The abort hangs too, until [`driver::release_aborts`].
     HangsInAbort = 4,
-    /// The process is killed.
+    /// The process is killed, once all ranks have queued another collective behind this one.
     Kills = 5,
 }
 
