@@ -21,6 +21,8 @@ impl Doctor {
         let (folder, mut command) = (tempfile::tempdir().unwrap(), gpus.convoy());
         command.args(["doctor", "--gpus"]).current_dir(&folder);
         command.env("TMPDIR", folder.path());
+        // So that the test of a hang ends within three minutes.
+        command.env("CONVOY_STARTUP_TIMEOUT_S", "60");
         command
             .env("HF_TOKEN", SECRET)
             .env("NCCL_PLUGIN_KEY", SECRET);
