@@ -56,13 +56,20 @@ const UNIT_TESTS: &[&str] = &[
     "--tests",
 ];
 
-const USUAL: [Suite; 3] = [
+const USUAL: [Suite; 4] = [
     Suite {
         name: "unit tests",
         what: "every crate for itself",
         profile: "ci",
         programs: UNIT_TESTS,
         options: &[],
+    },
+    Suite {
+        name: "compatibility",
+        what: "the interfaces and stored files of released commits",
+        profile: "ci",
+        programs: &["--test", "compat"],
+        options: &["--test-threads=2"],
     },
     Suite {
         name: "simulation",

@@ -1,0 +1,116 @@
+//! Today's coordinator opens released journals and backups, and reports the same jobs from them.
+
+use std::fs;
+use std::path::Path;
+
+use harness::coordinators::Coordinators;
+use serde_json::Value;
+
+use crate::release::{RELEASES, Release, convoy_in, convoy_json};
+
+/// Fields of an unfinished job that come from its workers' latest reports, not from the journal.
+const LIVE_FIELDS: [&str; 6] = [
+    "step",
+    "steps",
+    "epoch",
+    "epochs",
+    "images_per_second",
+    "loss",
+];
+
+/// Asserts that `current` has every field of `released` with the same value. Fields whose path ends
+/// with an entry of `exempt` only have to exist.
+fn assert_same_values(path: &str, released: &Value, current: &Value, exempt: &[&str]) {
+    if exempt
+        .iter()
+        .any(|field| path.ends_with(&format!(".{field}")))
+    {
+        return;
+    }
+    match (released, current) {
+        (Value::Object(released), Value::Object(current)) => {
+            for (key, value) in released {
+                let path = format!("{path}.{key}");
+                assert!(current.contains_key(key), "{path} is missing");
+                assert_same_values(&path, value, &current[key], exempt);
+            }
+        }
+        (Value::Array(released), Value::Array(current)) if released.len() == current.len() => {
+            for (released, current) in released.iter().zip(current) {
+                assert_same_values(path, released, current, exempt);
+            }
+        }
+        _ => assert_eq!(released, current, "{path}"),
+    }
+}
+
+fn assert_reports_released_jobs(release: Release, cluster: &Coordinators) {
+    harness::eventually("the coordinator leads", || {
+        let log = cluster.log(1);
+        assert!(!log.contains("error: "), "{release:?}: {log}");
+        log.contains("Leader")
+    });
+    let flag = format!("--coordinator {}", cluster.endpoint(1));
+    let query = |command: &str| convoy_json(cluster.folder(), &format!("{command} {flag}"));
+    // The first two are prose, and only a running agent reports which inputs it has.
+    let mut exempt = vec!["reason", "warnings", "inputs.nodes"];
+    if release == Release("45c628c") {
+        // It reported the index of a finished job's last epoch; later releases report the count.
+        exempt.extend(["jobs.epoch", "progress.epoch"]);
+    }
+
+    let description = release.json("describe.json");
+    let job = description["job"].as_str().unwrap();
+    let path = format!("{} describe", release.0);
+    assert_same_values(
+        &path,
+        &description,
+        &query(&format!("describe {job}")),
+        &exempt,
+    );
+    let audit = convoy_in(cluster.folder(), &format!("audit {job} {flag}"));
+    assert!(audit.contains("exactly once"), "{release:?}: {audit}");
+
+    let (released, current) = (release.json("ps.json"), query("ps --all"));
+    assert_same_values("ps", &released, &current, &["jobs"]);
+    let path = format!("{} ps.jobs", release.0);
+    for (index, job) in released["jobs"].as_array().unwrap().iter().enumerate() {
+        let mut exempt = exempt.clone();
+        if job["state"] != "finished" {
+            exempt.extend(LIVE_FIELDS);
+        }
+        if job["state"] == "training" {
+            // These change as soon as the coordinator notices that the workers are gone.
+            exempt.extend(["state", "workers_live", "generation"]);
+        }
+        assert_same_values(&path, job, &current["jobs"][index], &exempt);
+    }
+}
+
+/// Starts a coordinator on the `coordinator` folder in `stored`, under its original cluster name.
+fn start_coordinator(stored: &Path) -> Coordinators {
+    let mut cluster = Coordinators::alone();
+    fs::rename(stored.join("coordinator"), cluster.data(1)).unwrap();
+    let released = fs::read_to_string(stored.join("coordinator.toml")).unwrap();
+    let name = released.lines().find(|line| line.starts_with("cluster ="));
+    let config = fs::read_to_string(cluster.config(1)).unwrap();
+    let config = config.replace("cluster = \"test\"", name.unwrap_or_default());
+    fs::write(cluster.config(1), config).unwrap();
+    cluster.restart(1);
+    cluster
+}
+
+#[test]
+fn released_journals_replay_to_the_same_jobs() {
+    for release in RELEASES {
+        assert_reports_released_jobs(release, &start_coordinator(release.unpack().path()));
+    }
+}
+
+#[test]
+fn released_backup_restores_the_same_jobs() {
+    let release = Release("37a259b");
+    let mut cluster = Coordinators::alone();
+    cluster.recover(1, &release.unpack().path().join("cluster.backup"));
+    assert_reports_released_jobs(release, &cluster);
+}

@@ -1,0 +1,8 @@
+//! Compatibility with released commits: their interfaces still exist and their files still open.
+#![expect(clippy::unwrap_used, reason = "a failed test step should panic")]
+
+mod help;
+mod journals;
+mod release;
+mod schemas;
+mod stored_files;
