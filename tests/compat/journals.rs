@@ -1,4 +1,4 @@
-//! Today's coordinator opens released journals and backups, and reports the same jobs from them.
+//! Today's coordinator reports the same jobs from released journals, snapshots and backups.
 
 use std::fs;
 use std::path::Path;
@@ -112,5 +112,12 @@ fn released_backup_restores_the_same_jobs() {
     let release = Release("37a259b");
     let mut cluster = Coordinators::alone();
     cluster.recover(1, &release.unpack().path().join("cluster.backup"));
+    assert_reports_released_jobs(release, &cluster);
+}
+
+#[test]
+fn released_snapshot_loads_the_same_jobs() {
+    let release = Release("37a259b");
+    let cluster = start_coordinator(&release.unpack().path().join("recovered"));
     assert_reports_released_jobs(release, &cluster);
 }
