@@ -3,6 +3,9 @@
 
 mod help;
 mod journals;
+mod programs;
 mod release;
 mod schemas;
 mod stored_files;
+mod upgrade;
+mod weights;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
@@ -33,6 +33,7 @@ pub struct Team {
     capture: Option<Daemon>,
     network: Network,
     folder: TempDir,
+    binary_folders: BTreeMap<u8, PathBuf>,
 }
 
 impl Team {
@@ -49,7 +50,18 @@ impl Team {
             capture: None,
             network,
             folder,
+            binary_folders: BTreeMap::new(),
         })
+    }
+
+    /// Makes new processes on `host` use the programs in `folder`. Running ones are not affected.
+    pub fn install(&mut self, host: u8, folder: &Path) {
+        self.binary_folders.insert(host, folder.to_owned());
+    }
+
+    fn program(&self, host: u8, name: &str) -> PathBuf {
+        let folder = self.binary_folders.get(&host);
+        folder.map_or_else(|| binary(name), |folder| folder.join(name))
     }
 
     /// The hosts.
@@ -63,7 +75,7 @@ impl Team {
     pub fn command(&self, on: u8, line: &str) -> Command {
         let host = self.network.host(on);
         let mut words = line.split_whitespace();
-        let mut command = host.command(&binary(words.next().unwrap_or_default()));
+        let mut command = host.command(&self.program(on, words.next().unwrap_or_default()));
         command.args(words);
         for (variable, folder) in [
             ("XDG_CONFIG_HOME", "config"),

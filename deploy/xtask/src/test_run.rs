@@ -122,6 +122,14 @@ const LONG_PROCESS_TESTS: Suite = Suite {
     ],
 };
 
+const UPGRADE: Suite = Suite {
+    name: "upgrade",
+    what: "a rolling upgrade from the last release, and the same weights as with it",
+    profile: "ci",
+    programs: &["--test", "compat"],
+    options: &["--test-threads=1", "--nocapture", "--ignored", "long_"],
+};
+
 const ACCURACY: Suite = Suite {
     name: "accuracy",
     what: "the examples reach what they promise, in \"bitwise\" as in \"fast\"",
@@ -146,6 +154,8 @@ pub(crate) enum LongStep {
     ProcessTests,
     /// Train the examples to their end.
     Accuracy,
+    /// Build the last release from git, upgrade a cluster from it, and compare weights with it.
+    Upgrade,
     /// Jobs on a real Slurm; needs root.
     Slurm,
     /// The image and the Helm chart on a real Kubernetes; needs root and cgroup v1.
@@ -163,6 +173,7 @@ impl LongStep {
             Self::Simulation => Some(&LONG_SIMULATION),
             Self::ProcessTests => Some(&LONG_PROCESS_TESTS),
             Self::Accuracy => Some(&ACCURACY),
+            Self::Upgrade => Some(&UPGRADE),
             Self::Slurm | Self::Kubernetes | Self::Fuzz | Self::Advisories => None,
         }
     }

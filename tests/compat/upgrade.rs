@@ -1,0 +1,163 @@
+//! Upgrades a cluster with TLS and users from the last release, host by host, while a job trains.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use harness::{Team, eventually};
+use serde_json::Value;
+
+use crate::programs::{CURRENT, RELEASED, version};
+use crate::release::read_json;
+
+const COORDINATORS: [u8; 3] = [1, 2, 3];
+const NODES: [u8; 2] = [4, 5];
+const ADMIN: u8 = 1;
+const LAPTOP: u8 = 6;
+
+/// A new node meets old coordinators, and an old node meets the new cluster version.
+const UPGRADE_ORDER: [u8; 5] = [4, 1, 2, 3, 5];
+
+/// The job must outlast the upgrade on any machine, so it never finishes. Its learning rate is
+/// constant, so its weights after N epochs are those of a job with N epochs.
+const EPOCHS: u32 = 100_000;
+const STEPS_PER_EPOCH: u64 = 10;
+const SETTINGS: &str = "--set schedule.name=constant --set data.augment.crop_padding=2 --set checkpoints.every_epochs=10";
+
+fn count(list: &Value, key: &str, value: &str) -> usize {
+    let items = list.as_array().into_iter().flatten();
+    items.filter(|item| item[key] == value).count()
+}
+
+fn wait_for_members(team: &Team, nodes: usize) {
+    eventually("all coordinators vote and all nodes are alive", || {
+        let status = team.json(ADMIN, "convoy cluster status");
+        count(&status["coordinators"], "standing", "voter") == COORDINATORS.len()
+            && count(&team.json(ADMIN, "convoy nodes")["nodes"], "state", "alive") == nodes
+    });
+}
+
+/// Waits until the workers of all nodes have trained another epoch together; returns their step.
+fn wait_for_progress(team: &Team) -> u64 {
+    let (mut first, mut step) = (None, 0);
+    eventually("the job trains on all nodes", || {
+        let job = &team.json(LAPTOP, "convoy ps --all")["jobs"][0];
+        assert_ne!(job["state"], "failed", "{job:#}");
+        step = job["step"].as_u64().unwrap_or(0);
+        job["workers_training"] == NODES.len()
+            && step > *first.get_or_insert(step) + STEPS_PER_EPOCH
+    });
+    step
+}
+
+fn wait_for_cluster_version(team: &Team, programs: &Path) {
+    let version = version(programs);
+    eventually(&format!("the cluster version of {version}"), || {
+        let status = team.json(ADMIN, "convoy cluster status");
+        version.contains(&format!("cluster version {}\n", status["cluster_version"]))
+    });
+}
+
+/// Starts the cluster on the released programs; returns the command that runs on each host.
+fn start_released_cluster(team: &mut Team) -> BTreeMap<u8, String> {
+    for host in 1..=LAPTOP {
+        team.install(host, &RELEASED);
+    }
+    let mut commands = BTreeMap::from([(ADMIN, "convoy cluster init".to_owned())]);
+    team.start(ADMIN, &commands[&ADMIN]);
+    team.printed(ADMIN, "coordinator listens");
+    for host in ADMIN + 1..LAPTOP {
+        let join = match NODES.contains(&host) {
+            true => format!(
+                "{} --name node-{host} --slots 1",
+                team.printed(ADMIN, ".node.")
+            ),
+            false => team.printed(ADMIN, ".coordinator."),
+        };
+        team.start(host, &join);
+        commands.insert(host, join);
+    }
+    wait_for_members(team, NODES.len());
+    commands
+}
+
+/// Compares a checkpoint from after the upgrade with an undisturbed run on the released programs.
+fn assert_same_weights_as_undisturbed(team: &Team) {
+    let upgraded_step = wait_for_progress(team);
+    let mut checkpoint = None;
+    eventually("a checkpoint at the end of a later epoch", || {
+        let job = team.json(LAPTOP, "convoy describe tiny-1");
+        let mut checkpoints = job["checkpoints"].as_array().into_iter().flatten();
+        checkpoint = checkpoints.find_map(|checkpoint| {
+            let step = checkpoint["step"].as_u64()?;
+            let weights = checkpoint["weights_sha256"].as_str()?.to_owned();
+            (step > upgraded_step && step % STEPS_PER_EPOCH == 0).then_some((step, weights))
+        });
+        checkpoint.is_some()
+    });
+    team.run(LAPTOP, "convoy cancel tiny-1");
+    let (step, weights) = checkpoint.unwrap();
+    let epochs = format!("--set training.epochs={}", step / STEPS_PER_EPOCH);
+    team.run(
+        LAPTOP,
+        &format!("convoy run tiny.toml --workers 1 --summary summary.json {SETTINGS} {epochs}"),
+    );
+    let summary = read_json(&team.network().host(LAPTOP).outside().join("summary.json"));
+    assert_eq!(summary["steps"], step);
+    assert_eq!(summary["weights_sha256"], weights);
+    println!("same weights after {step} steps: {weights}");
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_rolling_upgrade_keeps_the_weights_the_audit_and_the_tokens() {
+    let Some(mut team) = Team::new(LAPTOP) else {
+        return;
+    };
+    let commands = start_released_cluster(&mut team);
+    let join = team.run(ADMIN, "convoy cluster token node");
+    let login = team.run(ADMIN, "convoy user add ada");
+    let revoked_login = team.run(ADMIN, "convoy user add bob");
+    team.run(ADMIN, "convoy user revoke bob");
+    team.run(LAPTOP, &login);
+    let home = team.network().host(LAPTOP).outside();
+    harness::dataset(&home.join("data"), harness::IMAGES);
+    fs::write(home.join("tiny.toml"), harness::spec(EPOCHS)).unwrap();
+    team.run(
+        LAPTOP,
+        &format!("convoy submit tiny.toml --workers 2 {SETTINGS}"),
+    );
+    wait_for_progress(&team);
+
+    let mut old_coordinators = COORDINATORS.to_vec();
+    for host in UPGRADE_ORDER {
+        team.install(host, &CURRENT);
+        team.start(host, &commands[&host]);
+        wait_for_members(&team, NODES.len());
+        println!(
+            "host {host} is upgraded at step {}",
+            wait_for_progress(&team)
+        );
+        old_coordinators.retain(|old| *old != host);
+        let oldest = if old_coordinators.is_empty() {
+            &CURRENT
+        } else {
+            &RELEASED
+        };
+        wait_for_cluster_version(&team, oldest);
+    }
+    assert_same_weights_as_undisturbed(&team);
+
+    // The laptop comes last, and first uses the login that the released client stored.
+    team.install(LAPTOP, &CURRENT);
+    let audit = team.run(LAPTOP, "convoy audit tiny-1");
+    assert!(audit.contains("exactly once"), "{audit}");
+    assert_eq!(team.json(LAPTOP, "convoy describe tiny-1")["owner"], "ada");
+    let error = team.try_run(LAPTOP, &revoked_login).unwrap_err();
+    assert!(error.contains("revoked"), "{error}");
+    team.run(LAPTOP, &login);
+    let error = team.try_run(LAPTOP, "convoy drain node-4").unwrap_err();
+    assert!(error.contains("role admin"), "{error}");
+    team.start(LAPTOP, &format!("{join} --name laptop --slots 1"));
+    wait_for_members(&team, NODES.len() + 1);
+}

@@ -1,0 +1,177 @@
+//! Jobs end with the same weights on the last release and today.
+
+use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
+
+use convoy_common::spec::TaskName;
+use convoy_data::synthetic::{write_cifar10_dataset, write_idx_dataset};
+use harness::{Bench, Run};
+
+use crate::programs::{CURRENT, RELEASED};
+use crate::release::{read_json, repository, stdout};
+
+/// Runs `script`, which ends with a `convoy run`, in a copy of `project`; returns the weights hash.
+fn train(programs: &Path, project: &Path, script: &str) -> String {
+    let copy = tempfile::tempdir().unwrap();
+    stdout(
+        Command::new("cp")
+            .arg("-r")
+            .arg(project.join("."))
+            .arg(copy.path()),
+    );
+    let summary = copy.path().join("summary.json");
+    let mut shell = Command::new("bash");
+    shell
+        .args(["-ec", &format!("{script} --summary \"$SUMMARY\"")])
+        .env("SUMMARY", &summary)
+        .env(
+            "PATH",
+            format!("{}:{}", programs.display(), env::var("PATH").unwrap()),
+        )
+        .env("HF_HUB_OFFLINE", "1")
+        .current_dir(&copy);
+    let outcome = Run::start(shell, copy.path()).wait_long();
+    assert_eq!(outcome.code, Some(0), "{script}: {}", outcome.text);
+    read_json(&summary)["weights_sha256"]
+        .as_str()
+        .unwrap()
+        .to_owned()
+}
+
+fn assert_same_weights(name: &str, project: &Path, script: &str) {
+    let [released, current] = std::thread::scope(|scope| {
+        [&RELEASED, &CURRENT]
+            .map(|programs| scope.spawn(move || train(programs, project, script)))
+            .map(|thread| thread.join().unwrap())
+    });
+    assert_eq!(released, current, "{name}");
+    println!("{name}: {current}");
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_example_specs_end_with_the_released_weights() {
+    let project = tempfile::tempdir().unwrap();
+    let datasets = project.path().join(".data");
+    write_cifar10_dataset(&datasets.join("cifar-10-batches-bin"), 130, 20, 10, 7).unwrap();
+    write_idx_dataset(&datasets.join("fashion-mnist"), 300, 40, 28, 10, 7).unwrap();
+    stdout(
+        Command::new("gzip")
+            .arg("-r")
+            .arg(datasets.join("fashion-mnist")),
+    );
+    fs::create_dir_all(project.path().join("deploy/examples")).unwrap();
+    for name in ["fashion-mnist", "fashion-mnist-full", "cifar10-resnet18"] {
+        let spec = format!("deploy/examples/{name}.toml");
+        fs::copy(repository().join(&spec), project.path().join(&spec)).unwrap();
+        let script = format!("convoy run {spec} --workers 2 --set training.epochs=3");
+        assert_same_weights(name, project.path(), &script);
+    }
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_built_in_tasks_end_with_the_released_weights() {
+    for task in [
+        TaskName::Detection,
+        TaskName::Segmentation,
+        TaskName::MultiLabel,
+    ] {
+        let project = Bench::new();
+        let spec = project.built_in_spec(task, [16, 24], 2);
+        let script = format!(
+            "convoy run {} --workers 2",
+            spec.file_name().unwrap().display()
+        );
+        assert_same_weights(&task.to_string(), project.folder.path(), &script);
+    }
+}
+
+const IMAGE_FOLDER_SPEC: &str = r#"
+name = "images"
+model = { name = "small_cnn" }
+training = { epochs = 3, global_batch = 16 }
+optimizer = { name = "adamw", learning_rate = 0.003 }
+checkpoints = { folder = "checkpoints" }
+[data]
+format = "images"
+train = "train"
+test = "test"
+image_size = 16
+[data.augment]
+random_resized_crop = [0.3, 1.0]
+flip = true
+color_jitter = [0.4, 0.4, 0.4, 0.1]
+rotation = 15
+gaussian_blur = 0.3
+trivial_augment_wide = true
+erase = 0.3
+mixup = 0.2
+cutmix = 1.0
+"#;
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_augmented_image_folder_ends_with_the_released_weights() {
+    let project = tempfile::tempdir().unwrap();
+    for index in 0..60 {
+        let split = if index < 48 { "train" } else { "test" };
+        let folder = project.path().join(format!("{split}/class-{}", index % 3));
+        fs::create_dir_all(&folder).unwrap();
+        let image = image::RgbImage::from_fn(30 + index, 48, |x, y| {
+            image::Rgb([x * index, y * 5, x * y].map(|value| value.to_le_bytes()[0]))
+        });
+        let extension = if index % 2 == 0 { "jpg" } else { "png" };
+        image
+            .save(folder.join(format!("{index}.{extension}")))
+            .unwrap();
+    }
+    fs::write(project.path().join("job.toml"), IMAGE_FOLDER_SPEC).unwrap();
+    assert_same_weights(
+        "image folder",
+        project.path(),
+        "convoy run job.toml --workers 2",
+    );
+}
+
+/// The commands of an example's README up to its training, with every run shortened to one epoch.
+fn training_script(readme: &str) -> String {
+    let commands = Vec::from_iter(readme.lines().filter_map(|line| line.strip_prefix("    ")));
+    let last = commands
+        .iter()
+        .rposition(|line| line.starts_with("convoy run"));
+    commands[..=last.unwrap()]
+        .join("\n")
+        .replace("convoy run", "convoy run --set training.epochs=1")
+        // PyTorch itself may be found through this variable.
+        .replace("PYTHONPATH=..", "PYTHONPATH=..:$PYTHONPATH")
+}
+
+#[test]
+#[ignore = "builds the last release"]
+fn long_task_examples_end_with_the_released_weights() {
+    if env::var_os("CONVOY_PYTHON").is_none() {
+        harness::say_skipped(
+            "the task examples; set CONVOY_PYTHON to a Python with torch and Pillow",
+        );
+        return;
+    }
+    let examples = repository().join("deploy/examples/tasks");
+    // Only the sources: the tree may also hold the outputs of earlier runs.
+    let project = tempfile::tempdir().unwrap();
+    let copy = "cp --parents *.py */*.py */*.toml \"$0\"";
+    stdout(
+        Command::new("sh")
+            .args(["-c", copy])
+            .arg(project.path())
+            .current_dir(&examples),
+    );
+    let files = harness::files_below(project.path());
+    for spec in files.iter().filter(|file| file.ends_with("job.toml")) {
+        let name = spec.parent().unwrap().to_str().unwrap();
+        let readme = fs::read_to_string(examples.join(name).join("README.md")).unwrap();
+        let script = format!("cd {name}\n{}", training_script(&readme));
+        assert_same_weights(name, project.path(), &script);
+    }
+}
