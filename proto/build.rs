@@ -1,4 +1,4 @@
-//! Generates the types from the files in `proto/` without a protoc on the machine.
+//! Generates Rust types from the files in `proto/`, without needing `protoc` installed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -33,9 +33,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("methods.rs"), format!("&{methods:?}"))?;
     tonic_prost_build::configure()
-        // Ordered, so that the same content has the same bytes.
+        // Ordered maps make the encoding deterministic.
         .btree_map(".")
-        // Entries are handed on without being copied.
+        // `Bytes` lets Raft entries be passed around without copying.
         .bytes(".convoy.raft.v1")
         .compile_fds(descriptors)?;
     Ok(())

@@ -1,6 +1,7 @@
 //! The wire protocol: types and services generated from the files in `proto/`; no logic.
 
-/// Spoken by both ends of every session; a peer that speaks another is refused with both numbers.
+/// Must be equal on both ends of a session. A mismatch is rejected with an error that shows both
+/// versions.
 pub const PROTOCOL_VERSION: u32 = 2;
 
 /// The path of every gRPC method.
@@ -8,10 +9,6 @@ pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
 /// Version 1 of the protocol.
 pub mod v1 {
-    #![expect(
-        missing_docs,
-        reason = "generated; the comments are in the files of proto/"
-    )]
     #![allow(
         clippy::all,
         clippy::too_many_lines,
@@ -21,14 +18,14 @@ pub mod v1 {
     tonic::include_proto!("convoy.v1");
 }
 
-/// What the coordinator's replicas say to each other.
+/// The Raft protocol between coordinator replicas.
 pub mod raft {
-    /// Spoken by all replicas; one that speaks another is refused with both numbers.
+    /// Must be equal on all replicas. A mismatch is rejected with an error that shows both
+    /// versions.
     pub const PROTOCOL_VERSION: u32 = 1;
 
-    /// Version 1 of it.
+    /// Version 1 of the Raft protocol.
     pub mod v1 {
-        #![expect(missing_docs, reason = "generated; the comments are in raft.proto")]
         #![allow(
             clippy::all,
             clippy::too_many_lines,
