@@ -9,7 +9,7 @@ use convoy_cli::display::TransferBar;
 use convoy_cli::failure::Misuse;
 use convoy_cli::spec_file::Workload;
 use convoy_cli::words::printable;
-use convoy_common::best::{Best, is_reserved};
+use convoy_common::best::{RankingMetric, is_reserved};
 use convoy_common::limits::MAX_CLASSES;
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
@@ -35,7 +35,10 @@ pub(crate) fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<St
     };
     let file = own_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
-    let Best { metric, is } = best(spec, &file.network)?;
+    let RankingMetric {
+        metric,
+        direction: is,
+    } = best(spec, &file.network)?;
     let mut told = format!("network: {}", file.summary());
     let keeps = spec.model.freeze == Freeze::Backbone && model.init.is_none();
     if keeps && !file.network.is_trained {
@@ -89,13 +92,14 @@ pub(crate) fn check_built_in_metric(spec: &JobSpec, model: &ModelSpec) -> Result
     let classifier = || Task::classifier([0; 3], model.classes.unwrap_or(MAX_CLASSES));
     let task = BuiltIn::task(model).unwrap_or_else(classifier);
     let names = metrics::names(&task, standard_metric_names(&task));
-    let best = Best::of(&spec.training, &names).map_err(|error| Misuse(error.to_string()))?;
+    let best = RankingMetric::from_spec(&spec.training, &names)
+        .map_err(|error| Misuse(error.to_string()))?;
     check_direction(&best)
 }
 
-fn best(spec: &JobSpec, network: &Description) -> anyhow::Result<Best> {
+fn best(spec: &JobSpec, network: &Description) -> anyhow::Result<RankingMetric> {
     let task = network.task();
-    let best = Best::of(
+    let best = RankingMetric::from_spec(
         &spec.training,
         &metrics::names(&task, network.metric_names()),
     )?;
@@ -107,7 +111,12 @@ fn best(spec: &JobSpec, network: &Description) -> anyhow::Result<Best> {
 }
 
 /// Of the standard metrics of classifiers and built-in networks, only the loss is better when it is lower.
-fn check_direction(Best { metric, is }: &Best) -> Result<(), Misuse> {
+fn check_direction(
+    RankingMetric {
+        metric,
+        direction: is,
+    }: &RankingMetric,
+) -> Result<(), Misuse> {
     match *is == BestIs::Lowest && metric != metrics::LOSS {
         true => Err(Misuse(format!(
             "training.best_is: the highest {metric} is the best; leave the key out"
@@ -124,7 +133,7 @@ fn own_network(
 ) -> Result<NetworkFile, NetworkError> {
     let file = NetworkFile::open(path)?;
     file.check_data(images, classes)?;
-    file.check_loss(spec.says_loss())?;
+    file.check_loss(spec.customizes_loss())?;
     Ok(file)
 }
 
@@ -134,7 +143,7 @@ fn start(spec: &JobSpec, data: &Workload, images: [usize; 3]) -> anyhow::Result<
     if let Some(fork) = &spec.fork {
         spec.check_fork(plan.samples(), plan.steps())
             .map_err(|error| Misuse(error.to_string()))?;
-        let rate = Schedule::of_job(spec, plan.steps()).at(fork.step);
+        let rate = Schedule::from_spec(spec, plan.steps()).at(fork.step);
         let (parent, step) = (printable(&fork.job), fork.step);
         return Ok(Some(format!(
             "fork: continues job {parent} after step {step}, at a learning rate of {rate:.3e}"

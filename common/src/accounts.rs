@@ -1,6 +1,7 @@
-//! Users, join tokens and revocations: the part of the replicated state that decides who is let in.
+//! Users, join tokens and revocations: the part of the replicated state used for authentication.
 //!
-//! **Invariant:** only hashes of tokens are kept. Expiry is recorded here and checked by whoever has a clock.
+//! **Invariant:** only hashes of tokens are stored. Expiry is recorded here but checked by callers,
+//! which have a clock.
 //!
 //! **Boundary:** names of fields and variants are stored in the Raft log.
 
@@ -12,13 +13,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::ids::{NodeId, ReplicaId, UserName};
 use crate::inputs::Digest;
 
-/// Revoked users count too. Every call of a user scans them.
+/// Includes revoked users. Bounded because every user request scans the list.
 pub const MAX_USERS: usize = 4_096;
 
-/// Of more join tokens, the one that expires first is dropped.
+/// At the limit, the token that expires first is dropped.
 pub const MAX_JOIN_TOKENS: usize = 256;
 
-/// Every agent is sent all of them, in one message.
+/// Bounded because agents receive the whole list in one message.
 pub const MAX_REVOKED_NODES: usize = 10_000;
 
 /// What a user may do. Each role includes the ones before it.
@@ -45,27 +46,25 @@ pub enum Role {
     Admin,
 }
 
-/// What a join token makes of a host.
+/// The role in which a host joins the cluster.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::EnumString,
 )]
 #[strum(serialize_all = "lowercase")]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub enum HostRole {
     Node,
     Coordinator,
 }
 
-/// The user behind a command, with the role that they had then.
+/// The user who issued a command, with their role at the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub struct Actor {
     pub name: UserName,
     pub role: Role,
 }
 
 impl Actor {
-    /// Whether they may change a job of this owner and see its secrets.
+    /// Whether this user may change a job of `owner` and see its secrets.
     #[must_use]
     pub fn manages(&self, owner: Option<&UserName>) -> bool {
         self.role == Role::Admin || (self.role == Role::Member && owner == Some(&self.name))
@@ -74,7 +73,6 @@ impl Actor {
 
 /// A person or a service with a token of their own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub struct User {
     pub role: Role,
     pub token_hash: Digest,
@@ -85,17 +83,16 @@ pub struct User {
 
 /// Lets any number of hosts join until it expires.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub struct JoinToken {
     pub role: HostRole,
     pub token_hash: Digest,
     pub expires_unix_s: u64,
 }
 
-/// How often each name was revoked. A certificate or signed token carries the count at its issue as
-/// its epoch, and is valid until the count exceeds that; so a name can be used again.
+/// How often each name was revoked. A certificate or signed token records the count at issue time
+/// as its *epoch*, and becomes invalid once the count is higher. This lets a revoked name be
+/// reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub struct Revocations {
     pub users: BTreeMap<UserName, u32>,
     pub nodes: BTreeMap<NodeId, u32>,
@@ -115,9 +112,8 @@ impl Revocations {
     }
 }
 
-/// A change that an admin asks for.
+/// A change requested by an admin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub enum AccountChange {
     /// A revoked name can be added again, and keeps its jobs.
     AddUser {
@@ -129,11 +125,11 @@ pub enum AccountChange {
     },
     AddJoinToken(JoinToken),
     RevokeJoinTokens,
-    /// Also ends all join tokens, since the host may know one.
+    /// Also revokes all join tokens, since the host may know one.
     RevokeNode {
         node: NodeId,
     },
-    /// Takes an id for a joining coordinator, so that two hosts never get the same.
+    /// Reserves an id for a joining coordinator, so that no two hosts get the same id.
     ReserveCoordinator {
         id: ReplicaId,
     },
@@ -141,10 +137,6 @@ pub enum AccountChange {
 
 /// Why a change was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "the message of each case says what its fields are"
-)]
 pub enum AccountError {
     #[error("user {name} exists: for a new token or role, run `convoy user revoke {name}` first")]
     UserExists { name: UserName },
@@ -158,7 +150,7 @@ pub enum AccountError {
     IdTaken { id: ReplicaId },
 }
 
-/// Who is let in. Clones share their memory until one changes.
+/// The cluster's users, join tokens and revocations. Clones are copy-on-write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Accounts(Arc<Tables>);
 
@@ -171,10 +163,10 @@ struct Tables {
 }
 
 impl Accounts {
-    /// Applies all of the change, or nothing.
+    /// Applies the change atomically.
     ///
     /// # Errors
-    /// If it does not fit the accounts as they are.
+    /// If the change conflicts with the current accounts or exceeds a limit.
     pub fn apply(&mut self, change: AccountChange) -> Result<(), AccountError> {
         let tables = Arc::make_mut(&mut self.0);
         match change {
@@ -202,18 +194,18 @@ impl Accounts {
         *self.0 == Tables::default()
     }
 
-    /// By name, revoked ones too.
+    /// All users, including revoked ones, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = (&UserName, &User)> {
         self.0.users.iter()
     }
 
-    /// Expired ones too.
+    /// All join tokens, including expired ones.
     #[must_use]
     pub fn join_tokens(&self) -> &[JoinToken] {
         &self.0.join_tokens
     }
 
-    /// All that an agent needs to know.
+    /// The only part of the accounts that agents need.
     #[must_use]
     pub fn revocations(&self) -> &Revocations {
         &self.0.revocations
@@ -229,7 +221,7 @@ impl Accounts {
 impl Tables {
     fn add_user(&mut self, name: UserName, user: User) -> Result<(), AccountError> {
         match self.users.get(&name) {
-            Some(known) if !known.is_revoked => Err(AccountError::UserExists { name }),
+            Some(existing) if !existing.is_revoked => Err(AccountError::UserExists { name }),
             None if self.users.len() >= MAX_USERS => Err(AccountError::TooManyUsers),
             Some(_) | None => {
                 self.users.insert(name, user);
@@ -258,7 +250,7 @@ impl Tables {
     }
 }
 
-/// What an agent knows of the accounts.
+/// Builds an agent's view of the accounts, which has only revocations.
 impl From<Revocations> for Accounts {
     fn from(revocations: Revocations) -> Self {
         Self(Arc::new(Tables {

@@ -1,4 +1,4 @@
-//! Where a coordinator is.
+//! Parses and formats the URL of a coordinator.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,17 +8,19 @@ use std::str::FromStr;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-/// Longest host name there is (RFC 1035, section 2.3.4, as text).
+/// Maximum length of a host name in text form (RFC 1035, section 2.3.4).
 const MAX_HOST_BYTES: usize = 253;
 
-/// Longer than any path under which a proxy serves a cluster.
+/// Ample for the path prefix of a reverse proxy.
 const MAX_PATH_BYTES: usize = 256;
 
 const HTTPS_PORT: u16 = 443;
 
-/// Address of a coordinator: `http://host:port`, or `https://host[:port][/path]` for a reverse proxy.
+/// Address of a coordinator: `http://host:port`, or `https://host[:port][/path]` for a reverse
+/// proxy.
 ///
-/// Credentials decide whether TLS is used. `https` also trusts the certificate authorities of the system.
+/// Credentials decide whether TLS is used. `https` also trusts the certificate authorities of the
+/// system.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CoordinatorAddress {
@@ -26,17 +28,15 @@ pub struct CoordinatorAddress {
     host: String,
     port: u16,
     is_https: bool,
-    /// Empty, or with a slash before and none after it.
+    /// Empty, or with a leading and no trailing slash.
     path: String,
 }
 
-/// Why a text is no address of a coordinator.
+/// A string that is not a valid coordinator address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no coordinator address ({reason}); it must look like http://127.0.0.1:7700")]
 pub struct InvalidAddress {
-    /// The text.
     pub text: String,
-    /// What is wrong with it.
     pub reason: &'static str,
 }
 
@@ -47,19 +47,18 @@ impl CoordinatorAddress {
         &self.host
     }
 
-    /// The port.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Whether it may be a reverse proxy with a certificate of its site.
+    /// Whether the scheme is `https`, so the peer may be a reverse proxy with a site certificate.
     #[must_use]
     pub fn is_https(&self) -> bool {
         self.is_https
     }
 
-    /// Whether it names this machine by its loopback interface.
+    /// Whether the host is `localhost` or a loopback address.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         let address = self.host.trim_matches(['[', ']']).parse::<IpAddr>();
@@ -72,13 +71,13 @@ impl CoordinatorAddress {
         format!("http://{}:{}", self.host, self.port)
     }
 
-    /// What stands before the path of each request.
+    /// The path prefix of every request.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// The same with `https`, for browsers.
+    /// This address with the scheme `https`, for browsers.
     #[must_use]
     pub fn with_https(self) -> Self {
         let is_https = true;
@@ -139,11 +138,11 @@ fn parse_port(port: &str) -> Result<u16, &'static str> {
 }
 
 fn check_path(path: &str, is_https: bool) -> Result<(), &'static str> {
-    let is_plain = |letter: u8| letter.is_ascii_alphanumeric() || b"/-._~".contains(&letter);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
     if !is_https && !path.is_empty() {
         return Err("something follows the port");
     }
-    if path.len() > MAX_PATH_BYTES || path.ends_with('/') || !path.bytes().all(is_plain) {
+    if path.len() > MAX_PATH_BYTES || path.ends_with('/') || !path.bytes().all(is_allowed) {
         return Err("its path must be at most 256 letters, digits, '/', '-', '.', '_' or '~'");
     }
     Ok(())
@@ -163,9 +162,8 @@ fn check_host(host: &str) -> Result<(), &'static str> {
             Some(Err(_)) | None => Err("the brackets hold no IPv6 address"),
         };
     }
-    let is_name =
-        |letter: u8| letter.is_ascii_alphanumeric() || matches!(letter, b'-' | b'.' | b'_');
-    if host.bytes().all(is_name) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+    if host.bytes().all(is_allowed) {
         Ok(())
     } else {
         Err("its host is no name or IP address; an IPv6 address stands in brackets")
@@ -236,16 +234,16 @@ mod tests {
     use super::*;
 
     fn check(text: &str, expected: Result<&str, &str>) {
-        let found = text.parse::<CoordinatorAddress>();
-        match (found, expected) {
-            (Ok(address), Ok(shown)) => assert_eq!(address.to_string(), shown),
+        let actual = text.parse::<CoordinatorAddress>();
+        match (actual, expected) {
+            (Ok(address), Ok(formatted)) => assert_eq!(address.to_string(), formatted),
             (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
-            (found, expected) => panic!("{text}: {found:?} instead of {expected:?}"),
+            (actual, expected) => panic!("{text}: {actual:?} instead of {expected:?}"),
         }
     }
 
     #[test]
-    fn address_is_parsed_once_and_shown_as_written() {
+    fn valid_addresses_parse_and_display_in_canonical_form() {
         check("http://127.0.0.1:7700", Ok("http://127.0.0.1:7700"));
         check("http://[::1]:7700/", Ok("http://[::1]:7700"));
         check("http://train-3.example:1", Ok("http://train-3.example:1"));
@@ -254,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_an_address_is_said() {
+    fn invalid_addresses_report_the_reason() {
         check("127.0.0.1:7700", Err("does not start with http://"));
         check("https://host/a?x", Err("its path must be"));
         check("http://host", Err("names no port"));
@@ -274,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn socket_addresses_are_addresses() {
+    fn socket_addresses_convert_to_http_urls() {
         for text in ["127.0.0.1:7700", "[fd00::1]:1"] {
             let address = CoordinatorAddress::from(text.parse::<SocketAddr>().unwrap());
             assert_eq!(Ok(address.clone()), address.to_string().parse());
@@ -283,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn wire_form_is_the_text() {
+    fn address_serializes_as_a_string() {
         let address: CoordinatorAddress = "http://[::1]:7700".parse().unwrap();
         let json = serde_json::to_string(&address).unwrap();
         assert_eq!(json, "\"http://[::1]:7700\"");

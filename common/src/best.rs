@@ -1,4 +1,4 @@
-//! Which of a job's evaluations is the best.
+//! Scores a job's evaluations by a chosen metric, to pick the best one.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,11 +7,11 @@ use crate::spec::{BestIs, TrainingSpec};
 
 /// The metric that ranks evaluations. The field names are part of the log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Best {
-    /// Its name.
+pub struct RankingMetric {
     pub metric: String,
-    /// Which of its values are good.
-    pub is: BestIs,
+    /// Whether higher or lower values are better.
+    #[serde(rename = "is")]
+    pub direction: BestIs,
 }
 
 /// `training.best_by` names a metric that the network does not have.
@@ -22,7 +22,7 @@ pub struct UnknownMetric {
     known: Vec<String>,
 }
 
-/// Whether every network has a metric of this name, so that none of its own may have it.
+/// Whether the name belongs to a built-in metric, so that custom metrics can't use it.
 #[must_use]
 pub fn is_reserved(name: &str) -> bool {
     [ACCURACY, LOSS]
@@ -30,12 +30,13 @@ pub fn is_reserved(name: &str) -> bool {
         .any(|reserved| name.eq_ignore_ascii_case(reserved))
 }
 
-impl Best {
-    /// As a job spec says it, for a network that measures these [`names`](crate::metrics::names).
+impl RankingMetric {
+    /// Selects the spec's ranking metric among the network's metric
+    /// [`names`](crate::metrics::names).
     ///
     /// # Errors
-    /// If it has no metric of that name.
-    pub fn of(spec: &TrainingSpec, names: &[String]) -> Result<Self, UnknownMetric> {
+    /// If the network has no such metric.
+    pub fn from_spec(spec: &TrainingSpec, names: &[String]) -> Result<Self, UnknownMetric> {
         let name = spec.best_by.as_ref().or(names.first());
         let metric = name.cloned().unwrap_or_default();
         if !names.contains(&metric) {
@@ -45,32 +46,34 @@ impl Best {
                 known,
             });
         }
-        // Beside accuracy these are custom metrics, whose direction only the spec knows.
-        let is_error = matches!(metric.rsplit('.').next(), Some("cer" | "mae"))
+        // If the network measures accuracy, `cer` and `mae` are custom metrics, so the spec sets
+        // their direction.
+        let is_error_metric = matches!(metric.rsplit('.').next(), Some("cer" | "mae"))
             && !names.iter().any(|name| name == ACCURACY);
-        let is = match is_error || metric == LOSS {
+        let direction = match is_error_metric || metric == LOSS {
             true => BestIs::Lowest,
             false => spec.best_is,
         };
-        Ok(Self { metric, is })
+        Ok(Self { metric, direction })
     }
 
-    /// The higher, the better; from the validation split where there is one. None for accuracy,
-    /// whose score in logs and checkpoints is the count of correct predictions.
+    /// Scores an evaluation, on the validation split if there is one. Higher is better. Returns
+    /// `None` for accuracy, whose score in logs and checkpoints is the count of correct
+    /// predictions.
     #[must_use]
     pub fn score(&self, metrics: &[Metric]) -> Option<u64> {
-        let found = metrics.iter().find(|one| one.name == self.metric);
-        let value = found.map_or(f64::NAN, |one| one.validation.unwrap_or(one.value));
-        (self.metric != ACCURACY).then_some(in_order(match self.is {
+        let ranked = metrics.iter().find(|metric| metric.name == self.metric);
+        let value = ranked.map_or(f64::NAN, |metric| metric.validation.unwrap_or(metric.value));
+        (self.metric != ACCURACY).then_some(to_ordered_bits(match self.direction {
             BestIs::Highest => value,
             BestIs::Lowest => -value,
         }))
     }
 }
 
-/// A whole number that is higher where the value is; 0 for what is no number.
-fn in_order(value: f64) -> u64 {
-    // Without a negative zero.
+/// Maps a float to an integer, preserving order. NaN maps to 0.
+fn to_ordered_bits(value: f64) -> u64 {
+    // Adding 0.0 normalizes negative zero.
     let bits = (value + 0.0).to_bits();
     match value {
         _ if value.is_nan() => 0,
@@ -84,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn higher_scores_are_better_whatever_counts() {
+    fn higher_scores_are_better_in_both_directions() {
         let values = [
             f64::NAN,
             f64::NEG_INFINITY,
@@ -96,19 +99,19 @@ mod tests {
             3.0,
             f64::INFINITY,
         ];
-        let score = |name: &str, is, value| {
+        let score = |name: &str, direction, value| {
             let metric = |name: &str, value| Metric {
                 name: name.to_owned(),
                 value: 7.0,
                 validation: Some(value),
             };
-            let best = Best {
+            let ranking_metric = RankingMetric {
                 metric: name.to_owned(),
-                is,
+                direction,
             };
-            best.score(&[metric("other", 5.0), metric(name, value)])
+            ranking_metric.score(&[metric("other", 5.0), metric(name, value)])
         };
-        let scores = |is| values.map(|value| score("f1", is, value).unwrap());
+        let scores = |direction| values.map(|value| score("f1", direction, value).unwrap());
         let (highest, lowest) = (scores(BestIs::Highest), scores(BestIs::Lowest));
         assert!(highest.is_sorted_by(|one, other| one < other));
         assert!(lowest[1..].is_sorted_by(|one, other| one > other));

@@ -1,7 +1,7 @@
-//! Configuration files of the long-running processes and of the command line, in TOML.
+//! TOML configuration files of the agent, the coordinator and the CLI.
 //!
-//! **Invariant:** each struct is the only description of its file; [`crate::document`] checks a file against it, and flags
-//! that say the same are turned into the same struct.
+//! **Invariant:** each struct is the only definition of its file format. [`crate::document`]
+//! validates files against it, and equivalent flags are converted into the same struct.
 
 mod agent;
 mod client;
@@ -14,4 +14,4 @@ pub use agent::AgentConfig;
 pub use client::{ClientConfig, ClusterConfig};
 pub use coordinator::{CERTIFICATE_LIFETIME_S, CoordinatorConfig, PeerConfig, TimingsConfig};
 
-pub use crate::document::{DocumentErrors as ConfigErrors, Place, Problem};
+pub use crate::document::{DocumentErrors as ConfigErrors, Problem, SourceLocation};

@@ -1,5 +1,5 @@
-//! What the job of a member may do, as far as its spec shows it. Which paths it may use depends on
-//! the node, and is decided by the agent.
+//! Restricts the environment variables in job specs of *members* (non-admin users). Path
+//! restrictions depend on the node and are enforced by the agent.
 //!
 //! **Invariant:** no variable that a member may set names a file, a library, a program or a host.
 
@@ -9,15 +9,16 @@ mod tests;
 use crate::document::quoted;
 use crate::spec::JobSpec;
 
-/// Marks a request whose caller is a member, as an extension of it.
+/// Request extension that marks the caller as a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Confined;
 
 /// The variables that members may set.
 ///
-/// Absent on purpose: endpoints (`AWS_ENDPOINT_URL`, `HF_ENDPOINT`), which would receive the
-/// agent's credentials; profiles and roles, which choose among those; `AWS_REQUEST_PAYER`, which
-/// bills their account; and `GOOGLE_SERVICE_ACCOUNT_KEY`, whose JSON may name files and hosts.
+/// Deliberately absent: endpoints (`AWS_ENDPOINT_URL`, `HF_ENDPOINT`), which would receive the
+/// agent's credentials; profiles and roles, which select among those credentials;
+/// `AWS_REQUEST_PAYER`, which bills the agent's account; and `GOOGLE_SERVICE_ACCOUNT_KEY`, whose
+/// JSON may name files and hosts.
 pub const MEMBER_VARIABLES: [&str; 28] = [
     // The member's own credentials.
     "AWS_ACCESS_KEY_ID",
@@ -54,9 +55,8 @@ pub const MEMBER_VARIABLES: [&str; 28] = [
 
 /// Why a member may not submit a spec. Never quotes a value, which may be a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "each field is the name of the variable")]
-pub enum NotAllowed {
-    /// It is none of [`MEMBER_VARIABLES`].
+pub enum MemberSpecError {
+    /// The variable is not in [`MEMBER_VARIABLES`].
     #[error(
         "members may not set {} in [env]: variables can make a node load code, or send its files and credentials elsewhere. Remove it, or have an admin submit the job. Members may set {}",
         quoted(name),
@@ -75,30 +75,30 @@ pub enum NotAllowed {
     Region { name: String },
 }
 
-/// Checks what a member submits. The coordinator calls it on submission, and each agent again
-/// before it uses the spec.
+/// Validates a member's spec. The coordinator calls this on submission, and each agent again before
+/// using the spec.
 ///
 /// # Errors
-/// The first variable of `[env]` that a member may not set, or not to its value.
-pub fn check_member_spec(spec: &JobSpec) -> Result<(), NotAllowed> {
+/// The first variable in `[env]` whose name or value is not allowed.
+pub fn check_member_spec(spec: &JobSpec) -> Result<(), MemberSpecError> {
     for (name, value) in &spec.env {
         let name = name.clone();
         if !MEMBER_VARIABLES.contains(&name.as_str()) {
-            return Err(NotAllowed::Variable { name });
+            return Err(MemberSpecError::Variable { name });
         }
         if value.trim().is_empty() {
-            return Err(NotAllowed::EmptyValue { name });
+            return Err(MemberSpecError::EmptyValue { name });
         }
         if name.ends_with("_REGION") && !is_region(value) {
-            return Err(NotAllowed::Region { name });
+            return Err(MemberSpecError::Region { name });
         }
     }
     Ok(())
 }
 
-/// `us-gov-west-1`, or the `auto` of other stores; not `s3` or `s3-us-west-1`, below which anybody
-/// can own a host name.
+/// Accepts `us-gov-west-1`, or `auto` as used by other object stores. Rejects `s3` and
+/// `s3-us-west-1`, under which anyone can own a host name.
 fn is_region(text: &str) -> bool {
-    let words = text.trim_end_matches(|last: char| last.is_ascii_digit());
-    words.len() > 2 && (words.bytes()).all(|byte| byte.is_ascii_lowercase() || byte == b'-')
+    let prefix = text.trim_end_matches(|last: char| last.is_ascii_digit());
+    prefix.len() > 2 && (prefix.bytes()).all(|byte| byte.is_ascii_lowercase() || byte == b'-')
 }

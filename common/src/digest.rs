@@ -1,12 +1,12 @@
-//! Digests that name a state, so that members can tell whether they hold the same.
+//! Digests of the training state, which let workers check that their replicas are identical.
 
 use std::fmt;
 
-/// Raised with every change of our own code that changes some bit of some result.
+/// Increment on every change to Convoy's code that alters any bit of a result.
 pub const NUMERICS_VERSION: u32 = 2;
 
-/// xxh3-128 of a replica's whole replicated state: parameters, buffers, optimizer, averages, magnitudes, counts. It finds
-/// replicas that differ by accident; it is no proof against someone who wants two to look alike.
+/// xxh3-128 of a replica's state: parameters, buffers, optimizer, averages, magnitudes and counts.
+/// Detects accidental divergence; it is not cryptographic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StateDigest(pub [u8; 16]);
 

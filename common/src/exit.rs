@@ -1,32 +1,33 @@
-//! Why a worker's process ended. Its agent finds that out; coordinators decide by it.
+//! Classifies why a worker process exited. The agent determines the cause, and the coordinator acts
+//! on it.
 
 use serde::{Deserialize, Serialize};
 
 /// Why a worker's process ended.
 ///
-/// **Boundary:** kept in logs. Names and meaning stay; a new case needs a cluster version.
+/// **Boundary:** stored in the Raft log. Names and meanings must not change, and a new variant
+/// needs a new cluster version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExitCause {
     /// Exit code 0.
     Completed,
-    /// There never was a process.
+    /// The process failed to start.
     NotStarted,
-    /// Any other exit code.
+    /// A non-zero exit code.
     Failed,
-    /// A signal that it did not handle, such as `SIGSEGV` or `SIGABRT`.
+    /// An unhandled signal, such as `SIGSEGV` or `SIGABRT`.
     Crashed,
-    /// `SIGKILL` or `SIGTERM` from outside, or the end of its agent.
+    /// An external `SIGKILL` or `SIGTERM`, or the agent exited.
     Killed,
-    /// It needed more memory than it could get.
     OutOfMemory(MemoryLimit),
 }
 
 /// The limit that a worker ran into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemoryLimit {
-    /// That of the host or of a cgroup: the kernel's OOM killer ended it.
+    /// The kernel's OOM killer, at the host's or a cgroup's limit.
     Kernel,
-    /// `worker_memory_limit_mib`: its agent ended it.
+    /// The agent killed the worker for exceeding `worker_memory_limit_mib`.
     Agent,
     /// An allocation on the host failed, as under `ulimit -v` or without overcommit.
     Allocation,
@@ -34,8 +35,8 @@ pub enum MemoryLimit {
     Gpu,
 }
 
-/// How libtorch, CUDA and its libraries, C++, Rust and libc report a failed allocation. None of
-/// them has a type for it that would reach us.
+/// Messages with which libtorch, CUDA and its libraries, C++, Rust and libc report a failed
+/// allocation. No typed error reaches us from any of them.
 const ALLOCATION_ERRORS: [(&str, MemoryLimit); 12] = [
     ("CUDA out of memory", MemoryLimit::Gpu),
     ("CUDA error: out of memory", MemoryLimit::Gpu),
@@ -51,12 +52,12 @@ const ALLOCATION_ERRORS: [(&str, MemoryLimit); 12] = [
     ("HOST_ALLOCATION_FAILED", MemoryLimit::Allocation),
 ];
 
-/// Exit codes by which a worker reports a failed allocation to its agent. They lie between those of
-/// `sysexits.h` and those of shells.
+/// Exit codes with which a worker reports a failed allocation. They avoid the ranges of
+/// `sysexits.h` and of shells.
 const EXIT_CODES: [(u8, MemoryLimit); 2] = [(80, MemoryLimit::Allocation), (81, MemoryLimit::Gpu)];
 
 impl MemoryLimit {
-    /// The limit that a library's error message is about, if it reports a failed allocation.
+    /// Recognises a failed allocation in a library's error message.
     #[must_use]
     pub fn from_error(message: &str) -> Option<Self> {
         let mut known = ALLOCATION_ERRORS.into_iter();
@@ -70,7 +71,7 @@ impl MemoryLimit {
         known.find_map(|(known, limit)| (i32::from(known) == code).then_some(limit))
     }
 
-    /// The exit code that reports it; none for limits at which a worker is killed.
+    /// The exit code for this limit; `None` if the limit kills the worker.
     #[must_use]
     pub fn exit_code(self) -> Option<u8> {
         let mut known = EXIT_CODES.into_iter();
@@ -79,7 +80,7 @@ impl MemoryLimit {
 }
 
 impl ExitCause {
-    /// Whether the process ended on its own account, so that the same data may end the next one.
+    /// Whether the process failed by itself, so that the same data may crash its replacement.
     #[must_use]
     pub fn is_crash(self) -> bool {
         match self {
@@ -88,7 +89,7 @@ impl ExitCause {
         }
     }
 
-    /// The limit that it ran into, if it ran out of memory.
+    /// The limit that the worker hit, if it ran out of memory.
     #[must_use]
     pub fn memory_limit(self) -> Option<MemoryLimit> {
         match self {
@@ -105,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_allocations_are_recognised_and_survive_the_exit_code() {
+    fn failed_allocations_are_recognised_and_round_trip_through_exit_codes() {
         let messages = [
             (
                 "CUDA out of memory. Tried to allocate 2.00 GiB",

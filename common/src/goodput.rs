@@ -1,9 +1,10 @@
-//! Where a job's wall time went, and how much of it was worth it. Pure.
+//! Accounts for a job's wall time and computes its *goodput*: the fraction spent on useful training
+//! steps.
 //!
-//! Who trains keeps the account, by its own clock and without a gap: what goes by belongs to what ended it. Newcomers take it over
-//! together with the state, so that it covers the job however members come and go, and the coordinators record it with the
-//! progress. Where a job goes back to a checkpoint nobody may be left to hand it over: then a new account begins, which continues the
-//! recorded one ([`Account::followed_by`]).
+//! Workers keep the account by their own clocks, without gaps: each interval is charged to the
+//! activity that ends it. Joining workers receive it with the training state, and the coordinators
+//! record it with the progress. A rollback to a checkpoint may leave no worker to hand it over, so
+//! a new account starts and is appended to the recorded one ([`TimeAccount::followed_by`]).
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -12,24 +13,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::StepIndex;
 
-/// What time went to, in microseconds.
+/// Wall time by activity, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeSpent {
-    /// Steps.
     pub steps_us: u64,
-    /// Evaluations.
     pub evaluation_us: u64,
-    /// Training stood still for a checkpoint.
+    /// Training was blocked by a checkpoint.
     pub checkpoints_us: u64,
-    /// A step that a loss interrupted, until it was noticed, and coming together for another generation.
+    /// Lost to a worker failure: the interrupted step, detection, and forming the next generation.
     pub recovery_us: u64,
-    /// Nobody could go on: workers were missing, or loaded the job.
+    /// Waiting for workers that were missing or still loading.
     pub waiting_us: u64,
-    /// Steps after a checkpoint that the job went back to: they were done again.
+    /// Steps that had to be repeated after a rollback.
     pub rework_us: u64,
 }
 
-/// What a moment was used for.
+/// An activity other than a training step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
     /// [`TimeSpent::evaluation_us`]
@@ -42,52 +41,47 @@ pub enum Activity {
     Waiting,
 }
 
-/// How fast the steps of the largest group were that the job had: what it would do if nothing happened.
+/// Samples and step time of the job's largest worker group so far. Estimates the throughput without
+/// failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pace {
-    /// Members of that group.
+pub struct ReferenceRate {
     pub members: u32,
-    /// Samples of its steps.
     pub samples: u64,
-    /// Time they took.
     pub steps_us: u64,
 }
 
-/// What a job's time went to, since its first generation or since it went back to a checkpoint.
+/// A job's wall time since its first generation or its last rollback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Account {
-    /// When that was, in milliseconds of Unix time by the clock of a member's host; 0 before.
+pub struct TimeAccount {
+    /// Start time by a worker's clock; 0 until training starts.
     pub began_unix_ms: u64,
-    /// All time since.
     pub spent: TimeSpent,
-    /// The undisturbed speed.
-    pub pace: Pace,
+    pub pace: ReferenceRate,
 }
 
-/// What there is to say about a job's time.
+/// A job's goodput and a breakdown of its wall time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Goodput {
-    /// Samples of the final history over those that the undisturbed rate would have made in the wall time: 1 is perfect. Steps of a smaller
-    /// group that were faster, as they are where processors are few, count as long as they took. Unknown before the first step.
+    /// Samples in the final history divided by those that the reference rate would yield in the
+    /// wall time; 1 is ideal. Capped at the fraction of time spent in steps, since a smaller group
+    /// can be faster when CPUs are scarce. `None` before the first step.
     pub share: Option<f64>,
-    /// Wall time since the job's first generation; the others are its parts.
+    /// Wall time since the job's first generation: the sum of the fields below.
     pub wall_seconds: f64,
-    /// In steps that count.
+    /// Steps that were not rolled back.
     pub steps_seconds: f64,
-    /// In evaluations.
     pub evaluation_seconds: f64,
-    /// Training stood still for checkpoints.
+    /// Training was blocked by checkpoints.
     pub checkpoints_seconds: f64,
-    /// From losses to the next generation.
+    /// From the loss of a worker to the next generation.
     pub recovery_seconds: f64,
-    /// Workers were missing.
+    /// Waiting for missing workers.
     pub waiting_seconds: f64,
-    /// In steps that were done again.
+    /// Steps that had to be repeated.
     pub rework_seconds: f64,
 }
 
 impl TimeSpent {
-    /// All of it.
     #[must_use]
     pub fn total_us(&self) -> u64 {
         self.parts().into_iter().fold(0, u64::saturating_add)
@@ -112,7 +106,7 @@ impl TimeSpent {
         ]
     }
 
-    fn of_parts(parts: [u64; 6]) -> Self {
+    fn from_parts(parts: [u64; 6]) -> Self {
         let [
             steps_us,
             evaluation_us,
@@ -132,9 +126,9 @@ impl TimeSpent {
     }
 }
 
-impl Pace {
-    /// That of the larger group, or of both where they are as large.
-    fn with(self, later: Self) -> Self {
+impl ReferenceRate {
+    /// Keeps the larger group's measurements, or sums them if the sizes are equal.
+    fn merge(self, later: Self) -> Self {
         match self.members.cmp(&later.members) {
             Ordering::Greater => self,
             Ordering::Less => later,
@@ -147,68 +141,71 @@ impl Pace {
     }
 }
 
-impl Account {
-    /// How many [`Self::numbers`] there are.
-    pub const NUMBERS: usize = 10;
+impl TimeAccount {
+    /// The length of [`Self::as_array`].
+    pub const ARRAY_LEN: usize = 10;
 
-    /// A job begins to train.
+    /// An empty account for a job that starts training at `unix_ms`.
     #[must_use]
-    pub fn beginning(unix_ms: u64) -> Self {
+    pub fn starting_at(unix_ms: u64) -> Self {
         Self {
             began_unix_ms: unix_ms,
             ..Self::default()
         }
     }
 
-    /// Whether the job has begun to train.
+    /// Whether the job has started training.
     #[must_use]
-    pub fn has_begun(&self) -> bool {
+    pub fn has_started(&self) -> bool {
         self.began_unix_ms > 0
     }
 
-    /// A step of so many members and samples took so long.
-    pub fn step(&mut self, members: u32, samples: u64, took: Duration) {
-        add(&mut self.spent.steps_us, took);
+    /// Records a training step by a group of `members` workers.
+    pub fn record_step(&mut self, members: u32, samples: u64, elapsed: Duration) {
+        add_micros(&mut self.spent.steps_us, elapsed);
         if members > self.pace.members {
-            self.pace = Pace {
+            self.pace = ReferenceRate {
                 members,
-                ..Pace::default()
+                ..ReferenceRate::default()
             };
         }
         if members == self.pace.members {
             self.pace.samples = self.pace.samples.saturating_add(samples);
-            add(&mut self.pace.steps_us, took);
+            add_micros(&mut self.pace.steps_us, elapsed);
         }
     }
 
-    /// Something else did. What was before the beginning is nobody's time.
-    pub fn spend(&mut self, on: Activity, took: Duration) {
-        if !self.has_begun() {
+    /// Records time spent outside steps. Ignored before training starts.
+    pub fn record(&mut self, activity: Activity, elapsed: Duration) {
+        if !self.has_started() {
             return;
         }
         let spent = &mut self.spent;
-        let part = match on {
+        let part = match activity {
             Activity::Evaluation => &mut spent.evaluation_us,
             Activity::Checkpoints => &mut spent.checkpoints_us,
             Activity::Recovery => &mut spent.recovery_us,
             Activity::Waiting => &mut spent.waiting_us,
         };
-        add(part, took);
+        add_micros(part, elapsed);
     }
 
-    /// The job, whose time until `reached` steps this is, goes back to `start`: what its last steps took was in vain.
+    /// Accounts for a rollback from step `reached` to `start`, by moving a proportional share of
+    /// step time to rework.
     #[must_use]
-    pub fn gone_back(mut self, reached: StepIndex, start: StepIndex) -> Self {
+    pub fn rolled_back(mut self, reached: StepIndex, start: StepIndex) -> Self {
         let spent = &mut self.spent;
-        let again = u128::from(reached.0.saturating_sub(start.0));
-        let again_us = u128::from(spent.steps_us) * again / u128::from(reached.0.max(1));
-        let again_us = u64::try_from(again_us).unwrap_or(u64::MAX);
-        spent.steps_us -= again_us;
-        spent.rework_us = spent.rework_us.saturating_add(again_us);
+        let repeated_steps = u128::from(reached.0.saturating_sub(start.0));
+        let repeated_us =
+            u128::from(spent.steps_us) * repeated_steps / u128::from(reached.0.max(1));
+        let repeated_us = u64::try_from(repeated_us).unwrap_or(u64::MAX);
+        spent.steps_us -= repeated_us;
+        spent.rework_us = spent.rework_us.saturating_add(repeated_us);
         self
     }
 
-    /// The whole account of a job that went back after this one, and has the other since. Between the two it waited.
+    /// Appends the account that started after a rollback. The gap between the two counts as
+    /// waiting.
     #[must_use]
     pub fn followed_by(&self, later: &Self) -> Self {
         let spent_ms = self.spent.total_us() / 1_000;
@@ -216,31 +213,31 @@ impl Account {
         let waited_ms = later.began_unix_ms.saturating_sub(ended_unix_ms);
         let (before, after) = (self.spent.parts(), later.spent.parts());
         let parts = std::array::from_fn(|part| before[part].saturating_add(after[part]));
-        let mut spent = TimeSpent::of_parts(parts);
+        let mut spent = TimeSpent::from_parts(parts);
         let waited_us = waited_ms.saturating_mul(1_000);
         spent.waiting_us = spent.waiting_us.saturating_add(waited_us);
         Self {
             began_unix_ms: self.began_unix_ms,
             spent,
-            pace: self.pace.with(later.pace),
+            pace: self.pace.merge(later.pace),
         }
     }
 
-    /// What it comes to for a job whose history has so many samples.
+    /// Computes the goodput, given the number of samples in the job's history.
     #[must_use]
     pub fn goodput(&self, samples: u64) -> Goodput {
-        let Pace {
-            samples: paced,
+        let ReferenceRate {
+            samples: reference_samples,
             steps_us,
             members: _,
         } = self.pace;
         let wall_us = self.spent.total_us();
-        let needed_us = samples as f64 * steps_us as f64 / paced as f64;
-        let needed_us = needed_us.min(self.spent.steps_us as f64);
+        let ideal_us = samples as f64 * steps_us as f64 / reference_samples as f64;
+        let ideal_us = ideal_us.min(self.spent.steps_us as f64);
         let seconds = |us: u64| us as f64 / 1e6;
         let spent = self.spent;
         Goodput {
-            share: (paced > 0 && wall_us > 0).then(|| needed_us / wall_us as f64),
+            share: (reference_samples > 0 && wall_us > 0).then(|| ideal_us / wall_us as f64),
             wall_seconds: seconds(wall_us),
             steps_seconds: seconds(spent.steps_us),
             evaluation_seconds: seconds(spent.evaluation_us),
@@ -251,11 +248,11 @@ impl Account {
         }
     }
 
-    /// All that it holds, to be handed over between members; [`Self::of_numbers`] is the way back.
+    /// Flattens the account for a handover between workers.
     #[must_use]
-    pub fn numbers(&self) -> [u64; Self::NUMBERS] {
+    pub fn as_array(&self) -> [u64; Self::ARRAY_LEN] {
         let [steps, evaluation, checkpoints, recovery, waiting, rework] = self.spent.parts();
-        let Pace {
+        let ReferenceRate {
             members,
             samples,
             steps_us,
@@ -274,14 +271,14 @@ impl Account {
         ]
     }
 
-    /// The account with these [`Self::numbers`].
+    /// The inverse of [`Self::as_array`].
     #[must_use]
-    pub fn of_numbers(numbers: [u64; Self::NUMBERS]) -> Self {
+    pub fn from_array(numbers: [u64; Self::ARRAY_LEN]) -> Self {
         let [began_unix_ms, spent @ .., members, samples, steps_us] = numbers;
         Self {
             began_unix_ms,
-            spent: TimeSpent::of_parts(spent),
-            pace: Pace {
+            spent: TimeSpent::from_parts(spent),
+            pace: ReferenceRate {
                 members: u32::try_from(members).unwrap_or(u32::MAX),
                 samples,
                 steps_us,
@@ -290,8 +287,8 @@ impl Account {
     }
 }
 
-fn add(part: &mut u64, took: Duration) {
-    let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+fn add_micros(part: &mut u64, elapsed: Duration) {
+    let us = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
     *part = part.saturating_add(us);
 }
 

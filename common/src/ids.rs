@@ -1,4 +1,4 @@
-//! Names and numbers that must not be mixed up.
+//! Newtypes for ids and indexes, so that they can't be mixed up.
 
 use std::fmt;
 
@@ -30,19 +30,20 @@ macro_rules! number_id {
 }
 
 number_id! {
-    /// A worker's place in its job, kept when the process behind it is replaced.
+    /// A worker's index in its job. Unchanged when its process is replaced.
     WorkerId(u32)
 }
 number_id! {
-    /// One life of a process; given out by the coordinator, strictly increasing in the cluster.
+    /// Identifies one process. Assigned by the coordinator, strictly increasing across the cluster.
     Incarnation(u64)
 }
 number_id! {
-    /// A committed membership of a job; strictly increasing, 0 before the first.
+    /// Numbers a committed set of workers that train together. Strictly increasing within a job; 0
+    /// before the first.
     Generation(u64)
 }
 number_id! {
-    /// A member's place in the ring of one attempt, `0..world`.
+    /// A worker's index in the all-reduce ring of one attempt, `0..world`.
     Rank(u32)
 }
 number_id! {
@@ -62,7 +63,7 @@ number_id! {
     SlotIndex(u32)
 }
 number_id! {
-    /// A coordinator; given out once, a wiped one comes back under another.
+    /// Identifies a coordinator. Never reused: a wiped coordinator rejoins under a new id.
     ReplicaId(u64)
 }
 
@@ -71,7 +72,7 @@ number_id! {
     ClusterEpoch(u64)
 }
 
-/// Why a text is no id.
+/// A string that is not a valid id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{kind} {text:?} must be 1 to {MAX_ID_BYTES} letters, digits, '-', '_' or '.', starting with a letter or digit"
@@ -141,7 +142,8 @@ fn is_id(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
-/// One try at forming a generation. Compared as `(term, counter)`; a smaller one is refused wherever it shows up.
+/// One try at forming a generation. Ordered by `(term, counter)`; stale attempts are rejected
+/// everywhere.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -158,14 +160,11 @@ impl fmt::Display for Attempt {
     }
 }
 
-/// One life of one worker process of one job.
+/// Identifies one worker process of a job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WorkerRef {
-    /// The job it works for.
     pub job: JobId,
-    /// Its place in the job.
     pub worker: WorkerId,
-    /// Which life.
     pub incarnation: Incarnation,
 }
 
@@ -179,7 +178,7 @@ impl fmt::Display for WorkerRef {
     }
 }
 
-/// What a worker is about to do, in the order in which it happens at one step.
+/// What a worker does next. Ordered as the phases occur within a step.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -190,20 +189,18 @@ pub enum Phase {
     Train,
     /// Evaluate the state of this step.
     Evaluate,
-    /// Write the last checkpoint and end.
+    /// Write the final checkpoint and exit.
     Finish,
 }
 
-/// How far a worker is; compared in the order of its fields.
+/// A worker's progress, ordered by generation, step and phase.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Position {
-    /// The generation it adopted.
     pub generation: Generation,
     /// Completed optimizer updates.
     pub step: StepIndex,
-    /// What it is about to do.
     pub phase: Phase,
 }
 

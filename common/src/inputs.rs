@@ -1,4 +1,5 @@
-//! How a job names what it reads: its network, its starting weights and its data.
+//! Identifiers for a job's *inputs*: its network, starting weights and data. A job *pins* each
+//! input to a content digest, and nodes *stage* (fetch) the inputs before starting workers.
 
 mod orders;
 mod status;
@@ -9,11 +10,14 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use orders::{InputOrders, InputReport, JobOrder, Repair, Source, Staging, Step, Subject};
-pub use status::{StagingView, Status};
+pub use orders::{
+    InputOrders, InputReport, InputSource, JobInputOrder, JobStaging, Repair, RepairSubject,
+    StagingStep,
+};
+pub use status::{StagingStatus, StagingView};
 
-/// One of a job's inputs, in the order in which a node stages them: how data are read depends on
-/// the network.
+/// The kinds of input, in staging order. The network comes first because reading the data depends
+/// on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum InputKind {
@@ -45,10 +49,10 @@ impl fmt::Display for InputKind {
 #[serde(try_from = "String", into = "String")]
 pub struct Digest(pub [u8; 32]);
 
-/// The inputs that a job is bound to, each by the digest of its file list.
+/// A job's pinned inputs, each identified by the digest of its file list.
 pub type Pins = BTreeMap<InputKind, Digest>;
 
-/// Text or bytes that are no [`Digest`].
+/// Text or bytes that are not a valid [`Digest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a digest has 32 bytes, written as 64 hexadecimal digits")]
 pub struct InvalidDigest;
@@ -66,10 +70,10 @@ impl Digest {
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        // Once for each file that is opened in a store, so without the formatter's machinery.
+        // Avoids `write!` for speed: this runs for every file opened in a store.
         let digits = self
             .0
-            .map(|byte| [byte >> 4, byte & 15].map(|half| DIGITS[usize::from(half)]));
+            .map(|byte| [byte >> 4, byte & 15].map(|nibble| DIGITS[usize::from(nibble)]));
         f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
     }
 }
@@ -87,8 +91,8 @@ impl FromStr for Digest {
         let (pairs, []) = text.as_bytes().as_chunks::<2>() else {
             return Err(InvalidDigest);
         };
-        let half = |digit: u8| char::from(digit).to_digit(16);
-        let byte = |[high, low]: &[u8; 2]| u8::try_from(half(*high)? << 4 | half(*low)?).ok();
+        let nibble = |digit: u8| char::from(digit).to_digit(16);
+        let byte = |[high, low]: &[u8; 2]| u8::try_from(nibble(*high)? << 4 | nibble(*low)?).ok();
         let bytes: Option<Vec<u8>> = pairs.iter().map(byte).collect();
         bytes.ok_or(InvalidDigest)?.as_slice().try_into()
     }
@@ -121,13 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digest_is_read_as_it_is_written_and_nothing_else_is() {
+    fn digest_round_trips_and_rejects_malformed_text() {
         let digest = Digest(std::array::from_fn(|index| index as u8 * 8));
         let text = digest.to_string();
         assert!(text.starts_with("0008101820"), "{text}");
         assert_eq!(text.parse(), Ok(digest));
-        for wrong in ["", &text[1..], &text[2..], &text.replace('8', "g")] {
-            assert_eq!(wrong.parse::<Digest>(), Err(InvalidDigest));
+        for invalid in ["", &text[1..], &text[2..], &text.replace('8', "g")] {
+            assert_eq!(invalid.parse::<Digest>(), Err(InvalidDigest));
         }
     }
 }

@@ -1,9 +1,10 @@
-//! What a job's history must come to: the audit of its ledger. Pure.
+//! Audits a job's *ledger* to prove that every sample was trained on exactly once per epoch.
 //!
-//! The history is the chain of generations from the newest back to the job's beginning; each contributed the steps from its start to
-//! the start of the one that continues it. That alone would prove nothing about samples, so that every step also sums up how many
-//! samples it took, and the hashes of their indexes ([`crate::order::sample_hash`]); at an epoch's end both sums are recorded, and
-//! must be those of the whole dataset.
+//! The *history* is the chain of generations (fixed worker sets) from the start of the job to the
+//! latest one. Each contributes the steps up to the start of its successor. Every step also
+//! accumulates its sample count and the hashes of its sample indexes
+//! ([`crate::order::sample_hash`]). Both sums are recorded at the end of an epoch and must equal
+//! those of the whole dataset.
 
 mod recovery;
 
@@ -20,26 +21,23 @@ pub use recovery::RECOVERY_REASON;
 /// One committed generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LedgerGeneration {
-    /// Its number.
     pub number: Generation,
-    /// The generation it continued; 0 for the job's beginning.
+    /// The generation that this one continued; 0 at the start of the job.
     pub parent: Generation,
-    /// Completed steps at its beginning.
+    /// Completed steps when the generation started.
     pub start: StepIndex,
-    /// Why the job went back to this point, if it did: then nobody worked in this generation.
+    /// Why the job rolled back, if this entry marks a rollback. Such a generation has no workers.
     pub restored: Option<String>,
-    /// Steps that were known to be complete when the job went back.
+    /// Steps known to be complete before the rollback.
     pub reached: Option<StepIndex>,
 }
 
-/// What one epoch took, as its steps summed it up.
+/// The samples that one epoch consumed, summed over its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochSums {
-    /// Which, from 0.
     pub epoch: EpochIndex,
-    /// Samples.
     pub samples: u64,
-    /// The wrapping sum of [`crate::order::sample_hash`] over their indexes.
+    /// The wrapping sum of [`crate::order::sample_hash`] over the sample indexes.
     pub hash_sum: u64,
 }
 
@@ -48,86 +46,86 @@ pub struct EpochSums {
 pub struct LedgerEpoch {
     /// Completed steps.
     pub step: StepIndex,
-    /// What the epoch took.
     pub sums: EpochSums,
 }
 
-/// What a move to other hardware after `step` steps means for a job's result.
+/// Explains to users how a move to other hardware at `step` limits reproducibility.
 #[must_use]
-pub fn comparability(step: StepIndex) -> String {
+pub fn comparability_note(step: StepIndex) -> String {
     format!("bits are comparable only up to step {step}, after which it moved to other hardware")
 }
 
-/// Everything that an audit looks at.
+/// The input of an audit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     /// Samples of the training split.
     pub samples: u64,
-    /// Whether an epoch is a list of that many entries, several of which may be the same sample (`training.balance_classes = "sampling"`).
-    pub is_of_entries: bool,
+    /// Whether an epoch's `samples` entries may repeat a sample
+    /// (`training.balance_classes = "sampling"`).
+    #[serde(rename = "is_of_entries")]
+    pub is_resampled: bool,
     /// Samples of one step.
     pub global_batch: u64,
     /// Micro-batches of one step.
     pub data_shards: u32,
     /// Epochs of the whole job.
     pub epochs: u32,
-    /// Whether it may be finished at the end of an earlier one (`training.patience`).
+    /// Whether early stopping is enabled (`training.patience`).
     pub may_end_early: bool,
-    /// The job whose first steps are also this one's, if it is a fork.
+    /// The job that this one was forked from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkSpec>,
     /// All generations, oldest first.
     pub generations: Vec<LedgerGeneration>,
-    /// So many epochs were complete and alike before the oldest of `ends`, and are not listed any more.
+    /// The number of epochs pruned from the front of `ends`. All were complete and had equal sums.
     pub forgotten_epochs: u32,
     /// The ends of epochs, oldest first.
     pub ends: Vec<LedgerEpoch>,
     /// Completed steps when the job moved to other hardware, if it did.
     #[serde(default)]
     pub comparable_until: Option<StepIndex>,
-    /// Completed steps: of the job once it is finished, else as far as is known.
+    /// Completed steps: final once the job has finished, otherwise the latest known.
     pub reached: StepIndex,
-    /// Whether the job is finished, so that nothing may be missing.
+    /// Whether the job has finished, in which case no record may be missing.
     pub is_finished: bool,
-    /// The first steps whose gradients were not finite: their samples count, their updates were left out.
+    /// The first steps whose update was skipped for non-finite gradients. Their samples still
+    /// count.
     pub skipped_steps: Vec<StepIndex>,
-    /// How many there are.
+    /// Total number of skipped steps.
     pub skipped: u64,
-    /// Broken samples that each epoch left out. They count among its samples.
+    /// Corrupt samples skipped in each epoch. They still count in its sums.
     #[serde(default)]
     pub skipped_samples: Option<SkippedSamples>,
 }
 
-/// What one generation contributed.
+/// The range of steps that one generation contributed to the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Contribution {
-    /// Which.
     pub generation: Generation,
-    /// Completed steps at its beginning.
+    /// Completed steps when the generation started.
     pub start: StepIndex,
-    /// Completed steps when the next one went on.
+    /// Completed steps when its successor started.
     pub end: StepIndex,
 }
 
 /// What an audit found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Audit {
-    /// Steps of one epoch.
     pub steps_per_epoch: u64,
-    /// Epochs whose sums are those of the dataset.
+    /// Epochs whose sums match the dataset.
     pub proven_epochs: u32,
-    /// Samples that these epochs took.
+    /// Samples consumed by the proven epochs.
     pub proven_samples: u64,
     /// The history, oldest first; generations without steps of their own are left out.
     pub history: Vec<Contribution>,
-    /// Generations that are no part of the history.
+    /// Generations that are not part of the history.
     pub abandoned: Vec<Generation>,
-    /// Steps that were done again because the job went back to a checkpoint; besides these, each change of members may
-    /// have cost the step in flight.
+    /// Steps repeated because of rollbacks. Each membership change may also have cost the step in
+    /// flight.
     pub rework_steps: u64,
-    /// Times that the job went back.
+    /// The number of rollbacks.
     pub restores: u64,
-    /// What is not as it must be, one sentence each; none is proof.
+    /// One message per problem. Empty if the audit passed.
     pub findings: Vec<String>,
     /// Epochs whose records were lost in a recovery of the cluster. If there are any, the last
     /// finding is about them.
@@ -135,7 +133,7 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// Whether everything is as it must be.
+    /// Whether the audit found no problems.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.findings.is_empty()
@@ -149,10 +147,10 @@ impl Audit {
 }
 
 impl Ledger {
-    /// Proves that each sample entered the job's history exactly once in each epoch, or says what speaks against it.
+    /// Verifies that each sample entered the job's history exactly once per epoch.
     ///
     /// # Errors
-    /// If the job's numbers make no plan.
+    /// If the sample count, batch size and shard count are not a valid [`EpochPlan`].
     pub fn audit(&self) -> Result<Audit, PlanError> {
         let plan = EpochPlan::new(self.samples, self.global_batch, self.data_shards)?;
         let chain = self.chain();
@@ -179,24 +177,24 @@ impl Ledger {
         }
         self.check_chain(&chain, &mut audit);
         self.check_epochs(plan.steps(), &mut audit);
-        for point in self
+        for restore in self
             .generations
             .iter()
-            .filter(|known| known.restored.is_some())
+            .filter(|generation| generation.restored.is_some())
         {
             audit.restores += 1;
-            let reached = point.reached.unwrap_or(point.start);
-            audit.rework_steps += reached.0.saturating_sub(self.start_of(point).0);
+            let reached = restore.reached.unwrap_or(restore.start);
+            audit.rework_steps += reached.0.saturating_sub(self.start_of(restore).0);
         }
         Ok(audit)
     }
 
-    /// Completed steps at the job's beginning.
+    /// The step at which the job started: 0 unless it is a fork.
     fn first_step(&self) -> StepIndex {
         StepIndex(self.fork.as_ref().map_or(0, |fork| fork.step))
     }
 
-    /// A return to the job's beginning is recorded as one to step 0.
+    /// A rollback to the start of the job is recorded as step 0, even for a fork.
     fn start_of(&self, generation: &LedgerGeneration) -> StepIndex {
         match generation.restored {
             Some(_) => generation.start.max(self.first_step()),
@@ -204,36 +202,41 @@ impl Ledger {
         }
     }
 
-    /// From the newest generation back to the beginning.
+    /// The latest generation and its ancestors, newest first.
     fn chain(&self) -> Vec<&LedgerGeneration> {
-        let before = |child: &&LedgerGeneration| {
-            let older = |known: &&LedgerGeneration| known.number < child.number;
-            let mut known = self.generations.iter().filter(older);
-            known.find(|known| known.number == child.parent)
+        let parent_of = |child: &&LedgerGeneration| {
+            let older = |generation: &&LedgerGeneration| generation.number < child.number;
+            let mut generation = self.generations.iter().filter(older);
+            generation.find(|generation| generation.number == child.parent)
         };
-        std::iter::successors(self.generations.last(), before).collect()
+        std::iter::successors(self.generations.last(), parent_of).collect()
     }
 
     fn abandoned(&self, chain: &[&LedgerGeneration]) -> Vec<Generation> {
         let all = self.generations.iter();
-        let others = all.filter(|known| !chain.iter().any(|part| part.number == known.number));
-        others.map(|known| known.number).collect()
+        let others = all.filter(|generation| {
+            !chain
+                .iter()
+                .any(|ancestor| ancestor.number == generation.number)
+        });
+        others.map(|generation| generation.number).collect()
     }
 
-    /// The contributions follow on each other from its first step to where the job is.
+    /// Checks that the chain covers all steps from the job's first to its current one, and fills in
+    /// `audit.history`.
     fn check_chain(&self, chain: &[&LedgerGeneration], audit: &mut Audit) {
         let mut end = self.reached.max(self.first_step());
-        for part in chain {
-            let start = self.start_of(part);
+        for generation in chain {
+            let start = self.start_of(generation);
             if start > end {
                 audit.findings.push(format!(
                     "generation {} begins after {start} steps, and what continues it after {end}: the history has no such order",
-                    part.number
+                    generation.number
                 ));
             }
             if start < end {
                 audit.history.push(Contribution {
-                    generation: part.number,
+                    generation: generation.number,
                     start,
                     end,
                 });
@@ -264,12 +267,14 @@ impl Ledger {
         }
     }
 
-    /// Each complete epoch is there once, at its step, with the sums of the dataset.
+    /// Checks that each complete epoch is recorded once, at the right step, with the dataset's
+    /// sums.
     fn check_epochs(&self, steps_per_epoch: u64, audit: &mut Audit) {
-        let complete = (self.reached.0 / steps_per_epoch).min(u64::from(self.epochs));
-        let ends_early =
-            self.may_end_early && complete > 0 && self.reached.0.is_multiple_of(steps_per_epoch);
-        if self.is_finished && complete < u64::from(self.epochs) && !ends_early {
+        let complete_epochs = (self.reached.0 / steps_per_epoch).min(u64::from(self.epochs));
+        let ends_early = self.may_end_early
+            && complete_epochs > 0
+            && self.reached.0.is_multiple_of(steps_per_epoch);
+        if self.is_finished && complete_epochs < u64::from(self.epochs) && !ends_early {
             audit.findings.push(format!(
                 "the job is finished after {} steps, its {} epochs have {}",
                 self.reached,
@@ -277,21 +282,21 @@ impl Ledger {
                 steps_per_epoch * u64::from(self.epochs)
             ));
         }
-        let forgotten = complete.min(self.forgotten_epochs.into());
-        audit.proven_epochs = u32::try_from(forgotten).unwrap_or(u32::MAX);
-        audit.proven_samples = forgotten * self.samples;
+        let pruned_epochs = complete_epochs.min(self.forgotten_epochs.into());
+        audit.proven_epochs = u32::try_from(pruned_epochs).unwrap_or(u32::MAX);
+        audit.proven_samples = pruned_epochs * self.samples;
         let gaps = self.recovery_gaps(steps_per_epoch);
         let mut lost = Vec::new();
-        for epoch in forgotten..complete {
-            let of_epoch = |end: &&LedgerEpoch| u64::from(end.sums.epoch.0) == epoch;
-            let ends: Vec<&LedgerEpoch> = self.ends.iter().filter(of_epoch).collect();
+        for epoch in pruned_epochs..complete_epochs {
+            let is_this_epoch = |end: &&LedgerEpoch| u64::from(end.sums.epoch.0) == epoch;
+            let ends: Vec<&LedgerEpoch> = self.ends.iter().filter(is_this_epoch).collect();
             if ends.is_empty() && gaps.iter().any(|gap| gap.contains(&epoch)) {
                 lost.push(epoch);
                 continue;
             }
             let [end] = ends[..] else {
-                // The end of the newest epoch is reported a moment after its last step.
-                if self.is_finished || epoch + 1 < complete || ends.len() > 1 {
+                // The latest epoch's record may still be in flight.
+                if self.is_finished || epoch + 1 < complete_epochs || ends.len() > 1 {
                     let times = ends.len();
                     audit.findings.push(format!(
                         "the end of epoch {epoch} is recorded {times} times instead of once"
@@ -308,7 +313,7 @@ impl Ledger {
             }
         }
         audit.lost_epochs = lost.len() as u64;
-        audit.findings.extend(recovery::finding(&lost));
+        audit.findings.extend(recovery::describe_lost_epochs(&lost));
     }
 
     fn epoch_finding(&self, end: &LedgerEpoch, steps_per_epoch: u64) -> Option<String> {
@@ -318,7 +323,7 @@ impl Ledger {
             hash_sum,
         } = end.sums;
         let step = StepIndex(u64::from(epoch.next().0) * steps_per_epoch);
-        let whole = dataset_hash_sum(self.samples);
+        let expected_hash_sum = dataset_hash_sum(self.samples);
         if end.step != step {
             return Some(format!(
                 "the end of epoch {epoch} is recorded after {} steps, it lies after {step}",
@@ -326,19 +331,19 @@ impl Ledger {
             ));
         }
         if samples != self.samples {
-            let what = if samples > self.samples {
+            let explanation = if samples > self.samples {
                 "some were counted more than once"
             } else {
                 "some were left out"
             };
             return Some(format!(
-                "epoch {epoch} took {samples} samples of {}: {what}",
+                "epoch {epoch} took {samples} samples of {}: {explanation}",
                 self.samples
             ));
         }
-        (hash_sum != whole).then(|| {
+        (hash_sum != expected_hash_sum).then(|| {
             format!(
-                "epoch {epoch} took as many samples as there are, but not each once: the sum of their hashes is {hash_sum:016x}, not {whole:016x}"
+                "epoch {epoch} took as many samples as there are, but not each once: the sum of their hashes is {hash_sum:016x}, not {expected_hash_sum:016x}"
             )
         })
     }

@@ -1,6 +1,8 @@
-//! What every process shares: ids, addresses, the job spec and configuration files, which sample comes when, and limits.
+//! Types and logic shared by all Convoy processes: ids, addresses, the job spec, configuration
+//! files, sample order and limits.
 //!
-//! **Invariant:** pure. No clock, no randomness, no I/O, no threads; `clippy.toml` beside this crate enforces it.
+//! **Invariant:** pure. No clock, no randomness, no I/O, no threads; `clippy.toml` beside this
+//! crate enforces it.
 
 pub mod accounts;
 pub mod address;
@@ -8,13 +10,11 @@ pub mod balance;
 pub mod best;
 pub mod config;
 pub mod confinement;
-pub mod course;
 pub mod digest;
 pub mod document;
 pub mod exit;
 pub mod goodput;
 pub mod ids;
-pub mod impostor;
 pub mod inputs;
 pub mod ledger;
 pub mod limits;
@@ -25,6 +25,7 @@ mod nearest;
 pub mod order;
 pub mod owner;
 pub mod partition;
+pub mod placeholder;
 pub mod redaction;
 pub mod relay;
 pub mod scenario;
@@ -34,6 +35,7 @@ pub mod skipped;
 pub mod spec;
 pub mod summary;
 pub mod task;
+pub mod timeline;
 pub mod trained;
 pub mod units;
 

@@ -1,33 +1,33 @@
-//! Where a process may listen: off loopback only with certificates or a cluster key, or where someone said that everyone may come in.
+//! Prevents accidental exposure: a process may listen outside loopback only with credentials
+//! (certificates or a cluster key) or an explicit `--insecure`.
 
 use std::net::IpAddr;
 
-/// How a process tells its peers from strangers.
+/// How a process protects its listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Guard {
-    /// Whoever connects shows a certificate or a token, or proves the cluster key.
+pub enum ListenPolicy {
+    /// Peers authenticate with a certificate, a token or the cluster key.
     Credentials,
-    /// Everyone is let in, and someone said so: `--insecure`.
+    /// No authentication, as requested with `--insecure`.
     Insecure,
-    /// Nothing was said: only this machine is let in.
+    /// The default: only loopback addresses are allowed.
     Loopback,
 }
 
-/// Strangers could come in.
+/// A listener would be reachable from other machines without authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{address} can be reached from other machines, and whoever reaches it could run jobs here: set the cluster up with \
      `convoy cluster init`, or give every process of it the same --cluster-key FILE, or say --insecure to let everyone in, or listen on 127.0.0.1 or [::1]"
 )]
-pub struct OpenToStrangers {
-    /// Where it was to listen.
+pub struct ExposedListenerError {
     pub address: IpAddr,
 }
 
-impl Guard {
-    /// What credentials and `--insecure` say together.
+impl ListenPolicy {
+    /// Credentials take precedence over `insecure`.
     #[must_use]
-    pub fn of(has_credentials: bool, insecure: bool) -> Self {
+    pub fn new(has_credentials: bool, insecure: bool) -> Self {
         match (has_credentials, insecure) {
             (true, _) => Self::Credentials,
             (false, true) => Self::Insecure,
@@ -35,15 +35,15 @@ impl Guard {
         }
     }
 
-    /// Whether a listener on `address` is safe, or meant to be as it is.
+    /// Checks that listening on `address` is allowed.
     ///
     /// # Errors
-    /// If it is not.
-    pub fn check(self, address: IpAddr) -> Result<(), OpenToStrangers> {
+    /// If the policy is `Loopback` and the address is not.
+    pub fn check(self, address: IpAddr) -> Result<(), ExposedListenerError> {
         match self {
             Self::Credentials | Self::Insecure => Ok(()),
             Self::Loopback if address.to_canonical().is_loopback() => Ok(()),
-            Self::Loopback => Err(OpenToStrangers { address }),
+            Self::Loopback => Err(ExposedListenerError { address }),
         }
     }
 }
@@ -52,35 +52,37 @@ impl Guard {
 mod tests {
     use super::*;
 
-    fn check(guard: Guard, address: &str) -> Result<(), OpenToStrangers> {
-        guard.check(address.parse().unwrap())
+    fn check(policy: ListenPolicy, address: &str) -> Result<(), ExposedListenerError> {
+        policy.check(address.parse().unwrap())
     }
 
     #[test]
-    fn loopback_needs_nothing() {
+    fn loopback_needs_no_credentials() {
         for address in ["127.0.0.1", "127.3.2.1", "::1", "::ffff:127.0.0.1"] {
-            assert_eq!(check(Guard::Loopback, address), Ok(()), "{address}");
+            assert_eq!(check(ListenPolicy::Loopback, address), Ok(()), "{address}");
         }
     }
 
     #[test]
-    fn everything_else_needs_a_key_or_a_word() {
+    fn other_addresses_need_credentials_or_insecure() {
         for address in ["0.0.0.0", "::", "10.0.0.1", "fd00::1", "::ffff:10.0.0.1"] {
-            let refused = check(Guard::Loopback, address).unwrap_err().to_string();
-            assert!(refused.starts_with(address), "{refused}");
+            let message = check(ListenPolicy::Loopback, address)
+                .unwrap_err()
+                .to_string();
+            assert!(message.starts_with(address), "{message}");
             assert!(
-                refused.contains("--cluster-key FILE") && refused.contains("--insecure"),
-                "{refused}"
+                message.contains("--cluster-key FILE") && message.contains("--insecure"),
+                "{message}"
             );
-            assert_eq!(check(Guard::Credentials, address), Ok(()));
-            assert_eq!(check(Guard::Insecure, address), Ok(()));
+            assert_eq!(check(ListenPolicy::Credentials, address), Ok(()));
+            assert_eq!(check(ListenPolicy::Insecure, address), Ok(()));
         }
     }
 
     #[test]
-    fn a_key_counts_more_than_insecure() {
-        assert_eq!(Guard::of(true, true), Guard::Credentials);
-        assert_eq!(Guard::of(false, true), Guard::Insecure);
-        assert_eq!(Guard::of(false, false), Guard::Loopback);
+    fn credentials_take_precedence_over_insecure() {
+        assert_eq!(ListenPolicy::new(true, true), ListenPolicy::Credentials);
+        assert_eq!(ListenPolicy::new(false, true), ListenPolicy::Insecure);
+        assert_eq!(ListenPolicy::new(false, false), ListenPolicy::Loopback);
     }
 }

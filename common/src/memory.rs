@@ -1,4 +1,5 @@
-//! The memory that a worker needs: what `convoy validate` asks `convoy-worker`, and its answer.
+//! The query and response with which `convoy validate` gets a job's memory estimate from
+//! `convoy-worker`.
 
 use std::fmt;
 
@@ -7,60 +8,59 @@ use serde::{Deserialize, Serialize};
 use crate::spec::ModelSpec;
 use crate::units::size;
 
-/// A job, with what its data say.
+/// A job, with the dimensions of its dataset.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct MemoryQuestion {
-    /// With absolute paths.
+pub struct MemoryQuery {
+    /// The job spec, with absolute paths.
     pub spec_json: String,
-    /// For as many classes as the data have.
+    /// The model, with the dataset's number of classes.
     pub model: ModelSpec,
     /// Channels, height and width.
     pub images: [usize; 3],
-    /// Of the largest data shard.
+    /// Samples in the largest data shard.
     pub shard_samples: u64,
     /// Whether workers compute on GPUs.
     pub on_gpus: bool,
     /// The memory of one device.
     pub device_bytes: Option<u64>,
-    /// Whether that of this machine's first GPU counts without it.
+    /// Whether `device_bytes` defaults to the memory of this machine's first GPU.
     pub uses_local_gpu: bool,
 }
 
-/// What one worker needs.
+/// The memory that one worker needs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemoryEstimate {
-    /// By stage.
+    /// One entry per stage (the part of the network on one device).
     pub devices: Vec<DeviceMemory>,
-    /// What they were compared with.
+    /// The device capacity that the estimate was compared with.
     pub device_bytes: Option<u64>,
     /// Present if a device is known to be too small.
-    pub shortage: Option<Shortage>,
+    pub shortage: Option<MemoryShortage>,
 }
 
 /// Bytes on one device at the peak of a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceMemory {
-    /// With buffers and constants.
+    /// Includes buffers and constants.
     pub weights: u64,
-    /// Its state, and the average of the weights.
+    /// Optimizer state and the moving average of the weights.
     pub optimizer: u64,
-    /// Their sums over the shards.
+    /// Gradients accumulated over the data shards.
     pub gradients: u64,
-    /// With all else that lives only within a step.
+    /// Includes all other temporaries of a step.
     pub activations: u64,
 }
 
-/// A job needs more than a device has.
+/// A job needs more memory than a device has.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Shortage {
+pub struct MemoryShortage {
     /// Whether no worker could start, as when weights and optimizer state alone are too large.
     pub is_certain: bool,
-    /// The numbers, and the keys that help.
+    /// States the sizes, and which spec keys would help.
     pub message: String,
 }
 
 impl DeviceMemory {
-    /// All of it.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.weights + self.optimizer + self.gradients + self.activations

@@ -1,8 +1,8 @@
-//! An evaluation as a set of named metrics, of which accuracy and loss are two.
+//! Evaluation results as a uniform list of named metrics, including accuracy and loss.
 
 use serde::{Deserialize, Serialize};
 
-use crate::best::Best;
+use crate::best::RankingMetric;
 use crate::spec::BestIs;
 use crate::task::Task;
 
@@ -11,19 +11,19 @@ pub const ACCURACY: &str = "accuracy";
 /// The mean loss per sample, which every network measures.
 pub const LOSS: &str = "loss";
 
-/// A training accuracy that was not measured. Not NaN, which would differ from itself.
+/// Sentinel for an unmeasured training accuracy. Not NaN, which is unequal to itself.
 pub const NO_ACCURACY: f64 = -1.0;
-/// A training loss that was not measured. NaN is a loss that diverged.
+/// Sentinel for an unmeasured training loss. Not NaN, which means divergence.
 pub const NO_LOSS: f64 = f64::NEG_INFINITY;
 
 /// One metric of an evaluation. The field names are part of the log format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Metric {
-    /// As `training.best_by` names it.
+    /// The name used in `training.best_by`.
     pub name: String,
-    /// Of the test split.
+    /// Measured on the test split.
     pub value: f64,
-    /// Of the validation split, where there is one.
+    /// Measured on the validation split, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validation: Option<f64>,
 }
@@ -31,7 +31,6 @@ pub struct Metric {
 /// Exact counts over a split. The field names are part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EvaluationCounts {
-    /// Samples looked at.
     pub samples: u64,
     /// Samples that were classified correctly.
     pub correct: u64,
@@ -42,41 +41,46 @@ pub struct EvaluationCounts {
 /// What an evaluation measured, and which metric ranks it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metrics {
-    /// The ranking metric first, so that a view with little room shows what matters most.
+    /// The ranking metric comes first, so that truncated views still show it.
     pub all: Vec<Metric>,
-    /// None where an older worker or cluster recorded only a score.
-    pub ranking: Option<Best>,
+    /// `None` if an older worker or cluster recorded only a score.
+    pub ranking: Option<RankingMetric>,
 }
 
-/// An evaluation as logs and messages carry it, with accuracy and loss in fields of their own.
+/// An evaluation in its log and wire format, where accuracy and loss have dedicated fields.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the fields of the message `Evaluation`")]
-pub struct Encoded {
+pub struct EncodedEvaluation {
     pub test: EvaluationCounts,
     pub validation: Option<EvaluationCounts>,
     pub without_accuracy: bool,
     pub metrics: Vec<Metric>,
     pub score: Option<u64>,
-    pub ranking: Option<Best>,
+    pub ranking: Option<RankingMetric>,
 }
 
-impl From<Encoded> for Metrics {
-    fn from(encoded: Encoded) -> Self {
-        let counted = |name: &str, value: fn(EvaluationCounts) -> f64| Metric {
+impl From<EncodedEvaluation> for Metrics {
+    fn from(encoded: EncodedEvaluation) -> Self {
+        let from_counts = |name: &str, value: fn(EvaluationCounts) -> f64| Metric {
             name: name.to_owned(),
             value: value(encoded.test),
             validation: encoded.validation.map(value),
         };
-        let accuracy = counted(ACCURACY, |of| of.correct as f64 / of.samples.max(1) as f64);
+        let accuracy = from_counts(ACCURACY, |counts| {
+            counts.correct as f64 / counts.samples.max(1) as f64
+        });
         let mut all = Vec::from_iter((!encoded.without_accuracy).then_some(accuracy));
-        all.push(counted(LOSS, |of| of.loss));
+        all.push(from_counts(LOSS, |counts| counts.loss));
         all.extend(encoded.metrics);
-        let by_accuracy = encoded.score.is_none().then(|| Best {
+        let by_accuracy = encoded.score.is_none().then(|| RankingMetric {
             metric: ACCURACY.to_owned(),
-            is: BestIs::Highest,
+            direction: BestIs::Highest,
         });
         let ranking = encoded.ranking.or(by_accuracy);
-        all.sort_by_key(|one| ranking.as_ref().is_none_or(|by| by.metric != one.name));
+        all.sort_by_key(|metric| {
+            ranking
+                .as_ref()
+                .is_none_or(|ranked_by| ranked_by.metric != metric.name)
+        });
         Self { all, ranking }
     }
 }
@@ -84,34 +88,38 @@ impl From<Encoded> for Metrics {
 impl Metrics {
     /// Names and values on the test split.
     pub fn test(&self) -> impl Iterator<Item = (&str, f64)> {
-        self.all.iter().map(|one| (one.name.as_str(), one.value))
+        self.all
+            .iter()
+            .map(|metric| (metric.name.as_str(), metric.value))
     }
 
     /// The value of one metric on the test split, if it was measured.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<f64> {
-        self.test().find(|one| one.0 == name).map(|one| one.1)
+        self.test()
+            .find(|metric| metric.0 == name)
+            .map(|metric| metric.1)
     }
 }
 
-/// The names of all that a network measures. The first ranks its evaluations by default.
+/// The names of all metrics of a network. The first is the default ranking metric.
 #[must_use]
-pub fn names(task: &Task, others: Vec<String>) -> Vec<String> {
-    let counted = task
+pub fn names(task: &Task, custom: Vec<String>) -> Vec<String> {
+    let built_in = task
         .is_classifier
         .then_some(ACCURACY)
         .into_iter()
         .chain([LOSS]);
-    counted.map(str::to_owned).chain(others).collect()
+    built_in.map(str::to_owned).chain(custom).collect()
 }
 
-/// `accuracy 87.31 %, loss 0.3491, f1 0.8123`, without characters that would control a terminal.
-pub fn text<'a>(values: impl IntoIterator<Item = (&'a str, f64)>) -> String {
-    let each = values.into_iter().map(|(name, value)| match name {
+/// Formats metrics as `accuracy 87.31 %, loss 0.3491, f1 0.8123`, replacing control characters.
+pub fn format_metrics<'a>(values: impl IntoIterator<Item = (&'a str, f64)>) -> String {
+    let parts = values.into_iter().map(|(name, value)| match name {
         _ if !value.is_finite() => format!("{name} no number"),
         ACCURACY => format!("{name} {:.2} %", 100.0 * value),
         _ => format!("{name} {value:.4}"),
     });
-    let line = each.collect::<Vec<_>>().join(", ");
+    let line = parts.collect::<Vec<_>>().join(", ");
     line.replace(char::is_control, "\u{fffd}")
 }

@@ -1,36 +1,36 @@
-//! Which name someone may have meant: of a key, a job, a node.
+//! "Did you mean" suggestions for misspelt keys, job ids and node ids.
 
 use crate::limits::MAX_ID_BYTES;
 
-/// Longer texts are no slips of the keyboard, and comparing them takes time in the square of their length.
-const LONGEST_COMPARED: usize = 64;
+/// Longer input is unlikely to be a typo, and edit distance takes quadratic time.
+const MAX_INPUT_BYTES: usize = 64;
 
-/// Ids are as long as this at most.
-const LONGEST_NAME: usize = MAX_ID_BYTES;
+const MAX_NAME_BYTES: usize = MAX_ID_BYTES;
 
-/// The name nearest to `text`, if one is near: a few letters differ, or one contains the other. Neither case nor the choice
-/// between `-` and `_` counts.
+/// The name closest to `text`, if it is within a few edits or one contains the other. Ignores case
+/// and treats `-` as `_`.
 pub fn nearest<'a>(text: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    if text.len() > LONGEST_COMPARED {
+    if text.len() > MAX_INPUT_BYTES {
         return None;
     }
-    let text = plain(text);
+    let text = normalize(text);
     let ranked = names
         .into_iter()
-        .filter(|name| name.len() <= LONGEST_NAME)
-        .filter_map(|name| Some((distance(&text, &plain(name))?, name)));
+        .filter(|name| name.len() <= MAX_NAME_BYTES)
+        .filter_map(|name| Some((distance(&text, &normalize(name))?, name)));
     ranked.min().map(|(_, name)| name)
 }
 
-fn plain(text: &str) -> String {
+fn normalize(text: &str) -> String {
     text.to_lowercase().replace('-', "_")
 }
 
 fn distance(text: &str, name: &str) -> Option<usize> {
     let edits = strsim::damerau_levenshtein(text, name);
-    let near = edits <= (text.len().max(name.len()) / 3).max(1);
-    let contained = text.len().min(name.len()) >= 4 && (name.contains(text) || text.contains(name));
-    (near || contained).then_some(edits)
+    let is_close = edits <= (text.len().max(name.len()) / 3).max(1);
+    let is_substring =
+        text.len().min(name.len()) >= 4 && (name.contains(text) || text.contains(name));
+    (is_close || is_substring).then_some(edits)
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_and_keys_are_found_by_a_few_letters() {
+    fn typos_and_prefixes_suggest_the_closest_name() {
         let jobs = ["fashion-1", "fashion-12", "tiny-1"];
         assert_eq!(nearest("fashon-1", jobs), Some("fashion-1"));
         assert_eq!(nearest("TINY_1", jobs), Some("tiny-1"));

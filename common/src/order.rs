@@ -1,13 +1,15 @@
-//! The order of the samples of an epoch: a keyed permutation of `[0, n)` with random access in constant memory.
+//! The order of the samples of an epoch: a keyed permutation of `[0, n)` with random access in
+//! constant memory.
 //!
-//! A balanced Feistel network over the smallest even number of bits that holds `n`, with cycle walking for the values
-//! above it (Black and Rogaway, "Ciphers with Arbitrary Finite Domains", CT-RSA 2002, section 4). It is keyed by
-//! `(seed, epoch)` only: no rank and no world size, so that no membership can change which sample comes when.
+//! A balanced Feistel network over the smallest even number of bits that holds `n`, with cycle
+//! walking for values out of range (Black and Rogaway, "Ciphers with Arbitrary Finite Domains",
+//! CT-RSA 2002, section 4). The key is only `(seed, epoch)`, so the order does not depend on the
+//! number of workers.
 
 use crate::ids::EpochIndex;
 
-/// Four rounds of a pseudorandom function give a pseudorandom permutation (Luby and Rackoff, 1988); two more are
-/// cheap and make up for a round function that is a mixer and no cipher.
+/// Four rounds of a pseudorandom function give a pseudorandom permutation (Luby and Rackoff, 1988).
+/// Two more are cheap and compensate for the non-cryptographic round function.
 const ROUNDS: usize = 6;
 
 /// The permutation of one epoch.
@@ -24,8 +26,8 @@ impl SampleOrder {
     pub fn new(seed: u64, epoch: EpochIndex, samples: u64) -> Self {
         let bits = u64::BITS - samples.saturating_sub(1).leading_zeros();
         let half_bits = bits.div_ceil(2).max(1);
-        let mut draws = SplitMix64::new(mix(seed ^ spread(u64::from(epoch.0))));
-        let keys = std::array::from_fn(|_| draws.draw());
+        let mut rng = SplitMix64::new(mix(seed ^ hash_u64(u64::from(epoch.0))));
+        let keys = std::array::from_fn(|_| rng.draw());
         Self {
             samples,
             half_bits,
@@ -36,7 +38,7 @@ impl SampleOrder {
     /// The sample at `position` of the epoch, `0 <= position < samples`.
     ///
     /// # Panics
-    /// If `position` is not below the number of samples: an error of the caller.
+    /// If `position` is out of range.
     #[must_use]
     pub fn sample_at(&self, position: u64) -> u64 {
         assert!(
@@ -44,7 +46,8 @@ impl SampleOrder {
             "position {position} of an epoch of {} samples",
             self.samples
         );
-        // The domain is less than 4 times `samples`, so that fewer than 4 rounds of walking are expected.
+        // The domain is less than 4 times `samples`, so that fewer than 4 rounds of walking are
+        // expected.
         let mut value = self.permute(position);
         while value >= self.samples {
             value = self.permute(value);
@@ -62,7 +65,8 @@ impl SampleOrder {
     }
 }
 
-/// A value of 64 bits that depends on every bit of `value`: the finaliser of `SplitMix64` (Steele, Lea and Flood, OOPSLA 2014).
+/// The 64-bit finaliser of `SplitMix64` (Steele, Lea and Flood, OOPSLA 2014). The result depends on
+/// every input bit.
 #[must_use]
 pub fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -70,18 +74,17 @@ pub fn mix(value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-/// As [`mix`], for values of which 0, which `mix` leaves as it is, is one: the first draw of [`SplitMix64`] from `value`.
+/// Like [`mix`], but does not map 0 to 0: the first output of [`SplitMix64`] seeded with `value`.
 #[must_use]
-pub fn spread(value: u64) -> u64 {
+pub fn hash_u64(value: u64) -> u64 {
     SplitMix64::new(value).draw()
 }
 
-/// Numbers that follow from a seed, with a state of 64 bits: see [`mix`].
+/// A pseudorandom number generator with 64 bits of state; see [`mix`].
 #[derive(Clone, Debug)]
 pub struct SplitMix64(u64);
 
 impl SplitMix64 {
-    /// The numbers of this seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -95,13 +98,14 @@ impl SplitMix64 {
     }
 }
 
-/// The hash of a sample's index that the accounting sums: a set of samples is recognised by the wrapping sum of its hashes.
+/// Hashes a sample index for the audit, which identifies a set of samples by the wrapping sum of
+/// their hashes.
 #[must_use]
 pub fn sample_hash(sample: u64) -> u64 {
-    spread(sample)
+    hash_u64(sample)
 }
 
-/// The accounting's sum over every sample of a dataset of `samples` once: what the sum of a whole epoch must be.
+/// The expected sum of [`sample_hash`] over a full epoch.
 #[must_use]
 pub fn dataset_hash_sum(samples: u64) -> u64 {
     (0..samples).map(sample_hash).fold(0, u64::wrapping_add)

@@ -1,4 +1,4 @@
-//! What distinguishes the files of two jobs that have the same id.
+//! Folder ownership: a token distinguishes the files of two jobs that have the same id.
 //!
 //! A job id is unique only within one history of one cluster. Another cluster, `convoy run`, or a
 //! cluster that was recovered from a backup can give out the same id again.
@@ -41,15 +41,15 @@ impl fmt::Display for OwnerToken {
     }
 }
 
-/// Whether a job may take over a folder of its name that holds files but names no owner. Older
+/// Whether a job may take over a non-empty folder that has its name but no recorded owner. Older
 /// builds leave such folders, for this job or for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Adoption {
     /// The job has written nothing there, so the files are another job's.
     Never,
-    /// Unless the folder holds a final checkpoint, which this job has not written.
+    /// Adopt the folder unless it holds a final checkpoint, which must be another job's.
     Unfinished,
-    /// Whatever the folder holds.
+    /// Adopt the folder regardless of its contents.
     Always,
 }
 
@@ -60,7 +60,7 @@ pub struct JobOwner {
     pub token: OwnerToken,
     /// Applies to the folder of its checkpoints.
     pub checkpoints: Adoption,
-    /// Applies to the folders of its spec, logs and curves.
+    /// Applies to the folders of the spec, logs and TensorBoard files.
     pub logs: Adoption,
 }
 
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_keep_their_values_and_respect_the_borders_of_parts() {
+    fn tokens_are_stable_and_depend_on_part_boundaries() {
         let token = OwnerToken::from_parts(&[b"ab", b"c"]);
         assert_eq!(token.to_string(), "7e60470bf599cad6");
         assert_ne!(token, OwnerToken::from_parts(&[b"a", b"bc"]));

@@ -1,6 +1,8 @@
-//! Which positions of an epoch belong to which step and shard, and which worker owns which shard.
+//! Splits an epoch into steps and each step's batch into *data shards* (micro-batches), and assigns
+//! shards to workers. A *position* is an index into the epoch's sample order.
 //!
-//! Batches differ by at most one sample and so do shards: nothing is dropped, padded or tiny.
+//! Batch sizes differ by at most one sample, as do shard sizes, so nothing is dropped or padded and
+//! there is no tiny last batch.
 
 use std::ops::Range;
 
@@ -17,36 +19,29 @@ pub struct EpochPlan {
     data_shards: u32,
 }
 
-/// Why an epoch can't be cut.
+/// Why an epoch can't be split into steps and shards.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
-    /// There is nothing, or a single sample, to train on.
+    /// The training split has fewer than two samples.
     #[error(
         "the training split has {samples} samples, fewer than the {MIN_SHARD_SAMPLES} that BatchNorm needs"
     )]
-    NoBatch {
-        /// Samples of an epoch.
-        samples: u64,
-    },
-    /// Not even one step with all samples would do.
+    NoBatch { samples: u64 },
+    /// Even a single step with all samples would have undersized shards.
     #[error(
         "{samples} samples cannot be cut into {data_shards} data shards of at least {MIN_SHARD_SAMPLES} samples, which \
          BatchNorm needs, whatever the batch: lower training.data_shards to {} or fewer", samples / MIN_SHARD_SAMPLES
     )]
-    TooFewSamples {
-        /// Samples of an epoch.
-        samples: u64,
-        /// As the spec says it.
-        data_shards: u32,
-    },
+    TooFewSamples { samples: u64, data_shards: u32 },
 }
 
 impl EpochPlan {
-    /// Cuts an epoch of `samples` samples into `ceil(samples / global_batch)` steps of `data_shards` shards each. Where a shard
-    /// would then have fewer than [`MIN_SHARD_SAMPLES`], there are fewer steps, with larger batches: one step fewer for a valid spec.
+    /// Splits an epoch into `ceil(samples / global_batch)` steps of `data_shards` shards each. If a
+    /// shard would get fewer than [`MIN_SHARD_SAMPLES`], uses fewer, larger batches (one fewer for
+    /// a valid spec).
     ///
     /// # Errors
-    /// If even a single step would have such a shard.
+    /// If shards would be too small even with a single step.
     pub fn new(samples: u64, global_batch: u64, data_shards: u32) -> Result<Self, PlanError> {
         if samples < MIN_SHARD_SAMPLES {
             return Err(PlanError::NoBatch { samples });
@@ -95,12 +90,12 @@ impl EpochPlan {
     #[must_use]
     pub fn shard(&self, step: u64, shard: ShardIndex) -> Range<u64> {
         let batch = self.batch(step);
-        let within = part(
+        let offsets = part(
             batch.end - batch.start,
             u64::from(self.data_shards),
             u64::from(shard.0),
         );
-        batch.start + within.start..batch.start + within.end
+        batch.start + offsets.start..batch.start + offsets.end
     }
 
     /// Samples of the largest shard of any step.
@@ -112,28 +107,34 @@ impl EpochPlan {
     }
 }
 
-/// Part `index` of `whole` cut into `parts`: sizes differ by at most one and the parts tile the whole.
+/// Splits `0..total` into `parts` contiguous ranges whose sizes differ by at most one, and returns
+/// the one at `index`.
 ///
 /// # Panics
-/// If `parts` is 0: an error of the caller.
+/// If `parts` is 0.
 #[must_use]
-pub fn part(whole: u64, parts: u64, index: u64) -> Range<u64> {
+pub fn part(total: u64, parts: u64, index: u64) -> Range<u64> {
     let bound = |i: u64| {
-        let product = u128::from(i) * u128::from(whole) / u128::from(parts);
-        u64::try_from(product).unwrap_or(whole)
+        let product = u128::from(i) * u128::from(total) / u128::from(parts);
+        u64::try_from(product).unwrap_or(total)
     };
     bound(index)..bound(index + 1)
 }
 
-/// The shards that `rank` of `world` workers owns: a contiguous run, sizes differing by at most one. None are left over,
-/// and with at most as many workers as shards every worker owns one.
+/// The contiguous shards that `rank` owns in an even split. Every worker gets at least one, unless
+/// there are more workers than shards.
 ///
 /// # Panics
-/// If `world` is 0: an error of the caller.
+/// If `world_size` is 0.
 #[must_use]
-pub fn owned_shards(data_shards: u32, world: u32, rank: Rank) -> Vec<ShardIndex> {
-    let own = part(u64::from(data_shards), u64::from(world), u64::from(rank.0));
-    own.filter_map(|shard| u32::try_from(shard).ok())
+pub fn owned_shards(data_shards: u32, world_size: u32, rank: Rank) -> Vec<ShardIndex> {
+    let range = part(
+        u64::from(data_shards),
+        u64::from(world_size),
+        u64::from(rank.0),
+    );
+    range
+        .filter_map(|shard| u32::try_from(shard).ok())
         .map(ShardIndex)
         .collect()
 }

@@ -1,9 +1,9 @@
-//! How property tests of this crate run.
+//! Shared proptest configuration for this crate.
 
 use proptest::prelude::ProptestConfig;
 use proptest::test_runner::RngSeed;
 
-/// The same cases in every run; more with `PROPTEST_CASES`.
+/// Uses a fixed seed. Set `PROPTEST_CASES` to run more cases.
 pub(crate) fn reproducible() -> ProptestConfig {
     ProptestConfig {
         rng_seed: RngSeed::Fixed(1),

@@ -1,18 +1,17 @@
-//! What is left of addresses and specs when they are shown to people or logged.
+//! Removes secrets from URLs and job specs before they are displayed or logged.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-/// Stands for the value of a variable that is a secret.
+/// Replaces the value of a secret variable in a [`redacted_spec`].
 const HIDDEN: &str = "(hidden)";
-/// Stands for every value of `[env]` in a [`masked_spec`]. No valid spec has this value.
+/// Replaces every value of `[env]` in a [`masked_spec`]. No valid spec has this value.
 pub const MASK: &str = "(masked)";
-/// The last words of the names of such variables: `HF_TOKEN`, `AWS_SECRET_ACCESS_KEY`.
-const SECRET_WORDS: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
+/// Name suffixes that mark a variable as secret, as in `HF_TOKEN` or `AWS_SECRET_ACCESS_KEY`.
+const SECRET_SUFFIXES: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
 
-/// The address without its query and its user info, either of which may grant access. Text that
-/// is no address stays as it is.
+/// Strips a URL's query and user info, either of which may grant access. Other text is unchanged.
 #[must_use]
 pub fn redacted(address: &str) -> String {
     let Some((scheme, rest)) = address.split_once("://") else {
@@ -28,47 +27,47 @@ pub fn redacted(address: &str) -> String {
     format!("{scheme}://{rest}")
 }
 
-/// A path of a spec, which may be an address, [`redacted`].
+/// Applies [`redacted`] to a spec path, which may be a URL.
 #[must_use]
 pub fn redacted_path(path: &Path) -> PathBuf {
     path.to_str()
         .map_or_else(|| path.to_path_buf(), |text| redacted(text).into())
 }
 
-/// The JSON of a spec with all addresses [`redacted`], and without the values of secrets in
-/// `[env]`. None if it has nothing to hide.
+/// A spec's JSON with all URLs [`redacted`] and the secrets in `[env]` hidden. `None` if there is
+/// nothing to hide.
 #[must_use]
 pub fn redacted_spec(json: &str) -> Option<String> {
-    let whole: Value = serde_json::from_str(json).ok()?;
-    let mut shown = whole.clone();
-    redact_addresses(&mut shown);
-    let variables = shown.get_mut("env").and_then(Value::as_object_mut);
+    let original: Value = serde_json::from_str(json).ok()?;
+    let mut sanitized = original.clone();
+    redact_addresses(&mut sanitized);
+    let variables = sanitized.get_mut("env").and_then(Value::as_object_mut);
     for (name, value) in variables.into_iter().flatten() {
-        let last_word = name.rsplit('_').next().unwrap_or_default();
-        if SECRET_WORDS.contains(&&*last_word.to_uppercase()) {
+        let suffix = name.rsplit('_').next().unwrap_or_default();
+        if SECRET_SUFFIXES.contains(&&*suffix.to_uppercase()) {
             *value = HIDDEN.into();
         }
     }
-    (shown != whole).then(|| shown.to_string())
+    (sanitized != original).then(|| sanitized.to_string())
 }
 
-/// The JSON of a spec for those who are neither its owner nor an admin: all addresses [`redacted`],
-/// and [`MASK`] for every value of `[env]`. It equals `json` if there is nothing to hide. Of text
-/// that is no JSON, nothing is left.
+/// A spec's JSON for users other than its owner and admins: all URLs are [`redacted`], and every
+/// value of `[env]` is [`MASK`]. Returns `json` unchanged if there is nothing to hide, and `{}` if
+/// it is invalid.
 #[must_use]
 pub fn masked_spec(json: &str) -> String {
-    let Ok(whole) = serde_json::from_str::<Value>(json) else {
+    let Ok(original) = serde_json::from_str::<Value>(json) else {
         return "{}".to_owned();
     };
-    let mut shown = whole.clone();
-    redact_addresses(&mut shown);
-    let variables = shown.get_mut("env").and_then(Value::as_object_mut);
+    let mut sanitized = original.clone();
+    redact_addresses(&mut sanitized);
+    let variables = sanitized.get_mut("env").and_then(Value::as_object_mut);
     for (_, value) in variables.into_iter().flatten() {
         *value = MASK.into();
     }
-    match shown == whole {
+    match sanitized == original {
         true => json.to_owned(),
-        false => shown.to_string(),
+        false => sanitized.to_string(),
     }
 }
 
@@ -88,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redaction_leaves_what_is_no_secret() {
+    fn redaction_removes_only_user_info_and_query() {
         for text in [
             "photos/what?.csv",
             "s3://bucket/a@b#c",
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn masked_spec_has_no_value_of_env_and_no_signature() {
+    fn masked_spec_hides_all_env_values_and_signatures() {
         let spec = |query: &str, value: &str| {
             let data = json!({"train": format!("https://example.com/a.tar{query}")});
             json!({"data": data, "env": {"HF_TOKEN": value, "ANYTHING": value}}).to_string()
@@ -116,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn spec_is_shown_without_signatures_and_tokens() {
+    fn redacted_spec_hides_signatures_and_secret_variables() {
         let spec = |query: &str, token: &str| {
             let data =
                 json!({"train": format!("https://example.com/a.tar{query}"), "test_share": 0.1});

@@ -1,5 +1,5 @@
-//! What a process says first on a connection to its agent's relay. Only an agent that allows chaos has one: it can then hold back what
-//! passes between its node and others.
+//! The request line that opens a connection to an agent's chaos relay. The relay is a TCP proxy
+//! that can delay or block traffic between its node and others; it runs only with `allow_chaos`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,47 +7,47 @@ use std::str::FromStr;
 
 use crate::address::CoordinatorAddress;
 
-/// The longest line: a host name with what stands around it.
-pub const MAX_OPENING_BYTES: usize = 300;
+/// Enough for the longest host name plus keyword, scheme and port.
+pub const MAX_RELAY_REQUEST_BYTES: usize = 300;
 
-/// The first line of a connection; its text ends with the end of the line.
+/// The first line of a relay connection. `Display` includes the trailing newline.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Opening {
-    /// All that follows is for the worker or input store that is reached here, and what it says comes back.
+pub enum RelayRequest {
+    /// Proxy this connection to the worker or input store at this address.
     Worker(SocketAddr),
-    /// The same for a coordinator.
+    /// Proxy this connection to a coordinator.
     Coordinator(CoordinatorAddress),
-    /// Others are to reach the worker that listens here, as long as this connection stands. The relay answers with one line, the port
-    /// where they do.
-    Door(SocketAddr),
+    /// Forward incoming connections to the worker at this address while this connection stays open.
+    /// The relay replies with one line: the port that it listens on.
+    Listen(SocketAddr),
 }
 
-/// A line that is no opening.
+/// A line that is not a valid [`RelayRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} does not say whom a connection is for")]
-pub struct InvalidOpening(String);
+pub struct InvalidRelayRequest(String);
 
-impl fmt::Display for Opening {
+impl fmt::Display for RelayRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Worker(address) => writeln!(f, "worker {address}"),
             Self::Coordinator(address) => writeln!(f, "coordinator {address}"),
-            Self::Door(address) => writeln!(f, "door {address}"),
+            Self::Listen(address) => writeln!(f, "door {address}"),
         }
     }
 }
 
-impl FromStr for Opening {
-    type Err = InvalidOpening;
+impl FromStr for RelayRequest {
+    type Err = InvalidRelayRequest;
 
-    fn from_str(line: &str) -> Result<Self, InvalidOpening> {
+    fn from_str(line: &str) -> Result<Self, InvalidRelayRequest> {
         let parsed = match line.trim_end().split_once(' ') {
             Some(("worker", address)) => address.parse().ok().map(Self::Worker),
             Some(("coordinator", address)) => address.parse().ok().map(Self::Coordinator),
-            Some(("door", address)) => address.parse().ok().map(Self::Door),
+            Some(("door", address)) => address.parse().ok().map(Self::Listen),
             Some(_) | None => None,
         };
-        parsed.ok_or_else(|| InvalidOpening(line.to_owned()))
+        parsed.ok_or_else(|| InvalidRelayRequest(line.to_owned()))
     }
 }
 
@@ -56,16 +56,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn opening_is_read_as_it_was_said() {
-        let worker = Opening::Worker("[fd00::5]:7800".parse().unwrap());
-        let coordinator = Opening::Coordinator("http://host:7700".parse().unwrap());
-        let door = Opening::Door("127.0.0.1:7800".parse().unwrap());
-        for opening in [worker, coordinator, door] {
-            assert_eq!(opening.to_string().parse(), Ok(opening));
+    fn requests_round_trip_and_invalid_lines_are_rejected() {
+        let worker = RelayRequest::Worker("[fd00::5]:7800".parse().unwrap());
+        let coordinator = RelayRequest::Coordinator("http://host:7700".parse().unwrap());
+        let listen = RelayRequest::Listen("127.0.0.1:7800".parse().unwrap());
+        for request in [worker, coordinator, listen] {
+            assert_eq!(request.to_string().parse(), Ok(request));
         }
         for line in ["", "worker", "worker host:7700\n", "GET / HTTP/1.1"] {
-            let refused = line.parse::<Opening>().unwrap_err().to_string();
-            assert!(refused.contains(&format!("{line:?}")), "{refused}");
+            let message = line.parse::<RelayRequest>().unwrap_err().to_string();
+            assert!(message.contains(&format!("{line:?}")), "{message}");
         }
     }
 }

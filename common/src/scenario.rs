@@ -1,6 +1,8 @@
-//! Scenario files: what `convoy chaos` does to a cluster and its job, and what must hold in the end.
+//! The scenario file of `convoy chaos`: a job, the faults to inject while it trains, and the checks
+//! to run afterwards.
 //!
-//! **Invariant:** these structs are the only description of a scenario; [`crate::document`] checks a file against them.
+//! **Invariant:** these structs are the only definition of the format; [`crate::document`]
+//! validates files against them.
 
 mod fault;
 mod rules;
@@ -19,30 +21,31 @@ use crate::limits::{MAX_DATA_SHARDS, MAX_FAULT_MS, MAX_SLOTS};
 pub use crate::document::DocumentErrors as ScenarioErrors;
 pub use fault::{Action, FaultSpec, Links, Target};
 
-/// Nobody watches a scenario for longer than a day.
+/// Upper bound for times in a scenario.
 const DAY_S: f64 = 86_400.0;
 /// Agents and coordinators refuse longer faults.
 const MAX_FAULT_S: f64 = MAX_FAULT_MS as f64 / 1e3;
-/// Nodes of a cluster on one machine, which share its cores.
+/// Limited because all nodes of a local cluster share one machine's cores.
 const MAX_NODES: u32 = 64;
 
-/// What happens to a job and its cluster.
+/// A chaos test of a job and its cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What it is called in reports.
+    /// Name of the scenario in reports.
     #[schemars(length(min = 1, max = 64))]
     #[garde(length(min = 1, max = 64))]
     pub name: String,
-    /// Decides what chance decides: the same seed draws the same faults at the same times, and whom they hit where several could be.
+    /// Random seed. The same seed gives the same faults, times and choice of targets.
     #[serde(default)]
     #[garde(skip)]
     pub seed: u64,
-    /// A cluster that is started on this machine for the scenario, and ended with it. Without it, the one that the command is told of.
+    /// Start a temporary cluster on this machine. Default: use the cluster that the command
+    /// selects.
     #[serde(default)]
     #[garde(dive)]
     pub cluster: Option<ClusterSize>,
-    /// What trains meanwhile.
+    /// The job to train during the faults.
     #[serde(default)]
     #[garde(dive)]
     pub job: ScenarioJob,
@@ -50,21 +53,21 @@ pub struct Scenario {
     #[serde(default)]
     #[garde(dive)]
     pub fault: Vec<FaultSpec>,
-    /// Faults by chance.
+    /// Faults at random times.
     #[serde(default)]
     #[garde(dive)]
     pub random: Option<RandomFaults>,
-    /// What must hold in the end, besides that every sample counted exactly once.
+    /// Final checks, in addition to the audit that every sample was counted exactly once.
     #[serde(default)]
     #[garde(dive)]
     pub checks: ScenarioChecks,
-    /// What `--short` changes, for a quick look and for tests.
+    /// Overrides for `--short`, for quick runs and tests.
     #[serde(default)]
     #[garde(dive)]
     pub short: Option<ShortForm>,
 }
 
-/// How large the cluster is that is started for the scenario.
+/// Size of the temporary cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterSize {
@@ -89,21 +92,21 @@ impl Default for ClusterSize {
     }
 }
 
-/// What trains while things go wrong.
+/// The job to train during the faults.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScenarioJob {
-    /// A job spec. Default: a small network on made-up images, in a cluster that is started for the scenario.
+    /// Path of a job spec. Default, in a temporary cluster: a small network on synthetic images.
     #[garde(inner(custom(file_path)))]
     pub spec: Option<PathBuf>,
     /// Workers to train with.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub workers: u32,
-    /// Lets the scheduler shrink the job to so many workers. Default: it is paused instead.
+    /// Lets the scheduler shrink the job to this many workers. Default: it is paused instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub min_workers: Option<u32>,
-    /// Epochs, instead of those of the spec: the job should outlast the faults.
+    /// Overrides the spec's epochs. The job should outlast the faults.
     #[garde(range(min = 1, max = 1_000_000))]
     pub epochs: Option<u32>,
     /// Upload the inputs even if the nodes have them, as `convoy submit --upload` does.
@@ -124,38 +127,38 @@ impl Default for ScenarioJob {
     }
 }
 
-/// Faults that come by chance, with times between them that are distributed exponentially.
+/// Faults at random, exponentially distributed intervals.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct RandomFaults {
     /// Mean time between two faults, in seconds.
     #[garde(range(min = 0.1, max = DAY_S))]
     pub mean_between_s: f64,
-    /// Seconds after the job's first step at which they end.
+    /// Stop injecting this many seconds after the job's first step.
     #[garde(range(min = 0.1, max = DAY_S))]
     pub for_s: f64,
-    /// One of these each time.
+    /// The faults to choose from.
     #[garde(length(min = 1, max = 64), dive)]
     pub faults: Vec<FaultSpec>,
 }
 
-/// What must hold in the end.
+/// Checks that must pass at the end of the scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScenarioChecks {
-    /// Train the same once more without faults, and compare the weights bit by bit.
+    /// Repeat the job without faults and compare the weights bit for bit.
     #[garde(skip)]
     pub reference: bool,
-    /// SHA-256 that the final weights must have, in hexadecimal, where it is known from a run without faults: it takes that run's place.
+    /// Expected SHA-256 of the final weights, in hexadecimal. Replaces the reference run.
     #[garde(inner(custom(rules::sha256)))]
     pub weights_sha256: Option<String>,
-    /// Least goodput, as a share from 0 to 1.
+    /// Minimum goodput, from 0 to 1.
     #[garde(range(min = 0.0, max = 1.0))]
     pub least_goodput: Option<f64>,
-    /// Most seconds for which training may stand still after a fault, a step included.
+    /// Maximum seconds that training may stall after a fault, including one step.
     #[garde(range(min = 0.001, max = DAY_S))]
     pub longest_recovery_s: Option<f64>,
-    /// Least number of nodes that hold each input of the job when it ends.
+    /// Minimum number of nodes that hold each input when the job ends.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = crate::limits::MAX_INPUT_SOURCES))]
     pub least_input_copies: Option<usize>,
@@ -173,14 +176,14 @@ impl Default for ScenarioChecks {
     }
 }
 
-/// The beginning of the same scenario.
+/// Where `--short` truncates the scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ShortForm {
-    /// Epochs of the job; faults that come after them are left out.
+    /// Epochs to train. Later faults are dropped.
     #[garde(range(min = 1, max = 1_000_000))]
     pub epochs: u32,
-    /// So are those that come later than so many seconds after the first step.
+    /// Faults more than this many seconds after the first step are dropped.
     #[garde(range(min = 0.1, max = DAY_S))]
     pub until_s: f64,
 }
@@ -192,16 +195,16 @@ impl Document for Scenario {
         self.job.spec.iter_mut().collect()
     }
 
-    fn rules(&self) -> Vec<Finding> {
+    fn check_rules(&self) -> Vec<Finding> {
         rules::check(self)
     }
 }
 
 impl Scenario {
-    /// Reads a scenario from TOML and checks all of it. `file_name` is only for messages.
+    /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors
-    /// Everything that is wrong, each with its place.
+    /// All problems, with source locations.
     pub fn parse(
         source: &(impl AsRef<[u8]> + ?Sized),
         file_name: &str,
@@ -209,34 +212,34 @@ impl Scenario {
         document::parse(source, file_name)
     }
 
-    /// Those that come for certain, and those that chance may have.
+    /// The scheduled faults, followed by the candidates for random ones.
     pub fn faults(&self) -> impl Iterator<Item = &FaultSpec> {
         let random = self.random.iter().flat_map(|random| &random.faults);
         self.fault.iter().chain(random)
     }
 
-    /// Whether a disk is to be full at some time.
+    /// Whether any fault fills a disk.
     #[must_use]
     pub fn fills_disk(&self) -> bool {
         self.faults().any(|fault| fault.action == Action::FillDisk)
     }
 
-    /// Whether a node gets an empty disk at some time.
+    /// Whether any fault replaces a node's disk.
     #[must_use]
     pub fn replaces_disks(&self) -> bool {
         self.faults()
             .any(|fault| fault.action == Action::ReplaceDisk)
     }
 
-    /// The short form; the whole scenario where it has none. Faults at a step stay in it, since only the job knows how many steps an
-    /// epoch has.
+    /// Applies `short`, if present. Faults with `at_step` are retained, since the number of steps
+    /// per epoch is unknown here.
     #[must_use]
     pub fn shortened(mut self) -> Self {
         let Some(ShortForm { epochs, until_s }) = self.short else {
             return self;
         };
         self.job.epochs = Some(epochs);
-        // Those are the weights of the whole job.
+        // The hash applies only to the full-length job.
         self.checks.weights_sha256 = None;
         self.fault.retain(|fault| {
             fault.at_s.is_none_or(|at| at <= until_s) && fault.at_epoch.is_none_or(|at| at < epochs)

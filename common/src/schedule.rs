@@ -1,11 +1,11 @@
-//! Learning rates as a pure function of the step, computed with the `libm` crate: the platform's own may differ in the last bit.
+//! Learning-rate schedules as a pure function of the step. Uses the `libm` crate, because platform
+//! math libraries may differ in the last bit.
 
 use std::f64::consts::PI;
 
 use crate::spec::{JobSpec, ScheduleName};
 
-/// PyTorch's defaults of `OneCycleLR`: the share of the steps in which the rate rises, the peak over the first rate, the first
-/// rate over the last.
+/// Defaults of PyTorch's `OneCycleLR`: `pct_start`, `div_factor` and `final_div_factor`.
 const ONE_CYCLE_RISE: f64 = 0.3;
 const ONE_CYCLE_FIRST_DIVISOR: f64 = 25.0;
 const ONE_CYCLE_LAST_DIVISOR: f64 = 1e4;
@@ -15,7 +15,8 @@ const ONE_CYCLE_LAST_DIVISOR: f64 = 1e4;
 pub struct Schedule {
     /// The highest learning rate, and the one at the end of the warm-up.
     pub peak: f64,
-    /// Steps of the linear warm-up from 0 (Goyal et al., "Accurate, Large Minibatch SGD", 2017, section 2.2); 0 for none.
+    /// Steps of the linear warm-up from 0 (Goyal et al., "Accurate, Large Minibatch SGD", 2017,
+    /// section 2.2); 0 for none.
     pub warmup_steps: u64,
     /// What follows the warm-up.
     pub curve: Curve,
@@ -24,9 +25,9 @@ pub struct Schedule {
 /// How the learning rate changes after the warm-up.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Curve {
-    /// Not at all.
     Constant,
-    /// A half cosine from the warm-up's end to the job's (Loshchilov and Hutter, SGDR, 2017, equation 5, without restarts).
+    /// Cosine decay from the end of the warm-up to the end of the job (Loshchilov and Hutter, SGDR,
+    /// 2017, equation 5, without restarts).
     Cosine {
         /// Steps of the whole job.
         total_steps: u64,
@@ -35,13 +36,14 @@ pub enum Curve {
     },
     /// PyTorch's `MultiStepLR`.
     Step {
-        /// Steps, counted from the job's start, from which on the rate is `gamma` times what it was; ascending.
+        /// Steps at which the rate is multiplied by `gamma`; ascending, counted from the start of
+        /// the job.
         milestones: Vec<u64>,
-        /// The factor.
         gamma: f64,
     },
-    /// One rise and one fall, both half cosines, over the whole job (Smith and Topin, "Super-Convergence", 2017): PyTorch's
-    /// `OneCycleLR` with its defaults, but for the momentum, which stays as it is. Without warm-up: it is one.
+    /// A cosine rise and fall over the whole job (Smith and Topin, "Super-Convergence", 2017).
+    /// Matches PyTorch's default `OneCycleLR`, except that momentum is constant. The rise replaces
+    /// the warm-up.
     OneCycle {
         /// Steps of the whole job.
         total_steps: u64,
@@ -49,10 +51,9 @@ pub enum Curve {
 }
 
 impl Schedule {
-    /// The schedule of a job whose epochs have `steps_per_epoch` steps; epochs of the spec may be fractions and are rounded to
-    /// the nearest step.
+    /// Builds a job's schedule. Fractional epochs in the spec are rounded to the nearest step.
     #[must_use]
-    pub fn of_job(spec: &JobSpec, steps_per_epoch: u64) -> Self {
+    pub fn from_spec(spec: &JobSpec, steps_per_epoch: u64) -> Self {
         let total_steps = steps_per_epoch * u64::from(spec.training.epochs);
         let steps = |epochs: f64| (epochs * steps_per_epoch as f64).round() as u64;
         let curve = match spec.schedule.name {
@@ -79,7 +80,7 @@ impl Schedule {
         }
     }
 
-    /// The learning rate of step `step`, counted from 0. After the last step it stays as it was.
+    /// The learning rate at the zero-based `step`. Constant after the job's last step.
     #[must_use]
     pub fn at(&self, step: u64) -> f64 {
         if step < self.warmup_steps {
@@ -92,11 +93,11 @@ impl Schedule {
                 final_factor,
             } => {
                 let decay_steps = total_steps.saturating_sub(self.warmup_steps).max(1);
-                let done = ((step - self.warmup_steps) as f64 / decay_steps as f64).min(1.0);
-                let cosine = 0.5 * (1.0 + libm::cos(PI * done));
+                let progress = ((step - self.warmup_steps) as f64 / decay_steps as f64).min(1.0);
+                let cosine = 0.5 * (1.0 + libm::cos(PI * progress));
                 self.peak * (final_factor + (1.0 - final_factor) * cosine)
             }
-            // Multiplied one by one, as PyTorch does: a power would be rounded otherwise.
+            // Multiply repeatedly, as PyTorch does; a power would round differently.
             Curve::Step { milestones, gamma } => milestones
                 .iter()
                 .take_while(|milestone| **milestone <= step)
@@ -106,23 +107,27 @@ impl Schedule {
     }
 }
 
-/// The two phases of `OneCycleLR`, whose borders may lie between two steps.
+/// The two phases of `OneCycleLR`. Their boundary may fall between two steps.
 fn one_cycle(peak: f64, total_steps: u64, step: u64) -> f64 {
     let first = peak / ONE_CYCLE_FIRST_DIVISOR;
     let last = first / ONE_CYCLE_LAST_DIVISOR;
     let rise_end = ONE_CYCLE_RISE * total_steps as f64 - 1.0;
     let fall_end = total_steps as f64 - 1.0;
-    let now = (step as f64).min(fall_end);
-    if now <= rise_end {
-        between(first, peak, now / rise_end)
+    let clamped_step = (step as f64).min(fall_end);
+    if clamped_step <= rise_end {
+        cosine_anneal(first, peak, clamped_step / rise_end)
     } else {
-        between(peak, last, (now - rise_end) / (fall_end - rise_end))
+        cosine_anneal(
+            peak,
+            last,
+            (clamped_step - rise_end) / (fall_end - rise_end),
+        )
     }
 }
 
-/// A half cosine from `start` to `end`; `done` is 0 to 1.
-fn between(start: f64, end: f64, done: f64) -> f64 {
-    end + (start - end) / 2.0 * (libm::cos(PI * done) + 1.0)
+/// Interpolates from `start` to `end` along a half cosine as `progress` goes from 0 to 1.
+fn cosine_anneal(start: f64, end: f64, progress: f64) -> f64 {
+    end + (start - end) / 2.0 * (libm::cos(PI * progress) + 1.0)
 }
 
 #[cfg(test)]

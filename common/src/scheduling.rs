@@ -1,5 +1,5 @@
-//! What a job asks of the scheduler. None of it is in the spec, since none of it changes the
-//! result.
+//! A job's scheduling requirements: worker count, priority and node labels. They are not part of
+//! the spec because they don't affect the result.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The label that names a node's GPU model. Agents set it unless their configuration does.
 pub const GPU_LABEL: &str = "gpu";
 
-/// A job makes room by shrinking and pausing jobs of a lower priority.
+/// A job can preempt (shrink or pause) jobs of lower priority.
 #[derive(
     Clone,
     Copy,
@@ -26,7 +26,6 @@ pub const GPU_LABEL: &str = "gpu";
 )]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub enum Priority {
     Low,
     #[default]
@@ -34,7 +33,7 @@ pub enum Priority {
     High,
 }
 
-/// A word that is no priority.
+/// A string that is not a valid priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a priority is high, normal or low")]
 pub struct InvalidPriority;
@@ -48,23 +47,25 @@ impl FromStr for Priority {
     type Err = InvalidPriority;
 
     fn from_str(text: &str) -> Result<Self, InvalidPriority> {
-        let named = |priority: &Self| priority.to_string().eq_ignore_ascii_case(text);
-        Self::ALL.into_iter().find(named).ok_or(InvalidPriority)
+        let matches_text = |priority: &Self| priority.to_string().eq_ignore_ascii_case(text);
+        Self::ALL
+            .into_iter()
+            .find(matches_text)
+            .ok_or(InvalidPriority)
     }
 }
 
 /// `N` or `MIN:MAX` workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerRange {
-    /// None for a plain `N`, which also keeps the job in order among its owner's plain jobs.
+    /// `None` for a plain `N`. A user's jobs with a plain `N` keep their order in the queue.
     pub min: Option<u32>,
     /// `N` or `MAX`.
     pub max: u32,
 }
 
-/// Why a text or two numbers are no range.
+/// Why a worker range is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[expect(missing_docs, reason = "the message of each case says what it is")]
 pub enum InvalidRange {
     #[error("give a number of workers from 1 on, such as 4, or a range, such as 2:8")]
     Malformed,
@@ -84,16 +85,16 @@ impl WorkerRange {
 
     /// The workers that the job needs to start.
     #[must_use]
-    pub fn least(self) -> u32 {
+    pub fn min_workers(self) -> u32 {
         self.min.unwrap_or(self.max)
     }
 
-    /// The range, if its ends are in order.
+    /// Returns the range if it is valid.
     ///
     /// # Errors
-    /// If they are not.
-    pub fn ordered(self) -> Result<Self, InvalidRange> {
-        match (self.least(), self.max) {
+    /// If the minimum exceeds the maximum.
+    pub fn validated(self) -> Result<Self, InvalidRange> {
+        match (self.min_workers(), self.max) {
             (min, max) if min > max => Err(InvalidRange::Reversed { min, max }),
             _ => Ok(self),
         }
@@ -112,7 +113,7 @@ impl FromStr for WorkerRange {
             Some((min, max)) => (Some(number(min)?), number(max)?),
             None => (None, number(text)?),
         };
-        Self { min, max }.ordered()
+        Self { min, max }.validated()
     }
 }
 
@@ -125,38 +126,39 @@ impl fmt::Display for WorkerRange {
     }
 }
 
-/// What a job asks for beside its largest number of workers.
+/// A job's scheduling requirements, other than its maximum number of workers.
 ///
-/// **Boundary:** kept in logs and snapshots.
+/// **Boundary:** stored in the Raft log and snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
     /// See [`WorkerRange::min`].
     pub min_workers: Option<u32>,
-    /// As it was submitted or changed; waiting raises it only within the scheduler.
+    /// The priority set by the user. Aging raises it only inside the scheduler.
     pub priority: Priority,
     /// Labels that each of its nodes must have.
     pub required_labels: BTreeMap<String, String>,
 }
 
 impl JobRequest {
-    /// Whether it asks for nothing that clusters before version 5 lack.
+    /// Clusters before version 5 support only the default request.
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether a node with these labels will do. Case is ignored in values, and a part of the
-    /// words will do for a GPU: `h100` matches `NVIDIA H100 80GB HBM3`.
+    /// Whether a node's labels satisfy the request. Values are case-insensitive, and a GPU matches
+    /// by a subset of its words: `h100` matches `NVIDIA H100 80GB HBM3`.
     #[must_use]
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.required_labels.iter().all(|(key, wanted)| {
+        self.required_labels.iter().all(|(key, required)| {
             labels.get(key).is_some_and(|value| {
-                value.eq_ignore_ascii_case(wanted) || (key == GPU_LABEL && has_words(value, wanted))
+                value.eq_ignore_ascii_case(required)
+                    || (key == GPU_LABEL && has_words(value, required))
             })
         })
     }
 
-    /// `gpu=h100, rack=r1`.
+    /// Formats the required labels as `gpu=h100, rack=r1`.
     #[must_use]
     pub fn labels_text(&self) -> String {
         let labels = self.required_labels.iter();
@@ -164,9 +166,9 @@ impl JobRequest {
     }
 }
 
-fn has_words(text: &str, wanted: &str) -> bool {
+fn has_words(text: &str, required: &str) -> bool {
     let words = |text| str::split(text, [' ', '-', '_']);
-    words(wanted).all(|wanted| words(text).any(|word| word.eq_ignore_ascii_case(wanted)))
+    words(required).all(|required| words(text).any(|word| word.eq_ignore_ascii_case(required)))
 }
 
 #[cfg(test)]
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn range_is_written_as_it_was_read() {
+    fn ranges_round_trip_and_invalid_ones_are_rejected() {
         for text in ["4", "1:1", "2:8"] {
             assert_eq!(text.parse::<WorkerRange>().unwrap().to_string(), text);
         }
@@ -184,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn whole_words_of_a_gpu_model_match_it() {
-        let matches = |key: &str, wanted: &str, value: &str| {
+    fn gpu_label_matches_by_whole_words() {
+        let matches = |key: &str, required: &str, value: &str| {
             let labels = |value: &str| BTreeMap::from([(key.to_owned(), value.to_owned())]);
             let request = JobRequest {
-                required_labels: labels(wanted),
+                required_labels: labels(required),
                 ..JobRequest::default()
             };
             request.matches(&labels(value))

@@ -1,4 +1,4 @@
-//! Samples that `data.on_broken = "skip"` left out.
+//! Counts of the undecodable samples that a job skipped because of `data.on_broken = "skip"`.
 
 use std::fmt;
 
@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 /// How many samples one epoch and its evaluation skipped, and how many each split has. The field
 /// names are part of the log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "two numbers for each split")]
 pub struct SkippedSamples {
     pub train: u64,
     pub train_samples: u64,
@@ -15,15 +14,15 @@ pub struct SkippedSamples {
     pub test_samples: u64,
     pub validation: u64,
     pub validation_samples: u64,
-    /// `train` lacks a part of the epoch: the steps before a checkpoint that the job continued
-    /// from, or those taken with a worker of an older build.
+    /// `train` misses part of the epoch: the steps before a checkpoint that the job resumed from,
+    /// or those run with an older worker.
     pub is_lower_bound: bool,
 }
 
 impl SkippedSamples {
-    /// What stands for a whole job, given its epochs from the oldest on: the newest exact count,
-    /// or else the newest.
-    pub fn of_job(epochs: impl IntoIterator<Item = Self>) -> Option<Self> {
+    /// The counts to report for a whole job, given its epochs oldest first: the latest exact count,
+    /// or else the latest.
+    pub fn from_epochs(epochs: impl IntoIterator<Item = Self>) -> Option<Self> {
         epochs.into_iter().max_by_key(|epoch| !epoch.is_lower_bound)
     }
 
@@ -42,8 +41,8 @@ impl fmt::Display for SkippedSamples {
         }
         write!(f, "{} of {} training", self.train, self.train_samples)?;
         if self.validation_samples > 0 {
-            let (skipped, all) = (self.validation, self.validation_samples);
-            write!(f, ", {skipped} of {all} validation")?;
+            let (skipped, total) = (self.validation, self.validation_samples);
+            write!(f, ", {skipped} of {total} validation")?;
         }
         write!(
             f,
@@ -58,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn job_reports_its_newest_epoch_that_was_counted_whole() {
+    fn job_reports_its_latest_fully_counted_epoch() {
         let epoch = |train, is_lower_bound| SkippedSamples {
             train,
             train_samples: 48,
@@ -66,7 +65,9 @@ mod tests {
             is_lower_bound,
             ..SkippedSamples::default()
         };
-        let text = |epochs: &[_]| SkippedSamples::of_job(epochs.to_vec()).map(|of| of.to_string());
+        let text = |epochs: &[_]| {
+            SkippedSamples::from_epochs(epochs.to_vec()).map(|skipped| skipped.to_string())
+        };
         assert_eq!(text(&[]), None);
         assert_eq!(
             text(&[epoch(4, false), epoch(3, false), epoch(1, true)]).unwrap(),

@@ -1,7 +1,7 @@
-//! The job spec: what a user writes in TOML to say what to train.
+//! The job spec: the TOML file in which a user describes what to train and how.
 //!
-//! **Invariant:** these structs are the only description of a spec. [`crate::document`] checks a file against them; what no
-//! single field can say is in `spec/rules.rs`.
+//! **Invariant:** these structs are the only definition of the format. [`crate::document`]
+//! validates files against them, and cross-field rules are in `spec/rules.rs`.
 
 mod augment;
 mod benchmark;
@@ -36,19 +36,19 @@ use crate::document::{self, file_path};
 use crate::inputs::{InputKind, Pins};
 use crate::limits::{MAX_DATA_SHARDS, MAX_KEPT_CHECKPOINTS};
 
-pub use crate::document::{DocumentErrors as SpecErrors, Place, Problem};
+pub use crate::document::{DocumentErrors as SpecErrors, Problem, SourceLocation};
 pub use augment::{AugmentPreset, AugmentSpec};
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checks::ChecksSpec;
 pub use data::{DataFiles, DataFormat, DataSpec, IdxPaths};
-pub use fork::{ForkMisfit, ForkSpec};
+pub use fork::{ForkMismatch, ForkSpec};
 pub use images::{
-    HeldOut, ImagesSpec, Interpolation, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, OnBroken, SplitFolders,
-    is_remote,
+    HeldOutSplit, ImagesSpec, Interpolation, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX, OnBroken,
+    SplitFolders, is_remote,
 };
 pub use layout::{BoxFormat, DataLayout, DecimalMark, LabelsSpec, RunOrder};
 pub use logging::LoggingSpec;
-pub use message::{SpecTooLong, check_message};
+pub use message::{SpecTooLong, check_message_size};
 pub use model::{
     Freeze, ImagesTooSmall, MAX_BOXES, MIN_INPUT_SIDE_PX, ModelName, ModelSpec, NetworkSource,
     Stem, TaskName, is_sha256,
@@ -60,32 +60,32 @@ pub use training::{
     Balance, BestIs, LossName, MemoryFormat, Precision, Reproducibility, TrainingSpec,
 };
 pub use weights::{HubAddress, HubFile, WeightsSource};
-pub use workers::{WorkerBounds, WorkersRefused};
+pub use workers::{WorkerBounds, WorkerCountError};
 
 /// A job: model, data and how to train.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct JobSpec {
-    /// Name of the job; its id is made from it. Letters, digits, '-', '_', '.'.
+    /// Name of the job, from which its id is derived. Letters, digits, '-', '_', '.'.
     #[schemars(
         length(min = 1, max = 64),
         regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$")
     )]
     #[garde(custom(rules::job_name))]
     pub name: String,
-    /// What to train.
+    /// The network to train.
     #[garde(dive)]
     pub model: ModelSpec,
-    /// What to train on.
+    /// The dataset to train on.
     #[garde(dive)]
     pub data: DataSpec,
-    /// How long and in which portions.
+    /// Epochs, batch size and other training settings.
     #[garde(dive)]
     pub training: TrainingSpec,
-    /// How gradients become updates.
+    /// The optimizer and its hyperparameters.
     #[garde(dive)]
     pub optimizer: OptimizerSpec,
-    /// How the learning rate changes.
+    /// The learning-rate schedule.
     #[serde(default)]
     #[garde(dive)]
     pub schedule: ScheduleSpec,
@@ -96,16 +96,17 @@ pub struct JobSpec {
     /// Where and when state is saved.
     #[garde(dive)]
     pub checkpoints: CheckpointSpec,
-    /// How often workers prove that they hold and compute the same.
+    /// How often workers verify that their states and results match.
     #[serde(default)]
     #[garde(dive)]
     pub checks: ChecksSpec,
     /// Where metrics are written.
-    // Left out where nothing is said, so that agents and workers of older builds take the spec.
+    // Not serialized when default, so that older agents and workers accept the spec.
     #[serde(default, skip_serializing_if = "LoggingSpec::is_default")]
     #[garde(dive)]
     pub logging: LoggingSpec,
-    /// Written by `convoy fork`: the job begins after a step of another job, and `model.init` is that job's whole state there.
+    /// Written by `convoy fork`: the job starts at a step of another job, and `model.init` holds
+    /// that job's full state at that step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(dive)]
     pub fork: Option<ForkSpec>,
@@ -113,8 +114,8 @@ pub struct JobSpec {
     #[serde(default)]
     #[garde(skip)]
     pub env: BTreeMap<String, String>,
-    /// What `convoy submit` has put into the stores of nodes; not a key of the TOML file. Agents of
-    /// older builds refuse a spec with it, and so never train on other files of the same names.
+    /// Inputs that `convoy submit` uploaded to nodes; not a TOML key. Older agents reject a spec
+    /// with this field, so they never train on different files with the same names.
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     #[schemars(skip)]
     #[garde(skip)]
@@ -126,27 +127,25 @@ pub struct JobSpec {
     pub benchmark: Option<AllreduceBenchmark>,
 }
 
-/// There is no weight for each class.
+/// The number of class weights differs from the number of classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "training.class_weights has {weights} values, but the data have {classes} classes: give one for each, or remove the key to weigh all alike"
 )]
-pub struct ClassWeightsDiffer {
-    /// How many there are.
+pub struct ClassWeightsMismatch {
     pub weights: usize,
-    /// Classes of the data.
     pub classes: u32,
 }
 
-/// With how many workers the job may run.
+/// Limits on the number of workers, and how the job handles their failures.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ElasticSpec {
     /// With fewer workers left, the job waits.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub min_workers: u32,
-    /// The largest `--workers` that is accepted. A job never grows beyond its `--workers`. The
-    /// default is lowered to `training.data_shards`, or without that to half of `training.global_batch`.
+    /// The largest accepted `--workers`. A job never grows beyond its `--workers`. The default is
+    /// capped at `training.data_shards` or, if that is unset, at half of `training.global_batch`.
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub max_workers: u32,
     /// A worker that makes no progress for this many seconds while others wait for it is ended, and
@@ -154,9 +153,10 @@ pub struct ElasticSpec {
     /// the timeout only has to exceed the time of one of them.
     #[garde(range(min = 1, max = 86_400))]
     pub step_timeout_s: u32,
-    /// Never continue on hardware or a release that computes other bits than those the job began on: wait for a node of the
-    /// same kind instead. `convoy run` fails then, and can be resumed on such a machine.
-    #[serde(skip_serializing_if = "is_usual")]
+    /// Never continue on hardware or a release whose results differ bitwise from the original's;
+    /// wait for a node of the same kind instead. `convoy run` fails in that case and can be resumed
+    /// on a matching machine.
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub same_hardware: bool,
@@ -173,11 +173,12 @@ impl Default for ElasticSpec {
     }
 }
 
-/// Where and when state is saved, and what of it is kept. One checkpoint is always written at the job's end, and kept.
+/// Where and when checkpoints are written, and which are kept. A final checkpoint is always written
+/// and kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct CheckpointSpec {
-    /// Folder for the checkpoints of all runs; each job makes its own below it.
+    /// Folder for checkpoints. Each job creates its own subfolder.
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub folder: PathBuf,
@@ -185,25 +186,27 @@ pub struct CheckpointSpec {
     #[serde(default = "training::one")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub every_epochs: u32,
-    /// Steps between two checkpoints, counted from the job's beginning, beside those at the ends of epochs. Default: none.
+    /// Steps between additional mid-epoch checkpoints, counted from the start of the job. Default:
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000_000))]
     pub every_steps: Option<u32>,
-    /// So many of the newest are kept: should one turn out to be damaged, the job goes on from the one before.
+    /// Number of latest checkpoints to keep. If one is corrupt, the job falls back to the previous
+    /// one.
     #[serde(default = "keep_last")]
     #[garde(range(min = 1, max = MAX_KEPT_CHECKPOINTS))]
     pub keep_last: u32,
-    /// One in so many epochs is kept besides, a multiple of `every_epochs`. Default: none.
+    /// Also keep a checkpoint every this many epochs; a multiple of `every_epochs`. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub keep_every: Option<u32>,
-    /// So many of the best are kept besides (`training.best_by`). Default: none.
+    /// Also keep this many best checkpoints, ranked by `training.best_by`. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_KEPT_CHECKPOINTS))]
     pub keep_best: Option<u32>,
 }
 
-/// Two to fall back to.
+/// By default, keep the latest checkpoint and two fallbacks.
 fn keep_last() -> u32 {
     3
 }
@@ -215,7 +218,7 @@ pub fn json_schema() -> serde_json::Value {
 }
 
 impl JobSpec {
-    /// The number of data shards: as said, or the largest number of workers.
+    /// `training.data_shards`, which defaults to `elastic.max_workers`.
     #[must_use]
     pub fn data_shards(&self) -> u32 {
         self.training
@@ -223,25 +226,25 @@ impl JobSpec {
             .unwrap_or(self.elastic.max_workers)
     }
 
-    /// The inputs that it has, in staging order.
+    /// The job's inputs, in staging order.
     #[must_use]
     pub fn input_kinds(&self) -> Vec<InputKind> {
-        let has = |kind: &InputKind| match kind {
+        let is_used = |kind: &InputKind| match kind {
             InputKind::Network => self.model.file.is_some(),
             InputKind::Weights => self.model.init.is_some(),
             InputKind::Data => true,
         };
-        InputKind::ALL.into_iter().filter(has).collect()
+        InputKind::ALL.into_iter().filter(is_used).collect()
     }
 
-    /// The network for data of so many classes.
+    /// The model spec with the dataset's number of classes filled in.
     ///
     /// # Errors
-    /// If `training.class_weights` is for another number of them.
-    pub fn model_for(&self, classes: u32) -> Result<ModelSpec, ClassWeightsDiffer> {
+    /// If `training.class_weights` has a different length.
+    pub fn model_for(&self, classes: u32) -> Result<ModelSpec, ClassWeightsMismatch> {
         let weights = self.training.class_weights.len();
         if weights > 0 && weights != classes as usize {
-            return Err(ClassWeightsDiffer { weights, classes });
+            return Err(ClassWeightsMismatch { weights, classes });
         }
         Ok(ModelSpec {
             classes: Some(classes),
@@ -249,9 +252,9 @@ impl JobSpec {
         })
     }
 
-    /// Whether it says what is minimised, beyond plain cross-entropy.
+    /// Whether the loss differs from plain cross-entropy.
     #[must_use]
-    pub fn says_loss(&self) -> bool {
+    pub fn customizes_loss(&self) -> bool {
         let training = &self.training;
         training.loss != LossName::CrossEntropy
             || training.label_smoothing > 0.0
@@ -259,7 +262,7 @@ impl JobSpec {
             || training.balance_classes == Balance::Weights
     }
 
-    /// The highest learning rate: as said, or scaled to the batch.
+    /// The peak learning rate, scaled to the batch size if `optimizer.base_batch` is set.
     #[must_use]
     pub fn peak_learning_rate(&self) -> f64 {
         self.optimizer
@@ -267,7 +270,7 @@ impl JobSpec {
     }
 }
 
-/// For keys that are left out where nothing is said, so that agents and workers of older builds take the spec.
-pub(crate) fn is_usual<T: Default + PartialEq>(value: &T) -> bool {
+/// Skips serializing default values, so that older agents and workers accept the spec.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

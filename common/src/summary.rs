@@ -9,78 +9,80 @@ use crate::goodput::Goodput;
 use crate::ids::JobId;
 use crate::skipped::SkippedSamples;
 
-/// Version of the format: raised when a field changes its meaning or goes, not when one is added.
+/// Format version. Incremented when a field is removed or changes its meaning, not when one is
+/// added.
 pub const SUMMARY_FORMAT: u32 = 1;
 
-/// One finished run. What a run did not get to is `null`.
+/// The result of one run. Values that it never produced are `null`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunSummary {
-    /// [`SUMMARY_FORMAT`] of who wrote it.
+    /// The writer's [`SUMMARY_FORMAT`].
     pub format: u32,
-    /// The job.
     pub job: Option<JobId>,
-    /// How it ended.
     pub outcome: Outcome,
-    /// Why it ended so, one sentence.
+    /// Explains the outcome in one sentence.
     pub reason: String,
     /// Completed epochs.
     pub epochs: u32,
-    /// Epochs of the spec; a job with `training.patience` may end before. 0 where that is not known.
+    /// Epochs in the spec, or 0 if unknown. A job with `training.patience` may stop earlier.
     #[serde(default)]
     pub max_epochs: u32,
-    /// Completed steps; those that were skipped updated nothing.
+    /// Completed steps, including skipped ones.
     pub steps: u64,
     /// Steps whose gradients were not finite.
     #[serde(default)]
     pub skipped_steps: SkippedSteps,
-    /// Broken samples that each epoch left out; absent if there are none.
+    /// Corrupt samples skipped in each epoch, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_samples: Option<SkippedSamples>,
-    /// How often workers that trained had to wait for the coordinators; 0 unless these stopped taking reports for long.
+    /// How often training blocked on the coordinators; 0 unless they stopped accepting reports for
+    /// a long time.
     #[serde(default)]
     pub coordinator_waits: u64,
     /// Share of the test split that the final weights classify correctly, 0 to 1.
     pub test_accuracy: Option<f64>,
     /// Mean loss over the test split with the final weights.
     pub test_loss: Option<f64>,
-    /// Metrics that the network has of its own, over the test split with the final weights; null where one is no number.
+    /// The network's own metrics on the test split, with the final weights; null if not a number.
     #[serde(default)]
     pub metrics: BTreeMap<String, Option<f64>>,
     /// Seconds from the start of the command to the end of the job.
     pub wall_seconds: f64,
     /// Training images per second over all workers, without evaluation and checkpoints.
     pub images_per_second: Option<f64>,
-    /// Where the time since the first generation went.
+    /// Breakdown of the wall time since training started.
     #[serde(default)]
     pub goodput: Option<Goodput>,
     /// Workers of the last generation.
     pub workers: u32,
-    /// What the audit of a finished job's ledger came to, in one sentence.
+    /// The result of a finished job's audit, in one sentence.
     #[serde(default)]
     pub audit: Option<String>,
-    /// Completed steps when the job moved to other hardware: its bits are comparable only up to there.
+    /// The step at which the job moved to other hardware. Results are bitwise comparable only up to
+    /// there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub comparable_until_step: Option<u64>,
-    /// SHA-256 of the final weights in lower-case hexadecimal, as the checkpoint's manifest says it.
+    /// SHA-256 of the final weights in lowercase hexadecimal, from the checkpoint's manifest.
     pub weights_sha256: Option<String>,
     /// Manifest of the last checkpoint.
     pub checkpoint: Option<PathBuf>,
-    /// Manifest of the best checkpoint of all that are kept (`training.best_by`).
+    /// Manifest of the best retained checkpoint, by `training.best_by`.
     #[serde(default)]
     pub best_checkpoint: Option<PathBuf>,
-    /// One sentence, where a better evaluation than that of `best_checkpoint` has no checkpoint.
+    /// A note, if an evaluation better than that of `best_checkpoint` has no checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub best_not_kept: Option<String>,
     /// Logs of the workers, ordered by worker id.
     pub logs: Vec<PathBuf>,
 }
 
-/// Steps whose gradients were not finite: their samples count as consumed, the weights stayed as they were.
+/// Steps with non-finite gradients. Their samples count as consumed, but the weights were not
+/// updated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkippedSteps {
-    /// How many.
     pub count: u64,
-    /// The first of them, counted from 0: at most [`MAX_LISTED_SKIPPED_STEPS`](crate::limits::MAX_LISTED_SKIPPED_STEPS).
+    /// Zero-based indexes of the first
+    /// [`MAX_LISTED_SKIPPED_STEPS`](crate::limits::MAX_LISTED_SKIPPED_STEPS) such steps.
     pub first: Vec<u64>,
 }
 
@@ -90,11 +92,11 @@ pub struct SkippedSteps {
 pub enum Outcome {
     /// All epochs are trained, the last checkpoint is written.
     Finished,
-    /// It can't go on.
+    /// The job can't continue.
     Failed,
-    /// Someone ended it.
+    /// A user cancelled the job.
     Cancelled,
-    /// Someone ended `convoy run`, and `--resume` goes on with the job.
+    /// `convoy run` was stopped; `--resume` continues the job.
     Interrupted,
 }
 
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_outcomes_stay_as_scripts_read_them() {
+    fn json_format_is_stable() {
         let expected = serde_json::json!({
             "format": 1,
             "job": "fashion-1",
@@ -186,9 +188,9 @@ mod tests {
         for key in ["skipped_steps", "coordinator_waits", "goodput"] {
             json.as_object_mut().unwrap().remove(key);
         }
-        let read: RunSummary = serde_json::from_value(json).unwrap();
-        assert_eq!(read.goodput, None);
-        assert_eq!(read.skipped_steps, SkippedSteps::default());
-        assert_eq!(read.coordinator_waits, 0);
+        let parsed: RunSummary = serde_json::from_value(json).unwrap();
+        assert_eq!(parsed.goodput, None);
+        assert_eq!(parsed.skipped_steps, SkippedSteps::default());
+        assert_eq!(parsed.coordinator_waits, 0);
     }
 }

@@ -1,8 +1,8 @@
-//! What a network takes and learns: its named inputs and targets. A classifier is the task with one
-//! target of the kind `class`.
+//! A *task* declares a network's named inputs and targets (its *fields*) and its predictions. A
+//! classifier is the task with one `class` target.
 //!
-//! **Invariant:** only the network declares them. Datasets, the training step, metrics and
-//! predictions follow its declaration.
+//! **Invariant:** only the network declares the task. Datasets, the training step, metrics and
+//! predictions follow that declaration.
 
 mod spec;
 
@@ -15,107 +15,109 @@ use crate::spec::{MAX_CHANNELS, ModelSpec, TaskName};
 
 pub use spec::MisplacedKey;
 
-/// Named inputs and targets of one network, together.
+/// Maximum inputs and targets of a network, combined.
 pub const MAX_FIELDS: usize = 16;
-/// Boxes, characters or numbers of one sample: every sample is padded to the declared length.
+/// Maximum boxes, characters or numbers per sample. Every sample is padded to the declared length.
 pub const MAX_LENGTH: usize = 65_536;
-/// Values that a network predicts for one sample: four times the pixels of the largest image.
+/// Maximum predicted values per sample: four times the pixels of the largest image.
 const MAX_PREDICTED: usize = 1 << 26;
-/// Bytes of a field's name; it may become a part of a metric's.
+/// Limited because a field's name may become part of a metric's name.
 const MAX_NAME_BYTES: usize = 40;
 
-/// In the place of a class that is not known, as PyTorch's losses ignore it.
+/// Marks an unknown class. PyTorch's losses ignore this value.
 pub const MISSING: f32 = -100.0;
-/// Values of a box: left, top, right, bottom, class, and 1 for a crowd (in a target) or the score (in a prediction).
+/// Values of a box: left, top, right, bottom, class, and 1 for a crowd (in a target) or the score
+/// (in a prediction).
 pub const BOX_VALUES: usize = 6;
-/// The prediction that belongs to no target: a vector by which samples are compared.
+/// Name of the prediction that has no target: a vector for comparing samples.
 pub const EMBEDDING: &str = "embedding";
 
-/// The one target of a classifier.
+/// Name of a classifier's only target.
 pub const LABEL: &str = "label";
 
-/// Of the built-in detector. Objects of one class that overlap by more are rare.
+/// NMS threshold of the built-in detector. Objects of one class rarely overlap more.
 const NMS_IOU: f64 = 0.6;
 
-/// The declaration.
+/// The inputs, targets and predictions of a network.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Task {
-    /// Channels, rows and columns of images: those of the network.
+    /// Channels, height and width of the network's input images.
     #[serde(skip)]
     pub images: [usize; 3],
-    /// Those of the network; all fields share them.
+    /// The number of classes, shared by all fields.
     #[serde(skip)]
     pub classes: u32,
-    /// Whether it is [`Task::classifier`]. The spec then chooses its loss and image size, its
-    /// target is the label of any data format, and every step counts its accuracy.
+    /// Whether this is a [`Task::classifier`]. If so, the spec sets the loss and image size, any
+    /// data format can supply the label, and every step measures accuracy.
     #[serde(skip)]
     pub is_classifier: bool,
-    /// Whether `model.task` declares it, so that keys of the spec change it, and not an export.
+    /// Whether the task comes from `model.task`, so that it is changed in the spec rather than by
+    /// exporting again.
     #[serde(skip)]
     pub is_built_in: bool,
-    /// Their names, if the network says them; else the data do.
+    /// If empty, the dataset supplies the names.
     pub class_names: Vec<String>,
-    /// Whether samples have no image, as texts. The network is then given one black pixel.
+    /// Whether samples have no image, as in text tasks. The network then gets one black pixel.
     pub without_image: bool,
-    /// What `forward` takes beside the image.
+    /// Arguments of `forward`, in addition to the image.
     pub inputs: Vec<Field>,
-    /// What `loss` takes beside the outputs.
+    /// Arguments of `loss`, in addition to the outputs.
     pub targets: Vec<Field>,
-    /// What `predict` returns, side by side in one row for each sample.
+    /// The results of `predict`, concatenated into one row per sample.
     pub predictions: Vec<Prediction>,
 }
 
 /// A named input or target.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct Field {
-    /// Also that of its column or folder in the data.
+    /// Also the name of the field's column or folder in the dataset.
     pub name: String,
-    /// What it holds.
     #[serde(flatten)]
-    pub kind: Kind,
+    pub kind: FieldKind,
 }
 
 /// What a field holds for one sample.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Kind {
+pub enum FieldKind {
     /// The index of one class.
     Class,
     /// 1 or 0 for each class.
     Classes,
     /// The class of each pixel.
     Mask {
-        /// Pixels of this value have none.
+        /// Value of unlabelled pixels.
         ignore: Option<u16>,
     },
     /// The number of the object at each pixel, from 1; 0 is the background.
     Instances {
-        /// Pixels of this value have none.
+        /// Value of unlabelled pixels.
         ignore: Option<u16>,
     },
-    /// Rows of [`BOX_VALUES`] in pixels of the network's images. Those without a box have the class [`MISSING`].
+    /// Rows of [`BOX_VALUES`] values, in pixels of the network's input. Padding rows have the class
+    /// [`MISSING`].
     Boxes {
-        /// Rows.
+        /// Maximum number of boxes.
         length: usize,
-        /// Of predicted boxes of one class with a larger IoU, only the best is kept.
+        /// IoU threshold for per-class non-maximum suppression.
         nms_iou: f64,
     },
-    /// For each character its place in the alphabet, from 1, then zeros.
+    /// One-based alphabet indexes, padded with zeros.
     Text {
-        /// Most characters.
+        /// Maximum number of characters.
         length: usize,
-        /// Without one, the bytes of UTF-8 stand for themselves.
+        /// If `None`, the values are UTF-8 bytes.
         alphabet: Option<String>,
     },
-    /// Numbers, then NaN.
+    /// Numbers, padded with NaN.
     Numbers {
-        /// Most numbers.
+        /// Maximum number of values.
         length: usize,
     },
-    /// A second image, cropped and moved as the first one is.
+    /// A second image, with the same geometric transforms as the first.
     Image,
-    /// The first image again, with random changes of its own.
+    /// The first image again, augmented independently.
     View,
 }
 
@@ -123,14 +125,14 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Prediction {
-    /// That of a target, or [`EMBEDDING`].
+    /// A target's name, or [`EMBEDDING`].
     pub name: String,
-    /// For each sample.
+    /// Number of values per sample.
     pub values: usize,
 }
 
-impl Kind {
-    /// Whether the network gets it as int64, not as float32.
+impl FieldKind {
+    /// Whether the field's tensor is int64 rather than float32.
     #[must_use]
     pub fn is_integer(&self) -> bool {
         match self {
@@ -143,9 +145,9 @@ impl Kind {
         }
     }
 
-    /// Every value of a sample that lacks it.
+    /// The fill value for a sample that lacks this field.
     #[must_use]
-    pub fn missing(&self) -> f32 {
+    pub fn missing_value(&self) -> f32 {
         match self {
             Self::Class
             | Self::Classes
@@ -169,7 +171,7 @@ impl Task {
             is_classifier: true,
             targets: vec![Field {
                 name: LABEL.to_owned(),
-                kind: Kind::Class,
+                kind: FieldKind::Class,
             }],
             predictions: vec![Prediction {
                 name: LABEL.to_owned(),
@@ -179,17 +181,17 @@ impl Task {
         }
     }
 
-    /// The target of a built-in network, to which the network adds its predictions. None for
-    /// classification, whose images and classes follow from the data.
+    /// The task of a built-in network, without the predictions, which the network adds. `None` for
+    /// classification, where image size and classes depend on the data.
     #[must_use]
     pub fn built_in(model: &ModelSpec) -> Option<Self> {
         let (length, ignore) = (model.max_boxes(), model.ignore_index());
         let nms_iou = NMS_IOU;
         let (name, kind) = match model.task {
             TaskName::Classification => return None,
-            TaskName::MultiLabel => ("labels", Kind::Classes),
-            TaskName::Detection => ("objects", Kind::Boxes { length, nms_iou }),
-            TaskName::Segmentation => ("mask", Kind::Mask { ignore }),
+            TaskName::MultiLabel => ("labels", FieldKind::Classes),
+            TaskName::Detection => ("objects", FieldKind::Boxes { length, nms_iou }),
+            TaskName::Segmentation => ("mask", FieldKind::Mask { ignore }),
         };
         let name = name.to_owned();
         Some(Self {
@@ -201,7 +203,7 @@ impl Task {
         })
     }
 
-    /// For messages: what gives the network this number of classes.
+    /// A hint for error messages on how to change the number of classes.
     #[must_use]
     pub fn how_to_set_classes(&self, classes: usize) -> String {
         match self.is_built_in {
@@ -215,66 +217,67 @@ impl Task {
         self.inputs.iter().chain(&self.targets)
     }
 
-    /// Of one sample's tensor.
+    /// The shape of a field's tensor for one sample.
     #[must_use]
-    pub fn shape(&self, kind: &Kind) -> Vec<usize> {
+    pub fn shape(&self, kind: &FieldKind) -> Vec<usize> {
         match kind {
-            Kind::Class => Vec::new(),
-            Kind::Classes => vec![self.classes as usize],
-            Kind::Mask { .. } | Kind::Instances { .. } => self.images[1..].to_vec(),
-            Kind::Boxes { length, .. } => vec![*length, BOX_VALUES],
-            Kind::Text { length, .. } | Kind::Numbers { length } => vec![*length],
-            Kind::Image | Kind::View => self.images.to_vec(),
+            FieldKind::Class => Vec::new(),
+            FieldKind::Classes => vec![self.classes as usize],
+            FieldKind::Mask { .. } | FieldKind::Instances { .. } => self.images[1..].to_vec(),
+            FieldKind::Boxes { length, .. } => vec![*length, BOX_VALUES],
+            FieldKind::Text { length, .. } | FieldKind::Numbers { length } => vec![*length],
+            FieldKind::Image | FieldKind::View => self.images.to_vec(),
         }
     }
 
-    /// How many values that is.
+    /// The number of elements in [`Self::shape`].
     #[must_use]
-    pub fn values(&self, kind: &Kind) -> usize {
+    pub fn value_count(&self, kind: &FieldKind) -> usize {
         self.shape(kind).iter().product()
     }
 
-    /// Each prediction with its place in a sample's row.
-    pub fn predicted(&self) -> impl Iterator<Item = (&Prediction, Range<usize>)> {
+    /// Each prediction with its range in a sample's output row.
+    pub fn prediction_ranges(&self) -> impl Iterator<Item = (&Prediction, Range<usize>)> {
         self.predictions.iter().scan(0, |start, prediction| {
             *start += prediction.values;
             Some((prediction, *start - prediction.values..*start))
         })
     }
 
-    /// The index of the target that a prediction is measured against: an embedding against the first class.
+    /// The index of the target that a prediction is scored against. An embedding uses the first
+    /// `class` target.
     #[must_use]
     pub fn target_of(&self, prediction: &Prediction) -> Option<usize> {
         self.targets
             .iter()
             .position(|target| match prediction.name.as_str() {
-                EMBEDDING => target.kind == Kind::Class,
+                EMBEDDING => target.kind == FieldKind::Class,
                 name => target.name == name,
             })
     }
 
-    /// The kind of the target that a prediction answers; none for an embedding.
+    /// The kind of a prediction's target; `None` for an embedding.
     #[must_use]
-    pub fn kind_of(&self, prediction: &Prediction) -> Option<&Kind> {
+    pub fn kind_of(&self, prediction: &Prediction) -> Option<&FieldKind> {
         let target = self
             .target_of(prediction)
             .filter(|_| prediction.name != EMBEDDING);
         target.map(|target| &self.targets[target].kind)
     }
 
-    /// Whether a prediction says where things are in the image: boxes, masks and instances.
+    /// Whether a prediction is boxes, a mask or instances.
     #[must_use]
     pub fn is_spatial(&self, prediction: &Prediction) -> bool {
         matches!(
             self.kind_of(prediction),
-            Some(Kind::Boxes { .. } | Kind::Mask { .. } | Kind::Instances { .. })
+            Some(FieldKind::Boxes { .. } | FieldKind::Mask { .. } | FieldKind::Instances { .. })
         )
     }
 
-    /// Whether it is within all limits, and predictions fit their targets.
+    /// Checks the limits, and that each prediction matches its target.
     ///
     /// # Errors
-    /// What is wrong, as the end of a sentence about the network.
+    /// A clause to append to a message about the network.
     pub fn check(&self) -> Result<(), String> {
         let count = self.fields().count().max(self.predictions.len());
         if count > MAX_FIELDS {
@@ -282,10 +285,12 @@ impl Task {
                 "it has {count} inputs and targets; {MAX_FIELDS} are possible"
             ));
         }
-        let (named, classes) = (BTreeSet::from_iter(&self.class_names).len(), self.classes);
-        if named != 0 && [named, self.class_names.len()] != [classes as usize; 2] {
+        let (distinct_names, classes) =
+            (BTreeSet::from_iter(&self.class_names).len(), self.classes);
+        if distinct_names != 0 && [distinct_names, self.class_names.len()] != [classes as usize; 2]
+        {
             return Err(format!(
-                "it has {named} different names for {classes} classes"
+                "it has {distinct_names} different names for {classes} classes"
             ));
         }
         if !(1..=MAX_CHANNELS).contains(&self.images[0]) {
@@ -301,8 +306,9 @@ impl Task {
                     "it has an input or target {name:?}: names differ from each other and from {EMBEDDING:?}, and have 1 to {MAX_NAME_BYTES} bytes"
                 ));
             }
-            if let Kind::Boxes { length, .. } | Kind::Text { length, .. } | Kind::Numbers { length } =
-                kind
+            if let FieldKind::Boxes { length, .. }
+            | FieldKind::Text { length, .. }
+            | FieldKind::Numbers { length } = kind
                 && !(1..=MAX_LENGTH).contains(length)
             {
                 return Err(format!(
@@ -310,7 +316,11 @@ impl Task {
                 ));
             }
         }
-        match self.predictions.iter().find(|one| !self.fits(one)) {
+        match self
+            .predictions
+            .iter()
+            .find(|prediction| !self.matches_target(prediction))
+        {
             Some(Prediction { name, values }) => Err(format!(
                 "it predicts {values} values as {name:?}, which fits no target"
             )),
@@ -318,28 +328,28 @@ impl Task {
         }
     }
 
-    fn fits(&self, prediction: &Prediction) -> bool {
+    fn matches_target(&self, prediction: &Prediction) -> bool {
         let values = prediction.values;
         if prediction.name == EMBEDDING {
             return (1..=MAX_LENGTH).contains(&values);
         }
         self.target_of(prediction)
             .is_some_and(|target| match &self.targets[target].kind {
-                Kind::Class | Kind::Classes => values == self.classes as usize,
-                Kind::Boxes { .. } => {
+                FieldKind::Class | FieldKind::Classes => values == self.classes as usize,
+                FieldKind::Boxes { .. } => {
                     (1..=MAX_PREDICTED).contains(&values) && values.is_multiple_of(BOX_VALUES)
                 }
-                Kind::Text { .. } => (1..=MAX_LENGTH).contains(&values),
-                kind @ (Kind::Mask { .. }
-                | Kind::Instances { .. }
-                | Kind::Numbers { .. }
-                | Kind::Image
-                | Kind::View) => values == self.values(kind),
+                FieldKind::Text { .. } => (1..=MAX_LENGTH).contains(&values),
+                kind @ (FieldKind::Mask { .. }
+                | FieldKind::Instances { .. }
+                | FieldKind::Numbers { .. }
+                | FieldKind::Image
+                | FieldKind::View) => values == self.value_count(kind),
             })
     }
 }
 
-/// The values of a [`Kind::Text`], without padding.
+/// Encodes a [`FieldKind::Text`] value, without padding.
 ///
 /// # Errors
 /// The first character that the alphabet lacks.
@@ -347,22 +357,27 @@ pub fn encode(text: &str, alphabet: Option<&str>) -> Result<Vec<f32>, char> {
     let Some(alphabet) = alphabet else {
         return Ok(text.bytes().map(f32::from).collect());
     };
-    let place = |wanted| alphabet.chars().position(|one| one == wanted).ok_or(wanted);
+    let index_of = |character| {
+        alphabet
+            .chars()
+            .position(|candidate| candidate == character)
+            .ok_or(character)
+    };
     text.chars()
-        .map(|wanted| Ok(place(wanted)? as f32 + 1.0))
+        .map(|character| Ok(index_of(character)? as f32 + 1.0))
         .collect()
 }
 
-/// The text of such values; zeros are left out wherever they stand.
+/// The inverse of [`encode`]. Zeros are skipped at any position.
 #[must_use]
 pub fn decode(values: &[f32], alphabet: Option<&str>) -> String {
-    let places = values.iter().filter(|value| **value >= 1.0);
+    let codes = values.iter().filter(|value| **value >= 1.0);
     let Some(alphabet) = alphabet else {
-        let bytes: Vec<u8> = places.map(|value| *value as u8).collect();
+        let bytes: Vec<u8> = codes.map(|value| *value as u8).collect();
         return String::from_utf8_lossy(&bytes).into_owned();
     };
-    let character = |place: &f32| alphabet.chars().nth(*place as usize - 1);
-    places
-        .map(|place| character(place).unwrap_or(char::REPLACEMENT_CHARACTER))
+    let character = |code: &f32| alphabet.chars().nth(*code as usize - 1);
+    codes
+        .map(|code| character(code).unwrap_or(char::REPLACEMENT_CHARACTER))
         .collect()
 }

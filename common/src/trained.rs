@@ -1,4 +1,5 @@
-//! What a trained model needs beside its weights to be used: it is stored with them, in checkpoints and exported files.
+//! Metadata stored with a model's weights in checkpoints and exported files, and the output that
+//! `convoy-worker predict` sends to the CLI.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,29 +9,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::{
     Interpolation, MAX_BOXES, MasksSpec, ModelName, ModelSpec, PixelsSpec, Stem, TaskName,
-    WeightsSource, is_usual,
+    WeightsSource, is_default,
 };
 
-/// What a model takes and what its answers mean.
+/// What is needed, besides the weights, to run a trained model.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TrainedModel {
-    /// Which built-in network; none where the file has one of its own.
+    /// The built-in network; `None` if the file contains a custom one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<ModelName>,
-    /// What a ResNet begins with.
     pub stem: Stem,
-    /// Of a built-in network that is no classifier.
+    /// Set for built-in networks other than classifiers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TrainedTask>,
     /// Names of the classes, in the order of their scores.
     pub classes: Vec<String>,
-    /// What is done to an image before the network gets it.
+    /// Preprocessing of input images.
     pub images: ImageInput,
 }
 
-/// The keys of `[model]` that a built-in network was trained with, beside those of a classifier.
+/// The task-specific `[model]` keys that a built-in network was trained with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "as in `ModelSpec`")]
 pub struct TrainedTask {
     pub name: TaskName,
     pub input_shape: Option<[u32; 3]>,
@@ -50,12 +49,12 @@ impl TrainedTask {
 }
 
 impl TrainedModel {
-    /// Its network, with the weights in `file`.
+    /// The spec of this model, with its weights in `file`.
     #[must_use]
     pub fn model_spec(&self, file: &Path) -> ModelSpec {
         let classes = u32::try_from(self.classes.len()).unwrap_or(u32::MAX);
         let Some(name) = self.network else {
-            return ModelSpec::own(file.into(), classes);
+            return ModelSpec::from_file(file.into(), classes);
         };
         let task = self.task.as_ref();
         ModelSpec {
@@ -70,7 +69,7 @@ impl TrainedModel {
         }
     }
 
-    /// Whether released builds, which skip the fields that they don't know, would misuse it.
+    /// Whether the model uses fields that released builds would silently ignore, and so misuse it.
     #[must_use]
     pub fn has_newer_keys(&self) -> bool {
         let ImageInput {
@@ -79,75 +78,75 @@ impl TrainedModel {
             letterbox,
             ..
         } = &self.images;
-        self.task.is_some() || *letterbox || !is_usual(pixels) || !is_usual(masks)
+        self.task.is_some() || *letterbox || !is_default(pixels) || !is_default(masks)
     }
 
-    /// Checks the keys that it has of a job spec, as a job spec's are checked.
+    /// Validates the settings that came from the job spec, by the spec's rules.
     ///
     /// # Errors
-    /// The keys that are wrong, and why.
+    /// The invalid keys, with reasons.
     pub fn check_keys(&self) -> Result<(), String> {
         let ImageInput { pixels, masks, .. } = &self.images;
         let model = self.model_spec(Path::new("model.safetensors"));
         if self.task.is_some() && self.network.is_none_or(|name| name == ModelName::SmallCnn) {
             return Err("it has a task, and no ResNet".to_owned());
         }
-        let checked = pixels
+        let result = pixels
             .validate()
             .and(masks.validate())
             .and(model.validate());
-        checked.map_err(|report| report.to_string().trim_end().to_owned())
+        result.map_err(|report| report.to_string().trim_end().to_owned())
     }
 }
 
-/// How an image becomes what a network takes: as test images did in training. A network with a task takes whole images of its own size.
+/// Image preprocessing, as applied to test images during training. A network with a task takes
+/// uncropped images at its own input size.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ImageInput {
-    /// Side of the squares that the network gets, in pixels.
+    /// Side of the network's square input, in pixels.
     pub size: u32,
-    /// Shorter side to which an image is scaled before its middle is taken, in pixels.
+    /// The shorter side that an image is scaled to before the centre crop, in pixels.
     pub resize: u32,
     /// `data.letterbox` of the job.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub letterbox: bool,
-    /// How it is scaled.
     pub interpolation: Interpolation,
     /// Subtracted from each channel after scaling to 0..1.
     pub mean: Vec<f32>,
-    /// Divides each channel afterwards.
+    /// Divides each channel after subtracting `mean`.
     pub std: Vec<f32>,
     /// `[data.pixels]` of the job.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pixels: PixelsSpec,
     /// `[data.masks]` of the job.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub masks: MasksSpec,
 }
 
 /// A line that `convoy-worker predict` writes for `convoy`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Reply {
+pub enum PredictReply {
     /// The first line.
     Started {
-        /// How many lines of samples follow.
+        /// The number of `Sample` lines that follow.
         samples: usize,
-        /// A classifier's results are shown in a form of their own.
+        /// Classifier results are displayed in a different format.
         is_classifier: bool,
-        /// In the order of labels and of [`Measured::classes`].
+        /// Indexed by label, like [`MetricResult::classes`].
         class_names: Vec<String>,
     },
-    /// One sample.
+    /// The result for one sample.
     Sample {
-        /// Its true class, in the evaluation of a classifier.
+        /// The true class, when evaluating a classifier.
         label: Option<u32>,
-        /// Other evaluations leave its targets empty.
-        predicted: Predicted,
+        /// `targets` is empty when evaluating anything but a classifier.
+        predicted: SamplePrediction,
     },
     /// Before the last line of an evaluation with `--review`.
     Review(Review),
-    /// The last line, with the metrics of an evaluation: the standard ones, the custom ones, then
-    /// those of boxes and masks at the images' own size.
-    Finished(Vec<Measured>),
+    /// The last line, with an evaluation's metrics: standard, then custom, then box and mask
+    /// metrics at the original image size.
+    Finished(Vec<MetricResult>),
     /// The last line after an error.
     Failed(String),
 }
@@ -155,19 +154,19 @@ pub enum Reply {
 /// The mistakes of an evaluation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Review {
-    /// What the confusions count.
-    pub unit: Counted,
-    /// True class, predicted class and count. None stands for the background, or for an absent class.
+    /// The unit of the counts in `confusions`.
+    pub unit: ReviewUnit,
+    /// True class, predicted class and count. None stands for the background, or for an absent
+    /// class.
     pub confusions: Vec<(Option<usize>, Option<usize>, u64)>,
-    /// The worst first.
+    /// Sorted worst first.
     pub worst: Vec<Mistake>,
 }
 
 /// The unit of a [`Review`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "the names say it")]
-pub enum Counted {
+pub enum ReviewUnit {
     #[default]
     Images,
     Labels,
@@ -175,8 +174,8 @@ pub enum Counted {
     Boxes,
 }
 
-impl Counted {
-    /// In the plural.
+impl ReviewUnit {
+    /// The unit's plural name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -191,60 +190,61 @@ impl Counted {
 /// A sample that a model got wrong.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Mistake {
-    /// As [`Predicted::file_name`].
+    /// See [`SamplePrediction::file_name`].
     pub file_name: String,
     /// What is wrong, in a few words.
     pub summary: String,
     /// PNG files: the image, or the image with the truth and with the prediction.
-    pub pictures: Vec<std::path::PathBuf>,
+    #[serde(rename = "pictures")]
+    pub images: Vec<std::path::PathBuf>,
 }
 
-/// What a model says of a sample.
+/// A model's predictions for one sample.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Predicted {
-    /// Its image; without one, its table and line.
+pub struct SamplePrediction {
+    /// The sample's image or, without one, its table and line.
     pub file_name: String,
-    /// Width and height of that image, where boxes or masks are predicted.
+    /// Width and height of the image, if boxes or masks are predicted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<(u32, u32)>,
-    /// By the name of their target.
-    pub targets: BTreeMap<String, Answer>,
-    /// Why it can't be read.
+    /// Predictions by target name.
+    pub targets: BTreeMap<String, PredictedValue>,
+    /// Why the sample could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// One prediction, for people and programs.
+/// The decoded prediction for one target.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Answer {
-    /// What was read or written; of an image, the file that shows it.
+pub enum PredictedValue {
+    /// Predicted text, or the path of a predicted image.
     Text(String),
     /// Classes, objects or regions.
-    Found(Vec<Found>),
-    /// Numbers, or an embedding; null for one that is not finite.
+    Labels(Vec<ScoredLabel>),
+    /// Numbers or an embedding; non-finite values are null.
     Numbers(Vec<Option<f32>>),
 }
 
-/// A class, an object or a region.
+/// A predicted class, object or region.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Found {
-    /// Of its class, or its number.
+pub struct ScoredLabel {
+    /// The class name, or a number.
     pub name: String,
-    /// Its probability; in a mask, its share of the pixels.
+    /// The probability or, for a mask, the fraction of pixels.
     pub score: f64,
     /// Left, top, right and bottom in pixels of the image's file.
     #[serde(rename = "box", skip_serializing_if = "Option::is_none")]
     pub edges: Option<[f64; 4]>,
 }
 
-/// The value of a metric; none where nothing was there to measure.
+/// The value of a metric; `None` if there was nothing to measure.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Measured {
-    /// As `miou`.
+pub struct MetricResult {
+    /// For example `miou`.
     pub name: String,
     /// Over all samples.
     pub value: Option<f64>,
-    /// Where it is a mean over classes, the value of each.
+    /// Per-class values, if the metric is a mean over classes.
     pub classes: Vec<Option<f64>>,
 }

@@ -1,8 +1,8 @@
-//! Sizes and durations as people read them.
+//! Human-readable formatting of byte sizes and durations.
 
 use std::time::Duration;
 
-/// Of a file: `44.7 MB`.
+/// Formats a size in decimal units: `44.7 MB`.
 #[must_use]
 pub fn size(bytes: u64) -> String {
     match bytes {
@@ -12,7 +12,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// Two numbers are enough to plan by: `9.4 s`, `1 min 05 s`, `3 h 20 min`.
+/// Formats a duration with at most two units: `9.4 s`, `1 min 05 s`, `3 h 20 min`.
 #[must_use]
 pub fn duration(duration: Duration) -> String {
     let seconds = duration.as_secs();

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use convoy_common::listen::OpenToStrangers;
+use convoy_common::listen::ExposedListenerError;
 use tokio::sync::oneshot;
 
 use crate::config::CoordinatorSettings;
@@ -54,7 +54,7 @@ pub enum StartError {
     },
     /// Strangers could come in.
     #[error(transparent)]
-    Open(#[from] OpenToStrangers),
+    Open(#[from] ExposedListenerError),
     /// The system refused.
     #[error(
         "can't listen on {address}: {source}; have the coordinator listen elsewhere (`listen` in its configuration file, \

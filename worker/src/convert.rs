@@ -7,7 +7,7 @@ use std::path::Path;
 
 use convoy_checkpoint::{Manifest, checkpoint_folder};
 use convoy_common::best::is_reserved;
-use convoy_common::metrics::{ACCURACY, Encoded, EvaluationCounts};
+use convoy_common::metrics::{ACCURACY, EncodedEvaluation, EvaluationCounts};
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
 use convoy_wire as words;
@@ -98,7 +98,7 @@ fn evaluation(evaluated: &Evaluated) -> v1::Evaluation {
         step: end.step.0,
         epoch: Some(words::epoch(end.step, &end.sums)),
         skipped_samples: end.skipped.map(words::metrics::skipped_samples),
-        ..words::metrics::evaluation(Encoded {
+        ..words::metrics::evaluation(EncodedEvaluation {
             test: counts(&end.counts),
             validation: end.validation.as_ref().map(counts),
             without_accuracy: metrics.iter().all(|one| one.name != ACCURACY),

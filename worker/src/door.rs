@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
-use convoy_common::relay::Opening;
+use convoy_common::relay::RelayRequest;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -21,7 +21,7 @@ impl Door {
     pub(crate) async fn open(relay: SocketAddr, inside: SocketAddr) -> anyhow::Result<Self> {
         let asked = async {
             let mut stream = BufReader::new(TcpStream::connect(relay).await?);
-            let opening = Opening::Door(inside).to_string();
+            let opening = RelayRequest::Listen(inside).to_string();
             stream.write_all(opening.as_bytes()).await?;
             let mut answer = String::new();
             stream.read_line(&mut answer).await?;

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::Args;
 use convoy_checkpoint::WeightsFile;
-use convoy_common::task::Kind;
-use convoy_common::trained::{Predicted, Reply, TrainedModel};
+use convoy_common::task::FieldKind;
+use convoy_common::trained::{PredictReply, SamplePrediction, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_metrics::Tally;
 use convoy_torch::Processor;
@@ -99,7 +99,7 @@ pub(crate) fn serve(arguments: &PredictArguments) -> anyhow::Result<()> {
         true => divergence::probe(arguments),
         false => Predictor::load(arguments).and_then(Predictor::run),
     };
-    outcome.or_else(|error| line::tell(&Reply::Failed(format!("{error:#}"))))
+    outcome.or_else(|error| line::tell(&PredictReply::Failed(format!("{error:#}"))))
 }
 
 impl<'a> Predictor<'a> {
@@ -150,7 +150,7 @@ impl<'a> Predictor<'a> {
     fn run(mut self) -> anyhow::Result<()> {
         if self.arguments.exchange == Some(Exchange::Noise) {
             self.send_noise()?;
-            return line::tell(&Reply::Finished(Vec::new()));
+            return line::tell(&PredictReply::Finished(Vec::new()));
         }
         let mut warnings = Vec::new();
         let sources = Samples::open(
@@ -169,9 +169,9 @@ impl<'a> Predictor<'a> {
             sources
                 .iter()
                 .try_for_each(|source| self.send_calibration(source))?;
-            return line::tell(&Reply::Finished(Vec::new()));
+            return line::tell(&PredictReply::Finished(Vec::new()));
         }
-        line::tell(&Reply::Started {
+        line::tell(&PredictReply::Started {
             samples: sources.iter().map(Samples::len).sum(),
             is_classifier: self.model.task.is_classifier,
             class_names: self.trained.classes.clone(),
@@ -183,7 +183,7 @@ impl<'a> Predictor<'a> {
         }
         if let Some((reviewer, folder)) = self.reviewer.as_ref().zip(self.arguments.review.as_ref())
         {
-            line::tell(&Reply::Review(reviewer.finish(folder)?))?;
+            line::tell(&PredictReply::Review(reviewer.finish(folder)?))?;
         }
         let mut metrics = self.tally.map_or(Vec::new(), |tally| tally.results());
         for mut custom in self.custom.iter().flat_map(MetricSums::results) {
@@ -194,7 +194,7 @@ impl<'a> Predictor<'a> {
             metrics.push(custom);
         }
         metrics.extend(self.original.iter().flat_map(OriginalTally::results));
-        line::tell(&Reply::Finished(metrics))
+        line::tell(&PredictReply::Finished(metrics))
     }
 
     /// Reports each sample of a batch, in order.
@@ -221,7 +221,7 @@ impl<'a> Predictor<'a> {
         let mut rows = rows.chunks(width.max(1));
         for (index, sample) in batch {
             let (file, label) = (source.path(*index), source.label(*index));
-            let mut predicted = Predicted {
+            let mut predicted = SamplePrediction {
                 file_name: file.display().to_string(),
                 size: None,
                 targets: BTreeMap::new(),
@@ -246,7 +246,7 @@ impl<'a> Predictor<'a> {
                     self.explain(&sample.image, &file)?;
                 }
             }
-            line::tell(&Reply::Sample { label, predicted })?;
+            line::tell(&PredictReply::Sample { label, predicted })?;
         }
         Ok(())
     }
@@ -324,10 +324,11 @@ fn check(arguments: &PredictArguments, model: &Model, has_metrics: bool) -> anyh
     );
     let kinds = || task.predictions.iter().filter_map(|one| task.kind_of(one));
     ensure!(
-        !arguments.needs_boxes || kinds().any(|kind| matches!(kind, Kind::Boxes { .. })),
+        !arguments.needs_boxes || kinds().any(|kind| matches!(kind, FieldKind::Boxes { .. })),
         "this network predicts no boxes: choose another --output than coco"
     );
-    let is_mask = |kind: &Kind| matches!(kind, Kind::Mask { .. } | Kind::Instances { .. });
+    let is_mask =
+        |kind: &FieldKind| matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. });
     ensure!(
         arguments.masks.is_none() || kinds().any(is_mask),
         "this network predicts no masks: leave --masks out"

@@ -1,7 +1,7 @@
 //! From a job spec to what a trainer is made from, for training and for estimates of its memory.
 
 use anyhow::Context;
-use convoy_common::memory::{MemoryEstimate, MemoryQuestion};
+use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{JobSpec, ModelSpec};
 use convoy_data::ImageShape;
@@ -45,7 +45,7 @@ pub(crate) fn trainer_spec(
         class_names: Vec::new(),
         class_weights: training.class_weights.clone(),
         optimizer: spec.optimizer.clone(),
-        schedule: Schedule::of_job(spec, batches.steps_per_epoch),
+        schedule: Schedule::from_spec(spec, batches.steps_per_epoch),
         memory: MemorySpec {
             recompute: training.recompute,
             stages: stages as usize,
@@ -60,12 +60,12 @@ pub(crate) fn trainer_spec(
 
 /// `convoy-worker estimate`: answers one [`MemoryQuestion`] with an estimate, or with why there is none.
 pub(crate) fn serve_estimate() -> anyhow::Result<()> {
-    let question: MemoryQuestion = line::next()?.context("no question came")?;
+    let question: MemoryQuery = line::next()?.context("no question came")?;
     convoy_torch::check_library()?;
     line::tell(&estimate(question).map_err(|error| format!("{error:#}")))
 }
 
-fn estimate(question: MemoryQuestion) -> anyhow::Result<MemoryEstimate> {
+fn estimate(question: MemoryQuery) -> anyhow::Result<MemoryEstimate> {
     let [channels, height, width] = question.images;
     let batches = Batches {
         shape: ImageShape {

@@ -50,7 +50,7 @@ fn step_allocates_nothing_once_it_is_warm() {
     convoy_network::example::write(&path, [1, 12, 12], CLASSES).unwrap();
     let models = [
         ModelSpec::new(ModelName::SmallCnn, CLASSES),
-        ModelSpec::own(path, CLASSES),
+        ModelSpec::from_file(path, CLASSES),
     ];
     for model in models {
         for reproducibility in [Reproducibility::Fast, Reproducibility::Bitwise] {

@@ -20,7 +20,7 @@ use convoy_collective::{
     ReadyEvent, ReduceOp, SharedBuffer, Ticket,
 };
 use convoy_common::digest::StateDigest;
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Generation, Phase, Rank, StepIndex};
 use convoy_common::ledger::EpochSums;
 use convoy_common::partition::{EpochPlan, owned_shards};
@@ -372,7 +372,7 @@ fn history(rank: Rank, metrics: usize) -> History {
             samples: 9,
             skipped: rank.0.into(),
         },
-        time: Account::default(),
+        time: TimeAccount::default(),
         epoch_end: Some(EpochEnd {
             skipped: (rank.0 == 0).then_some(SkippedSamples {
                 train: 1,
@@ -510,7 +510,7 @@ fn newcomer_learns_the_metrics_of_the_networks_own() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
     convoy_network::example::write(&path, [1, 12, 12], CLASSES).unwrap();
-    bench.model = ModelSpec::own(path, CLASSES);
+    bench.model = ModelSpec::from_file(path, CLASSES);
     let mut members = [bench.ahead(FATAL), bench.member(SEED + 1)];
     for source in [0, 1] {
         let plan = Handover {
@@ -541,7 +541,7 @@ fn newcomer_to_a_job_that_may_end_early_learns_the_best_evaluation() {
         handed.unwrap();
     }
     let best = members.map(|member| member.trainer.best_evaluation());
-    assert_eq!((best[0].score, best[0].since), (7, 1));
+    assert_eq!((best[0].score, best[0].evaluations_since), (7, 1));
     assert_eq!(best[1], best[0]);
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Context, bail};
 use convoy_client::JobsClient;
 use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_common::ledger::{
-    Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability,
+    Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability_note,
 };
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
@@ -53,7 +53,7 @@ fn ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
     };
     Ok(Ledger {
         samples: reply.train_samples,
-        is_of_entries: spec.training.balance_classes == Balance::Sampling,
+        is_resampled: spec.training.balance_classes == Balance::Sampling,
         global_batch: u64::from(spec.training.global_batch),
         data_shards: spec.data_shards(),
         epochs: spec.training.epochs,
@@ -80,7 +80,7 @@ pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
         samples += &format!("; it shares its first {steps} with job {parent}");
     }
     match ledger.comparable_until {
-        Some(step) => format!("{samples}; {}", comparability(step)),
+        Some(step) => format!("{samples}; {}", comparability_note(step)),
         None => samples,
     }
 }
@@ -102,7 +102,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         return "nothing speaks against it, and nothing is proven yet: no epoch is complete"
             .to_owned();
     }
-    let taken = if ledger.is_of_entries {
+    let taken = if ledger.is_resampled {
         // Balanced epochs take samples of small classes again.
         format!("{} entries", grouped(ledger.samples))
     } else {

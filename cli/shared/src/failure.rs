@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use convoy_client::InvalidEndpoints;
 use convoy_common::partition::PlanError;
-use convoy_common::spec::{SpecErrors, SpecTooLong, WorkersRefused};
+use convoy_common::spec::{SpecErrors, SpecTooLong, WorkerCountError};
 use convoy_output::notice;
 
 /// What was typed or written in the spec is wrong.
@@ -70,7 +70,7 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 
 fn is_usage(cause: &(dyn Error + 'static)) -> bool {
     cause.is::<SpecErrors>()
-        || cause.is::<WorkersRefused>()
+        || cause.is::<WorkerCountError>()
         || cause.is::<SpecTooLong>()
         || cause.is::<PlanError>()
         || cause.is::<InvalidEndpoints>()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use convoy_client::inputs::{RemoteStore, on_thread};
 use convoy_client::{Caller, keep_network};
-use convoy_common::inputs::{InputKind, Source};
+use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::spec::{HubAddress, JobSpec, ModelSpec, WeightsSource};
 use convoy_common::task::Task;
 use convoy_data::{DataSource, Delivery, identity_of};
@@ -62,7 +62,7 @@ struct Shipment<'a> {
     /// What the network declares.
     task: Option<Task>,
     /// Those that hold the network.
-    network_sources: Vec<Source>,
+    network_sources: Vec<InputSource>,
     uploaded: Vec<(InputKind, Arc<PinnedFiles>)>,
 }
 
@@ -115,7 +115,7 @@ impl Shipment<'_> {
             let kept = keep_network(self.how.caller, path, sha256).await;
             return kept.context("model.file could not be sent to the coordinators");
         }
-        let name = ModelSpec::kept_name(sha256);
+        let name = ModelSpec::content_address(sha256);
         self.network_sources = self.upload_file(InputKind::Network, path, name).await?;
         Ok(())
     }
@@ -313,7 +313,7 @@ impl Shipment<'_> {
         kind: InputKind,
         path: &Path,
         name: PathBuf,
-    ) -> anyhow::Result<Vec<Source>> {
+    ) -> anyhow::Result<Vec<InputSource>> {
         let content = self.content_of(kind, path).await?;
         let list = FileList::single(&name, content)?;
         self.upload(kind, PinnedFiles::from_file(list, path)).await
@@ -330,7 +330,11 @@ impl Shipment<'_> {
         Ok(on_thread(move || Store::for_user().content_of(&path, &what, &progress)).await?)
     }
 
-    async fn upload(&mut self, kind: InputKind, files: PinnedFiles) -> anyhow::Result<Vec<Source>> {
+    async fn upload(
+        &mut self,
+        kind: InputKind,
+        files: PinnedFiles,
+    ) -> anyhow::Result<Vec<InputSource>> {
         let files = Arc::new(files);
         let uploaded = self.send(kind, &files).await?;
         let (count_of_files, bytes) = files.list().totals();

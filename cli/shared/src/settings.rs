@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use convoy_common::document::text_of;
+use convoy_common::document::decode_text;
 use convoy_common::limits::MAX_SPEC_BYTES;
 use convoy_common::spec::JobSpec;
 use toml_edit::{DocumentMut, Item, Key, TableLike, Value};
@@ -102,7 +102,9 @@ impl fmt::Display for Setting {
 /// If the result is wrong, or a setting names no key.
 pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow::Result<JobSpec> {
     let is_edited = !settings.is_empty() && bytes.len() <= MAX_SPEC_BYTES;
-    let text = is_edited.then(|| text_of(bytes, file_name).ok()).flatten();
+    let text = is_edited
+        .then(|| decode_text(bytes, file_name).ok())
+        .flatten();
     // What is no TOML gets the usual messages.
     let Some(mut document) = text.and_then(|text| text.parse::<DocumentMut>().ok()) else {
         return Ok(convoy_documents::parse(bytes, file_name)?);

@@ -80,13 +80,13 @@ pub struct NetworkToSend {
 /// # Errors
 /// If it can't be read.
 pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<NetworkToSend>> {
-    let is_pinned = spec.model.kept_network().is_some();
+    let is_pinned = spec.model.network_sha256().is_some();
     let Some(file) = spec.model.file.as_ref().filter(|_| !is_pinned) else {
         return Ok(None);
     };
     let path = folder.join(file);
     let sha256 = sha256_of(&path).context("model.file can't be used")?;
-    spec.model.keep_network(&sha256);
+    spec.model.set_network_sha256(&sha256);
     Ok(Some(NetworkToSend { path, sha256 }))
 }
 
@@ -222,7 +222,7 @@ mod tests {
         let spec_with = |content: &str| {
             fs::write(&file, content).unwrap();
             let mut spec = JobSpec::parse(SPEC, "job.toml").unwrap();
-            spec.model = ModelSpec::own("net.graph".into(), 10);
+            spec.model = ModelSpec::from_file("net.graph".into(), 10);
             let network = pin_network(&mut spec, folder.path()).unwrap().unwrap();
             assert_eq!(network.path, file);
             assert_eq!(pin_network(&mut spec, folder.path()).unwrap(), None);

@@ -10,7 +10,7 @@ use convoy_cli::goodput;
 use convoy_cli::moment::{age, now_unix_ms, utc};
 use convoy_cli::words::{duration_ms, grouped, one_line, printable, skipped_samples};
 use convoy_common::ids::StepIndex;
-use convoy_common::ledger::comparability;
+use convoy_common::ledger::comparability_note;
 use convoy_common::scheduling::WorkerRange;
 use convoy_output::answer;
 use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
@@ -109,7 +109,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
         rows.push(("without", format!("node {node}: {reason}")));
     }
     let moved = job.comparable_until_step.map(StepIndex);
-    rows.extend(moved.map(|step| ("hardware", comparability(step))));
+    rows.extend(moved.map(|step| ("hardware", comparability_note(step))));
     for (key, value) in &job.notes {
         rows.push(("note", format!("{}: {}", printable(key), lines(value))));
     }

@@ -13,7 +13,7 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::result_file;
 use convoy_cli::words::{count, grouped, percent, printable};
 use convoy_common::redaction::redacted_path;
-use convoy_common::trained::Measured;
+use convoy_common::trained::MetricResult;
 use convoy_output::{answer, notice};
 use serde::Serialize;
 
@@ -54,7 +54,7 @@ struct ByMetric<'a> {
     /// Why each of the others could not.
     unreadable: Vec<&'a String>,
     class_names: &'a [String],
-    metrics: &'a [Measured],
+    metrics: &'a [MetricResult],
 }
 
 #[derive(Serialize)]
@@ -73,7 +73,7 @@ struct ByClass<'a> {
     unreadable: u64,
     classes: Vec<ClassResult>,
     class_names: &'a [String],
-    metrics: &'a [Measured],
+    metrics: &'a [MetricResult],
 }
 
 /// What became of the images of a class.

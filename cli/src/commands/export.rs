@@ -15,7 +15,7 @@ use convoy_cli::words::{printable, size};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 use convoy_common::trained::TrainedModel;
 use convoy_data::ImageReader;
 use convoy_network::{BuiltIn, Description, NetworkFile};
@@ -125,7 +125,7 @@ fn plan(arguments: &ExportModelArguments, file: &WeightsFile, out: &Path) -> any
     let has_boxes = task
         .predictions
         .iter()
-        .any(|one| matches!(task.kind_of(one), Some(Kind::Boxes { .. })));
+        .any(|one| matches!(task.kind_of(one), Some(FieldKind::Boxes { .. })));
     if arguments.nms && !has_boxes {
         return Err(Misuse("this network predicts no boxes: leave --nms out".to_owned()).into());
     }

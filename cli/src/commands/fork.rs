@@ -23,7 +23,7 @@ use convoy_client::JobsClient;
 use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource, check_message};
+use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource, check_message_size};
 use convoy_output::{answer, notice};
 
 use super::block_on;
@@ -146,7 +146,7 @@ async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<
     shipping.ship(&mut fork).await?;
     drop(folder);
     let spec_json = fork.to_json()?;
-    check_message(&spec_json, workers.max.min(MAX_SLOTS))?;
+    check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
     notice(format_args!("fork: continues {checkpoint}"));
     hand_over(arguments, jobs, spec_json, workers.max, &request).await
 }

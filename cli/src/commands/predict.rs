@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{percent, printable};
-use convoy_common::trained::{Answer, Found, Predicted};
+use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
 use convoy_output::{answer, notice};
 use serde::Serialize;
 
@@ -24,7 +24,7 @@ use sheet::Sheet;
 /// Of a longer list a table shows the beginning.
 const MAX_SHOWN: usize = 5;
 
-const BY_IMAGE: [Column<Predicted>; 4] = [
+const BY_IMAGE: [Column<SamplePrediction>; 4] = [
     Column::always("IMAGE", |one| Cell::new(printable(&one.file_name))),
     Column::always("CLASS", |one| match &one.error {
         Some(error) => Cell::new(format!("can't be read: {}", printable(error))),
@@ -97,11 +97,11 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
     Ok(results.exit_code())
 }
 
-fn print_by_image(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()> {
+fn print_by_image(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Result<()> {
     match form {
         ResultForm::Table => answer(list(&BY_IMAGE, false, samples)),
         ResultForm::Json => {
-            let class = |one: &Found| Class {
+            let class = |one: &ScoredLabel| Class {
                 name: one.name.clone(),
                 probability: one.score,
             };
@@ -128,7 +128,7 @@ fn print_by_image(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()>
     Ok(())
 }
 
-fn print_by_target(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()> {
+fn print_by_target(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Result<()> {
     let answers = samples.iter().flat_map(|one| {
         let targets = one.targets.iter();
         targets.map(|(name, said)| (one.file_name.clone(), name.clone(), said))
@@ -164,11 +164,11 @@ fn print_by_target(samples: &[Predicted], form: ResultForm) -> anyhow::Result<()
 }
 
 /// With no more digits in its scores than a network's f32 outputs have.
-fn in_f32(sample: &Predicted) -> Predicted {
+fn in_f32(sample: &SamplePrediction) -> SamplePrediction {
     let mut sample = sample.clone();
     for said in sample.targets.values_mut() {
-        if let Answer::Found(found) = said {
-            for Found { score, .. } in found {
+        if let PredictedValue::Labels(found) = said {
+            for ScoredLabel { score, .. } in found {
                 *score = (*score as f32).to_string().parse().unwrap_or(*score);
             }
         }
@@ -183,22 +183,22 @@ fn print_json(predictions: &[impl Serialize]) -> anyhow::Result<()> {
 }
 
 /// Text, value and box of each line that an answer has in a spreadsheet.
-fn items(said: &Answer) -> Vec<(String, Option<f64>, Option<[f64; 4]>)> {
-    let object = |one: &Found| (one.name.clone(), Some(one.score), one.edges);
+fn items(said: &PredictedValue) -> Vec<(String, Option<f64>, Option<[f64; 4]>)> {
+    let object = |one: &ScoredLabel| (one.name.clone(), Some(one.score), one.edges);
     let number = |number: &Option<f32>| (String::new(), number.map(f64::from), None);
     match said {
-        Answer::Text(text) => vec![(text.clone(), None, None)],
-        Answer::Found(found) => found.iter().map(object).collect(),
-        Answer::Numbers(numbers) => numbers.iter().map(number).collect(),
+        PredictedValue::Text(text) => vec![(text.clone(), None, None)],
+        PredictedValue::Labels(found) => found.iter().map(object).collect(),
+        PredictedValue::Numbers(numbers) => numbers.iter().map(number).collect(),
     }
 }
 
-fn summary(said: &Answer) -> String {
+fn summary(said: &PredictedValue) -> String {
     let number = |number: &Option<f32>| format!("{:.4}", number.unwrap_or(f32::NAN));
     let items: Vec<String> = match said {
-        Answer::Text(text) => return text.clone(),
-        Answer::Found(found) => found.iter().map(with_score).collect(),
-        Answer::Numbers(numbers) => numbers.iter().map(number).collect(),
+        PredictedValue::Text(text) => return text.clone(),
+        PredictedValue::Labels(found) => found.iter().map(with_score).collect(),
+        PredictedValue::Numbers(numbers) => numbers.iter().map(number).collect(),
     };
     match items.len() {
         0 => "nothing".to_owned(),
@@ -211,6 +211,6 @@ fn summary(said: &Answer) -> String {
     }
 }
 
-fn with_score(found: &Found) -> String {
+fn with_score(found: &ScoredLabel) -> String {
     format!("{} {}", found.name, percent(found.score))
 }

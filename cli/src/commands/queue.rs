@@ -124,7 +124,7 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
 /// That the spec allows both ends of the range.
 pub(super) fn check_range(spec: &JobSpec, workers: WorkerRange) -> anyhow::Result<()> {
     spec.check_workers(workers.max)?;
-    Ok(spec.check_workers(workers.least())?)
+    Ok(spec.check_workers(workers.min_workers())?)
 }
 
 /// Nodes may still join, so such a job is accepted. An error here must not hide that it was.

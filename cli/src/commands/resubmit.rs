@@ -10,7 +10,7 @@ use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::WorkerRange;
-use convoy_common::spec::{JobSpec, check_message, is_remote};
+use convoy_common::spec::{JobSpec, check_message_size, is_remote};
 use convoy_output::answer;
 use convoy_proto::v1;
 
@@ -51,7 +51,7 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
             check_rights(&jobs, caller, old).await?;
         }
         check_range(&spec, workers)?;
-        check_message(&spec_json, workers.max.min(MAX_SLOTS))?;
+        check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
         if !spec.inputs.is_empty() {
             check_uploads(&jobs, old, &spec).await?;
         }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::{count, grouped, printable};
-use convoy_common::spec::{JobSpec, check_message, json_schema};
+use convoy_common::spec::{JobSpec, check_message_size, json_schema};
 use convoy_output::{answer, notice};
 
 use super::broken_images::check_images;
@@ -24,7 +24,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     let spec = arguments.spec.resolved(&JobPlace::beside(work_dir))?;
     if let Some(workers) = arguments.workers {
         spec.check_workers(workers)?;
-        check_message(&spec.to_json()?, workers)?;
+        check_message_size(&spec.to_json()?, workers)?;
     }
     let (workload, weights) = if arguments.no_data {
         starting_weights::check_built_in_metric(&spec, &spec.model)?;

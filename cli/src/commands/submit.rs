@@ -16,7 +16,7 @@ use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::JobRequest;
-use convoy_common::spec::{DataFiles, JobSpec, check_message};
+use convoy_common::spec::{DataFiles, JobSpec, check_message_size};
 use convoy_data::DataSource;
 use convoy_output::{answer, notice};
 
@@ -66,7 +66,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         warning.iter().for_each(notice);
         let spec_json = spec.to_json()?;
         // As many as one agent may be told to run.
-        check_message(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
+        check_message_size(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
         // First, so that Ctrl-C finds a job that can be cancelled.
         let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
         let job = jobs

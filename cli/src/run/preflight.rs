@@ -9,7 +9,7 @@ use convoy_access::Access;
 use convoy_cli::spec_file::{self, NetworkToSend, Workload};
 use convoy_cli::words::count;
 use convoy_common::ids::JobId;
-use convoy_common::spec::{JobSpec, check_message};
+use convoy_common::spec::{JobSpec, check_message_size};
 
 use super::job_number::{self, Claim};
 use crate::arguments::RunArguments;
@@ -138,7 +138,7 @@ pub(super) fn inspect(arguments: &RunArguments, workers: Option<u32>) -> anyhow:
     let network = spec_file::pin_network(&mut as_written, &specs_from)?;
     spec.model.file.clone_from(&as_written.model.file);
     let spec_json = as_written.to_json()?;
-    check_message(&spec_json, workers.unwrap_or(1))?;
+    check_message_size(&spec_json, workers.unwrap_or(1))?;
     let checkpoints = &spec.checkpoints.folder;
     convoy_files::probe_writable(checkpoints).context("checkpoints.folder can't be written to")?;
     let work_dir = absolute(&arguments.work_dir).context("--work-dir is no path")?;

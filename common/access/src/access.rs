@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use convoy_common::listen::{Guard, OpenToStrangers};
+use convoy_common::listen::{ExposedListenerError, ListenPolicy};
 
 use crate::file::KeyFileError;
 use crate::key::ClusterKey;
@@ -42,19 +42,19 @@ impl Access {
     ///
     /// # Errors
     /// If it is not, with what to do about it.
-    pub fn check_listen(&self, address: IpAddr) -> Result<(), OpenToStrangers> {
+    pub fn check_listen(&self, address: IpAddr) -> Result<(), ExposedListenerError> {
         self.guard().check(address)
     }
 
     /// How strangers are kept out.
     #[must_use]
-    pub fn guard(&self) -> Guard {
+    pub fn guard(&self) -> ListenPolicy {
         match self {
             #[cfg(feature = "grpc")]
-            Self::Certified(..) => Guard::Credentials,
-            Self::Keyed(_) => Guard::Credentials,
-            Self::Insecure => Guard::Insecure,
-            Self::Loopback => Guard::Loopback,
+            Self::Certified(..) => ListenPolicy::Credentials,
+            Self::Keyed(_) => ListenPolicy::Credentials,
+            Self::Insecure => ListenPolicy::Insecure,
+            Self::Loopback => ListenPolicy::Loopback,
         }
     }
 

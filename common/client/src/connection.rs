@@ -9,7 +9,7 @@ use convoy_access::grpc::Authenticated;
 use convoy_access::tls::{ConnectError, Opener, Target};
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::VANISHED_COORDINATOR_MS;
-use convoy_common::relay::Opening;
+use convoy_common::relay::RelayRequest;
 use convoy_wire::sources::with_sources;
 use tonic::transport::{Channel, Endpoint};
 
@@ -61,7 +61,13 @@ pub(crate) async fn dial(
                 }
             },
         },
-        Some(relay) => connect(relay::opener(relay, Opening::Coordinator(address.clone()))).await,
+        Some(relay) => {
+            connect(relay::opener(
+                relay,
+                RelayRequest::Coordinator(address.clone()),
+            ))
+            .await
+        }
     };
     let connection = connected.map_err(|error| failure(address, error))?;
     Ok(match endpoints.forwarding() {

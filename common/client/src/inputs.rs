@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_common::ids::NodeId;
-use convoy_common::inputs::{Digest, InputKind, Source};
-use convoy_common::relay::Opening;
+use convoy_common::inputs::{Digest, InputKind, InputSource};
+use convoy_common::relay::RelayRequest;
 use convoy_inputs::{Claim, FileList, PinnedFiles, Progress, Wanted};
 use convoy_proto::v1;
 use convoy_proto::v1::inputs_client::InputsClient;
@@ -44,7 +44,7 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A connection to the store of one node. Clones share it.
 #[derive(Clone, Debug)]
 pub struct RemoteStore {
-    source: Source,
+    source: InputSource,
     stub: InputsClient<Connection>,
 }
 
@@ -53,10 +53,13 @@ impl RemoteStore {
     ///
     /// # Errors
     /// If it can't be reached, or is that of another node.
-    pub async fn connect(source: &Source, endpoints: &Endpoints) -> Result<Self, TransferError> {
+    pub async fn connect(
+        source: &InputSource,
+        endpoints: &Endpoints,
+    ) -> Result<Self, TransferError> {
         let opener = match endpoints.relay().zip(source.address.parse().ok()) {
             None => Opener::tcp(),
-            Some((relay, node)) => relay::opener(relay, Opening::Worker(node)),
+            Some((relay, node)) => relay::opener(relay, RelayRequest::Worker(node)),
         };
         Self::greet(
             source,
@@ -72,7 +75,7 @@ impl RemoteStore {
     /// # Errors
     /// If neither works.
     pub async fn connect_any_way(
-        source: &Source,
+        source: &InputSource,
         caller: &Caller,
         credentials: &Credentials,
     ) -> Result<Self, TransferError> {
@@ -107,7 +110,7 @@ impl RemoteStore {
 
     /// An address such as 127.0.0.1 may mean another node here than in the cluster.
     async fn greet(
-        source: &Source,
+        source: &InputSource,
         endpoint: Endpoint,
         credentials: &Credentials,
         opener: Opener,
@@ -141,7 +144,7 @@ impl RemoteStore {
 
     /// How other nodes reach it.
     #[must_use]
-    pub fn source(&self) -> &Source {
+    pub fn source(&self) -> &InputSource {
         &self.source
     }
 
@@ -183,7 +186,7 @@ impl RemoteStore {
         &self,
         spec_json: &str,
         kind: InputKind,
-        sources: &[Source],
+        sources: &[InputSource],
         progress: &Progress,
     ) -> Result<Digest, TransferError> {
         let request = v1::SurveyRequest {
@@ -202,7 +205,7 @@ impl RemoteStore {
     pub async fn fetch(
         &self,
         id: Digest,
-        sources: &[Source],
+        sources: &[InputSource],
         progress: &Progress,
     ) -> Result<(), TransferError> {
         let (id, sources) = (id.0.to_vec(), wire::sources(sources));

@@ -4,12 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 
 use convoy_access::tls::Opener;
-use convoy_common::relay::Opening;
+use convoy_common::relay::RelayRequest;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// To whom `opening` names. Where the relay can't reach them, it hangs up.
-pub(crate) fn opener(relay: SocketAddr, opening: Opening) -> Opener {
+pub(crate) fn opener(relay: SocketAddr, opening: RelayRequest) -> Opener {
     Opener::with(move |_| connect(relay, opening.to_string()))
 }
 

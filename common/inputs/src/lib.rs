@@ -30,7 +30,7 @@ pub use list::{
     Content, Entry, EntryKind, FileList, MAX_FILES, MAX_LIST_BYTES, Origin, Root, entry_name,
 };
 pub use pinned::{Difference, PinnedFiles};
-pub use progress::{Progress, Status};
+pub use progress::{Progress, StagingStatus};
 pub use stamps::{Stamp, Stamps, in_parallel};
 pub use store::{Claim, Store};
 

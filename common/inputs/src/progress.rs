@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use convoy_common::ids::NodeId;
-pub use convoy_common::inputs::Status;
+pub use convoy_common::inputs::StagingStatus;
 
 use crate::InputError;
 
@@ -99,7 +99,7 @@ impl Progress {
 
     /// None between stages.
     #[must_use]
-    pub fn status(&self) -> Option<Status> {
+    pub fn status(&self) -> Option<StagingStatus> {
         let stage = self.stage();
         let stage = stage.as_ref()?;
         let done_bytes = self.done_bytes.load(Ordering::Relaxed);
@@ -109,11 +109,11 @@ impl Progress {
             let seconds = elapsed.as_secs_f64() * rest as f64 / done_bytes as f64;
             Duration::try_from_secs_f64(seconds).ok()
         });
-        Some(Status {
+        Some(StagingStatus {
             stage: stage.what.clone(),
             done_bytes,
             total_bytes: stage.total_bytes,
-            left,
+            time_left: left,
             source: stage.source.clone(),
         })
     }

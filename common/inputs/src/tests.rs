@@ -253,11 +253,11 @@ fn unchanged_file_is_read_once_and_a_rewritten_one_again_despite_its_old_date() 
 
 #[test]
 fn status_shows_bytes_and_time_left() {
-    let status = Status {
+    let status = StagingStatus {
         stage: "fetching the data".to_owned(),
         done_bytes: 1_200_000_000,
         total_bytes: 4_000_000_000,
-        left: Some(std::time::Duration::from_secs(25)),
+        time_left: Some(std::time::Duration::from_secs(25)),
         source: None,
     };
     assert_eq!(

@@ -1,4 +1,4 @@
-//! `convoy-agent --config FILE`.
+//! The agent's configuration file: `convoy-agent --config FILE`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,9 +14,9 @@ use crate::address::CoordinatorAddress;
 use crate::document::{self, Document, Finding, file_path};
 use crate::ids::NodeId;
 use crate::limits::{MAX_COORDINATORS, MAX_SLOTS};
-use crate::listen::Guard;
+use crate::listen::ListenPolicy;
 
-/// Nobody means to wait longer than an hour.
+/// Upper bound for timeouts; a longer one is probably a mistake.
 const HOUR_MS: u64 = 3_600_000;
 /// See [`HOUR_MS`].
 const HOUR_S: u64 = 3_600;
@@ -27,7 +27,7 @@ const MAX_MEMORY_MIB: u64 = 1 << 24;
 /// More than any disk has.
 const MAX_INPUT_MB: u64 = 1 << 40;
 
-/// How the agent of a node runs.
+/// Configuration of a node's agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct AgentConfig {
@@ -35,14 +35,15 @@ pub struct AgentConfig {
     #[schemars(with = "String", extend("format" = "node-id"))]
     #[garde(skip)]
     pub node_id: NodeId,
-    /// Addresses of the coordinators; any of them leads to the others.
+    /// Addresses of the coordinators; any one is enough to discover the others.
     #[garde(length(min = 1, max = MAX_COORDINATORS))]
     pub coordinators: Vec<CoordinatorAddress>,
     /// Device slots: how many workers may run here at once. Default, with `gpus`: one for each GPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_SLOTS))]
     pub slots: Option<u32>,
-    /// Each worker computes on a GPU of its own, of those that `CUDA_VISIBLE_DEVICES` shows to the agent. Default: on processors.
+    /// Give each worker its own GPU, from those in the agent's `CUDA_VISIBLE_DEVICES`. Default:
+    /// train on the CPU.
     #[serde(default)]
     #[garde(skip)]
     pub gpus: bool,
@@ -54,7 +55,8 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(skip)]
     pub listen: Option<IpAddr>,
-    /// Address at which other nodes reach the workers of this one. Default: the address that they listen on.
+    /// Address at which other nodes reach the workers of this one. Default: the address that they
+    /// listen on.
     #[serde(default)]
     #[garde(skip)]
     pub advertised_address: Option<IpAddr>,
@@ -62,16 +64,17 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(skip)]
     pub data_port_range: Option<[u16; 2]>,
-    /// Port on which other nodes read checkpoints and inputs from here, and `convoy submit` uploads, at the address of the workers. Default: any free port.
+    /// Port, at the workers' address, that serves checkpoints and inputs to other nodes and
+    /// receives uploads from `convoy submit`. Default: any free port.
     #[serde(default)]
     #[garde(skip)]
     pub copy_port: u16,
-    /// What jobs may ask of a node.
+    /// Labels that jobs can require of their nodes.
     #[serde(default)]
     #[garde(skip)]
     pub labels: BTreeMap<String, String>,
-    /// Folder for specs and, unless `log_dir` is set, logs; one folder per job below it. Relative paths of a job that was
-    /// submitted start here.
+    /// Folder for specs and, unless `log_dir` is set, logs, with a subfolder per job. Relative
+    /// paths in submitted jobs are resolved against it.
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub work_dir: PathBuf,
@@ -79,17 +82,18 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub log_dir: Option<PathBuf>,
-    /// Folder of the input store, which holds the networks, weights and data that were uploaded or downloaded. Default: `CONVOY_CACHE`, or
-    /// `.inputs` in `work_dir`.
+    /// Folder of the input store, which holds the networks, weights and data that were uploaded or
+    /// downloaded. Default: `CONVOY_CACHE`, or `.inputs` in `work_dir`.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub input_dir: Option<PathBuf>,
-    /// Megabytes that the input store may take. Default: `CONVOY_CACHE_MB`, or 200,000.
+    /// Size limit of the input store in megabytes. Default: `CONVOY_CACHE_MB`, or 200,000.
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_INPUT_MB))]
     pub input_limit_mb: Option<u64>,
-    /// Folders in which the jobs of members may read and write, and beginnings of addresses (`s3://bucket/folder`) that they
-    /// may read with this node's credentials. Default: none; members upload their data.
+    /// Folders that jobs of users with the role `member` may read and write, and URL prefixes
+    /// (`s3://bucket/folder`) that they may read with this node's credentials. Default: none;
+    /// members upload their data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(inner(custom(file_path)))]
     pub member_folders: Vec<PathBuf>,
@@ -97,20 +101,22 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub worker_binary: Option<PathBuf>,
-    /// Mebibytes of memory that a worker may use; one that uses more is ended. Files that it maps don't count.
+    /// Memory limit per worker in MiB, excluding mapped files. A worker that exceeds it is
+    /// terminated.
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_MEMORY_MIB))]
     pub worker_memory_limit_mib: Option<u64>,
-    /// Milliseconds between SIGTERM and SIGKILL for a worker that is to end.
-    #[serde(default = "five_seconds")]
+    /// Milliseconds between SIGTERM and SIGKILL when stopping a worker.
+    #[serde(default = "default_stop_grace_ms")]
     #[garde(range(max = HOUR_MS))]
     pub stop_grace_ms: u64,
-    /// Seconds that the agent waits at SIGTERM for its workers' jobs to go on without them; then it ends them.
-    #[serde(default = "a_minute")]
+    /// Seconds that the agent waits after SIGTERM for jobs to move off this node before it
+    /// terminates its workers.
+    #[serde(default = "default_drain_s")]
     #[garde(range(max = HOUR_S))]
     pub drain_s: u64,
-    /// Milliseconds that the coordinators may be out of reach before the workers are ended.
-    #[serde(default = "ten_minutes")]
+    /// Milliseconds that the coordinators may be unreachable before the workers are terminated.
+    #[serde(default = "default_coordinator_timeout_ms")]
     #[garde(range(max = HOUR_MS))]
     pub coordinator_timeout_ms: u64,
     /// Folder with the certificate of this node, which `convoy join` writes and the agent renews.
@@ -121,32 +127,34 @@ pub struct AgentConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub cluster_key: Option<PathBuf>,
-    /// Let everyone in who reaches this node, without a cluster key.
+    /// Allow access to this node without authentication.
     #[serde(default)]
     #[garde(skip)]
     pub insecure: bool,
-    /// Address and port at which Prometheus finds what the agent measures, and others whether it is well. Default: nowhere.
+    /// Address and port for Prometheus metrics and health checks. Default: disabled.
     #[serde(default)]
     #[garde(skip)]
     pub metrics_listen: Option<SocketAddr>,
-    /// Let chaos tests kill and pause what runs here, cut this node off, damage checkpoints and fill disks.
+    /// Let chaos tests kill and pause processes, partition this node, corrupt checkpoints and fill
+    /// disks.
     #[serde(default)]
     #[garde(skip)]
     pub allow_chaos: bool,
 }
 
-/// Enough to finish a step and leave, short enough to wait for.
-fn five_seconds() -> u64 {
+/// Enough to finish a step and exit, without a long wait.
+fn default_stop_grace_ms() -> u64 {
     5_000
 }
 
-/// Enough to save a checkpoint, and less than what systemd waits for a service to end.
-fn a_minute() -> u64 {
+/// Enough to save a checkpoint, and below systemd's stop timeout.
+fn default_drain_s() -> u64 {
     60
 }
 
-/// Workers train on without a coordinator, so that it may be away for long; but not for nobody, for good.
-fn ten_minutes() -> u64 {
+/// Long, because workers can train without a coordinator, but finite, so that orphaned workers
+/// stop.
+fn default_coordinator_timeout_ms() -> u64 {
     600_000
 }
 
@@ -165,34 +173,48 @@ impl Document for AgentConfig {
         paths
     }
 
-    fn rules(&self) -> Vec<Finding> {
-        let mut findings = rules::access(
+    fn check_rules(&self) -> Vec<Finding> {
+        let mut findings = rules::check_access(
             self.cluster_key.as_deref(),
             self.credentials.as_deref(),
             self.insecure,
         );
-        findings.extend(rules::distinct(&self.coordinators));
-        findings.extend(rules::interface(self.interface.as_deref(), self.listen));
-        findings.extend(rules::listener("listen", self.listen, self.guard()));
+        findings.extend(rules::check_distinct(&self.coordinators));
+        findings.extend(rules::check_interface(
+            self.interface.as_deref(),
+            self.listen,
+        ));
+        findings.extend(rules::check_listener(
+            "listen",
+            self.listen,
+            self.listen_policy(),
+        ));
         let metrics = self.metrics_listen.map(|address| address.ip());
-        findings.extend(rules::listener("metrics_listen", metrics, self.guard()));
-        findings.extend(rules::advertised(
+        findings.extend(rules::check_listener(
+            "metrics_listen",
+            metrics,
+            self.listen_policy(),
+        ));
+        findings.extend(rules::check_advertised(
             self.listen,
             self.interface.is_some(),
             self.advertised_address,
         ));
-        findings.extend(rules::slots(self.slots, self.gpus));
-        findings.extend(rules::ports(self.data_port_range, self.slots.unwrap_or(1)));
-        findings.extend(rules::labels(&self.labels));
+        findings.extend(rules::check_slots(self.slots, self.gpus));
+        findings.extend(rules::check_ports(
+            self.data_port_range,
+            self.slots.unwrap_or(1),
+        ));
+        findings.extend(rules::check_labels(&self.labels));
         findings
     }
 }
 
 impl AgentConfig {
-    /// Reads a configuration from TOML and checks all of it. `file_name` is only for messages.
+    /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors
-    /// Everything that is wrong, each with its place.
+    /// All problems, with source locations.
     pub fn parse(
         source: &(impl AsRef<[u8]> + ?Sized),
         file_name: &str,
@@ -200,24 +222,24 @@ impl AgentConfig {
         document::parse(source, file_name)
     }
 
-    /// Checks a configuration that was put together from flags.
+    /// Validates a configuration built from flags.
     ///
     /// # Errors
-    /// Everything that is wrong; without places.
+    /// All problems, without source locations.
     pub fn check(&self) -> Result<(), ConfigErrors> {
         document::check(self, "command line")
     }
 
-    /// How strangers are kept out.
+    /// How listeners are protected from unauthenticated peers.
     #[must_use]
-    pub fn guard(&self) -> Guard {
-        Guard::of(
+    pub fn listen_policy(&self) -> ListenPolicy {
+        ListenPolicy::new(
             self.cluster_key.is_some() || self.credentials.is_some(),
             self.insecure,
         )
     }
 
-    /// The ports that workers may listen on; none means any.
+    /// The ports that workers may listen on; `None` means any.
     #[must_use]
     pub fn data_ports(&self) -> Option<RangeInclusive<u16>> {
         self.data_port_range.map(|[first, last]| first..=last)

@@ -1,4 +1,4 @@
-//! The configuration file of the command line: the clusters that a person works with.
+//! The CLI's configuration file, which lists the user's clusters.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,11 +12,11 @@ use crate::address::CoordinatorAddress;
 use crate::document::{self, Document, Finding, file_path};
 use crate::limits::MAX_COORDINATORS;
 
-/// Which clusters there are, and which one is usually meant.
+/// The user's clusters, and which is the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ClientConfig {
-    /// The cluster that is meant where none is named. Default: the coordinator on this machine.
+    /// The cluster to use if none is specified. Default: the coordinator on this machine.
     #[serde(default)]
     #[garde(skip)]
     pub default: Option<String>,
@@ -30,7 +30,7 @@ pub struct ClientConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// Addresses of the coordinators; any of them leads to the others.
+    /// Addresses of the coordinators; any one is enough to discover the others.
     #[garde(length(min = 1, max = MAX_COORDINATORS))]
     pub coordinators: Vec<CoordinatorAddress>,
     /// File with the user's token, which `convoy login` writes.
@@ -58,16 +58,16 @@ impl Document for ClientConfig {
             .collect()
     }
 
-    fn rules(&self) -> Vec<Finding> {
-        rules::clusters(self)
+    fn check_rules(&self) -> Vec<Finding> {
+        rules::check_clusters(self)
     }
 }
 
 impl ClientConfig {
-    /// Reads a configuration from TOML and checks all of it. `file_name` is only for messages.
+    /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors
-    /// Everything that is wrong, each with its place.
+    /// All problems, with source locations.
     pub fn parse(
         source: &(impl AsRef<[u8]> + ?Sized),
         file_name: &str,

@@ -1,4 +1,4 @@
-//! `convoy-coordinator --config FILE`.
+//! The coordinator's configuration file: `convoy-coordinator --config FILE`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,20 +11,22 @@ use super::{ConfigErrors, rules};
 use crate::address::CoordinatorAddress;
 use crate::document::{self, Document, Finding, file_path};
 use crate::limits::{MAX_COORDINATORS, MAX_LIFETIME_S};
-use crate::listen::Guard;
+use crate::listen::ListenPolicy;
 
-/// The default, as in Docker Swarm. A node that is switched off for a fifth of it may have to join again.
+/// The default lifetime, as in Docker Swarm. A node that is offline for a fifth of it may have to
+/// rejoin.
 pub const CERTIFICATE_LIFETIME_S: u64 = 90 * 86_400;
 
-/// How one coordinator of a cluster runs.
+/// Configuration of one coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct CoordinatorConfig {
-    /// Number of this coordinator, unique in the cluster for all time: one that lost its data comes back under a new one.
+    /// Unique id of this coordinator. Ids are never reused: a coordinator that lost its data needs
+    /// a new one.
     #[garde(range(min = 1, max = 1_000_000))]
     pub id: u64,
-    /// Name of the cluster; coordinators of another one are refused.
-    #[serde(default = "convoy")]
+    /// Name of the cluster. Coordinators of other clusters are rejected.
+    #[serde(default = "default_cluster_name")]
     #[schemars(length(min = 1, max = 64))]
     #[garde(custom(rules::cluster_name))]
     pub cluster: String,
@@ -32,15 +34,16 @@ pub struct CoordinatorConfig {
     #[schemars(with = "String", extend("format" = "socket-address"))]
     #[garde(skip)]
     pub listen: SocketAddr,
-    /// Address at which others reach this coordinator. Default: its own in `peers`, or the one it listens on.
+    /// Address at which others reach this coordinator. Default: its entry in `peers`, or else
+    /// `listen`.
     #[serde(default)]
     #[garde(skip)]
     pub advertised_address: Option<CoordinatorAddress>,
-    /// All coordinators of the cluster, this one included; left out where there is only one.
+    /// All coordinators of the cluster, including this one. Omit for a single coordinator.
     #[serde(default)]
     #[garde(length(max = MAX_COORDINATORS), dive)]
     pub peers: Vec<PeerConfig>,
-    /// Whether it joins a cluster that runs already, after `convoy cluster add`, and forms none of its own.
+    /// Join a running cluster, after `convoy cluster add`, instead of bootstrapping a new one.
     #[serde(default)]
     #[garde(skip)]
     pub join: bool,
@@ -48,16 +51,17 @@ pub struct CoordinatorConfig {
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub data_dir: PathBuf,
-    /// When it loses patience.
+    /// Timeouts and intervals.
     #[serde(default)]
     #[garde(dive)]
     pub timings: TimingsConfig,
-    /// Folder with the cluster's certificate authority, which `convoy cluster init` or `convoy join` writes.
+    /// Folder with the cluster's certificate authority, which `convoy cluster init` or
+    /// `convoy join` writes.
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub credentials: Option<PathBuf>,
     /// Seconds for which the certificates that this coordinator signs are valid.
-    #[serde(default = "ninety_days")]
+    #[serde(default = "default_certificate_lifetime_s")]
     #[garde(range(min = 2, max = MAX_LIFETIME_S))]
     pub certificate_lifetime_s: u64,
     /// PEM file with a certificate chain of your site, for browsers and scripts.
@@ -72,11 +76,11 @@ pub struct CoordinatorConfig {
     #[serde(default)]
     #[garde(inner(custom(file_path)))]
     pub cluster_key: Option<PathBuf>,
-    /// Let everyone in who reaches this coordinator, without a cluster key.
+    /// Allow access to this coordinator without authentication.
     #[serde(default)]
     #[garde(skip)]
     pub insecure: bool,
-    /// Let chaos tests kill, pause and cut off this coordinator, and pass faults on to nodes.
+    /// Let chaos tests kill, pause and partition this coordinator, and forward faults to nodes.
     #[serde(default)]
     #[garde(skip)]
     pub allow_chaos: bool,
@@ -86,49 +90,49 @@ pub struct CoordinatorConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct PeerConfig {
-    /// Its number.
+    /// The coordinator's id.
     #[garde(range(min = 1, max = 1_000_000))]
     pub id: u64,
-    /// Where it is reached.
+    /// The coordinator's address.
     #[garde(skip)]
     pub address: CoordinatorAddress,
 }
 
-/// When a coordinator loses patience. Milliseconds, where no other unit is said.
+/// A coordinator's timeouts and intervals, in milliseconds unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimingsConfig {
-    /// One tick of Raft.
+    /// Duration of a Raft tick.
     #[garde(range(min = 1, max = 10_000))]
     pub raft_tick_ms: u64,
-    /// Ticks without a word of the leader before another is elected; up to twice as many, by chance.
+    /// Election timeout in ticks, randomized up to twice this value.
     #[garde(range(min = 2, max = 1_000))]
     pub election_ticks: u32,
-    /// Ticks between two signs of life of the leader.
+    /// Ticks between the leader's heartbeats.
     #[garde(range(min = 1, max = 100))]
     pub heartbeat_ticks: u32,
-    /// An agent or worker of which nothing was heard for so long is lost; each says something every 500 ms.
+    /// An agent or worker that is silent for this long is considered lost. Each sends a message
+    /// every 500 ms.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub silence_ms: u64,
-    /// A session's first message must come within this time.
+    /// Timeout for the first message of a session.
     #[garde(range(min = 100, max = 60_000))]
     pub hello_ms: u64,
-    /// Without progress between a worker's placement and its having loaded the job: its node stages the inputs, it starts and opens them.
-    /// By default a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
+    /// How long a new worker may make no progress while its inputs are staged and it starts and
+    /// loads the job. Default: a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub attach_ms: Option<u64>,
-    /// From the first directive of an attempt until all its members are ready.
-    /// By default a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
+    /// Timeout for an attempt to form a generation, from its first directive until all members are
+    /// ready. Default: a minute more than `CONVOY_STARTUP_TIMEOUT_S`.
     #[garde(range(min = 1_000, max = 3_600_000))]
     pub forming_ms: Option<u64>,
-    /// From a job's end to the end of its workers, before the agent ends them.
+    /// How long workers have to exit after their job ends, before the agent terminates them.
     #[garde(range(min = 100, max = 3_600_000))]
     pub finish_ms: u64,
-    /// A job that has no node of its kind waits so long for one before it moves to other hardware.
+    /// How long a job waits for a node with its kind of hardware before it moves to another kind.
     #[garde(range(min = 1_000, max = 604_800_000))]
     pub other_hardware_ms: u64,
-    /// The least time between two changes of a job's size, unless a more urgent job needs its
-    /// slots.
+    /// Minimum time between two resizes of a job, unless a more urgent job needs its slots.
     #[garde(range(min = 100, max = 86_400_000))]
     pub resize_ms: u64,
 }
@@ -150,11 +154,11 @@ impl Default for TimingsConfig {
     }
 }
 
-fn ninety_days() -> u64 {
+fn default_certificate_lifetime_s() -> u64 {
     CERTIFICATE_LIFETIME_S
 }
 
-fn convoy() -> String {
+fn default_cluster_name() -> String {
     "convoy".to_owned()
 }
 
@@ -170,31 +174,31 @@ impl Document for CoordinatorConfig {
         paths
     }
 
-    fn rules(&self) -> Vec<Finding> {
-        let mut findings = rules::access(
+    fn check_rules(&self) -> Vec<Finding> {
+        let mut findings = rules::check_access(
             self.cluster_key.as_deref(),
             self.credentials.as_deref(),
             self.insecure,
         );
         let ip = Some(self.listen.ip());
-        findings.extend(rules::listener("listen", ip, self.guard()));
-        findings.extend(rules::site_certificate(self));
-        findings.extend(rules::fixed_port(self.listen));
-        findings.extend(rules::peers(self));
-        findings.extend(rules::reachable(self));
-        findings.extend(rules::election(&self.timings));
+        findings.extend(rules::check_listener("listen", ip, self.listen_policy()));
+        findings.extend(rules::check_site_certificate(self));
+        findings.extend(rules::check_fixed_port(self.listen));
+        findings.extend(rules::check_peers(self));
+        findings.extend(rules::check_reachable(self));
+        findings.extend(rules::check_election_timeout(&self.timings));
         if !self.peers.is_empty() {
-            findings.extend(rules::silence(&self.timings));
+            findings.extend(rules::check_silence_timeout(&self.timings));
         }
         findings
     }
 }
 
 impl CoordinatorConfig {
-    /// Reads a configuration from TOML and checks all of it. `file_name` is only for messages.
+    /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors
-    /// Everything that is wrong, each with its place.
+    /// All problems, with source locations.
     pub fn parse(
         source: &(impl AsRef<[u8]> + ?Sized),
         file_name: &str,
@@ -202,35 +206,35 @@ impl CoordinatorConfig {
         document::parse(source, file_name)
     }
 
-    /// Checks a configuration that was put together from flags.
+    /// Validates a configuration built from flags.
     ///
     /// # Errors
-    /// Everything that is wrong; without places.
+    /// All problems, without source locations.
     pub fn check(&self) -> Result<(), ConfigErrors> {
         document::check(self, "command line")
     }
 
-    /// How strangers are kept out.
+    /// How listeners are protected from unauthenticated peers.
     #[must_use]
-    pub fn guard(&self) -> Guard {
-        Guard::of(
+    pub fn listen_policy(&self) -> ListenPolicy {
+        ListenPolicy::new(
             self.cluster_key.is_some() || self.credentials.is_some(),
             self.insecure,
         )
     }
 
-    /// Where others reach this coordinator. `listening` is where it listens, with its port.
+    /// The address at which others reach this coordinator, falling back to `bound_address`.
     #[must_use]
-    pub fn advertised(&self, listening: SocketAddr) -> CoordinatorAddress {
-        let own = self.peers.iter().find(|peer| peer.id == self.id);
+    pub fn advertised(&self, bound_address: SocketAddr) -> CoordinatorAddress {
+        let own_entry = self.peers.iter().find(|peer| peer.id == self.id);
         self.advertised_address
             .as_ref()
-            .or(own.map(|own| &own.address))
+            .or(own_entry.map(|own_entry| &own_entry.address))
             .cloned()
-            .unwrap_or_else(|| listening.into())
+            .unwrap_or_else(|| bound_address.into())
     }
 
-    /// The cluster's name as the number that Raft messages and files carry: FNV-1a of its bytes.
+    /// The cluster id in Raft messages and files: the FNV-1a hash of the cluster's name.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;

@@ -2,7 +2,7 @@ use std::path::Path;
 
 use super::*;
 use crate::document::{Document, Shape, expand_home, json_schema, resolve_paths};
-use crate::listen::Guard;
+use crate::listen::ListenPolicy;
 
 const AGENT: &str = r#"node_id = "gpu-01"
 coordinators = ["http://10.0.0.1:7700", "http://b.example:7700"]
@@ -37,29 +37,30 @@ cluster_key = "lab.key"
 coordinators = ["http://127.0.0.1:7700"]
 "#;
 
-/// First lines of all problems.
+/// Formats each problem as `line:column path: reason`.
 fn problems<T>(parsed: Result<T, ConfigErrors>) -> Vec<String> {
     let Err(errors) = parsed else {
         return Vec::new();
     };
-    let line = |problem: &Problem| {
-        let place = problem.place.as_ref().unwrap();
+    let summarize = |problem: &Problem| {
+        let location = problem.location.as_ref().unwrap();
         format!(
             "{}:{} {}: {}",
-            place.line, place.column, problem.path, problem.reason
+            location.line, location.column, problem.path, problem.reason
         )
     };
-    errors.problems().iter().map(line).collect()
+    errors.problems().iter().map(summarize).collect()
 }
 
-fn replaced(source: &str, line: &str, by: &str) -> String {
+fn replace_once(source: &str, line: &str, replacement: &str) -> String {
     assert_eq!(source.matches(line).count(), 1, "{line}");
-    source.replace(line, by)
+    source.replace(line, replacement)
 }
 
+/// Replaces `line` in the valid configuration and checks the resulting problems.
 #[track_caller]
-fn check_agent(line: &str, by: &str, expected: &[&str]) {
-    let source = replaced(AGENT, line, by);
+fn check_agent(line: &str, replacement: &str, expected: &[&str]) {
+    let source = replace_once(AGENT, line, replacement);
     assert_eq!(
         problems(AgentConfig::parse(&source, "agent.toml")),
         expected
@@ -67,8 +68,8 @@ fn check_agent(line: &str, by: &str, expected: &[&str]) {
 }
 
 #[track_caller]
-fn check_client(line: &str, by: &str, expected: &[&str]) {
-    let source = replaced(CLIENT, line, by);
+fn check_client(line: &str, replacement: &str, expected: &[&str]) {
+    let source = replace_once(CLIENT, line, replacement);
     assert_eq!(
         problems(ClientConfig::parse(&source, "config.toml")),
         expected
@@ -76,8 +77,8 @@ fn check_client(line: &str, by: &str, expected: &[&str]) {
 }
 
 #[track_caller]
-fn check_coordinator(line: &str, by: &str, expected: &[&str]) {
-    let source = replaced(COORDINATOR, line, by);
+fn check_coordinator(line: &str, replacement: &str, expected: &[&str]) {
+    let source = replace_once(COORDINATOR, line, replacement);
     assert_eq!(
         problems(CoordinatorConfig::parse(&source, "coordinator.toml")),
         expected
@@ -93,7 +94,7 @@ fn agent_configuration_is_read_with_its_defaults() {
     assert_eq!(config.labels["rack"], "r1");
     assert_eq!((config.stop_grace_ms, config.drain_s), (5_000, 60));
     assert_eq!(config.coordinator_timeout_ms, 600_000);
-    assert_eq!(config.guard(), Guard::Credentials);
+    assert_eq!(config.listen_policy(), ListenPolicy::Credentials);
     assert_eq!(config.worker_memory_limit_mib, None);
     assert_eq!(config.check(), Ok(()));
 }
@@ -112,7 +113,7 @@ fn coordinator_configuration_is_read_with_its_defaults() {
 }
 
 #[test]
-fn examples_are_right() {
+fn example_files_are_valid() {
     let source = include_str!("../../../deploy/examples/agent.toml");
     let agent = AgentConfig::parse(source, "agent.toml").unwrap();
     assert_eq!(agent.worker_memory_limit_mib, Some(16_384));
@@ -129,7 +130,7 @@ fn examples_are_right() {
 }
 
 #[test]
-fn paths_start_from_the_folder_of_the_file() {
+fn paths_are_relative_to_the_config_file() {
     let mut config = AgentConfig::parse(AGENT, "agent.toml").unwrap();
     resolve_paths(&mut config, Path::new("/etc/convoy"));
     assert_eq!(config.work_dir.to_str(), Some("/etc/convoy/work"));
@@ -150,12 +151,12 @@ fn tilde_is_the_home_folder_in_every_path() {
             .replace("cluster_key = \"", "cluster_key = \"~/");
         let mut config: D = crate::document::parse(&source, "x.toml").unwrap();
         expand_home(&mut config, Some(Path::new("/h/ada")), "x.toml").unwrap();
-        let found: Vec<_> = config
+        let actual: Vec<_> = config
             .paths_mut()
             .into_iter()
             .map(|path| path.display().to_string())
             .collect();
-        assert_eq!(found, paths);
+        assert_eq!(actual, paths);
     }
     check::<AgentConfig>(AGENT, &["/h/ada/work", "/h/ada/cluster"]);
     check::<CoordinatorConfig>(COORDINATOR, &["/h/ada", "/h/ada/cluster"]);
@@ -163,8 +164,9 @@ fn tilde_is_the_home_folder_in_every_path() {
 }
 
 #[test]
-fn misspelt_key_is_shown_as_in_a_job_spec() {
-    let errors = AgentConfig::parse(&replaced(AGENT, "slots", "slot"), "agent.toml").unwrap_err();
+fn misspelt_key_is_underlined_with_a_suggestion() {
+    let errors =
+        AgentConfig::parse(&replace_once(AGENT, "slots", "slot"), "agent.toml").unwrap_err();
     let text = errors.to_string();
     assert!(
         text.starts_with(
@@ -175,7 +177,7 @@ fn misspelt_key_is_shown_as_in_a_job_spec() {
 }
 
 #[test]
-fn malformed_texts_are_told_with_their_place() {
+fn malformed_strings_are_reported_with_their_location() {
     check_agent(
         "\"http://b.example:7700\"",
         "\"b.example:7700\"",
@@ -211,7 +213,7 @@ fn malformed_texts_are_told_with_their_place() {
 }
 
 #[test]
-fn types_and_ranges_are_told_with_their_place() {
+fn type_and_range_errors_are_reported_with_their_location() {
     check_agent(
         "slots = 2",
         "slots = 0",
@@ -249,25 +251,31 @@ fn types_and_ranges_are_told_with_their_place() {
 }
 
 #[test]
-fn without_a_key_only_loopback_is_listened_on() {
+fn non_loopback_listener_requires_a_key_or_insecure() {
     let text = "can be reached from other machines without authentication";
     check_coordinator(
         "cluster_key = \"cluster.key\"\n",
         "",
         &[&format!("2:10 listen: 10.0.0.2 {text}")],
     );
-    let open = replaced(AGENT, "cluster_key = \"cluster.key\"\n", "");
-    let open = replaced(&open, "interface = \"eth1\"", "listen = \"10.0.0.9\"");
+    let without_key = replace_once(AGENT, "cluster_key = \"cluster.key\"\n", "");
+    let without_key = replace_once(
+        &without_key,
+        "interface = \"eth1\"",
+        "listen = \"10.0.0.9\"",
+    );
     assert_eq!(
-        problems(AgentConfig::parse(&open, "agent.toml")),
+        problems(AgentConfig::parse(&without_key, "agent.toml")),
         [format!("4:10 listen: 10.0.0.9 {text}")]
     );
-    let insecure = format!("insecure = true\n{open}");
+    let insecure = format!("insecure = true\n{without_key}");
     assert_eq!(
-        AgentConfig::parse(&insecure, "agent.toml").unwrap().guard(),
-        Guard::Insecure
+        AgentConfig::parse(&insecure, "agent.toml")
+            .unwrap()
+            .listen_policy(),
+        ListenPolicy::Insecure
     );
-    let loopback = replaced(&open, "10.0.0.9", "127.0.0.1");
+    let loopback = replace_once(&without_key, "10.0.0.9", "127.0.0.1");
     assert!(AgentConfig::parse(&loopback, "agent.toml").is_ok());
     let metrics = |address: &str| format!("metrics_listen = {address:?}\n{loopback}");
     assert_eq!(
@@ -279,7 +287,7 @@ fn without_a_key_only_loopback_is_listened_on() {
 }
 
 #[test]
-fn keys_that_contradict_each_other_are_told() {
+fn conflicting_settings_are_reported() {
     check_agent(
         "slots = 2",
         "slots = 2\ninsecure = true",
@@ -327,7 +335,7 @@ fn keys_that_contradict_each_other_are_told() {
 }
 
 #[test]
-fn peers_must_fit_together() {
+fn inconsistent_peers_are_reported() {
     check_coordinator(
         "id = 2\n",
         "id = 7\n",
@@ -346,7 +354,7 @@ fn peers_must_fit_together() {
         "",
         &["5:9 peers: 2 coordinators tolerate no more failures than 1: use 1, 3 or 5"],
     );
-    let joining = replaced(
+    let joining = replace_once(
         COORDINATOR,
         "    { id = 3, address = \"http://10.0.0.3:7700\" },\n",
         "",
@@ -356,7 +364,7 @@ fn peers_must_fit_together() {
 }
 
 #[test]
-fn coordinator_must_be_reachable_and_elections_must_leave_time() {
+fn unreachable_coordinator_and_short_timeouts_are_reported() {
     check_coordinator(
         "10.0.0.2:7700\"\ndata",
         "10.0.0.2:0\"\ndata",
@@ -377,15 +385,15 @@ fn coordinator_must_be_reachable_and_elections_must_leave_time() {
              to notice that the old one's host vanished and to find it: they would be given up although they live",
         ],
     );
-    let alone = "id = 1\nlisten = \"0.0.0.0:7700\"\ndata_dir = \"data\"\ninsecure = true\n";
+    let standalone = "id = 1\nlisten = \"0.0.0.0:7700\"\ndata_dir = \"data\"\ninsecure = true\n";
     assert_eq!(
-        problems(CoordinatorConfig::parse(alone, "coordinator.toml")),
+        problems(CoordinatorConfig::parse(standalone, "coordinator.toml")),
         [
             "2:10 listen: with every address of this machine listened on, advertised_address must say which one others use"
         ]
     );
-    let told = format!("advertised_address = \"http://a:7700\"\n{alone}");
-    let config = CoordinatorConfig::parse(&told, "coordinator.toml").unwrap();
+    let with_advertised = format!("advertised_address = \"http://a:7700\"\n{standalone}");
+    let config = CoordinatorConfig::parse(&with_advertised, "coordinator.toml").unwrap();
     assert_eq!(
         config.advertised(config.listen).to_string(),
         "http://a:7700"
@@ -393,16 +401,16 @@ fn coordinator_must_be_reachable_and_elections_must_leave_time() {
 }
 
 #[test]
-fn clusters_of_different_names_have_different_numbers() {
+fn cluster_id_is_a_stable_hash_of_the_name() {
     let mut config = CoordinatorConfig::parse(COORDINATOR, "coordinator.toml").unwrap();
-    // FNV-1a, so that the number on disk stays the same for all time.
+    // The id is stored on disk, so this FNV-1a hash must never change.
     assert_eq!(config.cluster_id(), 0x043a_0676_1685_71f3);
     config.cluster = "convoy2".to_owned();
     assert_ne!(config.cluster_id(), 0x043a_0676_1685_71f3);
 }
 
 #[test]
-fn clusters_of_the_command_line_are_read_with_their_keys_beside_the_file() {
+fn client_configuration_resolves_key_paths() {
     let mut config = ClientConfig::parse(CLIENT, "config.toml").unwrap();
     resolve_paths(&mut config, Path::new("/etc/convoy"));
     let lab = &config.clusters["lab"];
@@ -419,7 +427,7 @@ fn clusters_of_the_command_line_are_read_with_their_keys_beside_the_file() {
 }
 
 #[test]
-fn mistakes_about_clusters_are_told_with_their_places() {
+fn client_errors_are_reported_with_their_location() {
     check_client(
         "default = \"lab\"",
         "default = \"labs\"",
@@ -447,13 +455,16 @@ fn mistakes_about_clusters_are_told_with_their_places() {
 }
 
 #[test]
-fn node_without_gpus_has_to_say_how_many_workers_it_takes() {
+fn slots_are_required_without_gpus() {
     check_agent(
         "slots = 2\n",
         "",
         &["1:1 slots: is missing: how many workers may run here at once?"],
     );
-    let gpus = AgentConfig::parse(&replaced(AGENT, "slots = 2", "gpus = true"), "agent.toml");
+    let gpus = AgentConfig::parse(
+        &replace_once(AGENT, "slots = 2", "gpus = true"),
+        "agent.toml",
+    );
     assert_eq!(gpus.unwrap().slots, None);
 }
 
@@ -471,8 +482,8 @@ fn flags_are_checked_like_files() {
 }
 
 #[test]
-fn the_shape_check_understands_all_schemas() {
-    assert!(Shape::of(&json_schema::<AgentConfig>()).is_known());
-    assert!(Shape::of(&json_schema::<CoordinatorConfig>()).is_known());
-    assert!(Shape::of(&json_schema::<ClientConfig>()).is_known());
+fn shape_check_supports_all_config_schemas() {
+    assert!(Shape::from_schema(&json_schema::<AgentConfig>()).is_supported());
+    assert!(Shape::from_schema(&json_schema::<CoordinatorConfig>()).is_supported());
+    assert!(Shape::from_schema(&json_schema::<ClientConfig>()).is_supported());
 }

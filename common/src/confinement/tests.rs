@@ -1,6 +1,6 @@
 use super::*;
 
-fn check(name: &str, value: &str) -> Result<(), NotAllowed> {
+fn check(name: &str, value: &str) -> Result<(), MemberSpecError> {
     let spec = serde_json::json!({
         "name": "toy",
         "model": {"name": "small_cnn"},
@@ -14,7 +14,7 @@ fn check(name: &str, value: &str) -> Result<(), NotAllowed> {
 }
 
 #[test]
-fn member_may_bring_credentials_and_ask_for_diagnostics() {
+fn member_may_set_credentials_and_diagnostics() {
     for name in ["HF_TOKEN", "AWS_SECRET_ACCESS_KEY", "NCCL_DEBUG"] {
         assert_eq!(check(name, "value"), Ok(()));
     }
@@ -37,11 +37,11 @@ fn member_may_not_load_code_nor_redirect_files_or_credentials() {
 #[test]
 fn member_may_not_unset_a_variable_of_the_node() {
     let name = "AWS_ACCESS_KEY_ID".to_owned();
-    assert_eq!(check(&name, " "), Err(NotAllowed::EmptyValue { name }));
+    assert_eq!(check(&name, " "), Err(MemberSpecError::EmptyValue { name }));
 }
 
 #[test]
-fn region_of_a_member_names_no_other_host() {
+fn member_region_cannot_redirect_to_another_host() {
     for region in ["eu-west-1", "us-gov-west-1", "auto", "nyc3"] {
         assert_eq!(check("AWS_REGION", region), Ok(()));
     }

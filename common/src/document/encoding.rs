@@ -1,34 +1,36 @@
-//! From the bytes of a file to its text: editors on Windows save a byte-order mark, and some of them UTF-16.
+//! Decodes a TOML file to text, handling the byte-order marks and UTF-16 that Windows editors
+//! write.
 
 use std::borrow::Cow;
 
-use super::problem::{DocumentErrors, Place, Problem};
+use super::problem::{DocumentErrors, Problem, SourceLocation};
 
 /// The text of a file without its byte-order mark. `file_name` is only for messages.
 ///
 /// # Errors
-/// If it has another encoding than UTF-8 or, with a byte-order mark, UTF-16; with the line, and what to do.
-pub fn text_of<'a>(bytes: &'a [u8], file_name: &str) -> Result<Cow<'a, str>, DocumentErrors> {
-    let read: Result<Cow<'a, str>, Unreadable> = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(Unreadable::at_start("UTF-32")),
-        [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes).map(Cow::Owned),
-        [0xfe, 0xff, units @ ..] => utf16(units, u16::from_be_bytes).map(Cow::Owned),
-        // TOML has no NUL, and begins with a letter of ASCII, `[` or `#`.
-        [0, ..] | [_, 0, ..] => Err(Unreadable::at_start("UTF-16 without a byte-order mark")),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => utf8(text).map(Cow::Borrowed),
+/// Unless the file is UTF-8, or UTF-16 with a byte-order mark. The error includes the line and a
+/// hint.
+pub fn decode_text<'a>(bytes: &'a [u8], file_name: &str) -> Result<Cow<'a, str>, DocumentErrors> {
+    let decoded: Result<Cow<'a, str>, EncodingError> = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(EncodingError::at_start("UTF-32")),
+        [0xff, 0xfe, units @ ..] => decode_utf16(units, u16::from_le_bytes).map(Cow::Owned),
+        [0xfe, 0xff, units @ ..] => decode_utf16(units, u16::from_be_bytes).map(Cow::Owned),
+        // TOML contains no NUL and starts with an ASCII character, so this is UTF-16.
+        [0, ..] | [_, 0, ..] => Err(EncodingError::at_start("UTF-16 without a byte-order mark")),
+        [0xef, 0xbb, 0xbf, text @ ..] | text => decode_utf8(text).map(Cow::Borrowed),
     };
-    read.map_err(|unreadable| unreadable.told(file_name))
+    decoded.map_err(|error| error.into_errors(file_name))
 }
 
-/// What can't be read, after the text before it.
-struct Unreadable {
+/// Invalid bytes, with the surrounding text for the error message.
+struct EncodingError {
     before: String,
-    /// The line behind it, as far as it can be shown.
+    /// The text from the invalid bytes onwards, decoded lossily.
     after: String,
     reason: String,
 }
 
-impl Unreadable {
+impl EncodingError {
     fn at_start(encoding: &str) -> Self {
         Self {
             before: String::new(),
@@ -37,24 +39,24 @@ impl Unreadable {
         }
     }
 
-    fn told(self, file_name: &str) -> DocumentErrors {
+    fn into_errors(self, file_name: &str) -> DocumentErrors {
         let start = self.before.len();
         let text = self.before + &self.after;
         let problem = Problem {
             path: String::new(),
             reason: self.reason,
             note: Some("save it as UTF-8".to_owned()),
-            place: Some(Place::of(&text, start..start + 1)),
+            location: Some(SourceLocation::from_span(&text, start..start + 1)),
         };
         DocumentErrors::new(file_name, vec![problem], 0)
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<&str, Unreadable> {
+fn decode_utf8(bytes: &[u8]) -> Result<&str, EncodingError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let (before, after) = bytes.split_at(error.valid_up_to());
         let byte = after.first().copied().unwrap_or_default();
-        Unreadable {
+        EncodingError {
             before: String::from_utf8_lossy(before).into_owned(),
             after: String::from_utf8_lossy(after).into_owned(),
             reason: format!(
@@ -64,23 +66,23 @@ fn utf8(bytes: &[u8]) -> Result<&str, Unreadable> {
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Unreadable> {
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(bytes.len());
-    let broken = |before: String| Unreadable {
+    let invalid = |before: String| EncodingError {
         before,
         after: char::REPLACEMENT_CHARACTER.to_string(),
         reason: "this is damaged UTF-16".to_owned(),
     };
-    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
+    for character in char::decode_utf16(pairs.iter().copied().map(to_code_unit)) {
         match character {
             Ok(character) => text.push(character),
-            Err(_) => return Err(broken(text)),
+            Err(_) => return Err(invalid(text)),
         }
     }
     if rest.is_empty() {
         Ok(text)
     } else {
-        Err(broken(text))
+        Err(invalid(text))
     }
 }

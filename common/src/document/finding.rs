@@ -1,4 +1,5 @@
-//! What a check found wrong, before it is known where in the file that stands.
+//! Validation errors in a TOML document, identified by key path. Source locations are attached
+//! later.
 
 use super::key_path::KeyPath;
 use crate::limits::MAX_SPEC_PROBLEMS;
@@ -10,59 +11,63 @@ pub(crate) enum Focus {
     Value,
 }
 
-/// One thing that is wrong.
+/// One validation error.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
-    /// The keys involved; the first that the document has is shown.
+    /// The keys involved. The error points at the first one present in the document.
     pub(crate) paths: Vec<KeyPath>,
     pub(crate) focus: Focus,
     pub(crate) reason: String,
-    /// What to do, or what would be right.
+    /// A hint on how to fix the error.
     pub(crate) note: Option<String>,
 }
 
-/// All that is wrong, as far as anyone will read.
+/// Collects up to [`MAX_SPEC_PROBLEMS`] findings and counts the rest.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    kept: Vec<Finding>,
-    left_out: usize,
+    items: Vec<Finding>,
+    omitted: usize,
 }
 
 impl Findings {
     pub(crate) fn push(&mut self, finding: Finding) {
-        if self.kept.len() < MAX_SPEC_PROBLEMS {
-            self.kept.push(finding);
+        if self.items.len() < MAX_SPEC_PROBLEMS {
+            self.items.push(finding);
         } else {
-            self.left_out += 1;
+            self.omitted += 1;
         }
     }
 
-    /// Adds what was found by a later check, unless an earlier one found the same key wrong.
-    pub(crate) fn push_new(&mut self, findings: impl IntoIterator<Item = Finding>) {
-        let known: Vec<KeyPath> = self
-            .kept
+    /// Adds findings, except for keys that already have one.
+    pub(crate) fn extend_unreported(&mut self, findings: impl IntoIterator<Item = Finding>) {
+        let reported_paths: Vec<KeyPath> = self
+            .items
             .iter()
             .flat_map(|finding| finding.paths.clone())
             .collect();
         for finding in findings {
-            if !finding.paths.iter().any(|path| known.contains(path)) {
+            if !finding
+                .paths
+                .iter()
+                .any(|path| reported_paths.contains(path))
+            {
                 self.push(finding);
             }
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.items.is_empty()
     }
 
-    /// The findings, and how many more there were.
+    /// The findings, and the number omitted.
     pub(crate) fn into_parts(self) -> (Vec<Finding>, usize) {
-        (self.kept, self.left_out)
+        (self.items, self.omitted)
     }
 }
 
 impl Finding {
-    /// Something about the value of `path`.
+    /// An error in the value at `path`.
     pub(crate) fn value(path: KeyPath, reason: impl Into<String>) -> Self {
         Self {
             paths: vec![path],
@@ -72,7 +77,7 @@ impl Finding {
         }
     }
 
-    /// Something about the key at the end of `path`.
+    /// An error in the last key of `path`.
     pub(crate) fn key(path: KeyPath, reason: impl Into<String>) -> Self {
         Self {
             focus: Focus::Key,
@@ -85,17 +90,17 @@ impl Finding {
         self
     }
 
-    /// Another key that is involved, to be shown when the document leaves the first to its default.
+    /// Adds a fallback key to point at if the document omits the first.
     pub(crate) fn or_at(mut self, path: KeyPath) -> Self {
         self.paths.push(path);
         self
     }
 }
 
-/// Text of the user for one line of a message: escaped, and cut where nobody would read on.
+/// Quotes, escapes and truncates user input for a one-line message.
 pub(crate) fn quoted(text: &str) -> String {
-    const SHOWN_CHARS: usize = 60;
-    match text.char_indices().nth(SHOWN_CHARS) {
+    const MAX_CHARS: usize = 60;
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}...", &text[..end]),
         None => format!("{text:?}"),
     }

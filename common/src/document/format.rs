@@ -1,14 +1,15 @@
-//! Texts of a form of their own, so that a malformed one is told with its place like a number out of range.
+//! Validates formatted strings (addresses, node ids) during the schema check, so that errors get a
+//! source location.
 
 use std::net::{IpAddr, SocketAddr};
 
 use crate::address::CoordinatorAddress;
 use crate::ids::NodeId;
 
-/// The form of a text, as the `format` of its JSON schema names it.
+/// A string's `format` in the JSON schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// An IP address of either kind.
+pub(crate) enum StringFormat {
+    /// An IPv4 or IPv6 address.
     Ip,
     /// An IP address and a port.
     SocketAddress,
@@ -18,8 +19,8 @@ pub(crate) enum Format {
     NodeId,
 }
 
-impl Format {
-    pub(super) fn named(name: &str) -> Option<Self> {
+impl StringFormat {
+    pub(super) fn from_name(name: &str) -> Option<Self> {
         match name {
             "ip" => Some(Self::Ip),
             "socket-address" => Some(Self::SocketAddress),
@@ -29,8 +30,8 @@ impl Format {
         }
     }
 
-    /// What a text of this form is, for messages.
-    pub(super) fn wanted(self) -> &'static str {
+    /// Describes the format in error messages.
+    pub(super) fn description(self) -> &'static str {
         match self {
             Self::Ip => "an IP address such as \"10.0.0.5\" or \"fd00::5\"",
             Self::SocketAddress => "an IP address with a port, such as \"10.0.0.5:7700\"",
@@ -40,19 +41,22 @@ impl Format {
     }
 
     /// # Errors
-    /// What is wrong with the text.
+    /// Why `text` does not match the format.
     pub(super) fn check(self, text: &str) -> Result<(), String> {
-        let wrong = |error: &dyn std::fmt::Display| error.to_string();
+        let message = |error: &dyn std::fmt::Display| error.to_string();
         match self {
-            Self::Ip => text.parse::<IpAddr>().map(drop).map_err(|e| wrong(&e)),
-            Self::SocketAddress => text.parse::<SocketAddr>().map(drop).map_err(|e| wrong(&e)),
+            Self::Ip => text.parse::<IpAddr>().map(drop).map_err(|e| message(&e)),
+            Self::SocketAddress => text
+                .parse::<SocketAddr>()
+                .map(drop)
+                .map_err(|e| message(&e)),
             Self::CoordinatorAddress => text
                 .parse::<CoordinatorAddress>()
                 .map(drop)
                 .map_err(|error| error.reason.to_owned()),
             Self::NodeId => NodeId::try_from(text.to_owned())
                 .map(drop)
-                .map_err(|e| wrong(&e)),
+                .map_err(|e| message(&e)),
         }
     }
 }

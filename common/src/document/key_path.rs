@@ -1,25 +1,25 @@
-//! Where a value stands in a document: `training.global_batch`, `data.mean[0]`.
+//! Paths to values in a TOML document, such as `training.global_batch` or `data.mean[0]`.
 
 use std::fmt;
 
 use super::finding::quoted;
 
-/// One step down into a document.
+/// A table key or array index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Segment {
     Key(String),
     Index(usize),
 }
 
-/// The way from the root of a document to a value; empty for the root.
+/// The path from the document's root to a value; empty for the root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyPath(Vec<Segment>);
 
 impl KeyPath {
-    /// From text as garde writes it; keys of our structs hold neither '.' nor '['.
+    /// Parses garde's path syntax. Our field names contain neither '.' nor '['.
     pub(crate) fn parse(text: &str) -> Self {
         let parts = text.split(['.', '[']).filter(|part| !part.is_empty());
-        Self(parts.map(segment).collect())
+        Self(parts.map(parse_segment).collect())
     }
 
     pub(crate) fn key(&self, key: &str) -> Self {
@@ -41,7 +41,7 @@ impl KeyPath {
     }
 }
 
-fn segment(part: &str) -> Segment {
+fn parse_segment(part: &str) -> Segment {
     match part.strip_suffix(']').map(str::parse) {
         Some(Ok(index)) => Segment::Index(index),
         Some(Err(_)) | None => Segment::Key(part.to_owned()),
@@ -50,11 +50,11 @@ fn segment(part: &str) -> Segment {
 
 impl fmt::Display for KeyPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, segment) in self.0.iter().enumerate() {
+        for (depth, segment) in self.0.iter().enumerate() {
             match segment {
                 Segment::Index(index) => write!(f, "[{index}]")?,
                 Segment::Key(key) => {
-                    f.write_str(if at == 0 { "" } else { "." })?;
+                    f.write_str(if depth == 0 { "" } else { "." })?;
                     if is_bare(key) {
                         f.write_str(key)?
                     } else {
@@ -67,7 +67,7 @@ impl fmt::Display for KeyPath {
     }
 }
 
-/// Whether TOML takes the key without quotes, and a reader takes it in at a glance.
+/// Whether the key is a TOML bare key and short enough to print unquoted.
 fn is_bare(key: &str) -> bool {
     (1..=64).contains(&key.len())
         && key

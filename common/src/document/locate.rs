@@ -1,4 +1,4 @@
-//! A TOML document in which a key path leads to the place of its text.
+//! Maps the key path of a validation error to its byte range in the TOML source.
 
 use std::ops::Range;
 
@@ -8,8 +8,8 @@ use toml::de::{DeTable, DeValue};
 use super::finding::{Finding, Focus};
 use super::key_path::{KeyPath, Segment};
 
-/// Byte range of what `finding` is about, and the path of it that is shown. A key that the document lacks is shown at
-/// the table that should have it; the document itself has an empty range.
+/// Returns the byte range to underline for `finding` and the key path to print. A missing key maps
+/// to its parent table, and the root table to an empty range.
 pub(super) fn locate<'f>(
     document: &DeTable<'_>,
     finding: &'f Finding,
@@ -40,7 +40,8 @@ impl Spans {
     }
 }
 
-/// Goes down as far as the document goes; says where it got to and whether that is the end of the path.
+/// Follows `path` as far as it exists. Returns the last spans reached and whether the whole path
+/// was found.
 fn walk(document: &DeTable<'_>, path: &KeyPath) -> (Spans, bool) {
     let mut spans = Spans::default();
     let mut table = Some(document);

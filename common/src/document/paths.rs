@@ -1,4 +1,4 @@
-//! Paths in documents.
+//! Resolves, tilde-expands and validates the file paths in a job spec or configuration file.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -6,19 +6,18 @@ use super::Document;
 use super::finding::quoted;
 use super::problem::DocumentErrors;
 
-/// Makes every relative path relative to `folder` instead, the folder of the document. Only joins: with an absolute folder,
-/// all paths are absolute afterwards. A leading `..` climbs from the folder as it is named, so a folder that is no link gives
-/// the shortest path.
+/// Resolves relative paths against `folder`, the document's folder; they become absolute if it is.
+/// Purely lexical: a leading `..` removes the folder's last component, ignoring symlinks.
 pub fn resolve_paths(document: &mut impl Document, folder: &Path) {
     for path in document.paths_mut() {
-        *path = resolved(folder, path);
+        *path = join_lexically(folder, path);
     }
 }
 
-/// Puts `home` in the place of each leading `~`, as shells do. `file_name` is only for messages.
+/// Expands each leading `~` to `home`. `file_name` is only for messages.
 ///
 /// # Errors
-/// If a path begins with somebody else's home folder, as `~alice`, or with one's own and that is not known.
+/// If a path starts with `~user`, or with `~` while `home` is unknown.
 pub fn expand_home(
     document: &mut impl Document,
     home: Option<&Path>,
@@ -33,29 +32,28 @@ pub fn expand_home(
         }
         let rest = path.strip_prefix("~");
         let (Some(home), Ok(rest)) = (home, rest) else {
-            let (shown, first) = (quoted(&path.to_string_lossy()), first.to_string_lossy());
+            let (quoted_path, first) = (quoted(&path.to_string_lossy()), first.to_string_lossy());
             let reason = format!(
-                "{shown} begins with a home folder that is not known here: write the whole path, or \"./{first}\" for a folder \
+                "{quoted_path} begins with a home folder that is not known here: write the whole path, or \"./{first}\" for a folder \
                  of this name"
             );
-            return Err(DocumentErrors::whole(file_name, reason));
+            return Err(DocumentErrors::whole_file(file_name, reason));
         };
-        // Without the slash that joining nothing leaves.
+        // Unlike `join`, this leaves no trailing slash if `rest` is empty.
         *path = home.components().chain(rest.components()).collect();
     }
     Ok(())
 }
 
-/// `path` as seen from `folder`.
-fn resolved(folder: &Path, path: &Path) -> PathBuf {
+fn join_lexically(folder: &Path, path: &Path) -> PathBuf {
     match (path.strip_prefix(".."), folder.parent()) {
-        // A folder that itself ends in `..` has no name to take away.
-        (Ok(rest), Some(parent)) if folder.file_name().is_some() => resolved(parent, rest),
+        // A folder that itself ends in `..` has no component to remove.
+        (Ok(rest), Some(parent)) if folder.file_name().is_some() => join_lexically(parent, rest),
         (Err(_) | Ok(_), _) => folder.join(path),
     }
 }
 
-/// garde's check of a path.
+/// garde validator for a path.
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "the signature is garde's"

@@ -1,38 +1,39 @@
-//! Errors of a document, each with its place in the file, shown as rustc shows them.
+//! Errors in a TOML document, displayed like rustc diagnostics with an underlined source line.
 
 use std::fmt;
 use std::ops::Range;
 
-/// Everything that is wrong with a document, in the order of the file; never empty.
+/// All problems in a document, in file order. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DocumentErrors {
     file_name: String,
     problems: Vec<Problem>,
-    left_out: usize,
+    omitted: usize,
 }
 
-/// One thing that is wrong.
+/// One error in a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The dotted path of the key, `training.global_batch`; empty where the file as a whole or its syntax is wrong.
+    /// The key's dotted path, such as `training.global_batch`. Empty for syntax and whole-file
+    /// errors.
     pub path: String,
-    /// What is wrong, with the nearest valid name where there is one.
+    /// The message, with the closest valid name if there is one.
     pub reason: String,
-    /// What to do, or what would be right.
+    /// A hint on how to fix the error.
     pub note: Option<String>,
-    /// Where; none for what is wrong with the file as a whole.
-    pub place: Option<Place>,
+    /// `None` for whole-file errors.
+    pub location: Option<SourceLocation>,
 }
 
-/// A place in a file.
+/// A position in a file, with the source line to display.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SourceLocation {
     /// Line, from 1.
     pub line: usize,
-    /// Character of the line, from 1.
+    /// Column in characters, from 1.
     pub column: usize,
-    /// The line itself, or the part of a long line around the column; control characters are replaced. Empty where no
-    /// line is to blame.
+    /// The source line, cropped around the column and with control characters replaced. Empty if
+    /// the error has no line.
     pub excerpt: String,
     /// Characters of the excerpt before the column.
     pub excerpt_column: usize,
@@ -41,26 +42,26 @@ pub struct Place {
 }
 
 impl DocumentErrors {
-    /// Sorts the problems by place. There must be one.
-    pub(super) fn new(file_name: &str, mut problems: Vec<Problem>, left_out: usize) -> Self {
+    /// Sorts `problems`, which must not be empty, by location.
+    pub(super) fn new(file_name: &str, mut problems: Vec<Problem>, omitted: usize) -> Self {
         debug_assert!(!problems.is_empty(), "errors without an error");
-        problems.sort_by(|a, b| a.place.cmp(&b.place));
+        problems.sort_by(|a, b| a.location.cmp(&b.location));
         Self {
             file_name: file_name.to_owned(),
             problems,
-            left_out,
+            omitted,
         }
     }
 
-    /// One problem of the file as a whole.
-    pub(crate) fn whole(file_name: &str, reason: String) -> Self {
+    /// A single error without a key or location.
+    pub(crate) fn whole_file(file_name: &str, reason: String) -> Self {
         Self::new(
             file_name,
             vec![Problem {
                 path: String::new(),
                 reason,
                 note: None,
-                place: None,
+                location: None,
             }],
             0,
         )
@@ -73,8 +74,8 @@ impl DocumentErrors {
     }
 }
 
-impl Place {
-    /// The start of a file, without its line.
+impl SourceLocation {
+    /// The start of a file, without an excerpt.
     pub(super) fn start() -> Self {
         Self {
             line: 1,
@@ -85,8 +86,8 @@ impl Place {
         }
     }
 
-    /// The place of the byte range `span` of `source`.
-    pub(super) fn of(source: &str, span: Range<usize>) -> Self {
+    /// Locates the byte range `span` in `source`.
+    pub(super) fn from_span(source: &str, span: Range<usize>) -> Self {
         let start = floor_boundary(source, span.start);
         let line_start = source[..start].rfind('\n').map_or(0, |newline| newline + 1);
         let line_end = source[start..]
@@ -96,8 +97,8 @@ impl Place {
         let end = floor_boundary(source, span.end).clamp(start, line_end);
         let text = source[line_start..line_end].trim_end_matches('\r');
         let (excerpt, excerpt_column) = excerpt(text, before);
-        let room = excerpt.chars().count().saturating_sub(excerpt_column);
-        let width = source[start..end].chars().count().min(room).max(1);
+        let max_width = excerpt.chars().count().saturating_sub(excerpt_column);
+        let width = source[start..end].chars().count().min(max_width).max(1);
         let line = source[..line_start].matches('\n').count() + 1;
         Self {
             line,
@@ -109,13 +110,12 @@ impl Place {
     }
 }
 
-/// The part of a line that is shown, and how many of its characters stand before `column` (from 0).
+/// Crops a line around the zero-based `column`. Returns the excerpt and the column within it.
 fn excerpt(line: &str, column: usize) -> (String, usize) {
-    const SHOWN_CHARS: usize = 120;
-    const SHOWN_BEFORE: usize = 80;
-    let skipped = column.saturating_sub(SHOWN_BEFORE);
-    // A tab takes one column here, so that the caret stands below its character; other control characters could
-    // drive the terminal.
+    const MAX_CHARS: usize = 120;
+    const MAX_CHARS_BEFORE: usize = 80;
+    let skipped = column.saturating_sub(MAX_CHARS_BEFORE);
+    // Replace tabs to keep the caret aligned, and other control characters to protect the terminal.
     let printable = |c: char| match c {
         '\t' => ' ',
         c if c.is_control() => '\u{fffd}',
@@ -124,7 +124,7 @@ fn excerpt(line: &str, column: usize) -> (String, usize) {
     (
         line.chars()
             .skip(skipped)
-            .take(SHOWN_CHARS)
+            .take(MAX_CHARS)
             .map(printable)
             .collect(),
         column - skipped,
@@ -135,46 +135,49 @@ fn floor_boundary(source: &str, index: usize) -> usize {
     let index = index.min(source.len());
     (0..=index)
         .rev()
-        .find(|at| source.is_char_boundary(*at))
+        .find(|offset| source.is_char_boundary(*offset))
         .unwrap_or(0)
 }
 
 impl fmt::Display for DocumentErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, problem) in self.problems.iter().enumerate() {
-            f.write_str(if at == 0 { "" } else { "\n" })?;
+        for (index, problem) in self.problems.iter().enumerate() {
+            f.write_str(if index == 0 { "" } else { "\n" })?;
             write_problem(f, &self.file_name, problem)?;
         }
-        match self.left_out {
+        match self.omitted {
             0 => Ok(()),
-            more => write!(f, "\n{}: {more} more problems not shown", self.file_name),
+            omitted => write!(f, "\n{}: {omitted} more problems not shown", self.file_name),
         }
     }
 }
 
 impl std::error::Error for DocumentErrors {}
 
-/// `file:line:column: path: reason`, then the line with the place underlined, then the note.
+/// Writes `file:line:column: path: reason`, the underlined source line, and the note.
 fn write_problem(f: &mut fmt::Formatter<'_>, file_name: &str, problem: &Problem) -> fmt::Result {
     f.write_str(file_name)?;
-    if let Some(place) = &problem.place {
-        write!(f, ":{}:{}", place.line, place.column)?;
+    if let Some(location) = &problem.location {
+        write!(f, ":{}:{}", location.line, location.column)?;
     }
     if !problem.path.is_empty() {
         write!(f, ": {}", problem.path)?;
     }
     write!(f, ": {}", problem.reason)?;
     let mut margin = 1;
-    if let Some(place) = &problem.place
-        && !place.excerpt.trim().is_empty()
+    if let Some(location) = &problem.location
+        && !location.excerpt.trim().is_empty()
     {
-        let number = place.line.to_string();
+        let number = location.line.to_string();
         margin = number.len() + 1;
-        let (indent, carets) = (" ".repeat(place.excerpt_column), "^".repeat(place.width));
+        let (indent, carets) = (
+            " ".repeat(location.excerpt_column),
+            "^".repeat(location.width),
+        );
         write!(
             f,
             "\n{number} | {}\n{:margin$}| {indent}{carets}",
-            place.excerpt, ""
+            location.excerpt, ""
         )?;
     }
     match &problem.note {

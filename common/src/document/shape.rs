@@ -1,4 +1,8 @@
-//! The JSON schema of a document, and the part of it that the shape check needs, in types.
+//! Converts a document's JSON schema into a [`Shape`], the typed subset of the schema that TOML is
+//! validated against.
+//!
+//! Some keys of a table depend on a *selector*: a sibling key with an enum value, such as `format`
+//! in `[data]`.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +10,7 @@ use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::Value;
 
-use super::format::Format;
+use super::format::StringFormat;
 
 /// The JSON schema (draft 2020-12) of a document.
 pub(crate) fn json_schema<D: JsonSchema>() -> Value {
@@ -18,67 +22,67 @@ pub(crate) fn json_schema<D: JsonSchema>() -> Value {
         .to_value()
 }
 
-/// What a value has to look like.
+/// The expected type and range of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Shape {
-    Flag,
+    Bool,
     Text,
-    /// A text of this form.
-    Formatted(Format),
+    /// A string with a format.
+    Formatted(StringFormat),
     /// One of these names.
-    Name(Vec<String>),
-    /// A whole number between two bounds, both allowed.
-    Whole(i128, i128),
-    /// A finite number between two bounds, both allowed.
+    Enum(Vec<String>),
+    /// An integer with inclusive bounds.
+    Integer(i128, i128),
+    /// A finite number with inclusive bounds.
     Number(f64, f64),
-    /// So many values, at least and at most.
+    /// Element shape, minimum length and maximum length.
     List(Box<Shape>, usize, usize),
     /// Any keys, values of one shape.
     Map(Box<Shape>),
     /// These keys only.
     Table(BTreeMap<String, Field>),
-    /// Nothing that this check knows; reading it into the structs decides.
-    Other,
+    /// Not checked here; left to deserialization.
+    Unsupported,
 }
 
 /// One key of a table.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Field {
     pub(crate) shape: Shape,
-    /// Wherever it belongs.
+    /// Whether the key is required wherever `condition` allows it.
     pub(super) required: bool,
-    /// Where it belongs, if not everywhere.
-    pub(super) only_with: Option<OnlyWith>,
+    /// `None` if the key is always allowed.
+    pub(super) condition: Option<KeyCondition>,
     pub(super) description: String,
 }
 
-/// The names that another key of the table must have for a key to belong there.
+/// Allows a key only if the value of `selector` is one of `names`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct OnlyWith {
-    pub(super) key: String,
+pub(crate) struct KeyCondition {
+    pub(super) selector: String,
     pub(super) names: Vec<String>,
-    /// Those of them with which a required key may be left out.
-    pub(super) optional: Vec<String>,
+    /// The subset of `names` for which a required key may be omitted.
+    pub(super) optional_for: Vec<String>,
 }
 
 impl Shape {
-    /// The shape that a schema without references describes.
-    pub(crate) fn of(schema: &Value) -> Self {
-        if let Some(names) = names(schema) {
-            return Self::Name(names);
+    /// `schema` must not contain references.
+    pub(crate) fn from_schema(schema: &Value) -> Self {
+        if let Some(names) = enum_names(schema) {
+            return Self::Enum(names);
         }
         match type_name(schema) {
-            Some("boolean") => Self::Flag,
+            Some("boolean") => Self::Bool,
             Some("string") => schema
                 .get("format")
                 .and_then(Value::as_str)
-                .and_then(Format::named)
+                .and_then(StringFormat::from_name)
                 .map_or(Self::Text, Self::Formatted),
             Some("integer") => {
-                let (least, most) = format_bounds(schema);
-                Self::Whole(
-                    bound(schema, "minimum").unwrap_or(least),
-                    bound(schema, "maximum").unwrap_or(most),
+                let (min, max) = format_bounds(schema);
+                Self::Integer(
+                    bound(schema, "minimum").unwrap_or(min),
+                    bound(schema, "maximum").unwrap_or(max),
                 )
             }
             Some("number") => {
@@ -91,42 +95,44 @@ impl Shape {
             Some("array") => {
                 let size =
                     |key: &str| bound(schema, key).and_then(|size| usize::try_from(size).ok());
-                let items = schema.get("items").map_or(Self::Other, Self::of);
+                let items = schema
+                    .get("items")
+                    .map_or(Self::Unsupported, Self::from_schema);
                 Self::List(
                     Box::new(items),
                     size("minItems").unwrap_or(0),
                     size("maxItems").unwrap_or(usize::MAX),
                 )
             }
-            Some("object") => Self::of_object(schema),
-            Some(_) | None => Self::Other,
+            Some("object") => Self::from_object_schema(schema),
+            Some(_) | None => Self::Unsupported,
         }
     }
 
-    fn of_object(schema: &Value) -> Self {
+    fn from_object_schema(schema: &Value) -> Self {
         match (schema.get("properties"), schema.get("additionalProperties")) {
             (Some(Value::Object(properties)), Some(Value::Bool(false))) => {
                 let required = strings(schema.get("required"));
-                let cases = cases(schema);
+                let cases = parse_cases(schema);
                 let fields = properties.iter().map(|(key, field)| {
                     let description = field
                         .get("description")
                         .and_then(Value::as_str)
                         .unwrap_or_default();
                     let name = key.as_str();
-                    let needed = cases.iter().any(|case| case.required.contains(&name));
+                    let required_by_case = cases.iter().any(|case| case.required.contains(&name));
                     let field = Field {
-                        shape: Self::of(field),
-                        required: needed || required.contains(&name),
-                        only_with: only_with(name, &cases),
+                        shape: Self::from_schema(field),
+                        required: required_by_case || required.contains(&name),
+                        condition: key_condition(name, &cases),
                         description: description.to_owned(),
                     };
                     (key.clone(), field)
                 });
                 Self::Table(fields.collect())
             }
-            (None, Some(values)) => Self::Map(Box::new(Self::of(values))),
-            (_, _) => Self::Other,
+            (None, Some(values)) => Self::Map(Box::new(Self::from_schema(values))),
+            (_, _) => Self::Unsupported,
         }
     }
 
@@ -135,7 +141,7 @@ impl Shape {
         let Self::Table(fields) = self else {
             return Vec::new();
         };
-        let below = fields.iter().flat_map(|(name, field)| {
+        let nested = fields.iter().flat_map(|(name, field)| {
             field
                 .shape
                 .paths_to(key)
@@ -146,41 +152,46 @@ impl Shape {
             .contains_key(key)
             .then(|| key.to_owned())
             .into_iter()
-            .chain(below)
+            .chain(nested)
             .collect()
     }
 }
 
 #[cfg(test)]
 impl Shape {
-    /// Whether the check knows every part of it.
-    pub(crate) fn is_known(&self) -> bool {
+    /// Whether no part of the shape is `Unsupported`.
+    pub(crate) fn is_supported(&self) -> bool {
         match self {
-            Self::Other => false,
-            Self::Table(fields) => fields.values().all(|field| field.shape.is_known()),
-            Self::List(each, ..) | Self::Map(each) => each.is_known(),
-            Self::Flag | Self::Text | Self::Formatted(_) | Self::Name(_) => true,
-            Self::Whole(..) | Self::Number(..) => true,
+            Self::Unsupported => false,
+            Self::Table(fields) => fields.values().all(|field| field.shape.is_supported()),
+            Self::List(element, ..) | Self::Map(element) => element.is_supported(),
+            Self::Bool | Self::Text | Self::Formatted(_) | Self::Enum(_) => true,
+            Self::Integer(..) | Self::Number(..) => true,
         }
     }
 }
 
-/// What a table's schema says for one name that one of its keys may have.
+/// The keys that are required and forbidden when `selector` has the value `name`.
 struct Case<'a> {
-    key: &'a str,
+    selector: &'a str,
     name: &'a str,
     required: Vec<&'a str>,
-    refused: Vec<&'a str>,
+    forbidden: Vec<&'a str>,
 }
 
-/// The cases of a table: `allOf` of `if` one key is a constant `then` these keys are required and those are `false`.
-fn cases(schema: &Value) -> Vec<Case<'_>> {
-    let written = schema.get("allOf").and_then(Value::as_array);
-    written.into_iter().flatten().filter_map(case).collect()
+/// Parses a table's `allOf`. Each entry has an `if` with a constant selector value, and a `then`
+/// that requires some keys and forbids others with `false`.
+fn parse_cases(schema: &Value) -> Vec<Case<'_>> {
+    let all_of = schema.get("allOf").and_then(Value::as_array);
+    all_of
+        .into_iter()
+        .flatten()
+        .filter_map(parse_case)
+        .collect()
 }
 
-fn case(schema: &Value) -> Option<Case<'_>> {
-    let (key, constant) = schema
+fn parse_case(schema: &Value) -> Option<Case<'_>> {
+    let (selector, constant) = schema
         .get("if")?
         .get("properties")?
         .as_object()?
@@ -188,46 +199,47 @@ fn case(schema: &Value) -> Option<Case<'_>> {
         .next()?;
     let then = schema.get("then")?;
     let properties = then.get("properties").and_then(Value::as_object);
-    let refused = properties.into_iter().flatten();
+    let forbidden = properties.into_iter().flatten();
     Some(Case {
-        key,
+        selector,
         name: constant.get("const")?.as_str()?,
         required: strings(then.get("required")),
-        refused: refused
+        forbidden: forbidden
             .filter(|(_, schema)| **schema == Value::Bool(false))
-            .map(|(key, _)| key.as_str())
+            .map(|(selector, _)| selector.as_str())
             .collect(),
     })
 }
 
-/// Where a key belongs that some case refuses.
-fn only_with(key: &str, cases: &[Case<'_>]) -> Option<OnlyWith> {
-    let refusing = cases.iter().find(|case| case.refused.contains(&key))?;
+/// The condition under which `key` is allowed; `None` if no case forbids it.
+fn key_condition(key: &str, cases: &[Case<'_>]) -> Option<KeyCondition> {
+    let forbidding = cases.iter().find(|case| case.forbidden.contains(&key))?;
     let accepting = cases
         .iter()
-        .filter(|case| case.key == refusing.key && !case.refused.contains(&key));
+        .filter(|case| case.selector == forbidding.selector && !case.forbidden.contains(&key));
     let name = |case: &Case<'_>| case.name.to_owned();
     let is_optional = |case: &&Case<'_>| !case.required.contains(&key);
-    Some(OnlyWith {
-        key: refusing.key.to_owned(),
+    Some(KeyCondition {
+        selector: forbidding.selector.to_owned(),
         names: accepting.clone().map(name).collect(),
-        optional: accepting.filter(is_optional).map(name).collect(),
+        optional_for: accepting.filter(is_optional).map(name).collect(),
     })
 }
 
 /// The type, without the "null" of an optional value.
 fn type_name(schema: &Value) -> Option<&str> {
-    let written = schema.get("type")?;
-    let names = strings(Some(written)).into_iter();
-    written
+    let declared = schema.get("type")?;
+    let names = strings(Some(declared)).into_iter();
+    declared
         .as_str()
         .into_iter()
         .chain(names)
         .find(|name| *name != "null")
 }
 
-/// The names of an enum: schemars writes `oneOf` constants where variants have descriptions, and `enum` where not.
-fn names(schema: &Value) -> Option<Vec<String>> {
+/// An enum's values. schemars emits `oneOf` constants for documented variants, and `enum`
+/// otherwise.
+fn enum_names(schema: &Value) -> Option<Vec<String>> {
     if let Some(Value::Array(variants)) = schema.get("oneOf") {
         let constant = |variant: &Value| {
             variant
@@ -258,7 +270,7 @@ fn bound(schema: &Value, key: &str) -> Option<i128> {
         .or_else(|| number.as_i64().map(i128::from))
 }
 
-/// What the integer type itself can hold.
+/// The range of the integer type.
 fn format_bounds(schema: &Value) -> (i128, i128) {
     match schema.get("format").and_then(Value::as_str) {
         Some("uint16") => (0, u16::MAX.into()),

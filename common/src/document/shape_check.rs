@@ -1,4 +1,6 @@
-//! Compares a document with the shape of its struct and finds everything that differs, not only the first.
+//! Validates a TOML document against its [`Shape`] (keys, types and ranges), collecting all errors.
+//! A *selector* is an enum key, such as `format`, whose value determines which sibling keys are
+//! allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,17 +8,17 @@ use toml::de::{DeInteger, DeTable, DeValue};
 
 use super::finding::{Finding, Findings, quoted};
 use super::key_path::KeyPath;
-use super::shape::{Field, OnlyWith, Shape};
+use super::shape::{Field, KeyCondition, Shape};
 use crate::nearest::nearest;
 
-/// Everything in which `document` differs from `root`.
+/// Returns all mismatches between `document` and `root`.
 pub(super) fn check_shape(document: &DeTable<'_>, root: &Shape) -> Findings {
     let mut check = ShapeCheck {
         root,
         findings: Findings::default(),
     };
     if let Shape::Table(fields) = root {
-        check.table(&KeyPath::default(), document, fields);
+        check.check_table(&KeyPath::default(), document, fields);
     }
     check.findings
 }
@@ -27,101 +29,124 @@ struct ShapeCheck<'a> {
 }
 
 impl ShapeCheck<'_> {
-    fn table(&mut self, path: &KeyPath, table: &DeTable<'_>, fields: &BTreeMap<String, Field>) {
+    fn check_table(
+        &mut self,
+        path: &KeyPath,
+        table: &DeTable<'_>,
+        fields: &BTreeMap<String, Field>,
+    ) {
         let mut misspelt = BTreeSet::new();
         for (key, value) in table.iter() {
             let path = path.key(key.get_ref());
             match fields.get(key.get_ref().as_ref()) {
-                Some(field) => match belonging(field, table, fields) {
-                    Belonging::Certain | Belonging::Unknown => {
-                        self.value(&path, value.get_ref(), &field.shape);
+                Some(field) => match applicability(field, table, fields) {
+                    Applicability::Allowed | Applicability::Unknown => {
+                        self.check_value(&path, value.get_ref(), &field.shape);
                     }
-                    Belonging::Elsewhere(only_with, name) => {
-                        self.misplaced_key(path, only_with, name, &keys_here(table, fields));
+                    Applicability::Forbidden(condition, name) => {
+                        self.report_forbidden_key(
+                            path,
+                            condition,
+                            name,
+                            &allowed_keys(table, fields),
+                        );
                     }
                 },
-                None => misspelt.extend(self.unknown_key(path, key.get_ref(), table, fields)),
+                None => {
+                    misspelt.extend(self.report_unknown_key(path, key.get_ref(), table, fields))
+                }
             }
         }
         for (key, field) in fields {
-            // A required key that was misspelt has been reported as such.
+            // Don't also report a misspelt key as missing.
             if field.required
                 && !is_optional_here(field, table)
-                && belonging(field, table, fields) == Belonging::Certain
+                && applicability(field, table, fields) == Applicability::Allowed
                 && !table.contains_key(key.as_str())
                 && !misspelt.contains(key.as_str())
             {
-                let what = if matches!(field.shape, Shape::Table(_)) {
+                let reason = if matches!(field.shape, Shape::Table(_)) {
                     "this table is missing"
                 } else {
                     "this key is missing"
                 };
                 self.findings.push(
-                    Finding::value(path.key(key), what)
+                    Finding::value(path.key(key), reason)
                         .note(format!("meaning: {}", field.description)),
                 );
             }
         }
     }
 
-    /// Reports a key that goes with another name of the key that decides.
-    fn misplaced_key(&mut self, path: KeyPath, only_with: &OnlyWith, name: &str, here: &[&str]) {
-        let OnlyWith { key, names, .. } = only_with;
+    /// Reports a key that is not allowed when its selector has the value `name`.
+    fn report_forbidden_key(
+        &mut self,
+        path: KeyPath,
+        condition: &KeyCondition,
+        name: &str,
+        valid_keys: &[&str],
+    ) {
+        let KeyCondition {
+            selector, names, ..
+        } = condition;
         let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
         let reason = format!(
-            "goes with {key} = {}, not with {name:?}",
+            "goes with {selector} = {}, not with {name:?}",
             names.join(" or ")
         );
-        let note = format!("valid keys with {key} = {name:?}: {}", here.join(", "));
+        let note = format!(
+            "valid keys with {selector} = {name:?}: {}",
+            valid_keys.join(", ")
+        );
         self.findings.push(Finding::key(path, reason).note(note));
     }
 
-    /// Reports a key that no field has, and returns the absent field that was probably meant.
-    fn unknown_key<'f>(
+    /// Reports an unknown key. Returns the missing key that it is probably a typo of.
+    fn report_unknown_key<'f>(
         &mut self,
         path: KeyPath,
         key: &str,
         table: &DeTable<'_>,
         fields: &'f BTreeMap<String, Field>,
     ) -> Option<&'f str> {
-        let valid = keys_here(table, fields);
+        let valid = allowed_keys(table, fields);
         let absent = valid
             .iter()
             .copied()
             .filter(|name| !table.contains_key(*name));
-        let here = nearest(key, absent);
-        let elsewhere = || self.root.paths_to(key).into_iter().next();
-        let meant = here.map(str::to_owned).or_else(elsewhere);
-        let reason = match meant {
+        let in_this_table = nearest(key, absent);
+        let in_other_table = || self.root.paths_to(key).into_iter().next();
+        let suggestion = in_this_table.map(str::to_owned).or_else(in_other_table);
+        let reason = match suggestion {
             Some(name) => format!("unknown key; did you mean `{name}`?"),
             None => "unknown key".to_owned(),
         };
         self.findings.push(
             Finding::key(path, reason).note(format!("valid keys here: {}", valid.join(", "))),
         );
-        here
+        in_this_table
     }
 
-    fn value(&mut self, path: &KeyPath, value: &DeValue<'_>, shape: &Shape) {
+    fn check_value(&mut self, path: &KeyPath, value: &DeValue<'_>, shape: &Shape) {
         match (shape, value) {
-            (Shape::Table(fields), DeValue::Table(table)) => self.table(path, table, fields),
-            (Shape::Map(each), DeValue::Table(table)) => {
+            (Shape::Table(fields), DeValue::Table(table)) => self.check_table(path, table, fields),
+            (Shape::Map(element), DeValue::Table(table)) => {
                 for (key, value) in table.iter() {
-                    self.value(&path.key(key.get_ref()), value.get_ref(), each);
+                    self.check_value(&path.key(key.get_ref()), value.get_ref(), element);
                 }
             }
-            (Shape::List(each, least, most), DeValue::Array(values)) => {
-                if !(*least..=*most).contains(&values.len()) {
-                    let wanted = if least == most {
-                        least.to_string()
+            (Shape::List(element, min, max), DeValue::Array(values)) => {
+                if !(*min..=*max).contains(&values.len()) {
+                    let expected = if min == max {
+                        min.to_string()
                     } else {
-                        format!("{least} to {most}")
+                        format!("{min} to {max}")
                     };
-                    let reason = format!("must have {wanted} values, has {}", values.len());
+                    let reason = format!("must have {expected} values, has {}", values.len());
                     self.findings.push(Finding::value(path.clone(), reason));
                 }
                 for (index, value) in values.iter().enumerate() {
-                    self.value(&path.index(index), value.get_ref(), each);
+                    self.check_value(&path.index(index), value.get_ref(), element);
                 }
             }
             (shape, value) => {
@@ -137,95 +162,104 @@ impl ShapeCheck<'_> {
     }
 }
 
-/// Whether a key belongs into a table.
+/// Whether a key is allowed, given the value of its selector.
 #[derive(Debug, PartialEq)]
-enum Belonging<'a> {
-    Certain,
-    /// The key that decides is missing or wrong itself.
+enum Applicability<'a> {
+    Allowed,
+    /// The selector is itself missing or invalid.
     Unknown,
-    /// Not with this name of the key that decides.
-    Elsewhere(&'a OnlyWith, &'a str),
+    /// Holds the violated condition and the selector's value.
+    Forbidden(&'a KeyCondition, &'a str),
 }
 
-fn belonging<'a>(
+fn applicability<'a>(
     field: &'a Field,
     table: &'a DeTable<'_>,
     fields: &BTreeMap<String, Field>,
-) -> Belonging<'a> {
-    let Some(only_with) = &field.only_with else {
-        return Belonging::Certain;
+) -> Applicability<'a> {
+    let Some(condition) = &field.condition else {
+        return Applicability::Allowed;
     };
-    let decides = fields.get(&only_with.key).map(|field| &field.shape);
+    let selector = fields.get(&condition.selector).map(|field| &field.shape);
     let name = table
-        .get(only_with.key.as_str())
+        .get(condition.selector.as_str())
         .and_then(|value| value.get_ref().as_str());
-    match (decides, name) {
-        (Some(Shape::Name(names)), Some(name)) if names.iter().any(|known| known == name) => {
-            if only_with.names.iter().any(|accepted| accepted == name) {
-                Belonging::Certain
+    match (selector, name) {
+        (Some(Shape::Enum(names)), Some(name)) if names.iter().any(|known| known == name) => {
+            if condition.names.iter().any(|accepted| accepted == name) {
+                Applicability::Allowed
             } else {
-                Belonging::Elsewhere(only_with, name)
+                Applicability::Forbidden(condition, name)
             }
         }
-        (_, _) => Belonging::Unknown,
+        (_, _) => Applicability::Unknown,
     }
 }
 
 fn is_optional_here(field: &Field, table: &DeTable<'_>) -> bool {
-    field.only_with.as_ref().is_some_and(|only_with| {
-        let decides = table.get(only_with.key.as_str());
-        let name = decides.and_then(|value| value.get_ref().as_str());
-        only_with.optional.iter().any(|own| Some(&**own) == name)
+    field.condition.as_ref().is_some_and(|condition| {
+        let selector = table.get(condition.selector.as_str());
+        let name = selector.and_then(|value| value.get_ref().as_str());
+        condition
+            .optional_for
+            .iter()
+            .any(|optional| Some(&**optional) == name)
     })
 }
 
-/// The keys that a table may have, as far as that can be told.
-fn keys_here<'f>(table: &DeTable<'_>, fields: &'f BTreeMap<String, Field>) -> Vec<&'f str> {
-    let may_stand = |field| !matches!(belonging(field, table, fields), Belonging::Elsewhere(..));
+/// The keys that no selector in `table` rules out.
+fn allowed_keys<'f>(table: &DeTable<'_>, fields: &'f BTreeMap<String, Field>) -> Vec<&'f str> {
+    let is_allowed = |field| {
+        !matches!(
+            applicability(field, table, fields),
+            Applicability::Forbidden(..)
+        )
+    };
     fields
         .iter()
-        .filter(|(_, field)| may_stand(field))
+        .filter(|(_, field)| is_allowed(field))
         .map(|(key, _)| key.as_str())
         .collect()
 }
 
-/// Whether a value that holds no others is of this shape; if not, the reason and a note.
+/// Checks a scalar against `shape`. The error is a reason and an optional hint.
 fn check_scalar(shape: &Shape, value: &DeValue<'_>) -> Result<(), (String, Option<String>)> {
     match (shape, value) {
-        (Shape::Other, _)
-        | (Shape::Flag, DeValue::Boolean(_))
+        (Shape::Unsupported, _)
+        | (Shape::Bool, DeValue::Boolean(_))
         | (Shape::Text, DeValue::String(_)) => Ok(()),
-        (Shape::Name(names), DeValue::String(text)) => check_name(names, text),
+        (Shape::Enum(names), DeValue::String(text)) => check_name(names, text),
         (Shape::Formatted(format), DeValue::String(text)) => format.check(text).map_err(|reason| {
-            let (wanted, given) = (format.wanted(), quoted(text));
-            (format!("must be {wanted}, is {given}: {reason}"), None)
+            let (expected, actual) = (format.description(), quoted(text));
+            (format!("must be {expected}, is {actual}: {reason}"), None)
         }),
-        (Shape::Whole(least, most), DeValue::Integer(integer)) => match whole(integer) {
-            Some(number) if (*least..=*most).contains(&number) => Ok(()),
-            Some(_) | None => Err((
-                format!("must be from {least} to {most}, is {integer}"),
-                None,
-            )),
+        (Shape::Integer(min, max), DeValue::Integer(integer)) => match parse_integer(integer) {
+            Some(number) if (*min..=*max).contains(&number) => Ok(()),
+            Some(_) | None => Err((format!("must be from {min} to {max}, is {integer}"), None)),
         },
-        (Shape::Number(least, most), DeValue::Integer(integer)) => check_number(
-            *least,
-            *most,
+        (Shape::Number(min, max), DeValue::Integer(integer)) => check_number(
+            *min,
+            *max,
             integer,
-            whole(integer).map(|number| number as f64),
+            parse_integer(integer).map(|number| number as f64),
         ),
-        (Shape::Number(least, most), DeValue::Float(float)) => {
-            check_number(*least, *most, float, float.as_str().parse().ok())
+        (Shape::Number(min, max), DeValue::Float(float)) => {
+            check_number(*min, *max, float, float.as_str().parse().ok())
         }
-        (Shape::Whole(..) | Shape::Number(..) | Shape::Flag, DeValue::String(text))
-            if reads_as(shape, text) =>
+        (Shape::Integer(..) | Shape::Number(..) | Shape::Bool, DeValue::String(text))
+            if parses_as(shape, text) =>
         {
             Err((
-                format!("must be {}, is a string", wanted(shape)),
+                format!("must be {}, is a string", describe_shape(shape)),
                 Some("leave out the quotes".to_owned()),
             ))
         }
         (shape, value) => Err((
-            format!("must be {}, is {}", wanted(shape), kind(value)),
+            format!(
+                "must be {}, is {}",
+                describe_shape(shape),
+                describe_value(value)
+            ),
             None,
         )),
     }
@@ -243,56 +277,56 @@ fn check_name(names: &[String], text: &str) -> Result<(), (String, Option<String
 }
 
 fn check_number(
-    least: f64,
-    most: f64,
-    written: impl std::fmt::Display,
+    min: f64,
+    max: f64,
+    literal: impl std::fmt::Display,
     number: Option<f64>,
 ) -> Result<(), (String, Option<String>)> {
-    // No NaN is in any range.
-    if number.is_some_and(|number| (least..=most).contains(&number)) {
+    // This also rejects NaN.
+    if number.is_some_and(|number| (min..=max).contains(&number)) {
         return Ok(());
     }
     Err((
-        format!("must be from {least:?} to {most:?}, is {written}"),
+        format!("must be from {min:?} to {max:?}, is {literal}"),
         None,
     ))
 }
 
-fn whole(integer: &DeInteger<'_>) -> Option<i128> {
+fn parse_integer(integer: &DeInteger<'_>) -> Option<i128> {
     i128::from_str_radix(integer.as_str(), integer.radix()).ok()
 }
 
-/// Whether the text would be of the shape without its quotes.
-fn reads_as(shape: &Shape, text: &str) -> bool {
+/// Whether the string would match `shape` without its quotes.
+fn parses_as(shape: &Shape, text: &str) -> bool {
     match shape {
-        Shape::Flag => text.parse::<bool>().is_ok(),
-        Shape::Whole(..) => text.parse::<i128>().is_ok(),
+        Shape::Bool => text.parse::<bool>().is_ok(),
+        Shape::Integer(..) => text.parse::<i128>().is_ok(),
         Shape::Number(..) => text.parse::<f64>().is_ok(),
         Shape::Text
         | Shape::Formatted(_)
-        | Shape::Name(_)
+        | Shape::Enum(_)
         | Shape::List(..)
         | Shape::Map(_)
         | Shape::Table(_)
-        | Shape::Other => false,
+        | Shape::Unsupported => false,
     }
 }
 
-fn wanted(shape: &Shape) -> String {
+fn describe_shape(shape: &Shape) -> String {
     match shape {
-        Shape::Flag => "true or false".to_owned(),
+        Shape::Bool => "true or false".to_owned(),
         Shape::Text => "a string".to_owned(),
-        Shape::Formatted(format) => format.wanted().to_owned(),
-        Shape::Name(names) => format!("a string, one of {}", names.join(", ")),
-        Shape::Whole(..) => "a whole number".to_owned(),
+        Shape::Formatted(format) => format.description().to_owned(),
+        Shape::Enum(names) => format!("a string, one of {}", names.join(", ")),
+        Shape::Integer(..) => "a whole number".to_owned(),
         Shape::Number(..) => "a number".to_owned(),
-        Shape::List(each, ..) => format!("a list in which each is {}", wanted(each)),
+        Shape::List(element, ..) => format!("a list in which each is {}", describe_shape(element)),
         Shape::Map(_) | Shape::Table(_) => "a table".to_owned(),
-        Shape::Other => "something else".to_owned(),
+        Shape::Unsupported => "something else".to_owned(),
     }
 }
 
-fn kind(value: &DeValue<'_>) -> &'static str {
+fn describe_value(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a string",
         DeValue::Integer(_) => "a whole number",

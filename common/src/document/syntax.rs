@@ -1,37 +1,41 @@
-//! Syntax errors, by their cause where it is a common one.
+//! Reports TOML syntax errors, with specific messages for common mistakes such as decimal commas
+//! and Windows paths.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::problem::{DocumentErrors, Place, Problem};
+use super::problem::{DocumentErrors, Problem, SourceLocation};
 use crate::limits::MAX_SPEC_PROBLEMS;
 
-/// The errors of the parser. A cause that is known replaces those of its line, or of the whole file.
+/// Converts the parser's errors. A recognised mistake replaces the errors on its line, or in the
+/// whole file.
 pub(super) fn syntax_errors(
     source: &str,
     file_name: &str,
     errors: &[toml::de::Error],
 ) -> DocumentErrors {
-    if let Some(problem) = carriage_return(source).or_else(|| code_fence(source)) {
+    if let Some(problem) = detect_carriage_return(source).or_else(|| detect_code_fence(source)) {
         return DocumentErrors::new(file_name, vec![problem], 0);
     }
-    let (mut problems, mut explained) = (Vec::new(), BTreeSet::new());
+    let (mut problems, mut explained_lines) = (Vec::new(), BTreeSet::new());
     for error in errors.iter().take(MAX_SPEC_PROBLEMS) {
         let span = error.span().unwrap_or(0..0);
-        let place = Place::of(source, span.clone());
+        let location = SourceLocation::from_span(source, span.clone());
         let line = line_around(source, span.start);
-        match decimal_comma(source, line.clone()).or_else(|| windows_path(source, line)) {
-            Some(cause) => problems.extend(explained.insert(place.line).then_some(cause)),
+        match detect_decimal_comma(source, line.clone())
+            .or_else(|| detect_windows_path(source, line))
+        {
+            Some(cause) => problems.extend(explained_lines.insert(location.line).then_some(cause)),
             None => problems.push(Problem {
                 path: String::new(),
                 reason: error.message().to_owned(),
-                note: look_alike(&place.excerpt),
-                place: Some(place),
+                note: confusable_character_hint(&location.excerpt),
+                location: Some(location),
             }),
         }
     }
-    let left_out = errors.len().saturating_sub(MAX_SPEC_PROBLEMS);
-    DocumentErrors::new(file_name, problems, left_out)
+    let omitted = errors.len().saturating_sub(MAX_SPEC_PROBLEMS);
+    DocumentErrors::new(file_name, problems, omitted)
 }
 
 fn problem(source: &str, span: Range<usize>, reason: &str, note: String) -> Problem {
@@ -39,22 +43,25 @@ fn problem(source: &str, span: Range<usize>, reason: &str, note: String) -> Prob
         path: String::new(),
         reason: reason.to_owned(),
         note: Some(note),
-        place: Some(Place::of(source, span)),
+        location: Some(SourceLocation::from_span(source, span)),
     }
 }
 
 fn line_around(source: &str, offset: usize) -> Range<usize> {
     let (before, after) = source.as_bytes().split_at(offset.min(source.len()));
     let is_newline = |byte: &u8| *byte == b'\n';
-    let start = before.iter().rposition(is_newline).map_or(0, |at| at + 1);
+    let start = before
+        .iter()
+        .rposition(is_newline)
+        .map_or(0, |index| index + 1);
     start..before.len() + after.iter().position(is_newline).unwrap_or(after.len())
 }
 
-fn carriage_return(source: &str) -> Option<Problem> {
+fn detect_carriage_return(source: &str) -> Option<Problem> {
     let mut offsets = source.match_indices('\r').map(|(offset, _)| offset);
     let offset = offsets.find(|offset| !source[offset + 1..].starts_with('\n'))?;
     Some(problem(
-        // All that follows would be shown as one line.
+        // Otherwise the rest of the file would be displayed as one line.
         &source[..offset],
         offset..offset,
         "lines end with a carriage return (CR) alone",
@@ -62,7 +69,7 @@ fn carriage_return(source: &str) -> Option<Problem> {
     ))
 }
 
-fn code_fence(source: &str) -> Option<Problem> {
+fn detect_code_fence(source: &str) -> Option<Problem> {
     let mut start = 0;
     for line in source.split_inclusive('\n') {
         if line.trim_start().starts_with("```") {
@@ -78,7 +85,8 @@ fn code_fence(source: &str) -> Option<Problem> {
     None
 }
 
-/// Each value of a line with its offset in `source`, and whatever follows it on the line.
+/// For each `key = value` on the line: the value's offset in `source`, and the rest of the line
+/// from there.
 fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str)> {
     let text = &source[line.clone()];
     let keys = text.split('#').next().unwrap_or_default();
@@ -88,24 +96,24 @@ fn values(source: &str, line: Range<usize>) -> impl Iterator<Item = (usize, &str
     })
 }
 
-fn decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
+fn detect_decimal_comma(source: &str, line: Range<usize>) -> Option<Problem> {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     values(source, line).find_map(|(start, value)| {
         let sign = usize::from(value.starts_with('-'));
-        let (whole, rest) = value.split_at(sign + digits(&value[sign..]));
-        let rest = rest.strip_prefix(',').filter(|_| whole.len() > sign)?;
+        let (integer, rest) = value.split_at(sign + digits(&value[sign..]));
+        let rest = rest.strip_prefix(',').filter(|_| integer.len() > sign)?;
         let fraction =
             Some(&rest[..digits(rest)]).filter(|digits| (1..=20).contains(&digits.len()))?;
-        let note = match fraction.len() == 3 && !whole[sign..].starts_with('0') {
-            true => format!("write {whole}{fraction}, or {whole}.{fraction} for a fraction"),
-            false => format!("write {whole}.{fraction}"),
+        let note = match fraction.len() == 3 && !integer[sign..].starts_with('0') {
+            true => format!("write {integer}{fraction}, or {integer}.{fraction} for a fraction"),
+            false => format!("write {integer}.{fraction}"),
         };
-        let span = start..start + whole.len() + 1 + fraction.len();
-        (whole.len() <= 20).then(|| problem(source, span, "a number can't contain a comma", note))
+        let span = start..start + integer.len() + 1 + fraction.len();
+        (integer.len() <= 20).then(|| problem(source, span, "a number can't contain a comma", note))
     })
 }
 
-fn windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
+fn detect_windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
     values(source, line).find_map(|(start, value)| {
         let text = value.strip_prefix('"')?.split('"').next()?;
         text.replace("\\\\", "").contains('\\').then(|| {
@@ -119,19 +127,19 @@ fn windows_path(source: &str, line: Range<usize>) -> Option<Problem> {
     })
 }
 
-/// What nobody sees in a line that was copied from a web page or a word processor.
-fn look_alike(line: &str) -> Option<String> {
-    let looks_like = |letter: char| match letter {
+/// Detects curly quotes and non-ASCII spaces, which are hard to spot in pasted text.
+fn confusable_character_hint(line: &str) -> Option<String> {
+    let looks_like = |character: char| match character {
         '\u{2018}'..='\u{201f}' => Some("quote"),
-        _ if letter.is_whitespace() && !letter.is_ascii() => Some("space"),
+        _ if character.is_whitespace() && !character.is_ascii() => Some("space"),
         _ => None,
     };
-    let (letter, what) = line
+    let (character, kind) = line
         .chars()
-        .find_map(|letter| Some((letter, looks_like(letter)?)))?;
+        .find_map(|character| Some((character, looks_like(character)?)))?;
     Some(format!(
-        "this line has U+{:04X}, which looks like a plain {what}: type it again",
-        u32::from(letter)
+        "this line has U+{:04X}, which looks like a plain {kind}: type it again",
+        u32::from(character)
     ))
 }
 
@@ -140,8 +148,8 @@ mod tests {
     use crate::spec::JobSpec;
 
     #[test]
-    fn common_slips_get_one_message_with_their_cause() {
-        for (text, line, words) in [
+    fn common_mistakes_get_one_specific_message() {
+        for (text, line, expected) in [
             ("[optimizer]\nlearning_rate = 0,05\n", 2, "write 0.05"),
             ("optimizer = { learning_rate = 0,05 }", 1, "write 0.05"),
             ("[training]\nepochs = 1,000\n", 2, "write 1000, or 1.000"),
@@ -159,8 +167,8 @@ mod tests {
             let [problem] = errors.problems() else {
                 panic!("{errors}");
             };
-            assert_eq!(problem.place.as_ref().unwrap().line, line, "{errors}");
-            assert!(errors.to_string().contains(words), "{errors}");
+            assert_eq!(problem.location.as_ref().unwrap().line, line, "{errors}");
+            assert!(errors.to_string().contains(expected), "{errors}");
         }
     }
 }

@@ -1,41 +1,41 @@
 use super::*;
 
-const BEGAN_UNIX_MS: u64 = 1_000_000;
+const START_UNIX_MS: u64 = 1_000_000;
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// So many steps of 100 samples and a second each.
-fn stepped(steps: u64, members: u32) -> Account {
-    let mut account = Account::beginning(BEGAN_UNIX_MS);
+/// Each step has 100 samples and takes one second.
+fn account_with_steps(steps: u64, members: u32) -> TimeAccount {
+    let mut account = TimeAccount::starting_at(START_UNIX_MS);
     for _ in 0..steps {
-        account.step(members, 100, seconds(1));
+        account.record_step(members, 100, seconds(1));
     }
     account
 }
 
-fn assert_about(found: f64, expected: f64) {
-    assert!((found - expected).abs() < 1e-9, "{found} for {expected}");
+fn assert_close(actual: f64, expected: f64) {
+    assert!((actual - expected).abs() < 1e-9, "{actual} for {expected}");
 }
 
 #[test]
-fn undisturbed_steps_are_all_that_a_job_could_wish_for() {
-    let goodput = stepped(10, 4).goodput(1_000);
-    assert_about(goodput.share.unwrap(), 1.0);
-    assert_about(goodput.wall_seconds, 10.0);
-    assert_about(goodput.steps_seconds, 10.0);
+fn uninterrupted_steps_give_full_goodput() {
+    let goodput = account_with_steps(10, 4).goodput(1_000);
+    assert_close(goodput.share.unwrap(), 1.0);
+    assert_close(goodput.wall_seconds, 10.0);
+    assert_close(goodput.steps_seconds, 10.0);
 }
 
 #[test]
-fn whatever_is_no_step_lowers_it_and_is_named() {
-    let mut account = stepped(16, 4);
-    account.spend(Activity::Evaluation, seconds(1));
-    account.spend(Activity::Checkpoints, seconds(2));
-    account.spend(Activity::Recovery, seconds(3));
-    account.spend(Activity::Waiting, seconds(10));
+fn other_activities_lower_goodput_and_are_itemized() {
+    let mut account = account_with_steps(16, 4);
+    account.record(Activity::Evaluation, seconds(1));
+    account.record(Activity::Checkpoints, seconds(2));
+    account.record(Activity::Recovery, seconds(3));
+    account.record(Activity::Waiting, seconds(10));
     let goodput = account.goodput(1_600);
-    assert_about(goodput.share.unwrap(), 0.5);
+    assert_close(goodput.share.unwrap(), 0.5);
     let parts = [
         goodput.steps_seconds,
         goodput.evaluation_seconds,
@@ -45,83 +45,83 @@ fn whatever_is_no_step_lowers_it_and_is_named() {
         goodput.rework_seconds,
     ];
     for (part, expected) in parts.into_iter().zip([16.0, 1.0, 2.0, 3.0, 10.0, 0.0]) {
-        assert_about(part, expected);
+        assert_close(part, expected);
     }
-    assert_about(goodput.wall_seconds, parts.iter().sum());
+    assert_close(goodput.wall_seconds, parts.iter().sum());
 }
 
 #[test]
-fn steps_of_a_smaller_group_are_measured_by_the_largest_one() {
-    let mut account = stepped(5, 2);
+fn largest_group_sets_the_reference_rate() {
+    let mut account = account_with_steps(5, 2);
     for _ in 0..10 {
-        account.step(4, 100, Duration::from_millis(500));
+        account.record_step(4, 100, Duration::from_millis(500));
     }
-    account.step(3, 100, seconds(1));
-    // 16 steps that four workers would have made in 8 s took 11.
-    assert_about(account.goodput(1_600).share.unwrap(), 8.0 / 11.0);
+    account.record_step(3, 100, seconds(1));
+    // Four workers would have run the 16 steps in 8 s; they took 11 s.
+    assert_close(account.goodput(1_600).share.unwrap(), 8.0 / 11.0);
 }
 
 #[test]
-fn smaller_group_that_is_faster_makes_up_for_nothing() {
-    let mut account = stepped(10, 4);
+fn faster_small_group_does_not_offset_lost_time() {
+    let mut account = account_with_steps(10, 4);
     for _ in 0..10 {
-        account.step(1, 100, Duration::from_millis(500));
+        account.record_step(1, 100, Duration::from_millis(500));
     }
-    account.spend(Activity::Recovery, seconds(5));
-    assert_about(account.goodput(2_000).share.unwrap(), 0.75);
+    account.record(Activity::Recovery, seconds(5));
+    assert_close(account.goodput(2_000).share.unwrap(), 0.75);
 }
 
 #[test]
-fn time_before_the_job_trained_is_nobodys() {
-    let mut account = Account::default();
-    account.spend(Activity::Waiting, seconds(60));
-    assert_eq!(account, Account::default());
+fn time_before_training_starts_is_ignored() {
+    let mut account = TimeAccount::default();
+    account.record(Activity::Waiting, seconds(60));
+    assert_eq!(account, TimeAccount::default());
     assert_eq!(account.goodput(0), Goodput::default());
 }
 
 #[test]
-fn steps_that_are_done_again_and_the_time_without_workers_are_told_apart() {
+fn rollback_counts_rework_and_waiting_separately() {
     let reached = StepIndex(20);
-    let before = stepped(20, 4).gone_back(reached, StepIndex(15));
-    let mut after = stepped(5, 4);
-    // Its processes were gone for as long as it took to start others.
-    after.began_unix_ms = BEGAN_UNIX_MS + 20_000 + 7_000;
-    let whole = before.followed_by(&after);
-    assert_eq!(whole.began_unix_ms, BEGAN_UNIX_MS);
-    let goodput = whole.goodput(2_000);
-    assert_about(goodput.steps_seconds, 20.0);
-    assert_about(goodput.rework_seconds, 5.0);
-    assert_about(goodput.waiting_seconds, 7.0);
-    assert_about(goodput.share.unwrap(), 20.0 / 32.0);
+    let before = account_with_steps(20, 4).rolled_back(reached, StepIndex(15));
+    let mut after = account_with_steps(5, 4);
+    // Starting replacement workers took 7 s.
+    after.began_unix_ms = START_UNIX_MS + 20_000 + 7_000;
+    let combined = before.followed_by(&after);
+    assert_eq!(combined.began_unix_ms, START_UNIX_MS);
+    let goodput = combined.goodput(2_000);
+    assert_close(goodput.steps_seconds, 20.0);
+    assert_close(goodput.rework_seconds, 5.0);
+    assert_close(goodput.waiting_seconds, 7.0);
+    assert_close(goodput.share.unwrap(), 20.0 / 32.0);
 }
 
 #[test]
-fn checkpoint_that_is_newer_than_the_account_makes_no_step_vain() {
-    let account = stepped(20, 4);
-    assert_eq!(account.gone_back(StepIndex(20), StepIndex(25)), account);
-    let nothing = Account::default();
-    assert_eq!(nothing.gone_back(StepIndex(0), StepIndex(0)), nothing);
+fn rollback_to_a_newer_checkpoint_adds_no_rework() {
+    let account = account_with_steps(20, 4);
+    assert_eq!(account.rolled_back(StepIndex(20), StepIndex(25)), account);
+    let empty = TimeAccount::default();
+    assert_eq!(empty.rolled_back(StepIndex(0), StepIndex(0)), empty);
 }
 
 #[test]
-fn clocks_that_disagree_make_no_time() {
-    let before = stepped(20, 4);
-    let whole = before.followed_by(&stepped(5, 4));
-    assert_eq!(whole.spent.waiting_us, 0);
-    assert_eq!(whole.spent.total_us(), 25_000_000);
+fn overlap_from_clock_skew_adds_no_waiting_time() {
+    let before = account_with_steps(20, 4);
+    let combined = before.followed_by(&account_with_steps(5, 4));
+    assert_eq!(combined.spent.waiting_us, 0);
+    assert_eq!(combined.spent.total_us(), 25_000_000);
 }
 
 #[test]
-fn speed_of_a_large_group_is_remembered_where_a_smaller_one_goes_on() {
-    let whole = stepped(20, 4).followed_by(&stepped(5, 2));
-    assert_eq!(whole.pace.members, 4);
-    let whole = stepped(20, 2).followed_by(&stepped(5, 2));
-    assert_eq!((whole.pace.members, whole.pace.samples), (2, 2_500));
+fn appended_account_keeps_the_rate_of_the_largest_group() {
+    let combined = account_with_steps(20, 4).followed_by(&account_with_steps(5, 2));
+    assert_eq!(combined.pace.members, 4);
+    let combined = account_with_steps(20, 2).followed_by(&account_with_steps(5, 2));
+    assert_eq!((combined.pace.members, combined.pace.samples), (2, 2_500));
 }
 
 #[test]
-fn newcomer_takes_over_the_account_as_it_is() {
-    let account = Account::of_numbers(std::array::from_fn(|number| 10 + number as u64));
+fn account_round_trips_through_an_array() {
+    let account = TimeAccount::from_array(std::array::from_fn(|number| 10 + number as u64));
     assert_eq!(account.pace.members, 17);
-    assert_eq!(Account::of_numbers(account.numbers()), account);
+    assert_eq!(TimeAccount::from_array(account.as_array()), account);
 }

@@ -30,13 +30,13 @@ fn an_id_is_safe_as_a_file_name() {
 }
 
 #[test]
-fn the_longest_id_leaves_room_in_a_file_name() {
+fn id_length_is_limited() {
     assert!(job(&"a".repeat(MAX_ID_BYTES)).is_ok());
     assert!(job(&"a".repeat(MAX_ID_BYTES + 1)).is_err());
 }
 
 #[test]
-fn a_refused_id_is_named_with_its_kind() {
+fn invalid_id_error_names_the_kind_of_id() {
     let message = NodeId::try_from("a/b".to_owned()).unwrap_err().to_string();
     assert_eq!(
         message,
@@ -51,7 +51,7 @@ fn an_id_read_from_json_is_checked() {
 }
 
 #[test]
-fn an_attempt_of_a_later_term_is_later_whatever_its_counter() {
+fn attempts_compare_by_term_then_counter() {
     let attempt = |term, counter| Attempt { term, counter };
     assert!(attempt(2, 1) > attempt(1, 900));
     assert!(attempt(2, 2) > attempt(2, 1));
@@ -75,7 +75,7 @@ fn positions_compare_by_generation_then_step_then_phase() {
 }
 
 #[test]
-fn a_worker_is_shown_with_its_job_and_life() {
+fn worker_is_displayed_with_its_job_and_incarnation() {
     let worker = WorkerRef {
         job: job("fashion-1").unwrap(),
         worker: WorkerId(3),
@@ -91,14 +91,14 @@ proptest! {
     #![proptest_config(reproducible())]
 
     #[test]
-    fn any_text_is_either_an_id_or_refused(text: String) {
+    fn any_string_round_trips_or_is_rejected(text: String) {
         if let Ok(id) = job(&text) {
             prop_assert_eq!(id.to_string(), text);
         }
     }
 
     #[test]
-    fn numbers_travel_as_plain_numbers(number: u64) {
+    fn numeric_ids_serialize_as_plain_numbers(number: u64) {
         let json = serde_json::to_string(&Generation(number)).unwrap();
         prop_assert_eq!(&json, &number.to_string());
         prop_assert_eq!(serde_json::from_str::<Generation>(&json).unwrap(), Generation(number));

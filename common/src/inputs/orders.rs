@@ -1,5 +1,6 @@
-//! What the leader and an agent tell each other about inputs. Each message is the whole state, so
-//! a lost one or a new leader needs nothing but the next.
+//! Messages between the leader and an agent about staging job inputs. An input is *pinned* once its
+//! digest is committed. Each message carries the full state, so the next one recovers from a lost
+//! message or a leader change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,106 +11,99 @@ use crate::ids::{JobId, NodeId};
 /// From the leader to an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InputOrders {
-    /// Of the jobs that have workers on the node.
-    pub jobs: BTreeMap<JobId, JobOrder>,
-    /// Inputs of open jobs that the node holds or is to fetch; it must not evict them.
+    /// Orders for the jobs that have workers on the node.
+    pub jobs: BTreeMap<JobId, JobInputOrder>,
+    /// Inputs of open jobs that the node holds or must fetch. It must not evict them.
     pub pinned: BTreeSet<Digest>,
-    /// What it does for a job that it need not run.
+    /// An input to replicate, possibly for a job that does not run on this node.
     pub repair: Option<Repair>,
 }
 
-/// How a node comes by the inputs of one job.
+/// How a node obtains the inputs of one job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobOrder {
-    /// What is committed.
+pub struct JobInputOrder {
+    /// The committed digests.
     pub pins: Pins,
-    /// Kinds that one node pins for all, if the job has them.
+    /// Inputs that still need pinning, if the job has them. One node pins them for all.
     pub unpinned: Vec<InputKind>,
-    /// Whether this is that node.
+    /// Whether this node pins the `unpinned` inputs.
     pub is_pinner: bool,
-    /// Nodes that hold its inputs, or may have its files; they may include this one.
-    pub sources: Arc<[Source]>,
-    /// Whether every node has said what it holds: what no source has then is gone.
+    /// Nodes that hold the job's inputs or may have its files. May include this node.
+    pub sources: Arc<[InputSource]>,
+    /// Whether every node has reported its inputs. If so, an input that no source has is lost.
     pub all_nodes_reported: bool,
 }
 
 /// A node with an input store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
-    /// Its id.
+pub struct InputSource {
     pub node: NodeId,
     /// `host:port` of its agent.
     pub address: String,
 }
 
-/// Keeps an input safe from the loss of a disk.
+/// An order to store another copy of an input, so that it survives the loss of a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repair {
-    /// What is to come into the store.
-    pub subject: Subject,
-    /// Who held it when the repair began.
-    pub sources: Vec<Source>,
+    pub subject: RepairSubject,
+    /// The nodes that held the input when the repair started.
+    pub sources: Vec<InputSource>,
 }
 
-/// What a [`Repair`] is about.
+/// What a [`Repair`] copies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum RepairSubject {
     /// An input that too few nodes hold.
     Input(Digest),
-    /// A network that only the coordinators have, as older command lines leave it; to be pinned.
-    Network {
-        /// Whose it is.
-        job: JobId,
-        /// As its spec names it.
-        sha256: String,
-    },
+    /// A network that an older CLI uploaded only to the coordinators, and that still needs pinning.
+    Network { job: JobId, sha256: String },
 }
 
-/// What a node does next about one input.
+/// A node's next action for one input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Gets exactly this.
+pub enum StagingStep {
+    /// Fetch the input with this digest.
     Fetch(Digest),
-    /// Lists what the spec names, proposes that, and waits for a commit.
+    /// List the files that the spec refers to, propose their digest, and wait for the commit.
     Pin,
-    /// Waits for the node that does.
+    /// Wait for another node to pin the input.
     AwaitPin,
-    /// Uses what the spec names as it finds it: the cluster is too old to pin it, or the job began
-    /// to train before it could.
-    UseAsFound,
+    /// Use the spec's files as they are: the cluster version does not support pinning, or the job
+    /// started training before it did.
+    UseUnpinned,
 }
 
-impl JobOrder {
+impl JobInputOrder {
     /// What to do about the input of this kind.
     #[must_use]
-    pub fn step(&self, kind: InputKind) -> Step {
+    pub fn step(&self, kind: InputKind) -> StagingStep {
         match self.pins.get(&kind) {
-            Some(id) => Step::Fetch(*id),
-            None if !self.unpinned.contains(&kind) => Step::UseAsFound,
-            None if self.is_pinner => Step::Pin,
-            None => Step::AwaitPin,
+            Some(id) => StagingStep::Fetch(*id),
+            None if !self.unpinned.contains(&kind) => StagingStep::UseUnpinned,
+            None if self.is_pinner => StagingStep::Pin,
+            None => StagingStep::AwaitPin,
         }
     }
 }
 
-/// From an agent to the leader: first in each session, and then on every change.
+/// From an agent to the leader, at the start of each session and on every change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InputReport {
     /// The complete inputs in its store.
     pub held: BTreeSet<Digest>,
-    /// Jobs whose inputs it works on.
-    pub staging: BTreeMap<JobId, Staging>,
-    /// The repair that it was given, and why that failed.
-    pub failed: Option<(Subject, String)>,
+    /// The jobs whose inputs are being staged.
+    pub staging: BTreeMap<JobId, JobStaging>,
+    /// The assigned repair and its error, if it failed.
+    pub failed: Option<(RepairSubject, String)>,
 }
 
-/// How far a node is with the inputs of a job.
+/// A node's progress in staging a job's inputs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Staging {
-    /// None while it awaits a pin.
-    pub status: Option<super::Status>,
-    /// Changes while the work gets on.
-    pub moves: u64,
-    /// What it asks to be committed.
+pub struct JobStaging {
+    /// `None` while waiting for a pin.
+    pub status: Option<super::StagingStatus>,
+    /// Changes whenever staging makes progress.
+    pub progress_counter: u64,
+    /// Pins that the node proposes for commit.
     pub proposed: Pins,
 }

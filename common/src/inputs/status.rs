@@ -1,4 +1,4 @@
-//! How far the staging of an input is, in bytes and time left.
+//! Progress of staging (getting a job's input files onto a node), for display to users.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,22 +6,22 @@ use std::time::Duration;
 use crate::ids::NodeId;
 use crate::units::{duration, size};
 
-/// Work on an input at one moment. Displayed as `fetching the data: 1.2 GB of 4.0 GB, 25 s left`.
+/// Progress on one input. Displayed as `fetching the data: 1.2 GB of 4.0 GB, 25 s left`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    /// The stage, as a participle: "fetching the data".
+pub struct StagingStatus {
+    /// The current activity, such as "fetching the data".
     pub stage: String,
-    /// Within the stage.
+    /// Bytes processed in this stage.
     pub done_bytes: u64,
-    /// 0 where that is not known.
+    /// 0 if unknown.
     pub total_bytes: u64,
-    /// At the mean rate of the stage.
-    pub left: Option<Duration>,
-    /// The node that the bytes come from, if they come from one.
+    /// Estimated from the stage's mean rate.
+    pub time_left: Option<Duration>,
+    /// Set when fetching from another node.
     pub source: Option<NodeId>,
 }
 
-impl fmt::Display for Status {
+impl fmt::Display for StagingStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.stage)?;
         match (self.done_bytes, self.total_bytes) {
@@ -29,20 +29,21 @@ impl fmt::Display for Status {
             (done, total) if done > total => write!(f, ": {}", size(done)),
             (done, total) => write!(f, ": {} of {}", size(done), size(total)),
         }?;
-        self.left
-            .map_or(Ok(()), |left| write!(f, ", {} left", duration(left)))
+        self.time_left.map_or(Ok(()), |time_left| {
+            write!(f, ", {} left", duration(time_left))
+        })
     }
 }
 
 /// The staging of a job's inputs. Displayed as `node a is fetching the data: ...`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StagingView {
-    /// The first of the nodes that stage them.
+    /// The first of the staging nodes.
     pub node: NodeId,
-    /// How many do.
+    /// The number of staging nodes.
     pub nodes: u32,
-    /// Of the first.
-    pub status: Status,
+    /// The progress of `node`.
+    pub status: StagingStatus,
 }
 
 impl fmt::Display for StagingView {

@@ -13,7 +13,7 @@ fn generation(number: u64, parent: u64, start: u64) -> LedgerGeneration {
     }
 }
 
-fn end(epoch: u32, step: u64) -> LedgerEpoch {
+fn epoch_end(epoch: u32, step: u64) -> LedgerEpoch {
     LedgerEpoch {
         step: StepIndex(step),
         sums: EpochSums {
@@ -24,13 +24,13 @@ fn end(epoch: u32, step: u64) -> LedgerEpoch {
     }
 }
 
-/// Two epochs of ten steps, with a loss after 4 steps, and one step of which only the newest generation's doing counts.
+/// A valid ledger of two epochs of ten steps, with new generations after steps 4 and 15.
 fn ledger() -> Ledger {
     Ledger {
         fork: None,
         comparable_until: None,
         samples: SAMPLES,
-        is_of_entries: false,
+        is_resampled: false,
         may_end_early: false,
         global_batch: 10,
         data_shards: 2,
@@ -41,7 +41,7 @@ fn ledger() -> Ledger {
             generation(3, 2, 15),
         ],
         forgotten_epochs: 0,
-        ends: vec![end(0, 10), end(1, 20)],
+        ends: vec![epoch_end(0, 10), epoch_end(1, 20)],
         reached: StepIndex(20),
         is_finished: true,
         skipped_steps: Vec::new(),
@@ -55,7 +55,7 @@ fn findings(ledger: &Ledger) -> String {
 }
 
 #[test]
-fn job_may_be_finished_before_its_last_epoch_only_where_its_spec_lets_it() {
+fn finishing_early_requires_early_stopping_and_a_complete_epoch() {
     let early = Ledger {
         epochs: 5,
         may_end_early: true,
@@ -66,59 +66,65 @@ fn job_may_be_finished_before_its_last_epoch_only_where_its_spec_lets_it() {
         reached: StepIndex(15),
         ..early.clone()
     };
-    let unasked = Ledger {
+    let without_early_stopping = Ledger {
         may_end_early: false,
         ..early
     };
-    for ledger in [within_an_epoch, unasked] {
-        let found = findings(&ledger);
-        assert!(found.contains("its 5 epochs have 50"), "{found}");
+    for ledger in [within_an_epoch, without_early_stopping] {
+        let messages = findings(&ledger);
+        assert!(messages.contains("its 5 epochs have 50"), "{messages}");
     }
 }
 
 #[test]
-fn whole_history_is_proven_with_its_parts() {
+fn valid_ledger_passes_and_lists_contributions() {
     let audit = ledger().audit().unwrap();
     assert!(audit.is_clean(), "{:?}", audit.findings);
     assert_eq!(
         (audit.proven_epochs, audit.proven_samples),
         (2, 2 * SAMPLES)
     );
-    let parts: Vec<_> = audit
+    let contributions: Vec<_> = audit
         .history
         .iter()
-        .map(|part| (part.generation.0, part.start.0, part.end.0))
+        .map(|contribution| {
+            (
+                contribution.generation.0,
+                contribution.start.0,
+                contribution.end.0,
+            )
+        })
         .collect();
-    assert_eq!(parts, [(1, 0, 4), (2, 4, 15), (3, 15, 20)]);
+    assert_eq!(contributions, [(1, 0, 4), (2, 4, 15), (3, 15, 20)]);
     assert_eq!((audit.rework_steps, audit.restores), (0, 0));
 }
 
 #[test]
-fn what_was_abandoned_is_rework_and_no_part_of_the_history() {
+fn rolled_back_steps_count_as_rework_not_history() {
     let mut ledger = ledger();
-    let mut point = generation(3, 1, 10);
-    point.restored = Some("nobody is left".to_owned());
-    point.reached = Some(StepIndex(17));
+    let mut rollback = generation(3, 1, 10);
+    rollback.restored = Some("nobody is left".to_owned());
+    rollback.reached = Some(StepIndex(17));
     ledger.generations = vec![
         generation(1, 0, 0),
         generation(2, 1, 12),
-        point,
+        rollback,
         generation(4, 3, 10),
     ];
     let audit = ledger.audit().unwrap();
     assert!(audit.is_clean(), "{:?}", audit.findings);
     assert_eq!(audit.abandoned, [Generation(2)]);
     assert_eq!((audit.rework_steps, audit.restores), (7, 1));
-    let parts: Vec<_> = audit
+    let contributions: Vec<_> = audit
         .history
         .iter()
-        .map(|part| (part.generation.0, part.end.0))
+        .map(|contribution| (contribution.generation.0, contribution.end.0))
         .collect();
-    assert_eq!(parts, [(1, 10), (4, 20)]);
+    assert_eq!(contributions, [(1, 10), (4, 20)]);
 }
 
 #[test]
-fn sample_that_was_counted_twice_is_found() {
+fn duplicated_sample_is_detected() {
     let mut ledger = ledger();
     ledger.ends[1].sums.samples += 1;
     ledger.ends[1].sums.hash_sum = ledger.ends[1].sums.hash_sum.wrapping_add(sample_hash(7));
@@ -129,7 +135,7 @@ fn sample_that_was_counted_twice_is_found() {
 }
 
 #[test]
-fn sample_that_was_left_out_is_found() {
+fn missing_sample_is_detected() {
     let mut ledger = ledger();
     ledger.ends[0].sums.samples -= 1;
     assert_eq!(
@@ -139,7 +145,7 @@ fn sample_that_was_left_out_is_found() {
 }
 
 #[test]
-fn sample_that_took_the_place_of_another_is_found() {
+fn substituted_sample_is_detected() {
     let mut ledger = ledger();
     let swapped = sample_hash(7).wrapping_sub(sample_hash(8));
     ledger.ends[0].sums.hash_sum = ledger.ends[0].sums.hash_sum.wrapping_add(swapped);
@@ -150,23 +156,23 @@ fn sample_that_took_the_place_of_another_is_found() {
 }
 
 #[test]
-fn epoch_that_is_missing_or_there_twice_is_found() {
+fn missing_or_duplicated_epoch_is_detected() {
     let mut missing = ledger();
     missing.ends.remove(0);
     assert_eq!(
         findings(&missing),
         "the end of epoch 0 is recorded 0 times instead of once"
     );
-    let mut twice = ledger();
-    twice.ends.push(end(1, 20));
+    let mut duplicated = ledger();
+    duplicated.ends.push(epoch_end(1, 20));
     assert_eq!(
-        findings(&twice),
+        findings(&duplicated),
         "the end of epoch 1 is recorded 2 times instead of once"
     );
 }
 
 #[test]
-fn history_that_does_not_begin_at_the_beginning_is_found() {
+fn history_that_misses_the_first_step_is_detected() {
     let mut ledger = ledger();
     ledger.generations.remove(0);
     assert_eq!(
@@ -178,7 +184,7 @@ fn history_that_does_not_begin_at_the_beginning_is_found() {
 }
 
 #[test]
-fn generation_that_begins_after_its_child_is_found() {
+fn generation_that_starts_after_its_child_is_detected() {
     let mut ledger = ledger();
     ledger.generations[1].start = StepIndex(16);
     assert!(
@@ -189,7 +195,7 @@ fn generation_that_begins_after_its_child_is_found() {
 }
 
 #[test]
-fn job_that_ended_early_is_found_and_one_that_goes_on_is_not() {
+fn missing_steps_are_reported_only_for_a_finished_job() {
     let mut ledger = ledger();
     ledger.reached = StepIndex(18);
     ledger.ends.pop();
@@ -208,7 +214,7 @@ fn job_that_ended_early_is_found_and_one_that_goes_on_is_not() {
 }
 
 #[test]
-fn job_that_did_not_begin_is_clean() {
+fn unstarted_job_is_clean() {
     let mut ledger = ledger();
     ledger.generations.clear();
     ledger.ends.clear();
@@ -219,20 +225,20 @@ fn job_that_did_not_begin_is_clean() {
 }
 
 #[test]
-fn epochs_that_were_forgotten_count_as_the_oldest_that_is_known() {
-    let mut long = ledger();
-    (long.forgotten_epochs, long.ends) = (1, vec![end(1, 20)]);
-    let audit = long.audit().unwrap();
+fn pruned_epochs_count_as_proven() {
+    let mut pruned = ledger();
+    (pruned.forgotten_epochs, pruned.ends) = (1, vec![epoch_end(1, 20)]);
+    let audit = pruned.audit().unwrap();
     assert!(audit.is_clean(), "{:?}", audit.findings);
     assert_eq!(
         (audit.proven_epochs, audit.proven_samples),
         (2, 2 * SAMPLES)
     );
-    long.forgotten_epochs = 0;
-    assert!(findings(&long).contains("the end of epoch 0 is recorded 0 times"));
+    pruned.forgotten_epochs = 0;
+    assert!(findings(&pruned).contains("the end of epoch 0 is recorded 0 times"));
 }
 
-fn restored(number: u64, start: u64, reason: &str) -> LedgerGeneration {
+fn rollback_generation(number: u64, start: u64, reason: &str) -> LedgerGeneration {
     LedgerGeneration {
         restored: Some(reason.to_owned()),
         reached: Some(StepIndex(start)),
@@ -240,12 +246,16 @@ fn restored(number: u64, start: u64, reason: &str) -> LedgerGeneration {
     }
 }
 
-/// A finished job that adopted the checkpoint after five epochs, with records of these epochs.
-fn recovered(epochs: u32, recorded: impl IntoIterator<Item = u32>) -> Ledger {
-    let record = |epoch| end(epoch, u64::from(epoch + 1) * 10);
+/// A finished job that was recovered from its checkpoint after five epochs. Only the `recorded`
+/// epochs have records.
+fn recovered_ledger(epochs: u32, recorded: impl IntoIterator<Item = u32>) -> Ledger {
+    let record = |epoch| epoch_end(epoch, u64::from(epoch + 1) * 10);
     Ledger {
         epochs,
-        generations: vec![generation(1, 0, 0), restored(1_003, 50, RECOVERY_REASON)],
+        generations: vec![
+            generation(1, 0, 0),
+            rollback_generation(1_003, 50, RECOVERY_REASON),
+        ],
         ends: recorded.into_iter().map(record).collect(),
         reached: StepIndex(u64::from(epochs) * 10),
         ..ledger()
@@ -259,21 +269,29 @@ fn losses_and_violations(ledger: &Ledger) -> (u64, bool) {
 
 #[test]
 fn records_lost_in_a_recovery_are_neither_proof_nor_violation() {
-    let ledger = recovered(6, [0, 1, 4, 5]);
+    let ledger = recovered_ledger(6, [0, 1, 4, 5]);
     assert_eq!(losses_and_violations(&ledger), (2, false));
     assert_eq!(
         findings(&ledger),
         "the records of 2 epochs (from 2 to 3) were lost in a recovery of the cluster"
     );
-    assert_eq!(findings(&recovered(6, 0..6)), "");
+    assert_eq!(findings(&recovered_ledger(6, 0..6)), "");
 }
 
 #[test]
 fn recovery_excuses_no_other_missing_or_wrong_record() {
-    let mut wrong = recovered(6, [0, 1, 4, 5]);
-    wrong.ends[2].sums.samples += 1;
-    let (before, after) = (recovered(6, [1, 4, 5]), recovered(6, [0, 1, 4]));
-    for ledger in [wrong, before, after, recovered(6, [0, 1, 4, 4, 5])] {
+    let mut wrong_sum = recovered_ledger(6, [0, 1, 4, 5]);
+    wrong_sum.ends[2].sums.samples += 1;
+    let (missing_before_gap, missing_after_gap) = (
+        recovered_ledger(6, [1, 4, 5]),
+        recovered_ledger(6, [0, 1, 4]),
+    );
+    for ledger in [
+        wrong_sum,
+        missing_before_gap,
+        missing_after_gap,
+        recovered_ledger(6, [0, 1, 4, 4, 5]),
+    ] {
         assert_eq!(losses_and_violations(&ledger), (2, true), "{ledger:?}");
     }
 }
@@ -281,26 +299,26 @@ fn recovery_excuses_no_other_missing_or_wrong_record() {
 #[test]
 fn lost_records_are_excused_until_their_epochs_are_repeated() {
     for (start, expected) in [(50, (2, false)), (35, (1, true)), (0, (0, true))] {
-        let mut ledger = recovered(6, [0, 1, 4, 5]);
+        let mut ledger = recovered_ledger(6, [0, 1, 4, 5]);
         ledger
             .generations
-            .push(restored(1_004, start, "all workers were lost"));
+            .push(rollback_generation(1_004, start, "all workers were lost"));
         assert_eq!(losses_and_violations(&ledger), expected, "{start}");
     }
 }
 
 #[test]
 fn each_recovery_loses_its_own_records() {
-    let mut ledger = recovered(9, [0, 1, 4, 5, 8]);
+    let mut ledger = recovered_ledger(9, [0, 1, 4, 5, 8]);
     ledger
         .generations
-        .push(restored(2_005, 85, RECOVERY_REASON));
+        .push(rollback_generation(2_005, 85, RECOVERY_REASON));
     assert_eq!(losses_and_violations(&ledger), (4, false));
 }
 
 #[test]
-fn records_that_expire_behind_lost_ones_are_no_violation() {
-    let mut ledger = recovered(1_100, 100..1_100);
+fn expired_records_after_a_recovery_gap_are_not_violations() {
+    let mut ledger = recovered_ledger(1_100, 100..1_100);
     ledger.forgotten_epochs = 1;
     assert_eq!(losses_and_violations(&ledger), (99, false));
     ledger.ends.remove(0);

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::property_tests::reproducible;
 
-fn whole_order(seed: u64, epoch: u32, samples: u64) -> Vec<u64> {
+fn permutation(seed: u64, epoch: u32, samples: u64) -> Vec<u64> {
     let order = SampleOrder::new(seed, EpochIndex(epoch), samples);
     (0..samples)
         .map(|position| order.sample_at(position))
@@ -15,32 +15,32 @@ proptest! {
 
     #[test]
     fn every_sample_has_exactly_one_position(seed: u64, epoch: u32, samples in 0u64..3_000) {
-        let mut order = whole_order(seed, epoch, samples);
+        let mut order = permutation(seed, epoch, samples);
         order.sort_unstable();
         prop_assert_eq!(order, (0..samples).collect::<Vec<_>>());
     }
 
     #[test]
-    fn epochs_and_seeds_have_orders_of_their_own(seed: u64, epoch in 0u32..1_000_000, samples in 100u64..1_000) {
-        let order = whole_order(seed, epoch, samples);
-        prop_assert_ne!(&order, &whole_order(seed, epoch + 1, samples));
-        prop_assert_ne!(&order, &whole_order(seed.wrapping_add(1), epoch, samples));
+    fn order_differs_between_epochs_and_seeds(seed: u64, epoch in 0u32..1_000_000, samples in 100u64..1_000) {
+        let order = permutation(seed, epoch, samples);
+        prop_assert_ne!(&order, &permutation(seed, epoch + 1, samples));
+        prop_assert_ne!(&order, &permutation(seed.wrapping_add(1), epoch, samples));
         prop_assert_ne!(&order, &(0..samples).collect::<Vec<_>>());
     }
 
     #[test]
-    fn positions_of_huge_datasets_lead_into_the_dataset(seed: u64, samples in 1u64.., position: u64) {
+    fn samples_of_huge_datasets_stay_in_range(seed: u64, samples in 1u64.., position: u64) {
         let order = SampleOrder::new(seed, EpochIndex(0), samples);
         prop_assert!(order.sample_at(position % samples) < samples);
     }
 }
 
-/// These values were computed by an independent implementation. A change of the order breaks every checkpoint that was
-/// written in the middle of an epoch, and every published hash of weights.
+/// These values were computed by an independent implementation. A change of the order breaks every
+/// checkpoint that was written in the middle of an epoch, and every published hash of weights.
 #[test]
 fn the_order_never_changes() {
-    assert_eq!(whole_order(42, 0, 10), [9, 3, 1, 5, 8, 6, 2, 4, 7, 0]);
-    assert_eq!(whole_order(42, 1, 10), [9, 7, 2, 1, 3, 0, 6, 8, 4, 5]);
+    assert_eq!(permutation(42, 0, 10), [9, 3, 1, 5, 8, 6, 2, 4, 7, 0]);
+    assert_eq!(permutation(42, 1, 10), [9, 7, 2, 1, 3, 0, 6, 8, 4, 5]);
     let order = SampleOrder::new(7, EpochIndex(3), 60_000);
     let positions = [0, 1, 2, 29_999, 59_999];
     assert_eq!(
@@ -60,7 +60,7 @@ fn the_order_never_changes() {
 }
 
 #[test]
-fn the_hashes_of_the_accounting_never_change() {
+fn sample_hashes_never_change() {
     assert_eq!(
         [0, 1, 2].map(mix),
         [0, 0x5692_161d_100b_05e5, 0xdbd2_3897_3a2b_148a]
@@ -74,22 +74,22 @@ fn the_hashes_of_the_accounting_never_change() {
 }
 
 #[test]
-fn over_many_seeds_each_position_gets_each_sample_about_equally_often() {
+fn order_is_roughly_uniform_across_seeds() {
     let mut counts = [[0u32; 10]; 10];
     for seed in 0..10_000 {
-        for (position, sample) in whole_order(seed, 0, 10).into_iter().enumerate() {
+        for (position, sample) in permutation(seed, 0, 10).into_iter().enumerate() {
             counts[position][usize::try_from(sample).unwrap()] += 1;
         }
     }
-    let all = counts.iter().flatten();
+    let cells = counts.iter().flatten();
     assert!(
-        all.clone().all(|count| (850..1_150).contains(count)),
+        cells.clone().all(|count| (850..1_150).contains(count)),
         "{counts:?}"
     );
 }
 
 #[test]
 #[should_panic(expected = "position 10 of an epoch of 10 samples")]
-fn a_position_after_the_epoch_is_an_error_of_the_caller() {
+fn out_of_range_position_panics() {
     let _ = SampleOrder::new(0, EpochIndex(0), 10).sample_at(10);
 }

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::property_tests::reproducible;
 
-/// Any epoch that a spec can describe and that may be cut.
+/// Generates valid `(samples, global_batch, data_shards)`.
 fn plans() -> impl Strategy<Value = (u64, u64, u32)> {
     (2u64..5_000, 1u64..600, 1u32..40).prop_filter("can be cut", |(samples, batch, shards)| {
         *batch >= MIN_SHARD_SAMPLES * u64::from(*shards)
@@ -11,7 +11,7 @@ fn plans() -> impl Strategy<Value = (u64, u64, u32)> {
     })
 }
 
-fn least_and_most(sizes: impl Iterator<Item = u64> + Clone) -> (u64, u64) {
+fn min_and_max(sizes: impl Iterator<Item = u64> + Clone) -> (u64, u64) {
     (sizes.clone().min().unwrap(), sizes.max().unwrap())
 }
 
@@ -44,28 +44,28 @@ proptest! {
     #[test]
     fn batches_differ_by_one_sample_and_so_do_the_shards_of_a_step((samples, batch, shards) in plans()) {
         let plan = EpochPlan::new(samples, batch, shards).unwrap();
-        let (least, most) = least_and_most((0..plan.steps()).map(|step| size(plan.batch(step))));
-        prop_assert!(most - least <= 1);
-        prop_assert!(most <= batch || plan.steps() < samples.div_ceil(batch));
+        let (min, max) = min_and_max((0..plan.steps()).map(|step| size(plan.batch(step))));
+        prop_assert!(max - min <= 1);
+        prop_assert!(max <= batch || plan.steps() < samples.div_ceil(batch));
         for step in 0..plan.steps() {
-            let (least, most) = least_and_most((0..shards).map(|shard| size(plan.shard(step, ShardIndex(shard)))));
-            prop_assert!(most - least <= 1);
-            prop_assert!(least >= MIN_SHARD_SAMPLES);
-            prop_assert!(most <= plan.largest_shard());
+            let (min, max) = min_and_max((0..shards).map(|shard| size(plan.shard(step, ShardIndex(shard)))));
+            prop_assert!(max - min <= 1);
+            prop_assert!(min >= MIN_SHARD_SAMPLES);
+            prop_assert!(max <= plan.largest_shard());
         }
     }
 
     #[test]
-    fn a_refused_plan_says_what_would_do(samples in 0u64..3_000, batch in 0u64..200, shards in 0u32..40) {
+    fn plan_error_suggests_the_largest_valid_shard_count(samples in 0u64..3_000, batch in 0u64..200, shards in 0u32..40) {
         let retry = |batch, shards| EpochPlan::new(samples, batch, shards);
         match retry(batch, shards) {
             Ok(_) => {}
             Err(PlanError::NoBatch { .. }) => prop_assert!(samples < MIN_SHARD_SAMPLES),
             Err(PlanError::TooFewSamples { .. }) => {
                 prop_assert!(retry(samples, shards).is_err(), "one step with all samples");
-                let most = u32::try_from(samples / MIN_SHARD_SAMPLES).unwrap();
-                prop_assert!(retry(samples, most).is_ok());
-                prop_assert!(retry(samples, most + 1).is_err());
+                let max = u32::try_from(samples / MIN_SHARD_SAMPLES).unwrap();
+                prop_assert!(retry(samples, max).is_ok());
+                prop_assert!(retry(samples, max + 1).is_err());
             }
         }
     }
@@ -75,9 +75,9 @@ proptest! {
         let owned: Vec<Vec<ShardIndex>> = (0..world).map(|rank| owned_shards(shards, world, Rank(rank))).collect();
         let all: Vec<ShardIndex> = (0..shards).map(ShardIndex).collect();
         prop_assert_eq!(owned.concat(), all);
-        let (least, most) = least_and_most(owned.iter().map(|own| own.len() as u64));
-        prop_assert!(most - least <= 1);
-        prop_assert!(least >= 1 || world > shards);
+        let (min, max) = min_and_max(owned.iter().map(|own| own.len() as u64));
+        prop_assert!(max - min <= 1);
+        prop_assert!(min >= 1 || world > shards);
     }
 
     #[test]
@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[test]
-fn fashion_mnist_in_batches_of_128_is_cut_as_the_design_says() {
+fn fashion_mnist_splits_into_469_balanced_batches() {
     let plan = EpochPlan::new(60_000, 128, 4).unwrap();
     assert_eq!(
         (plan.steps(), plan.samples(), plan.largest_shard()),
@@ -109,19 +109,19 @@ fn epoch_whose_shards_would_be_too_small_has_one_step_fewer() {
 }
 
 #[test]
-fn refusals_name_the_numbers_and_the_way_out() {
-    let refused = |samples, batch, shards| {
+fn plan_errors_include_the_numbers_and_a_hint() {
+    let message = |samples, batch, shards| {
         EpochPlan::new(samples, batch, shards)
             .unwrap_err()
             .to_string()
     };
     assert_eq!(
-        refused(15, 16, 8),
+        message(15, 16, 8),
         "15 samples cannot be cut into 8 data shards of at least 2 samples, which BatchNorm needs, whatever the batch: \
          lower training.data_shards to 7 or fewer"
     );
     assert_eq!(
-        refused(0, 16, 8),
+        message(0, 16, 8),
         "the training split has 0 samples, fewer than the 2 that BatchNorm needs"
     );
 }

@@ -1,4 +1,4 @@
-//! One fault: when, what, whom, and for how long.
+//! One fault in a `convoy chaos` scenario: its trigger, action, target and duration.
 
 use std::fmt;
 
@@ -9,60 +9,60 @@ use serde::{Deserialize, Serialize};
 use super::{DAY_S, MAX_FAULT_S};
 use crate::ids::NodeId;
 
-/// Something that goes wrong on purpose.
+/// A fault to inject.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct FaultSpec {
-    /// Seconds after the job's first step.
+    /// Inject this many seconds after the job's first step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.0, max = DAY_S))]
     pub at_s: Option<f64>,
-    /// Completed steps.
+    /// Inject after this many steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000_000))]
     pub at_step: Option<u64>,
-    /// Completed epochs.
+    /// Inject after this many epochs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub at_epoch: Option<u32>,
-    /// Before the job is submitted, or as soon as its target exists. Such faults happen in the
-    /// order in which they are written.
+    /// Inject before the job is submitted, or as soon as the target exists. Such faults run in file
+    /// order.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[garde(skip)]
     pub at_start: bool,
-    /// What happens.
+    /// The kind of fault.
     #[garde(skip)]
     pub action: Action,
-    /// Whom it happens to. What happens to a whole node happens to the one on which the worker runs.
+    /// What the fault hits. A node-wide action on a worker applies to the worker's node.
     #[serde(default)]
     #[garde(skip)]
     pub target: Target,
-    /// Of the worker that is meant; any of them otherwise.
+    /// Rank of the target worker. Default: any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(skip)]
     pub rank: Option<u32>,
-    /// Name of the node that is meant; any of them otherwise.
+    /// Name of the target node. Default: any.
     #[schemars(with = "Option<String>", extend("format" = "node-id"))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(skip)]
     pub node: Option<NodeId>,
-    /// Seconds until it is over by itself.
+    /// Duration of the fault in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.1, max = MAX_FAULT_S))]
     pub for_s: Option<f64>,
-    /// The connections that are cut or slow.
+    /// The connections to cut or slow down.
     #[serde(default)]
     #[garde(skip)]
     pub links: Links,
-    /// Milliseconds that a slow link adds to each way of every message.
+    /// Latency in milliseconds that a slow link adds in each direction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 60_000))]
     pub delay_ms: Option<u64>,
-    /// Most bytes a second of each connection of a slow link.
+    /// Bandwidth limit of each connection on a slow link, in bytes per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1_000, max = 1_000_000_000))]
     pub bytes_per_s: Option<u64>,
-    /// Mebibytes that are left on a full disk. Default: none.
+    /// Mebibytes to leave free when filling a disk. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(max = 1 << 30))]
     pub leave_mib: Option<u64>,
@@ -72,27 +72,30 @@ pub struct FaultSpec {
     pub workers: Option<u32>,
 }
 
-/// What happens.
+/// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// SIGKILL: to a worker's process, to a coordinator, or to a node's agent, whose workers die with it.
+    /// SIGKILL: to a worker's process, to a coordinator, or to a node's agent, whose workers die
+    /// with it.
     Kill,
-    /// SIGSTOP, and SIGCONT after `for_s`: it is silent, and its connections stay open.
+    /// SIGSTOP, then SIGCONT after `for_s`. The target is silent, but its connections stay open.
     Pause,
-    /// Ends pauses, cut and slow links, and full disks before their time, on all nodes that `target` can mean.
+    /// Ends pauses, link faults and full disks early, on all nodes that match `target`.
     Resume,
-    /// Nothing arrives any more on its links, and nobody is told. A coordinator loses only the other coordinators.
+    /// Silently drops the target's traffic. A coordinator is cut off only from the other
+    /// coordinators.
     Partition,
-    /// Its links are slow.
+    /// Slows down the target's links.
     Slow,
     /// Flips bits in the newest checkpoint.
     DamageCheckpoint,
-    /// Takes the room on the disk that holds the checkpoints.
+    /// Fills the disk that holds the checkpoints.
     FillDisk,
-    /// Lets all workers leave a node, until `for_s` is over.
+    /// Drains a node for `for_s`.
     Drain,
-    /// Brings another node into a cluster that was started for the scenario; elsewhere it ends a drain of the scenario's own.
+    /// Adds a node to a cluster started for the scenario. In other clusters, ends one of the
+    /// scenario's drains.
     Add,
     /// Submits the same spec with high priority once all workers train, and cancels that job when
     /// it has trained for `for_s`.
@@ -102,26 +105,27 @@ pub enum Action {
     ReplaceDisk,
 }
 
-/// Whom it happens to.
+/// What a fault hits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
     /// A worker that trains.
     #[default]
     Worker,
-    /// A worker that gets ready to join the others; it is waited for.
+    /// A worker that is preparing to join. The fault waits until there is one.
     Newcomer,
     /// All workers of the job at once.
     AllWorkers,
     /// A node: its agent and all that runs there.
     Node,
-    /// A node from which another one is fetching an input of the job; it is waited for.
+    /// A node that is serving an input of the job to another node. The fault waits until there is
+    /// one.
     Source,
-    /// A node that is fetching an input of the job; it is waited for.
+    /// A node that is fetching an input of the job. The fault waits until there is one.
     Receiver,
     /// The leading coordinator.
     Leader,
-    /// Another coordinator.
+    /// A coordinator other than the leader.
     Follower,
 }
 
@@ -129,7 +133,7 @@ pub enum Target {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Links {
-    /// To everyone.
+    /// All connections.
     #[default]
     All,
     /// To the workers of other nodes.
@@ -157,7 +161,6 @@ impl fmt::Display for Action {
 }
 
 impl Target {
-    /// Whether it is a coordinator.
     #[must_use]
     pub fn is_coordinator(self) -> bool {
         match self {
@@ -171,7 +174,6 @@ impl Target {
         }
     }
 
-    /// Whether it is a whole node.
     #[must_use]
     pub fn is_node(self) -> bool {
         matches!(self, Self::Node | Self::Source | Self::Receiver)
@@ -179,9 +181,9 @@ impl Target {
 }
 
 impl FaultSpec {
-    /// Milliseconds until it is over by itself; 0 for what does not last.
+    /// Returns 0 for instantaneous faults.
     #[must_use]
-    pub fn lasts_ms(&self) -> u64 {
+    pub fn duration_ms(&self) -> u64 {
         (self.for_s.unwrap_or(0.0) * 1e3) as u64
     }
 }

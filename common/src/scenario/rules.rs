@@ -1,25 +1,26 @@
-//! What no single key of a scenario can say.
+//! Cross-field validation of a `convoy chaos` scenario: cluster size, and each fault's trigger,
+//! action and target.
 
 use super::{Action, FaultSpec, Links, Scenario, Target};
 use crate::document::{Finding, KeyPath};
 use crate::scheduling::WorkerRange;
 
-/// Every rule that the scenario breaks. Values may be out of range: each check bears that.
+/// Returns all violations. Every check must tolerate out-of-range values.
 pub(super) fn check(scenario: &Scenario) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(cluster(scenario));
-    findings.extend(something_happens(scenario));
-    findings.extend(range(scenario));
+    findings.extend(check_cluster(scenario));
+    findings.extend(check_has_faults(scenario));
+    findings.extend(check_worker_range(scenario));
     for (index, fault) in scenario.fault.iter().enumerate() {
-        let at = path("fault").index(index);
-        findings.extend(moment(fault, &at));
-        findings.extend(fits(fault, scenario, &at));
+        let fault_path = path("fault").index(index);
+        findings.extend(check_one_trigger(fault, &fault_path));
+        findings.extend(check_fault(fault, scenario, &fault_path));
     }
     let random = scenario.random.iter().flat_map(|random| &random.faults);
     for (index, fault) in random.enumerate() {
-        let at = path("random.faults").index(index);
-        findings.extend(no_moment(fault, &at));
-        findings.extend(fits(fault, scenario, &at));
+        let fault_path = path("random.faults").index(index);
+        findings.extend(check_no_trigger(fault, &fault_path));
+        findings.extend(check_fault(fault, scenario, &fault_path));
     }
     findings
 }
@@ -28,7 +29,7 @@ fn path(text: &str) -> KeyPath {
     KeyPath::parse(text)
 }
 
-fn cluster(scenario: &Scenario) -> Vec<Finding> {
+fn check_cluster(scenario: &Scenario) -> Vec<Finding> {
     let workers = scenario.job.workers;
     let Some(size) = scenario.cluster else {
         return Vec::new();
@@ -55,83 +56,83 @@ fn cluster(scenario: &Scenario) -> Vec<Finding> {
     findings
 }
 
-fn range(scenario: &Scenario) -> Option<Finding> {
+fn check_worker_range(scenario: &Scenario) -> Option<Finding> {
     let workers = WorkerRange {
         min: scenario.job.min_workers,
         max: scenario.job.workers,
     };
-    let error = workers.ordered().err()?;
+    let error = workers.validated().err()?;
     Some(Finding::value(path("job.min_workers"), error.to_string()))
 }
 
-fn something_happens(scenario: &Scenario) -> Option<Finding> {
+fn check_has_faults(scenario: &Scenario) -> Option<Finding> {
     (scenario.fault.is_empty() && scenario.random.is_none()).then(|| {
         Finding::value(path("fault"), "nothing happens in this scenario")
             .note("add a [[fault]], or [random]")
     })
 }
 
-fn moment(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
-    let given = [
+fn check_one_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
+    let is_set = [
         fault.at_s.is_some(),
         fault.at_step.is_some(),
         fault.at_epoch.is_some(),
         fault.at_start,
     ];
-    match given.iter().filter(|given| **given).count() {
+    match is_set.iter().filter(|is_set| **is_set).count() {
         1 => None,
         0 => Some(
-            Finding::value(at.clone(), "it is not said when this happens")
+            Finding::value(fault_path.clone(), "it is not said when this happens")
                 .note("set one of at_s, at_step, at_epoch, at_start"),
         ),
         _ => Some(Finding::value(
-            at.clone(),
+            fault_path.clone(),
             "only one of at_s, at_step, at_epoch and at_start can say when this happens",
         )),
     }
 }
 
-fn no_moment(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
-    let given = [
+fn check_no_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
+    let is_set = [
         ("at_s", fault.at_s.is_some()),
         ("at_step", fault.at_step.is_some()),
         ("at_epoch", fault.at_epoch.is_some()),
         ("at_start", fault.at_start),
     ];
-    let (key, _) = given.into_iter().find(|(_, given)| *given)?;
+    let (key, _) = is_set.into_iter().find(|(_, is_set)| *is_set)?;
     let reason = "chance decides when this happens";
-    Some(Finding::key(at.key(key), reason).note("a [[fault]] has a time of its own"))
+    Some(Finding::key(fault_path.key(key), reason).note("a [[fault]] has a time of its own"))
 }
 
-/// Action, target and the other keys fit together.
-fn fits(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Vec<Finding> {
-    let mut findings = misplaced(fault, at);
-    findings.extend(lasts(fault, at));
+/// Checks that a fault's action, target and other keys are compatible.
+fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> Vec<Finding> {
+    let mut findings = check_conditional_keys(fault, fault_path);
+    findings.extend(check_duration(fault, fault_path));
     if fault.target.is_coordinator() {
-        findings.extend(fits_coordinator(fault, scenario, at));
+        findings.extend(check_coordinator_fault(fault, scenario, fault_path));
     }
     if fault.action == Action::Pause && fault.target.is_node() {
         let reason = "pause happens to workers and coordinators";
         findings.push(
-            Finding::value(at.key("target"), reason)
+            Finding::value(fault_path.key("target"), reason)
                 .note("set action = \"partition\" for a node of which nothing arrives"),
         );
     }
     if fault.action == Action::ReplaceDisk {
-        findings.extend(fits_disk_replacement(fault, scenario, at));
+        findings.extend(check_disk_replacement(fault, scenario, fault_path));
     }
     let is_slow = fault.action == Action::Slow;
     if is_slow && fault.delay_ms.is_none() && fault.bytes_per_s.is_none() {
         findings.push(
-            Finding::value(at.clone(), "it is not said how slow the links are")
+            Finding::value(fault_path.clone(), "it is not said how slow the links are")
                 .note("set delay_ms, bytes_per_s or both"),
         );
     }
     findings
 }
 
-/// What lasts has an end, and what doesn't has none.
-fn lasts(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
+/// Lasting actions require `for_s`, and instantaneous ones forbid it.
+fn check_duration(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
     let action = fault.action;
     match action {
         Action::Pause
@@ -141,45 +142,51 @@ fn lasts(fault: &FaultSpec, at: &KeyPath) -> Option<Finding> {
         | Action::UrgentJob
         | Action::Drain => {
             fault.for_s.is_none().then(|| {
-                Finding::value(at.clone(), format!("{action} needs an end"))
+                Finding::value(fault_path.clone(), format!("{action} needs an end"))
                     .note("set for_s, in seconds: nobody may be there to end it, and the job may wait for that")
             })
         }
         Action::Kill | Action::Resume | Action::DamageCheckpoint | Action::Add | Action::ReplaceDisk => {
-            let key = || Finding::key(at.key("for_s"), format!("{action} does not last"));
+            let key = || Finding::key(fault_path.key("for_s"), format!("{action} does not last"));
             fault.for_s.is_some().then(key)
         }
     }
 }
 
-/// Keys that only go with others.
-fn misplaced(fault: &FaultSpec, at: &KeyPath) -> Vec<Finding> {
-    let is = |action| fault.action == action;
+/// Reports keys that require a different action or target.
+fn check_conditional_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Finding> {
+    let action_is = |action| fault.action == action;
     let slow = "action = \"slow\"";
+    // (key, is set, is allowed, what it requires)
     let keys = [
-        ("delay_ms", fault.delay_ms.is_some(), is(Action::Slow), slow),
+        (
+            "delay_ms",
+            fault.delay_ms.is_some(),
+            action_is(Action::Slow),
+            slow,
+        ),
         (
             "bytes_per_s",
             fault.bytes_per_s.is_some(),
-            is(Action::Slow),
+            action_is(Action::Slow),
             slow,
         ),
         (
             "links",
             fault.links != Links::All,
-            is(Action::Slow) || is(Action::Partition),
+            action_is(Action::Slow) || action_is(Action::Partition),
             "action = \"partition\" and action = \"slow\"",
         ),
         (
             "leave_mib",
             fault.leave_mib.is_some(),
-            is(Action::FillDisk),
+            action_is(Action::FillDisk),
             "action = \"fill_disk\"",
         ),
         (
             "workers",
             fault.workers.is_some(),
-            is(Action::UrgentJob),
+            action_is(Action::UrgentJob),
             "action = \"urgent_job\"",
         ),
         (
@@ -195,24 +202,36 @@ fn misplaced(fault: &FaultSpec, at: &KeyPath) -> Vec<Finding> {
             "target = \"node\"",
         ),
     ];
-    let misplaced = keys.into_iter().filter(|(_, set, fits, _)| *set && !fits);
+    let misplaced = keys
+        .into_iter()
+        .filter(|(_, is_set, is_allowed, _)| *is_set && !is_allowed);
     misplaced
-        .map(|(key, _, _, with)| Finding::key(at.key(key), format!("only goes with {with}")))
+        .map(|(key, _, _, requirement)| {
+            Finding::key(fault_path.key(key), format!("only goes with {requirement}"))
+        })
         .collect()
 }
 
-fn fits_disk_replacement(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Option<Finding> {
+fn check_disk_replacement(
+    fault: &FaultSpec,
+    scenario: &Scenario,
+    fault_path: &KeyPath,
+) -> Option<Finding> {
     if fault.target == Target::AllWorkers {
-        let finding = Finding::value(at.key("target"), "disks are replaced one at a time");
+        let finding = Finding::value(fault_path.key("target"), "disks are replaced one at a time");
         return Some(finding.note("write one fault for each node"));
     }
     scenario.fills_disk().then(|| {
         let reason = "replace_disk needs a disk for each node, and with fill_disk they share one";
-        Finding::value(at.key("action"), reason).note("use two scenarios")
+        Finding::value(fault_path.key("action"), reason).note("use two scenarios")
     })
 }
 
-fn fits_coordinator(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Option<Finding> {
+fn check_coordinator_fault(
+    fault: &FaultSpec,
+    scenario: &Scenario,
+    fault_path: &KeyPath,
+) -> Option<Finding> {
     match fault.action {
         Action::Kill | Action::Pause | Action::Partition => {}
         Action::Resume
@@ -224,23 +243,23 @@ fn fits_coordinator(fault: &FaultSpec, scenario: &Scenario, at: &KeyPath) -> Opt
         | Action::ReplaceDisk
         | Action::Add => {
             let reason = format!("{} happens to nodes, not to coordinators", fault.action);
-            return Some(Finding::value(at.key("target"), reason));
+            return Some(Finding::value(fault_path.key("target"), reason));
         }
     }
     if fault.action == Action::Partition && fault.links != Links::All {
         let reason = "only goes with nodes: a coordinator is cut off from all others";
-        return Some(Finding::key(at.key("links"), reason));
+        return Some(Finding::key(fault_path.key("links"), reason));
     }
-    let alone = scenario.cluster.is_some_and(|size| size.coordinators == 1);
-    (alone && fault.target == Target::Follower).then(|| {
+    let has_one_coordinator = scenario.cluster.is_some_and(|size| size.coordinators == 1);
+    (has_one_coordinator && fault.target == Target::Follower).then(|| {
         Finding::value(
-            at.key("target"),
+            fault_path.key("target"),
             "a cluster with one coordinator has no follower",
         )
     })
 }
 
-/// garde's check of a digest.
+/// garde validator for a SHA-256 in hexadecimal.
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "the signature is garde's"

@@ -3,7 +3,7 @@ use std::path::Path;
 use super::*;
 use crate::document::{self, Shape, json_schema};
 
-const WHOLE: &str = r#"name = "everything"
+const VALID: &str = r#"name = "everything"
 
 [cluster]
 nodes = 4
@@ -34,27 +34,28 @@ epochs = 4
 until_s = 4
 "#;
 
+/// Replaces `line` in the valid scenario and checks the resulting problems.
 #[track_caller]
-fn check(line: &str, by: &str, expected: &[&str]) {
-    assert_eq!(WHOLE.matches(line).count(), 1, "{line}");
-    let found = match Scenario::parse(&WHOLE.replace(line, by), "chaos.toml") {
+fn check(line: &str, replacement: &str, expected: &[&str]) {
+    assert_eq!(VALID.matches(line).count(), 1, "{line}");
+    let actual = match Scenario::parse(&VALID.replace(line, replacement), "chaos.toml") {
         Ok(_) => Vec::new(),
         Err(errors) => errors
             .problems()
             .iter()
             .map(|problem| {
-                let place = problem.place.as_ref().unwrap();
-                let (line, column) = (place.line, place.column);
+                let location = problem.location.as_ref().unwrap();
+                let (line, column) = (location.line, location.column);
                 format!("{line}:{column} {}: {}", problem.path, problem.reason)
             })
             .collect(),
     };
-    assert_eq!(found, expected);
+    assert_eq!(actual, expected);
 }
 
 #[test]
 fn scenario_is_read_with_its_defaults() {
-    let mut scenario = Scenario::parse(WHOLE, "chaos.toml").unwrap();
+    let mut scenario = Scenario::parse(VALID, "chaos.toml").unwrap();
     let size = ClusterSize {
         coordinators: 3,
         nodes: 4,
@@ -62,7 +63,7 @@ fn scenario_is_read_with_its_defaults() {
     };
     assert_eq!(scenario.cluster, Some(size));
     assert_eq!(scenario.fault[0].target, Target::Worker);
-    assert_eq!(scenario.fault[1].lasts_ms(), 3_000);
+    assert_eq!(scenario.fault[1].duration_ms(), 3_000);
     assert!(scenario.checks.reference);
     document::resolve_paths(&mut scenario, Path::new("/scenarios"));
     assert_eq!(
@@ -72,8 +73,8 @@ fn scenario_is_read_with_its_defaults() {
 }
 
 #[test]
-fn short_form_is_the_beginning_of_the_same() {
-    let scenario = Scenario::parse(WHOLE, "chaos.toml").unwrap().shortened();
+fn short_form_drops_late_faults() {
+    let scenario = Scenario::parse(VALID, "chaos.toml").unwrap().shortened();
     assert_eq!(scenario.job.epochs, Some(4));
     let actions: Vec<_> = scenario.fault.iter().map(|fault| fault.action).collect();
     assert_eq!(actions, [Action::Slow], "the first comes too late");
@@ -81,7 +82,7 @@ fn short_form_is_the_beginning_of_the_same() {
 }
 
 #[test]
-fn misspelt_names_are_told_with_the_nearest() {
+fn misspelt_names_get_a_suggestion() {
     check(
         "target = \"node\"",
         "target = \"nod\"",
@@ -95,7 +96,7 @@ fn misspelt_names_are_told_with_the_nearest() {
 }
 
 #[test]
-fn fault_needs_one_time_and_chance_none() {
+fn scheduled_faults_need_one_trigger_and_random_faults_none() {
     check(
         "at_s = 5\n",
         "",
@@ -139,7 +140,7 @@ fn keys_of_a_fault_must_fit_its_action_and_target() {
 }
 
 #[test]
-fn faults_that_everyone_would_refuse_are_refused_at_once() {
+fn unsupported_faults_are_rejected_at_parse_time() {
     let leader = |fault: &str| format!("target = \"leader\"\n{fault}");
     check(
         "action = \"kill\"\nrank = 1",
@@ -164,7 +165,7 @@ fn faults_that_everyone_would_refuse_are_refused_at_once() {
 }
 
 #[test]
-fn cluster_must_have_room_for_the_job() {
+fn cluster_needs_enough_slots_and_an_odd_coordinator_count() {
     check(
         "nodes = 4",
         "nodes = 3",
@@ -186,19 +187,19 @@ fn scenario_without_faults_is_refused() {
 }
 
 #[test]
-fn the_shape_check_understands_the_schema() {
-    assert!(Shape::of(&json_schema::<Scenario>()).is_known());
+fn shape_check_supports_the_scenario_schema() {
+    assert!(Shape::from_schema(&json_schema::<Scenario>()).is_supported());
 }
 
 #[test]
 fn disks_are_neither_replaced_all_at_once_nor_when_they_are_shared() {
     let replace = "name = 'x'\n[[fault]]\nat_s = 1\naction = 'replace_disk'\n";
     let fill = "[[fault]]\nat_s = 1\naction = 'fill_disk'\nfor_s = 1";
-    for (more, reason) in [
+    for (extra, reason) in [
         ("target = 'all_workers'", "one at a time"),
         (fill, "share one"),
     ] {
-        let error = Scenario::parse(&format!("{replace}{more}"), "chaos.toml").unwrap_err();
+        let error = Scenario::parse(&format!("{replace}{extra}"), "chaos.toml").unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
     }
 }

@@ -15,15 +15,15 @@ const COSINE: Schedule = Schedule {
 #[track_caller]
 fn check(schedule: &Schedule, expected: &[(u64, f64)]) {
     for (step, rate) in expected {
-        let found = schedule.at(*step);
+        let actual = schedule.at(*step);
         assert!(
-            (found - rate).abs() <= rate * 1e-14,
-            "step {step}: {found} instead of {rate}"
+            (actual - rate).abs() <= rate * 1e-14,
+            "step {step}: {actual} instead of {rate}"
         );
     }
 }
 
-/// From the formula in double precision, computed by an independent implementation.
+/// The expected values come from an independent double-precision implementation.
 #[test]
 fn learning_rates_never_change() {
     let expected = [
@@ -66,7 +66,7 @@ fn a_warm_up_as_long_as_the_job_reaches_the_peak_at_its_last_step() {
 /// for _ in range(100): print(o.param_groups[0]["lr"]); o.step(); s.step()
 /// ```
 #[test]
-fn steps_are_pytorchs_multi_step_lr() {
+fn step_curve_matches_pytorch_multi_step_lr() {
     let schedule = Schedule {
         peak: 0.1,
         warmup_steps: 0,
@@ -111,7 +111,7 @@ fn a_warm_up_comes_before_the_first_milestone() {
 ///     if i + 1 < total: s.step()
 /// ```
 #[test]
-fn one_cycle_is_pytorchs_one_cycle_lr() {
+fn one_cycle_matches_pytorch_one_cycle_lr() {
     let schedule = |total_steps| Schedule {
         peak: 0.4,
         warmup_steps: 0,
@@ -140,7 +140,7 @@ fn one_cycle_is_pytorchs_one_cycle_lr() {
         (6, 1.6e-06),
     ];
     check(&schedule(7), &short);
-    // Too short for a rise: PyTorch's rates begin within the fall.
+    // Too short for a rising phase, so PyTorch starts partway through the decay.
     let shortest = [
         (0, 0.397_766_174_180_364_75),
         (1, 0.185_054_841_066_790_02),

@@ -1,4 +1,4 @@
-//! `[data.augment]`: random changes to training images.
+//! The job spec's `[data.augment]` table: random augmentation of training images.
 
 use garde::Validate;
 use schemars::JsonSchema;
@@ -6,104 +6,114 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
-use super::is_usual;
+use super::is_default;
 
-/// Random changes to training images, seeded by job seed, step and position.
+/// Random augmentation of training images, seeded by job seed, step and position.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct AugmentSpec {
-    // Workers get the keys that it stands for.
-    /// A usual set of changes; the other keys here change what it says.
-    #[serde(skip_serializing_if = "is_usual")]
+    // Expanded during parsing, so workers see only the individual keys.
+    /// A standard set of augmentations. The other keys override it.
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub preset: AugmentPreset,
-    /// Pad by so many black pixels on each side, then crop the old size at a random place.
+    /// Pad each side with this many black pixels, then take a random crop of the original size.
     #[garde(range(max = 64))]
     pub crop_padding: u32,
     /// Mirror half of the images left to right.
     #[garde(skip)]
     pub flip: bool,
-    // Left out where nothing is said, so that agents and workers of older builds take the spec.
-    /// Take a random part of each image, scaled to the input size, as torchvision's `RandomResizedCrop`: the least and the largest share of its area,
-    /// such as `[0.08, 1.0]`.
+    // Not serialized when unset, so that older agents and workers accept the spec.
+    /// Take a random crop and scale it to the input size, like torchvision's `RandomResizedCrop`.
+    /// The values are the minimum and maximum fraction of the area, such as `[0.08, 1.0]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 0.01, max = 1.0)))]
-    #[garde(inner(custom(area_shares)))]
+    #[garde(inner(custom(validate_crop_area)))]
     pub random_resized_crop: Option<[f64; 2]>,
-    /// For boxes and masks: scale each image by a random factor in this range, such as `[0.7, 1.4]`, then crop or pad it at a random position.
+    /// For boxes and masks: scale each image by a random factor in this range, such as
+    /// `[0.7, 1.4]`, then crop or pad it at a random position.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = MIN_SCALE, max = MAX_SCALE)))]
-    #[garde(inner(custom(scales)))]
+    #[garde(inner(custom(validate_scale_jitter)))]
     pub scale_jitter: Option<[f64; 2]>,
-    /// For boxes and masks: make this share of the images mosaics, of a part of the image and parts of three random others.
+    /// For boxes and masks: probability of building a mosaic from parts of the image and of three
+    /// random others.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub mosaic: f64,
     /// Mirror half of the images top to bottom.
-    #[serde(skip_serializing_if = "is_usual")]
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub vertical_flip: bool,
-    /// Change brightness, contrast, saturation and hue by up to so much, as torchvision's `ColorJitter`: `[0.4, 0.4, 0.4, 0.1]`, each 0 for none.
+    /// Maximum change of brightness, contrast, saturation and hue, like torchvision's
+    /// `ColorJitter`: `[0.4, 0.4, 0.4, 0.1]`. 0 disables a component.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 0.0, max = 1.0)))]
-    #[garde(inner(custom(jitter)))]
+    #[garde(inner(custom(validate_color_jitter)))]
     pub color_jitter: Option<[f64; 4]>,
-    /// Turn this share of the images grey.
+    /// Probability of converting an image to grey.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub grayscale: f64,
-    /// Turn each image by up to so many degrees to either side, as torchvision's `RandomRotation`. Corners become black.
+    /// Rotate by up to this many degrees in either direction, like torchvision's `RandomRotation`.
+    /// Corners become black.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 180.0))]
     pub rotation: f64,
-    /// Blur this share of the images, as torchvision's `GaussianBlur` with a kernel of a tenth of their side.
+    /// Probability of blurring an image, like torchvision's `GaussianBlur` with a kernel of a tenth
+    /// of the image's side.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub gaussian_blur: f64,
-    /// Stretch the colours of this share of the images to the whole range, as torchvision's `RandomAutocontrast`.
+    /// Probability of stretching an image's colours to the full range, like torchvision's
+    /// `RandomAutocontrast`.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub autocontrast: f64,
-    /// Spread the colours of this share of the images evenly, as torchvision's `RandomEqualize`.
+    /// Probability of equalizing an image's histogram, like torchvision's `RandomEqualize`.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub equalize: f64,
-    /// torchvision's `RandAugment`: how many changes to each image, and how strong, from 0 to 30. Its default is `[2, 9]`.
+    /// torchvision's `RandAugment`: operations per image, and their magnitude from 0 to 30.
+    /// torchvision's default is `[2, 9]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 0, max = 30)))]
-    #[garde(inner(custom(changes)))]
+    #[garde(inner(custom(validate_rand_augment)))]
     pub rand_augment: Option<[u32; 2]>,
-    /// torchvision's `TrivialAugmentWide`: one change to each image, of any strength.
-    #[serde(skip_serializing_if = "is_usual")]
+    /// torchvision's `TrivialAugmentWide`: one operation of random magnitude per image.
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub trivial_augment_wide: bool,
-    /// In this share of the images, replace a rectangle of random size by the mean colour, as torchvision's `RandomErasing`.
+    /// Probability of replacing a random rectangle with the mean colour, like torchvision's
+    /// `RandomErasing`.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub erase: f64,
-    /// Mix each image and its label with another of its data shard, by a share from Beta(mixup, mixup); 0 mixes none.
+    /// Blend each image and its label with another from its data shard, with a weight drawn from
+    /// Beta(mixup, mixup). 0 disables it.
     #[serde(skip_serializing_if = "is_zero")]
-    #[garde(custom(mixing))]
+    #[garde(custom(validate_mix_alpha))]
     pub mixup: f64,
-    /// Put a rectangle of another image of its data shard into each, and mix the labels by its share, which follows from Beta(cutmix, cutmix). With
-    /// `mixup` too, one of them is drawn for each micro-batch.
+    /// Paste a rectangle from another image of the data shard into each image, and mix the labels
+    /// by its area, drawn from Beta(cutmix, cutmix). If `mixup` is also set, each micro-batch uses
+    /// one of the two at random.
     #[serde(skip_serializing_if = "is_zero")]
-    #[garde(custom(mixing))]
+    #[garde(custom(validate_mix_alpha))]
     pub cutmix: f64,
 }
 
 impl AugmentSpec {
-    /// Whether whole images are placed at random, which only networks with targets support.
+    /// Whether whole images are positioned at random, which only networks with targets support.
     #[must_use]
-    pub fn places_images(&self) -> bool {
+    pub fn has_random_placement(&self) -> bool {
         self.scale_jitter.is_some() || self.mosaic > 0.0
     }
 
-    /// Whether any key asks for work on single images beyond `crop_padding` and `flip`. Those two
-    /// are folded into normalisation; erasing and mixing work on whole micro-batches.
+    /// Whether any per-image augmentation other than `crop_padding` and `flip` is enabled. Those
+    /// two are fused into normalisation; erasing and mixing run on whole micro-batches.
     #[must_use]
     pub fn needs_pipeline(&self) -> bool {
         *self
@@ -118,24 +128,27 @@ impl AugmentSpec {
     }
 }
 
-/// A set of changes to training images.
+/// A standard set of augmentations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AugmentPreset {
-    /// What the other keys say.
+    /// Only the other keys apply.
     #[default]
     None,
-    /// For random weights and many images: `random_resized_crop = [0.08, 1.0]`, `flip`, `trivial_augment_wide`, `erase = 0.1`, as torchvision trains.
+    /// For training from scratch on many images, as in torchvision's recipe:
+    /// `random_resized_crop = [0.08, 1.0]`, `flip`, `trivial_augment_wide`, `erase = 0.1`.
     Scratch,
-    /// For weights of `model.init` and few images: `random_resized_crop = [0.5, 1.0]`, `flip`, `color_jitter = [0.1, 0.1, 0.1, 0.0]`.
+    /// For fine-tuning `model.init` on few images: `random_resized_crop = [0.5, 1.0]`, `flip`,
+    /// `color_jitter = [0.1, 0.1, 0.1, 0.0]`.
     FineTuning,
-    /// The same for images that are taken in any light, by any camera: `color_jitter = [0.4, 0.4, 0.4, 0.05]`, `autocontrast = 0.2`,
-    /// `grayscale = 0.1`, `gaussian_blur = 0.1`.
+    /// Like `fine_tuning`, for varying lighting and cameras:
+    /// `color_jitter = [0.4, 0.4, 0.4, 0.05]`, `autocontrast = 0.2`, `grayscale = 0.1`,
+    /// `gaussian_blur = 0.1`.
     ChangingLight,
 }
 
 impl AugmentPreset {
-    fn changes(self) -> AugmentSpec {
+    fn to_spec(self) -> AugmentSpec {
         let fine_tuning = AugmentSpec {
             random_resized_crop: Some([0.5, 1.0]),
             flip: true,
@@ -163,21 +176,21 @@ impl AugmentPreset {
     }
 }
 
-/// Reads the keys that a preset stands for, and what is written on top of them.
+/// Deserializes the table by expanding its preset and applying the explicit keys on top.
 pub(super) fn with_preset<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<AugmentSpec, D::Error> {
-    let mut written = Map::deserialize(deserializer)?;
-    let preset = written.remove("preset").unwrap_or_default();
+    let mut overrides = Map::deserialize(deserializer)?;
+    let preset = overrides.remove("preset").unwrap_or_default();
     let preset: Option<AugmentPreset> = serde_json::from_value(preset).map_err(D::Error::custom)?;
-    let usual = serde_json::to_value(preset.unwrap_or_default().changes());
-    let mut keys = usual.map_err(D::Error::custom)?;
+    let preset_keys = serde_json::to_value(preset.unwrap_or_default().to_spec());
+    let mut keys = preset_keys.map_err(D::Error::custom)?;
     if let Value::Object(keys) = &mut keys {
-        if written.contains_key("rand_augment") {
-            // One policy is enough.
+        if overrides.contains_key("rand_augment") {
+            // An explicit `rand_augment` replaces the preset's policy.
             keys.remove("trivial_augment_wide");
         }
-        keys.extend(written);
+        keys.extend(overrides);
     }
     serde_json::from_value(keys).map_err(D::Error::custom)
 }
@@ -190,19 +203,19 @@ fn is_zero(value: &f64) -> bool {
     *value == 0.0
 }
 
-fn area_shares([least, most]: &[f64; 2], (): &()) -> garde::Result {
-    if 0.01 <= *least && least <= most && *most <= 1.0 {
+fn validate_crop_area([min, max]: &[f64; 2], (): &()) -> garde::Result {
+    if 0.01 <= *min && min <= max && *max <= 1.0 {
         return Ok(());
     }
-    let reason = format!("must be two ascending shares from 0.01 to 1, is [{least}, {most}]");
+    let reason = format!("must be two ascending shares from 0.01 to 1, is [{min}, {max}]");
     Err(garde::Error::new(reason))
 }
 
-/// The range of large-scale jitter (Ghiasi et al., 2021) lies within these.
+/// These bounds cover large-scale jitter (Ghiasi et al., 2021).
 const MIN_SCALE: f64 = 0.1;
 const MAX_SCALE: f64 = 4.0;
 
-fn scales([min, max]: &[f64; 2], (): &()) -> garde::Result {
+fn validate_scale_jitter([min, max]: &[f64; 2], (): &()) -> garde::Result {
     if MIN_SCALE <= *min && min <= max && *max <= MAX_SCALE {
         return Ok(());
     }
@@ -211,22 +224,22 @@ fn scales([min, max]: &[f64; 2], (): &()) -> garde::Result {
     )))
 }
 
-/// So many in a row leave nothing of an image.
-const MOST_CHANGES: u32 = 10;
-/// torchvision's number of magnitudes, less one.
-const MOST_MAGNITUDE: u32 = 30;
+/// More `RandAugment` operations than this destroy the image.
+const MAX_OPERATIONS: u32 = 10;
+/// torchvision's highest magnitude bin.
+const MAX_MAGNITUDE: u32 = 30;
 
-fn changes([count, magnitude]: &[u32; 2], (): &()) -> garde::Result {
-    if (1..=MOST_CHANGES).contains(count) && *magnitude <= MOST_MAGNITUDE {
+fn validate_rand_augment([count, magnitude]: &[u32; 2], (): &()) -> garde::Result {
+    if (1..=MAX_OPERATIONS).contains(count) && *magnitude <= MAX_MAGNITUDE {
         return Ok(());
     }
     let reason = format!(
-        "must be from 1 to {MOST_CHANGES} changes and a magnitude from 0 to {MOST_MAGNITUDE}, is [{count}, {magnitude}]"
+        "must be from 1 to {MAX_OPERATIONS} changes and a magnitude from 0 to {MAX_MAGNITUDE}, is [{count}, {magnitude}]"
     );
     Err(garde::Error::new(reason))
 }
 
-fn jitter(values: &[f64; 4], (): &()) -> garde::Result {
+fn validate_color_jitter(values: &[f64; 4], (): &()) -> garde::Result {
     let [.., hue] = values;
     if values.iter().all(|value| (0.0..=1.0).contains(value)) && *hue <= 0.5 {
         return Ok(());
@@ -235,17 +248,17 @@ fn jitter(values: &[f64; 4], (): &()) -> garde::Result {
     Err(garde::Error::new(reason))
 }
 
-/// Shares from a smaller parameter are all or nothing.
-const LEAST_MIXING: f64 = 0.05;
+/// With a smaller alpha, the mixing weights are almost always 0 or 1.
+const MIN_MIX_ALPHA: f64 = 0.05;
 
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "the signature is garde's"
 )]
-fn mixing(value: &f64, (): &()) -> garde::Result {
-    if *value == 0.0 || (LEAST_MIXING..=1.0).contains(value) {
+fn validate_mix_alpha(value: &f64, (): &()) -> garde::Result {
+    if *value == 0.0 || (MIN_MIX_ALPHA..=1.0).contains(value) {
         return Ok(());
     }
-    let reason = format!("must be 0 or from {LEAST_MIXING} to 1, is {value}");
+    let reason = format!("must be 0 or from {MIN_MIX_ALPHA} to 1, is {value}");
     Err(garde::Error::new(reason))
 }

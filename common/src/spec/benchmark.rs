@@ -1,4 +1,5 @@
-//! The job of `convoy bench allreduce --nodes`, and what its first worker writes into its log.
+//! Settings of the job that `convoy bench allreduce --nodes` submits, and the results that rank 0
+//! writes to its log.
 
 use garde::Validate;
 use serde::{Deserialize, Serialize};
@@ -6,11 +7,11 @@ use serde::{Deserialize, Serialize};
 /// More than the gradients of a model with 200 million parameters.
 pub const MAX_ALLREDUCE_BYTES: u64 = 1 << 30;
 
-/// Has the first generation time all-reduces before it trains.
+/// Makes the job's first worker group benchmark all-reduce before training.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct AllreduceBenchmark {
-    /// Of the buffers of f32, in the order in which they are measured.
+    /// Sizes of the f32 buffers, in measurement order.
     #[garde(length(min = 1, max = 64), inner(range(min = 4, max = MAX_ALLREDUCE_BYTES)))]
     pub sizes_bytes: Vec<u64>,
     /// Measurements of each size.
@@ -22,27 +23,25 @@ pub struct AllreduceBenchmark {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AllreduceReport {
-    /// All workers together.
+    /// The result for one buffer size, across all workers.
     Size {
-        /// Of the buffer.
         bytes: u64,
         /// All-reduces in each round.
         iterations: u64,
-        /// For each round, the mean time of one at the slowest worker.
+        /// For each round, the mean time per all-reduce on the slowest worker.
         seconds: Vec<f64>,
-        /// The most values that differed from the exact sum at any worker.
+        /// Values that differed from the exact sum; the maximum over all workers.
         wrong: u64,
     },
-    /// Two workers on different hosts, while the other hosts work in pairs too.
+    /// The result for a pair of workers on different hosts, measured while the other pairs also
+    /// run.
     Link {
-        /// The two workers.
         ranks: [u32; 2],
-        /// Of the buffer.
         bytes: u64,
         /// The mean time of one all-reduce.
         seconds: f64,
     },
-    /// Nothing follows.
+    /// The last report.
     Done {
         /// Whether NCCL added the values on GPUs, instead of the TCP ring on CPUs.
         over_nccl: bool,

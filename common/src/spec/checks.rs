@@ -1,4 +1,4 @@
-//! `[checks]`: how often workers prove that they hold and compute the same.
+//! The job spec's `[checks]` table: periodic checks for silent corruption on a worker.
 
 use garde::Validate;
 use schemars::JsonSchema;
@@ -6,16 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{JobSpec, Reproducibility};
 
-/// How often workers prove that they hold and compute the same. Where one differs from most others its node is not used for the job any
-/// more, and the job goes back to the newest checkpoint from before.
+/// How often workers verify that their states and results match. If one differs from the majority,
+/// its node is excluded from the job, and the job rolls back to the latest checkpoint before the
+/// mismatch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ChecksSpec {
-    /// Steps between two comparisons of the whole state of all workers: weights, optimizer, averages. 0: none.
+    /// Steps between comparisons of all workers' full state: weights, optimizer, averages. 0
+    /// disables the check.
     #[garde(range(min = 0, max = 1_000_000_000))]
     pub digest_every_steps: u32,
-    /// Steps between two in which one data shard is computed by a second worker too, and compared before anything is written. 0: none;
-    /// only with `training.reproducibility = "bitwise"`.
+    /// Every this many steps, a second worker recomputes one data shard, and the results are
+    /// compared before the update. 0 disables the check. Applies only with
+    /// `training.reproducibility = "bitwise"`.
     #[garde(range(min = 0, max = 1_000_000_000))]
     pub recompute_every_steps: u32,
 }
@@ -30,7 +33,7 @@ impl Default for ChecksSpec {
 }
 
 impl JobSpec {
-    /// Steps between two in which a data shard is computed twice; 0 where that is off, or where bits may differ.
+    /// The effective recompute interval: 0 if disabled, or if results are not bitwise reproducible.
     #[must_use]
     pub fn recompute_every_steps(&self) -> u64 {
         match self.training.reproducibility {

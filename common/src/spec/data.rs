@@ -1,8 +1,8 @@
-//! `[data]`: the dataset.
+//! The job spec's `[data]` table: the dataset.
 //!
-//! The table is flat, and which keys it has depends on `format`. [`DataTable`] is that table; its JSON schema says which
-//! keys go with which format, so that the shape check reports what is missing or misplaced with its place in the file.
-//! [`DataSpec`] is what such a table means: files that no format has can't be written down.
+//! In TOML the table is flat, and its valid keys depend on `format`. [`DataTable`] mirrors that
+//! form, and its JSON schema lets the shape check locate missing or misplaced keys. [`DataSpec`] is
+//! the parsed form, in which invalid combinations can't be represented.
 
 mod format;
 mod table;
@@ -26,11 +26,11 @@ pub use format::DataFormat;
 pub struct DataSpec {
     /// The files and how they are laid out.
     pub files: DataFiles,
-    /// Subtracted from each channel after scaling to 0..1; none for what is usual.
+    /// Subtracted from each channel after scaling to 0..1; empty for the default.
     pub mean: Vec<f32>,
-    /// Divides each channel afterwards; none for what is usual.
+    /// Divides each channel after subtracting `mean`; empty for the default.
     pub std: Vec<f32>,
-    /// Random changes to training images.
+    /// Random augmentation of training images.
     pub augment: AugmentSpec,
 }
 
@@ -56,18 +56,14 @@ pub enum DataFiles {
 /// The four files of an IDX dataset, each plain or `.gz`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdxPaths {
-    /// Training images.
     pub train_images: PathBuf,
-    /// Training labels.
     pub train_labels: PathBuf,
-    /// Test images.
     pub test_images: PathBuf,
-    /// Test labels.
     pub test_labels: PathBuf,
 }
 
 impl From<ImagesSpec> for DataSpec {
-    /// With the usual normalisation, and no augmentation.
+    /// Uses the default normalisation and no augmentation.
     fn from(images: ImagesSpec) -> Self {
         Self {
             files: DataFiles::Images(images),
@@ -79,7 +75,7 @@ impl From<ImagesSpec> for DataSpec {
 }
 
 impl DataFiles {
-    /// Every path and address.
+    /// All paths and URLs.
     #[must_use]
     pub fn locations(&self) -> Vec<PathBuf> {
         let mut files = self.clone();
@@ -90,7 +86,7 @@ impl DataFiles {
             .collect()
     }
 
-    /// Every path on a disk, to be changed in place.
+    /// All local paths, excluding URLs.
     pub(super) fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let may_be_remote = matches!(self, Self::Images(_));
         let all = self.locations_mut().into_iter();
@@ -98,7 +94,7 @@ impl DataFiles {
             .collect()
     }
 
-    /// Every path and address, to be changed in place.
+    /// All paths and URLs, mutably.
     pub fn locations_mut(&mut self) -> Vec<&mut PathBuf> {
         match self {
             Self::Idx(paths) => vec![

@@ -1,4 +1,5 @@
-//! `[fork]`: the past that a job shares with another.
+//! The job spec's `[fork]` table. A *fork* is a job that starts from the full checkpointed state of
+//! a parent job.
 
 use garde::Validate;
 use schemars::JsonSchema;
@@ -6,69 +7,70 @@ use serde::{Deserialize, Serialize};
 
 use super::JobSpec;
 
-/// Of steps and samples: far more than any job has.
+/// Upper bound for step and sample counts, far above any real job.
 const MAX_COUNT: u64 = 1_000_000_000_000;
 
-/// Where in another job a fork begins.
+/// The point in the parent job at which a fork starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ForkSpec {
-    /// The id of that job.
+    /// The parent job's id.
     #[garde(length(min = 1, max = 96))]
     pub job: String,
-    /// Its completed steps.
+    /// The parent's completed steps at the fork point.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub step: u64,
-    /// The epochs before that step that its audit has proven.
+    /// Number of epochs before `step` that passed the parent's audit.
     #[garde(range(min = 0, max = 1_000_000))]
     pub proven_epochs: u32,
-    /// Its training samples; the fork must have as many.
+    /// The parent's number of training samples, which the fork must match.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub samples: u64,
-    /// The steps of one of its epochs; the fork must have as many.
+    /// The parent's steps per epoch, which the fork must match.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub steps_per_epoch: u64,
 }
 
-/// A job that can't continue from where its parent was.
+/// A fork is incompatible with its parent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the fork can't continue job {parent}: {reason}")]
-pub struct ForkMisfit {
+pub struct ForkMismatch {
     parent: String,
     reason: String,
 }
 
 impl ForkSpec {
-    /// `reason` continues a sentence about the fork.
+    /// Builds an error that names the parent job.
     #[must_use]
-    pub fn misfit(&self, reason: String) -> ForkMisfit {
+    pub fn mismatch(&self, reason: String) -> ForkMismatch {
         let parent = self.job.clone();
-        ForkMisfit { parent, reason }
+        ForkMismatch { parent, reason }
     }
 }
 
 impl JobSpec {
-    /// Whether a fork has its parent's epochs, and at least its steps. Passes for other jobs.
+    /// Checks that a fork's epochs have the same size as its parent's, and that it trains at least
+    /// up to the fork point. Always passes for other jobs.
     ///
     /// # Errors
-    /// What differs, with the cure.
-    pub fn check_fork(&self, samples: u64, steps_per_epoch: u64) -> Result<(), ForkMisfit> {
+    /// The mismatch, with a hint.
+    pub fn check_fork(&self, samples: u64, steps_per_epoch: u64) -> Result<(), ForkMismatch> {
         let Some(fork) = &self.fork else {
             return Ok(());
         };
         if (samples, steps_per_epoch) != (fork.samples, fork.steps_per_epoch) {
-            return Err(fork.misfit(format!(
+            return Err(fork.mismatch(format!(
                 "an epoch has {samples} samples in {steps_per_epoch} steps, and had {} in {}; for other data or batches, start a new job with model.init",
                 fork.samples, fork.steps_per_epoch
             )));
         }
-        let begun = fork.step.div_ceil(steps_per_epoch);
-        if begun > self.training.epochs.into() {
+        let started_epochs = fork.step.div_ceil(steps_per_epoch);
+        if started_epochs > self.training.epochs.into() {
             let reason = format!(
-                "step {} is in epoch {begun}: set training.epochs to at least that",
+                "step {} is in epoch {started_epochs}: set training.epochs to at least that",
                 fork.step
             );
-            return Err(fork.misfit(reason));
+            return Err(fork.mismatch(reason));
         }
         Ok(())
     }

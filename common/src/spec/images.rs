@@ -1,4 +1,5 @@
-//! Images that are files of their own: where they lie, and what of them a network sees.
+//! Settings of a dataset with `format = "images"`: where its splits are stored, and how images are
+//! resized and cropped.
 
 use std::path::{Path, PathBuf};
 
@@ -8,18 +9,18 @@ use serde::{Deserialize, Serialize};
 use super::layout::{DataLayout, LabelsSpec};
 use super::pixels::{MasksSpec, PixelsSpec};
 
-/// Longest side of what a network gets, in pixels.
+/// Maximum side of the network's input.
 pub const MAX_IMAGE_SIZE_PX: u32 = 4_096;
-/// Longest shorter side to which images are scaled, in pixels.
+/// Maximum shorter side that images are scaled to.
 pub const MAX_RESIZE_PX: u32 = 8_192;
-/// Of the training files, where no test split is named.
-const TEST_SHARE: f64 = 0.1;
-/// The side that ImageNet's networks are trained with.
-const IMAGE_SIZE_PX: u32 = 224;
-/// How much of the shorter side the centre crop leaves: 224 of 256, as usual.
+/// Fraction of the training files held out if no test split is given.
+const DEFAULT_TEST_SHARE: f64 = 0.1;
+/// The standard ImageNet input size.
+const DEFAULT_IMAGE_SIZE_PX: u32 = 224;
+/// Fraction of the shorter side that the centre crop covers: the usual 224 of 256.
 const CROP_SHARE: f64 = 0.875;
 
-/// Whether images lie in a bucket (`s3://`, `gs://`) or on a web server, not at a path.
+/// Whether `path` is the URL of a bucket or web server rather than a local path.
 #[must_use]
 pub fn is_remote(path: &Path) -> bool {
     const SCHEMES: [&str; 4] = ["s3://", "gs://", "https://", "http://"];
@@ -30,17 +31,17 @@ pub fn is_remote(path: &Path) -> bool {
 /// The keys of `[data]` that go with `format = "images"`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ImagesSpec {
-    /// The folder, archive or address that all other paths start from.
+    /// The folder, archive or URL that all other paths are relative to.
     pub root: Option<PathBuf>,
-    /// Without one, each split's path says how it is read.
+    /// If `None`, inferred from each split's path.
     pub layout: Option<DataLayout>,
     /// A folder of images, or a file that lists them.
     pub train: PathBuf,
-    /// The same for the test split.
+    /// Like `train`, for the test split.
     pub test: Option<PathBuf>,
     /// Share of the training files that is the test split.
     pub test_share: Option<f64>,
-    /// The same for the validation split.
+    /// Like `train`, for the validation split.
     pub validation: Option<PathBuf>,
     /// Share of the training files that is the validation split.
     pub validation_share: Option<f64>,
@@ -50,13 +51,11 @@ pub struct ImagesSpec {
     pub resize: Option<u32>,
     /// Whether whole images are padded to the network's size, instead of stretched.
     pub letterbox: bool,
-    /// How images are scaled.
     pub interpolation: Interpolation,
-    /// What is done about a file that can't be decoded.
     pub on_broken: OnBroken,
-    /// Of the training, test and validation split.
+    /// For the training, test and validation splits, in that order.
     pub folders: Box<[SplitFolders; 3]>,
-    /// How labels are written.
+    /// How labels are encoded.
     pub labels: Box<LabelsSpec>,
     /// What the values in image files mean.
     pub pixels: Box<PixelsSpec>,
@@ -64,49 +63,49 @@ pub struct ImagesSpec {
     pub masks: Box<MasksSpec>,
 }
 
-/// Where the files of a split lie, if its own path does not say it.
+/// The folders of a split's files, if they don't follow from the split's path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitFolders {
-    /// The images that its table, list or annotation file names.
+    /// Folder of the images that the split's table, list or annotation file refers to.
     pub images: Option<PathBuf>,
-    /// The masks or label files of its images.
+    /// Folder of the masks or label files.
     pub labels: Option<PathBuf>,
 }
 
-/// How images are scaled: both as Pillow does it, with antialiasing.
+/// How images are scaled. Both methods match Pillow, with antialiasing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Interpolation {
     /// torchvision's default.
     #[default]
     Bilinear,
-    /// What most weights of timm were trained with.
+    /// Used to train most timm weights.
     Bicubic,
 }
 
-/// What is done about a file that can't be decoded.
+/// How to handle a file that can't be decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnBroken {
-    /// The job fails and names it.
+    /// Fail the job and report the file.
     #[default]
     Fail,
-    /// A black image without a label takes its place, which nothing is learned from, and the worker's log names it. It counts as a
-    /// sample, and as a wrong answer in evaluations.
+    /// Log the file and substitute an unlabelled black image, from which nothing is learned. It
+    /// counts as a sample, and as a wrong prediction in evaluations.
     Skip,
 }
 
-/// Where a split comes from that is not trained on.
+/// The source of a test or validation split.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum HeldOut<'a> {
-    /// Files of its own.
+pub enum HeldOutSplit<'a> {
+    /// Separate files at this path.
     Files(&'a PathBuf),
     /// This share of the training files.
     Share(f64),
 }
 
 impl ImagesSpec {
-    /// Everything by default but the files.
+    /// Uses defaults for all other settings.
     #[must_use]
     pub fn new(train: PathBuf, test: Option<PathBuf>) -> Self {
         Self {
@@ -129,8 +128,8 @@ impl ImagesSpec {
         }
     }
 
-    /// All paths but the root, which they start from if there is one. The splits come first.
-    pub fn members_mut(&mut self) -> Vec<&mut PathBuf> {
+    /// All paths other than `root`, which they are relative to if it is set. The splits come first.
+    pub fn non_root_paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let splits = self.test.iter_mut().chain(&mut self.validation);
         let folders = self.folders.iter_mut();
         let folders = folders.flat_map(|split| split.images.iter_mut().chain(&mut split.labels));
@@ -138,43 +137,44 @@ impl ImagesSpec {
         [&mut self.train].into_iter().chain(others).collect()
     }
 
-    /// The root, or else all other paths and addresses.
+    /// `root` if it is set, otherwise all other paths and URLs.
     pub fn locations_mut(&mut self) -> Vec<&mut PathBuf> {
         match self.root.is_some() {
             true => self.root.iter_mut().collect(),
-            false => self.members_mut(),
+            false => self.non_root_paths_mut(),
         }
     }
 
     /// Where the test split comes from.
     #[must_use]
-    pub fn test_split(&self) -> HeldOut<'_> {
+    pub fn test_split(&self) -> HeldOutSplit<'_> {
         match &self.test {
-            Some(path) => HeldOut::Files(path),
-            None => HeldOut::Share(self.test_share.unwrap_or(TEST_SHARE)),
+            Some(path) => HeldOutSplit::Files(path),
+            None => HeldOutSplit::Share(self.test_share.unwrap_or(DEFAULT_TEST_SHARE)),
         }
     }
 
     /// Where the validation split comes from, if there is one.
     #[must_use]
-    pub fn validation_split(&self) -> Option<HeldOut<'_>> {
+    pub fn validation_split(&self) -> Option<HeldOutSplit<'_>> {
         match &self.validation {
-            Some(path) => Some(HeldOut::Files(path)),
-            None => self.validation_share.map(HeldOut::Share),
+            Some(path) => Some(HeldOutSplit::Files(path)),
+            None => self.validation_share.map(HeldOutSplit::Share),
         }
     }
 
-    /// Side of the squares that the network gets, in pixels.
+    /// Side of the network's square input, in pixels.
     #[must_use]
     pub fn image_size(&self) -> u32 {
-        self.image_size.unwrap_or(IMAGE_SIZE_PX)
+        self.image_size.unwrap_or(DEFAULT_IMAGE_SIZE_PX)
     }
 
-    /// Shorter side of a whole image from which the middle of [`image_size`](Self::image_size) is taken, in pixels.
+    /// The shorter side, in pixels, that images are scaled to before the centre crop to
+    /// [`image_size`](Self::image_size).
     #[must_use]
     pub fn resize(&self) -> u32 {
-        let usual = (f64::from(self.image_size()) / CROP_SHARE).round();
-        // Sizes are limited to some thousand.
-        self.resize.unwrap_or(usual as u32)
+        let default_size = (f64::from(self.image_size()) / CROP_SHARE).round();
+        // The cast is safe: sizes are limited to a few thousand.
+        self.resize.unwrap_or(default_size as u32)
     }
 }

@@ -1,37 +1,39 @@
-//! The spec as JSON, the form in which it travels between processes.
+//! Converts the job spec to and from JSON, its wire format between processes.
 
 use super::{JobSpec, SpecErrors};
 use crate::document;
 use crate::limits::MAX_MESSAGE_BYTES;
 use crate::redaction::MASK;
 
-/// Stands where a file's name would.
+/// Replaces the file name in error messages.
 const ORIGIN: &str = "job spec as JSON";
 
 impl JobSpec {
-    /// The spec as one line of JSON; [`JobSpec::from_json`] gives back an equal one, floats to the last bit.
+    /// Serializes the spec as one line of JSON. Round-trips exactly, including floats.
     ///
     /// # Errors
-    /// If a path is no UTF-8, as after [`JobSpec::resolve_paths`] with such a folder.
+    /// If a path is not UTF-8, which [`JobSpec::resolve_paths`] can cause.
     pub fn to_json(&self) -> Result<String, SpecErrors> {
-        serde_json::to_string(self).map_err(|error| SpecErrors::whole(ORIGIN, error.to_string()))
+        serde_json::to_string(self)
+            .map_err(|error| SpecErrors::whole_file(ORIGIN, error.to_string()))
     }
 
-    /// Reads a spec from JSON and checks it as [`JobSpec::parse`] does: the sender may be of another version.
+    /// Parses JSON and validates it like [`JobSpec::parse`], since the sender may run another
+    /// version.
     ///
     /// # Errors
-    /// The first thing that can't be read, or else everything that is wrong; without places.
+    /// The first deserialization error, or else all validation problems, without source locations.
     pub fn from_json(json: &str) -> Result<Self, SpecErrors> {
         let spec = Self::from_json_unchecked(json)?;
         spec.check()?;
         Ok(spec)
     }
 
-    /// As [`JobSpec::from_json`], for a spec that may be [masked](crate::redaction::masked_spec):
-    /// one to look at, not to submit.
+    /// Parses a spec that may be [masked](crate::redaction::masked_spec). The result is for
+    /// display, not for submission.
     ///
     /// # Errors
-    /// As there, but for masked values.
+    /// As [`JobSpec::from_json`], except that masked values are accepted.
     pub fn from_masked_json(json: &str) -> Result<Self, SpecErrors> {
         let spec = Self::from_json_unchecked(json)?;
         let mut visible = spec.clone();
@@ -42,22 +44,23 @@ impl JobSpec {
 
     fn from_json_unchecked(json: &str) -> Result<Self, SpecErrors> {
         if json.len() > MAX_MESSAGE_BYTES {
-            return Err(SpecErrors::whole(
+            return Err(SpecErrors::whole_file(
                 ORIGIN,
                 format!("{} bytes, of at most {MAX_MESSAGE_BYTES}", json.len()),
             ));
         }
-        let unreadable = |error: serde_json::Error| SpecErrors::whole(ORIGIN, error.to_string());
-        let mut spec: Self = serde_json::from_str(json).map_err(unreadable)?;
-        let written: serde_json::Value = serde_json::from_str(json).map_err(unreadable)?;
-        document::Document::derive_defaults(&mut spec, |table, key| !written[table][key].is_null());
+        let parse_error =
+            |error: serde_json::Error| SpecErrors::whole_file(ORIGIN, error.to_string());
+        let mut spec: Self = serde_json::from_str(json).map_err(parse_error)?;
+        let raw: serde_json::Value = serde_json::from_str(json).map_err(parse_error)?;
+        document::Document::derive_defaults(&mut spec, |table, key| !raw[table][key].is_null());
         Ok(spec)
     }
 
-    /// Checks a spec that was made or changed by hand.
+    /// Validates a spec that was built or modified in code.
     ///
     /// # Errors
-    /// Everything that is wrong; without places.
+    /// All problems, without source locations.
     pub fn check(&self) -> Result<(), SpecErrors> {
         document::check(self, ORIGIN)
     }

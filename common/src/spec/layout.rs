@@ -1,4 +1,5 @@
-//! `data.layout` and `[data.labels]`: where the labels of images are, and how they are written.
+//! The job spec's `data.layout` and `[data.labels]`: where image labels are stored and how they are
+//! encoded.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,7 +9,7 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_usual;
+use super::is_default;
 use crate::document::file_path;
 
 /// How images and their labels are laid out.
@@ -40,7 +41,7 @@ pub enum DataLayout {
 }
 
 impl DataLayout {
-    /// As a spec names it.
+    /// The name used in a spec.
     #[must_use]
     pub fn name(self) -> String {
         let name = serde_json::to_value(self).unwrap_or_default();
@@ -57,7 +58,7 @@ impl FromStr for DataLayout {
     }
 }
 
-/// How labels are written. `convoy new` sets the keys that the data need.
+/// How labels are encoded. `convoy new` sets the keys that a dataset needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 #[garde(allow_unvalidated)]
@@ -69,72 +70,75 @@ pub struct LabelsSpec {
     #[garde(inner(custom(file_path)))]
     pub class_names: Option<PathBuf>,
     /// The table has no header, and its columns are called "1", "2" and so on.
-    #[serde(skip_serializing_if = "is_usual")]
+    #[serde(skip_serializing_if = "is_default")]
     pub no_header: bool,
     /// The column that names the images, with or without their extension. Default: `file_name`,
     /// `filename`, `file`, `path`, `image` or `image_path`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_column: Option<String>,
     /// The columns of each input and target, such as `{ label = ["breed"] }`. Default: the column
-    /// of its name.
+    /// with the same name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, Vec<String>>,
-    /// The column that says which split a row belongs to.
+    /// The column that assigns each row to a split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split_column: Option<String>,
     /// Which samples of `data.train` are trained on: a value of `split_column`, a key of YOLO's
-    /// YAML, a subset of CVAT, a `.txt` list of images, or else the name of a folder above the images. Default: all.
+    /// YAML, a subset of CVAT, a `.txt` list of images, or else the name of a folder above the
+    /// images. Default: all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub train_subset: Option<String>,
-    /// The same for `data.test`.
+    /// Like `train_subset`, for `data.test`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub test_subset: Option<String>,
-    /// The same for `data.validation`.
+    /// Like `train_subset`, for `data.validation`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub validation_subset: Option<String>,
-    /// What stands between the classes in one cell. Default: `|`, `;` or `,`.
+    /// Separator between the classes in one cell. Default: `|`, `;` or `,`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub separator: Option<char>,
-    /// A cell of classes is a list with 1 or 0 for each class.
-    #[serde(skip_serializing_if = "is_usual")]
+    /// Each label cell is a list with a 1 or 0 for every class.
+    #[serde(skip_serializing_if = "is_default")]
     pub multi_hot: bool,
-    /// In a column for each class, -1 means absent, not unknown.
-    #[serde(skip_serializing_if = "is_usual")]
+    /// With one column per class, -1 means absent rather than unknown.
+    #[serde(skip_serializing_if = "is_default")]
     pub minus_one_is_absent: bool,
-    /// Rows with 0 in this column say that their class is absent, and are left out.
+    /// Rows with 0 in this column mark their class as absent, and are skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub presence_column: Option<String>,
-    /// Leave out the samples whose image is named and not found.
-    #[serde(skip_serializing_if = "is_usual")]
+    /// Skip samples whose image file is missing.
+    #[serde(skip_serializing_if = "is_default")]
     pub skip_missing: bool,
-    /// The decimal mark of numbers; the other one groups thousands. Default: either is one.
+    /// The decimal mark of numbers; the other character groups thousands. Default: both are read as
+    /// a decimal mark.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "DecimalMark")]
     pub decimal_mark: Option<DecimalMark>,
-    /// The four numbers of a box in a table or in COCO's `bbox`. Default: `"xywh"`. With YOLO,
-    /// `"cxcywh"` says that further numbers are keypoints, not a polygon.
+    /// Format of boxes in a table or in COCO's `bbox`. Default: `"xywh"`. With YOLO, `"cxcywh"`
+    /// means that further numbers are keypoints, not a polygon.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "BoxFormat")]
     pub box_format: Option<BoxFormat>,
     /// Boxes in columns are fractions of the image's sides, not pixels.
-    #[serde(skip_serializing_if = "is_usual")]
+    #[serde(skip_serializing_if = "is_default")]
     pub normalized_boxes: bool,
-    /// Masks in a table are run lengths: pairs of a first pixel, counted from 1, and a length.
+    /// Masks in a table are run-length encoded in this order, as pairs of start pixel (from 1) and
+    /// length.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "RunOrder")]
     pub run_lengths: Option<RunOrder>,
-    /// The names of images without their extension, with `*` for the part that their label files
-    /// share, such as `"*_sat"`. Default: `"*"`.
+    /// Pattern of image names without the extension, such as `"*_sat"`. `*` is the part shared with
+    /// the label file. Default: `"*"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(name_pattern)))]
     pub image_name: Option<String>,
-    /// The same for masks and other label files, such as `"*_mask"` for a suffix.
+    /// Like `image_name`, for masks and other label files, such as `"*_mask"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(name_pattern)))]
     pub label_name: Option<String>,
 }
 
-/// What separates the whole part of a number from its fraction.
+/// The decimal separator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DecimalMark {
@@ -158,7 +162,7 @@ pub enum BoxFormat {
 }
 
 impl BoxFormat {
-    /// Left, top, right and bottom.
+    /// Converts a box to `[left, top, right, bottom]`.
     #[must_use]
     pub fn edges(self, [x, y, a, b]: [f64; 4]) -> [f64; 4] {
         match self {

@@ -1,4 +1,4 @@
-//! `[logging]`: where the numbers of a job go that people look at.
+//! The job spec's `[logging]` table: where training metrics are written.
 
 use std::path::PathBuf;
 
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::document::file_path;
 
-/// Where the numbers of a job go that people look at.
+/// Where training metrics are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct LoggingSpec {
-    /// Folder with the curves of all runs for TensorBoard; each job makes its own below it. Default: the folder with the logs of the
-    /// worker that writes them, so that a job whose workers run on several nodes should name one that all nodes share.
+    /// Folder for TensorBoard event files; each job creates its own subfolder. Default: the log
+    /// folder of the worker that writes them, so a multi-node job should set a shared folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1))]
     #[garde(inner(custom(file_path)))]
@@ -21,7 +21,6 @@ pub struct LoggingSpec {
 }
 
 impl LoggingSpec {
-    /// Nothing is said.
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }

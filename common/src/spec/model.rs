@@ -1,4 +1,4 @@
-//! `[model]`: the network.
+//! The job spec's `[model]` table: the network, its starting weights and which layers are frozen.
 
 mod task;
 #[cfg(test)]
@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::weights::{WeightsSource, weights_source};
-use super::{MAX_IMAGE_SIZE_PX, is_usual};
+use super::{MAX_IMAGE_SIZE_PX, is_default};
 use crate::document::file_path;
 use crate::limits::MAX_CLASSES;
 
@@ -22,7 +22,7 @@ pub use task::{MAX_BOXES, MIN_INPUT_SIDE_PX, TaskName};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct ModelSpec {
-    /// One of the built-in networks. Your own is named in `file` instead.
+    /// A built-in network. For a custom network, set `file` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "ModelName")]
     #[garde(skip)]
@@ -32,63 +32,68 @@ pub struct ModelSpec {
     #[schemars(length(min = 1))]
     #[garde(inner(custom(file_path)))]
     pub file: Option<PathBuf>,
-    /// What a built-in ResNet learns. See [Detection and segmentation](detection-and-segmentation.md).
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// The task of a built-in ResNet. See [Detection and
+    /// segmentation](detection-and-segmentation.md).
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub task: TaskName,
-    /// Number of classes; needed with `task`, and at least 2 for classification and segmentation. Default: as many as the data have.
+    /// Number of classes; required with `task`, and at least 2 for classification and segmentation.
+    /// Default: the number in the dataset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_CLASSES))]
     pub classes: Option<u32>,
-    /// With `task`, channels, height and width of the images that the network gets. Default: `[3, 320, 320]`.
+    /// With `task`: channels, height and width of the network's input. Default: `[3, 320, 320]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 1, max = MAX_IMAGE_SIZE_PX)))]
     #[garde(inner(custom(task::input_shape)))]
     pub input_shape: Option<[u32; 3]>,
-    /// For detection, the most boxes that an image or a mosaic may have. Default: 100.
+    /// For detection, the maximum number of boxes per image or mosaic. Default: 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_BOXES))]
     pub max_boxes: Option<u32>,
-    /// For segmentation, the value of unlabelled pixels in mask files. Default: 255 with 3 to 255 classes, and otherwise none.
+    /// For segmentation, the value of unlabelled pixels in mask files. Default: 255 with 3 to 255
+    /// classes, and otherwise none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(max = 65535))]
     pub ignore_index: Option<u16>,
-    /// What a built-in ResNet begins with.
+    /// The first layers of a built-in ResNet.
     #[serde(default)]
     #[garde(skip)]
     pub stem: Stem,
-    /// Share of the values before the last linear layer of a built-in network that each training step leaves out; what is left is scaled up by as much. 0 is
-    /// none, 0.95 the most.
+    /// Dropout probability before the last linear layer of a built-in network, from 0 (off) to
+    /// 0.95. The remaining values are rescaled.
     #[serde(default)]
     #[garde(range(min = 0.0, max = 0.95))]
     pub dropout: f64,
-    /// Weights to start from: a job or a folder of checkpoints; a `.safetensors` file of `convoy export`, torchvision or a ResNet of Hugging Face; or a model
-    /// of the Hugging Face Hub, such as `hf://timm/resnet18.a1_in1k`, which is downloaded once. Layers at the end that it lacks start from random
-    /// weights, and so does a last one for other classes. Without it, all weights are random, drawn from `training.seed`.
+    /// Starting weights: a job or checkpoint folder; a `.safetensors` file from `convoy export`,
+    /// torchvision or a Hugging Face ResNet; or a Hugging Face Hub model such as
+    /// `hf://timm/resnet18.a1_in1k`, which is downloaded once. Missing final layers start from
+    /// random weights, as does a last layer for different classes. If unset, all weights are
+    /// random, seeded by `training.seed`.
     #[serde(default)]
     #[schemars(length(min = 1))]
     #[garde(inner(custom(weights_source)))]
     pub init: Option<WeightsSource>,
-    /// What keeps the weights of `init`.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// Which layers keep the weights of `init`.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub freeze: Freeze,
-    /// After so many epochs everything is trained. Default: `freeze` holds to the end.
+    /// Unfreeze all layers after this many epochs. Default: `freeze` applies to the whole job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub freeze_epochs: Option<u32>,
-    /// BatchNorm layers normalise with the statistics of `init` in training too, and keep them; their weights are still trained. Suits fine-tuning on few
-    /// images or in small shards.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// BatchNorm layers use the statistics of `init` during training and don't update them; their
+    /// weights are still trained. Useful for fine-tuning on few images or with small shards.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub freeze_batch_norm: bool,
 }
 
 impl ModelSpec {
-    /// A built-in network with everything else as it is by default.
+    /// A built-in network with default settings.
     #[must_use]
     pub fn new(name: ModelName, classes: u32) -> Self {
         Self {
@@ -108,9 +113,9 @@ impl ModelSpec {
         }
     }
 
-    /// A network of the user's own.
+    /// A custom network with default settings.
     #[must_use]
-    pub fn own(file: PathBuf, classes: u32) -> Self {
+    pub fn from_file(file: PathBuf, classes: u32) -> Self {
         Self {
             name: None,
             file: Some(file),
@@ -118,30 +123,29 @@ impl ModelSpec {
         }
     }
 
-    /// The SHA-256 of its network file, if the spec names that by its content.
+    /// The network file's SHA-256, if `file` is a content address rather than a path.
     #[must_use]
-    pub fn kept_network(&self) -> Option<&str> {
-        let name = self.file.as_ref()?.to_str()?.strip_prefix(KEPT)?;
+    pub fn network_sha256(&self) -> Option<&str> {
+        let name = self.file.as_ref()?.to_str()?.strip_prefix(SHA256_PREFIX)?;
         is_sha256(name).then_some(name)
     }
 
-    /// From now on it names its network file by content.
-    pub fn keep_network(&mut self, sha256: &str) {
-        self.file = Some(Self::kept_name(sha256));
+    /// Replaces `file` with a content address.
+    pub fn set_network_sha256(&mut self, sha256: &str) {
+        self.file = Some(Self::content_address(sha256));
     }
 
-    /// What stands for the network file with this SHA-256.
+    /// The value of `file` that refers to a network by its SHA-256.
     #[must_use]
-    pub fn kept_name(sha256: &str) -> PathBuf {
-        format!("{KEPT}{sha256}").into()
+    pub fn content_address(sha256: &str) -> PathBuf {
+        format!("{SHA256_PREFIX}{sha256}").into()
     }
 
-    /// Where its layers come from.
     #[must_use]
     pub fn network(&self) -> NetworkSource<'_> {
         match &self.file {
             Some(path) => NetworkSource::File(path),
-            // A checked spec names one or the other.
+            // A validated spec has either `name` or `file`.
             None => NetworkSource::BuiltIn(self.name.unwrap_or(ModelName::SmallCnn)),
         }
     }
@@ -152,7 +156,8 @@ impl ModelSpec {
         self.classes.unwrap_or(1)
     }
 
-    /// Whether a built-in network can take images of this size, in pixels. What others can take, their file says.
+    /// Checks that a built-in network accepts images of this size, in pixels. Custom networks
+    /// declare their input in their file.
     ///
     /// # Errors
     /// If a side is too short.
@@ -160,49 +165,47 @@ impl ModelSpec {
         let NetworkSource::BuiltIn(model) = self.network() else {
             return Ok(());
         };
-        let least = model.least_side();
-        if height.min(width) >= least {
+        let min_side = model.min_side();
+        if height.min(width) >= min_side {
             return Ok(());
         }
         Err(ImagesTooSmall {
             model,
-            least,
+            min_side,
             height,
             width,
         })
     }
 }
 
-/// Before the SHA-256 of a network file that came with the job, where its path stands otherwise.
-const KEPT: &str = "sha256:";
+/// Marks `model.file` as the hash of a network uploaded with the job, rather than a path.
+const SHA256_PREFIX: &str = "sha256:";
 
-/// Whether this is a SHA-256 as 64 digits.
+/// Whether `text` is 64 lowercase hexadecimal digits.
 #[must_use]
 pub fn is_sha256(text: &str) -> bool {
-    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    text.len() == 64 && text.bytes().all(is_digit)
+    let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    text.len() == 64 && text.bytes().all(is_hex)
 }
 
 /// Where the layers of a network come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkSource<'s> {
-    /// They are ours.
     BuiltIn(ModelName),
-    /// From a file of `convoy model export`.
+    /// A file written by `convoy model export`.
     File(&'s Path),
 }
 
-/// The images don't fit the network.
+/// The dataset's images are too small for the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{model} needs images of at least {least}x{least} pixels, the dataset has {height}x{width}; \
+    "{model} needs images of at least {min_side}x{min_side} pixels, the dataset has {height}x{width}; \
      take a dataset with larger images or another model.name"
 )]
 pub struct ImagesTooSmall {
-    /// The network.
     pub model: ModelName,
     /// Smallest side, in pixels.
-    pub least: usize,
+    pub min_side: usize,
     /// Height of the dataset's images.
     pub height: usize,
     /// Width of the dataset's images.
@@ -219,7 +222,7 @@ pub enum ModelName {
     Resnet18,
     /// ResNet of 34 layers.
     Resnet34,
-    /// ResNet of 50 layers, with the stride in the 3x3 convolutions (V1.5), as the deeper ones.
+    /// ResNet of 50 layers. Like the deeper ones, it has the stride in the 3x3 convolutions (V1.5).
     Resnet50,
     /// ResNet of 101 layers.
     Resnet101,
@@ -228,7 +231,6 @@ pub enum ModelName {
 }
 
 impl ModelName {
-    /// All of them.
     pub const ALL: [Self; 6] = [
         Self::SmallCnn,
         Self::Resnet18,
@@ -238,7 +240,7 @@ impl ModelName {
         Self::Resnet152,
     ];
 
-    /// The name as a spec writes it.
+    /// The name used in a spec.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -253,11 +255,11 @@ impl ModelName {
 
     /// The shortest side of an image, in pixels, that the network can take.
     #[must_use]
-    pub fn least_side(self) -> usize {
+    pub fn min_side(self) -> usize {
         match self {
-            // Two poolings halve the image twice.
+            // Two pooling layers each halve the image.
             Self::SmallCnn => 4,
-            // Everything in them rounds up.
+            // All downsampling in a ResNet rounds up.
             Self::Resnet18
             | Self::Resnet34
             | Self::Resnet50
@@ -273,28 +275,30 @@ impl fmt::Display for ModelName {
     }
 }
 
-/// What a ResNet begins with.
+/// The first layers of a ResNet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Stem {
-    /// Convolution 7x7 with stride 2, then max-pool 3x3 with stride 2: a quarter of each side, as torchvision has it.
+    /// Convolution 7x7 with stride 2, then max-pool 3x3 with stride 2, as in torchvision. Reduces
+    /// each side to a quarter.
     #[default]
     Imagenet,
     /// Convolution 3x3 with stride 1, no pooling: for images of 32x32 or so.
     Cifar,
 }
 
-/// What is not trained.
+/// Which layers are frozen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Freeze {
     /// Everything is trained.
     #[default]
     None,
-    /// Only the last linear layer is trained. All before it keeps its weights and BatchNorm statistics, so that a step has no backward pass
-    /// to speak of.
+    /// Only the last linear layer is trained. All earlier layers keep their weights and BatchNorm
+    /// statistics, so the backward pass is almost free.
     Backbone,
-    /// The first convolution and `layer1` of a built-in ResNet keep their weights and BatchNorm statistics, as in torchvision's detectors. That saves
-    /// the backward pass over the largest feature maps.
+    /// The first convolution and `layer1` of a built-in ResNet keep their weights and BatchNorm
+    /// statistics, as in torchvision's detectors. That saves the backward pass over the largest
+    /// feature maps.
     FirstStage,
 }

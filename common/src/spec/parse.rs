@@ -1,4 +1,4 @@
-//! From TOML to a checked spec.
+//! Parses and validates a job spec from TOML.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ impl Document for JobSpec {
     const KIND: &'static str = "job spec";
 
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
-        let is_kept = self.model.kept_network().is_some();
+        let is_content_addressed = self.model.network_sha256().is_some();
         let mut paths = self.data.files.paths_mut();
         paths.extend(
             self.model
@@ -19,36 +19,35 @@ impl Document for JobSpec {
                 .iter_mut()
                 .filter_map(WeightsSource::path_mut),
         );
-        paths.extend(self.model.file.as_mut().filter(|_| !is_kept));
+        paths.extend(self.model.file.as_mut().filter(|_| !is_content_addressed));
         paths.push(&mut self.checkpoints.folder);
         paths.extend(&mut self.logging.tensorboard);
         paths
     }
 
-    /// Only lowers `elastic.max_workers` where its default would have the spec refused.
-    fn derive_defaults(&mut self, is_written: impl Fn(&str, &str) -> bool) {
-        if is_written("elastic", "max_workers") {
+    /// Lowers the default `elastic.max_workers` if it would make the spec invalid.
+    fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
+        if has_key("elastic", "max_workers") {
             return;
         }
-        let possible = self.training.global_batch / MIN_SHARD_SAMPLES as u32;
-        let shards = self.training.data_shards.unwrap_or(possible);
+        let max_shards = self.training.global_batch / MIN_SHARD_SAMPLES as u32;
+        let shards = self.training.data_shards.unwrap_or(max_shards);
         let elastic = &mut self.elastic;
         elastic.max_workers = elastic
             .max_workers
             .min(shards.max(elastic.min_workers).max(1));
     }
 
-    fn rules(&self) -> Vec<Finding> {
+    fn check_rules(&self) -> Vec<Finding> {
         check_rules(self)
     }
 }
 
 impl JobSpec {
-    /// Reads a spec from TOML and checks all of it. `file_name` is only for messages.
+    /// Parses and validates TOML. `file_name` is only for messages.
     ///
     /// # Errors
-    /// Everything that is wrong, each with its place. Syntax comes first: a document that does not parse is checked no
-    /// further. Rules between keys are checked where every single value could be read.
+    /// All problems, with source locations; see [`document::parse`].
     pub fn parse(
         source: &(impl AsRef<[u8]> + ?Sized),
         file_name: &str,
@@ -56,7 +55,7 @@ impl JobSpec {
         document::parse(source, file_name)
     }
 
-    /// As [`document::resolve_paths`].
+    /// Resolves relative paths against `folder`; see [`document::resolve_paths`].
     pub fn resolve_paths(&mut self, folder: &Path) {
         document::resolve_paths(self, folder);
     }

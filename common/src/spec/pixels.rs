@@ -1,4 +1,5 @@
-//! `[data.pixels]` and `[data.masks]`: what the values in image and mask files mean.
+//! The job spec's `[data.pixels]` and `[data.masks]`: how raw values in image and mask files are
+//! interpreted.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -8,25 +9,27 @@ use garde::Validate;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
-use super::is_usual;
+use super::is_default;
 
-/// Channels of the images that a network gets. Sentinel-2 has 13 bands.
+/// Maximum input channels of a network. Sentinel-2 has 13 bands.
 pub const MAX_CHANNELS: usize = 16;
-/// Entries of a palette or a list of levels; each unknown colour is compared with all of them.
+/// Maximum length of `palette` or `levels`. Each unknown colour is compared with every entry.
 const MAX_ENTRIES: usize = 4_096;
-/// The ends of a value range must be far from the largest float32.
+/// Keeps the bounds of `value_range` well below `f32::MAX`.
 const MAX_VALUE: f64 = 1e30;
 
 /// How the values in image files become pixels.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct PixelsSpec {
-    /// The values that become 0 and 1 in files with more than 8 bits, such as `[0, 4095]`. All levels are kept, also those beyond the
-    /// range. Default: images are reduced to 8 bits; with `bands`, the whole range of the file's type, and `[0, 1]` for floats.
+    /// The values that map to 0 and 1 in files with more than 8 bits, such as `[0, 4095]`. Values
+    /// are neither quantized nor clamped. Default: images are reduced to 8 bits; with `bands`, the
+    /// full range of the file's type, or `[0, 1]` for floats.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(ascending)))]
     pub value_range: Option<[f64; 2]>,
-    /// The band of the file for each channel of the network, counted from 1, such as `[1, 2, 3, 4]`. Default: red, green and blue, or grey.
+    /// The band of the file for each channel of the network, counted from 1, such as
+    /// `[1, 2, 3, 4]`. Default: red, green and blue, or grey.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_CHANNELS), inner(range(min = 1, max = 65535)))]
     #[garde(length(max = MAX_CHANNELS), inner(range(min = 1)))]
@@ -38,14 +41,14 @@ pub struct PixelsSpec {
 }
 
 impl PixelsSpec {
-    /// Whether pixels are floats from the file on, not bytes.
+    /// Whether pixels are decoded to floats rather than bytes.
     #[must_use]
     pub fn has_floats(&self) -> bool {
         self.value_range.is_some() || !self.bands.is_empty()
     }
 }
 
-/// How the values in mask files become classes. Without a key, each value is the index of a class.
+/// How the values in mask files map to classes. By default, each value is a class index.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct MasksSpec {
@@ -61,33 +64,35 @@ pub struct MasksSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[garde(custom(distinct))]
     pub levels: Vec<u16>,
-    /// A pixel that is not in `palette` or `levels` takes the nearest entry, as blurred edges need. JPEG masks are always read so.
-    #[serde(skip_serializing_if = "is_usual")]
+    /// Map a pixel that is not in `palette` or `levels` to the nearest entry, for masks with
+    /// blurred edges. Always on for JPEG masks.
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub nearest: bool,
-    /// For black and white masks with soft edges: pixels at least this bright, of 255, are class 1, and the others class 0.
+    /// For black and white masks with soft edges: pixels at or above this value (out of 255) are
+    /// class 1, the others class 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 255))]
     pub threshold: Option<u8>,
     /// Read the alpha channel, not the colours.
-    #[serde(skip_serializing_if = "is_usual")]
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub alpha: bool,
 }
 
-/// `#rrggbb`. It stays text until it is validated, so that a wrong one is reported with its key.
+/// `#rrggbb`. Stored as text, so that validation can report an invalid colour with its key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String")]
 pub struct Colour(String);
 
 impl Colour {
-    /// Red, green and blue; none if the text is no colour.
+    /// Red, green and blue; `None` if the text is invalid.
     #[must_use]
     pub fn rgb(&self) -> Option<[u8; 3]> {
         let is_hex =
-            |text: &&str| text.len() == 6 && text.bytes().all(|one| one.is_ascii_hexdigit());
+            |text: &&str| text.len() == 6 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let digits = self.0.strip_prefix('#').filter(is_hex)?;
         let [_, rgb @ ..] = u32::from_str_radix(digits, 16).ok()?.to_be_bytes();
         Some(rgb)

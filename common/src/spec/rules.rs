@@ -1,4 +1,4 @@
-//! What no type, range or single field can say.
+//! Cross-field validation of a job spec: the rules that types and per-field ranges can't express.
 
 mod images;
 mod optimizer;
@@ -23,29 +23,29 @@ const RESERVED: [(&str, &str); 3] = [
     ),
 ];
 
-/// Every rule that the spec breaks. Values may be out of range: each check bears that.
+/// Returns all violations. Every check must tolerate out-of-range values.
 pub(super) fn check_rules(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(one_network(spec));
-    findings.extend(stem(spec));
+    findings.extend(check_network_source(spec));
+    findings.extend(check_stem(spec));
     findings.extend(task::check(spec));
-    findings.extend(frozen_without_weights(spec));
-    findings.extend(freeze_epochs_without_freeze(spec));
-    findings.extend(channels(spec));
-    findings.extend(class_weights(spec));
+    findings.extend(check_freeze_has_weights(spec));
+    findings.extend(check_freeze_epochs(spec));
+    findings.extend(check_channels(spec));
+    findings.extend(check_class_weights(spec));
     findings.extend(training::check(spec));
     findings.extend(images::check(&spec.data));
     findings.extend(pixels::check(&spec.data));
     findings.extend(optimizer::check(&spec.optimizer));
     findings.extend(schedule::check(spec));
-    findings.extend(worker_bounds(spec));
-    findings.extend(workers_and_shards(spec));
-    findings.extend(batch_and_shards(spec));
-    findings.extend(kept_epochs(spec));
+    findings.extend(check_worker_bounds(spec));
+    findings.extend(check_enough_shards(spec));
+    findings.extend(check_batch_size(spec));
+    findings.extend(check_keep_every(spec));
     findings.extend(
         spec.env
             .iter()
-            .flat_map(|(name, value)| env_variable(name, value)),
+            .flat_map(|(name, value)| check_env_variable(name, value)),
     );
     findings
 }
@@ -54,8 +54,9 @@ fn path(text: &str) -> KeyPath {
     KeyPath::parse(text)
 }
 
-/// What a network of one's own has already, or decides itself.
-fn one_network(spec: &JobSpec) -> Option<Finding> {
+/// Requires exactly one of `model.name` and `model.file`, and rejects built-in settings on a custom
+/// network.
+fn check_network_source(spec: &JobSpec) -> Option<Finding> {
     let model = &spec.model;
     match (model.name, &model.file) {
         (None, None) => Some(Finding::key(path("model"), "names no network").note(
@@ -68,20 +69,20 @@ fn one_network(spec: &JobSpec) -> Option<Finding> {
         ),
         (Some(_), None) => None,
         (None, Some(_)) => {
-            let extra = match () {
+            let built_in_key = match () {
                 () if model.stem != Stem::default() => "model.stem",
                 () if model.dropout > 0.0 => "model.dropout",
                 () => return None,
             };
             Some(
-                Finding::value(path(extra), "is for built-in networks")
+                Finding::value(path(built_in_key), "is for built-in networks")
                     .note("remove the key: a network of your own says that itself"),
             )
         }
     }
 }
 
-fn stem(spec: &JobSpec) -> Option<Finding> {
+fn check_stem(spec: &JobSpec) -> Option<Finding> {
     match (spec.model.name?, spec.model.stem) {
         (ModelName::SmallCnn, Stem::Cifar) => Some(
             Finding::value(
@@ -102,7 +103,7 @@ fn stem(spec: &JobSpec) -> Option<Finding> {
     }
 }
 
-fn freeze_epochs_without_freeze(spec: &JobSpec) -> Option<Finding> {
+fn check_freeze_epochs(spec: &JobSpec) -> Option<Finding> {
     let reason = match spec.model.freeze {
         Freeze::None => "nothing is frozen",
         Freeze::FirstStage => "the first stage stays frozen to the end",
@@ -114,7 +115,7 @@ fn freeze_epochs_without_freeze(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn frozen_without_weights(spec: &JobSpec) -> Option<Finding> {
+fn check_freeze_has_weights(spec: &JobSpec) -> Option<Finding> {
     let is_random = spec.model.init.is_none() && spec.model.file.is_none();
     let (key, reason) = match (spec.model.freeze, spec.model.freeze_batch_norm) {
         (Freeze::None, false) => return None,
@@ -134,7 +135,7 @@ fn frozen_without_weights(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn channels(spec: &JobSpec) -> Option<Finding> {
+fn check_channels(spec: &JobSpec) -> Option<Finding> {
     let (means, stds) = (spec.data.mean.len(), spec.data.std.len());
     (means != stds && means.min(stds) > 0).then(|| {
         Finding::value(
@@ -145,7 +146,7 @@ fn channels(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn class_weights(spec: &JobSpec) -> Option<Finding> {
+fn check_class_weights(spec: &JobSpec) -> Option<Finding> {
     let (weights, classes) = (spec.training.class_weights.len(), spec.model.classes?);
     (weights > 0 && weights != classes as usize).then(|| {
         Finding::value(
@@ -156,17 +157,17 @@ fn class_weights(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn worker_bounds(spec: &JobSpec) -> Option<Finding> {
-    let (least, most) = (spec.elastic.min_workers, spec.elastic.max_workers);
-    (least > most).then(|| {
+fn check_worker_bounds(spec: &JobSpec) -> Option<Finding> {
+    let (min, max) = (spec.elastic.min_workers, spec.elastic.max_workers);
+    (min > max).then(|| {
         Finding::value(
             path("elastic.min_workers"),
-            format!("{least} is more than elastic.max_workers, {most}"),
+            format!("{min} is more than elastic.max_workers, {max}"),
         )
     })
 }
 
-fn workers_and_shards(spec: &JobSpec) -> Option<Finding> {
+fn check_enough_shards(spec: &JobSpec) -> Option<Finding> {
     let (workers, shards) = (spec.elastic.max_workers, spec.data_shards());
     (workers > shards).then(|| {
         let reason = format!(
@@ -179,10 +180,10 @@ fn workers_and_shards(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn batch_and_shards(spec: &JobSpec) -> Option<Finding> {
+fn check_batch_size(spec: &JobSpec) -> Option<Finding> {
     let (batch, shards) = (u64::from(spec.training.global_batch), spec.data_shards());
-    let least = MIN_SHARD_SAMPLES * u64::from(shards);
-    if batch >= least {
+    let min_batch = MIN_SHARD_SAMPLES * u64::from(shards);
+    if batch >= min_batch {
         return None;
     }
     let source = match spec.training.data_shards {
@@ -194,22 +195,22 @@ fn batch_and_shards(spec: &JobSpec) -> Option<Finding> {
          {MIN_SHARD_SAMPLES} samples, which BatchNorm needs"
     );
     let note = match batch / MIN_SHARD_SAMPLES {
-        0 => format!("raise training.global_batch to {least} or more"),
-        most => {
+        0 => format!("raise training.global_batch to {min_batch} or more"),
+        max_shards => {
             let keys = [
                 ("training.data_shards", spec.training.data_shards.is_some()),
                 (
                     "elastic.max_workers",
-                    u64::from(spec.elastic.max_workers) > most,
+                    u64::from(spec.elastic.max_workers) > max_shards,
                 ),
             ];
             let keys = keys
                 .iter()
-                .filter(|(_, counts)| *counts)
+                .filter(|(_, must_change)| *must_change)
                 .map(|(key, _)| *key);
             let keys = keys.collect::<Vec<_>>().join(" and ");
             format!(
-                "raise training.global_batch to {least} or more, or set {keys} to {most} or fewer"
+                "raise training.global_batch to {min_batch} or more, or set {keys} to {max_shards} or fewer"
             )
         }
     };
@@ -217,10 +218,10 @@ fn batch_and_shards(spec: &JobSpec) -> Option<Finding> {
     Some(finding.or_at(path("training.data_shards")).note(note))
 }
 
-fn kept_epochs(spec: &JobSpec) -> Option<Finding> {
+fn check_keep_every(spec: &JobSpec) -> Option<Finding> {
     let (every, keep) = (spec.checkpoints.every_epochs, spec.checkpoints.keep_every?);
-    let reaches = every == 0 || keep.is_multiple_of(every);
-    (!reaches).then(|| {
+    let is_aligned = every == 0 || keep.is_multiple_of(every);
+    (!is_aligned).then(|| {
         let reason = format!(
             "there is no checkpoint after {keep} epochs: checkpoints.every_epochs is {every}"
         );
@@ -232,57 +233,57 @@ fn kept_epochs(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn env_variable(name: &str, value: &str) -> Option<Finding> {
-    let at = path("env").key(name);
+fn check_env_variable(name: &str, value: &str) -> Option<Finding> {
+    let key_path = path("env").key(name);
     if name.is_empty() || name.contains(['=', '\0']) {
         return Some(Finding::key(
-            at,
+            key_path,
             "the name of a variable must not be empty nor hold '=' or NUL",
         ));
     }
     if name.starts_with("CONVOY_") {
         return Some(Finding::key(
-            at,
+            key_path,
             "names that start with CONVOY_ are reserved",
         ));
     }
-    if let Some((_, instead)) = RESERVED.iter().find(|(reserved, _)| *reserved == name) {
-        return Some(Finding::key(at, "this variable is set by Convoy").note(*instead));
+    if let Some((_, hint)) = RESERVED.iter().find(|(reserved, _)| *reserved == name) {
+        return Some(Finding::key(key_path, "this variable is set by Convoy").note(*hint));
     }
     if value == MASK {
         let reason = "the value was masked, since only the job's owner and admins may see it";
         return Some(
-            Finding::value(at, reason).note("write your own value, or remove the variable"),
+            Finding::value(key_path, reason).note("write your own value, or remove the variable"),
         );
     }
     if value.contains('\0') {
         return Some(Finding::value(
-            at,
+            key_path,
             "the value of a variable must not hold NUL",
         ));
     }
     let bytes = name.len() + value.len() + 2;
     (bytes > MAX_ENV_VARIABLE_BYTES).then(|| {
         let reason = format!("{bytes} bytes with its name; Linux takes at most {MAX_ENV_VARIABLE_BYTES} in one variable");
-        Finding::value(at, reason)
+        Finding::value(key_path, reason)
     })
 }
 
-/// garde's check of [`JobSpec::name`]: with the number that is appended, it must do as a job id.
+/// garde validator for [`JobSpec::name`], which must be a valid job id once a number is appended.
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "the signature is garde's"
 )]
 pub(super) fn job_name(name: &str, (): &()) -> garde::Result {
     const MAX_NAME_BYTES: usize = 64;
-    let starts = name
+    let has_valid_start = name
         .bytes()
         .next()
         .is_some_and(|b| b.is_ascii_alphanumeric());
-    let holds = name
+    let has_valid_chars = name
         .bytes()
         .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    if starts && holds && name.len() <= MAX_NAME_BYTES {
+    if has_valid_start && has_valid_chars && name.len() <= MAX_NAME_BYTES {
         return Ok(());
     }
     let reason =

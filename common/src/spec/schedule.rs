@@ -1,30 +1,31 @@
-//! `[schedule]`: how the learning rate changes.
+//! The job spec's `[schedule]` table: the learning-rate schedule.
 
 use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// PyTorch's default of `MultiStepLR`.
-const GAMMA: f64 = 0.1;
+const DEFAULT_GAMMA: f64 = 0.1;
 
 /// How the learning rate changes: linear warm-up, then one of several curves.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScheduleSpec {
-    /// Which schedule.
+    /// The shape of the schedule.
     #[garde(skip)]
     pub name: ScheduleName,
     /// Epochs of the warm-up; fractions are allowed.
     #[garde(range(min = 0.0, max = 1_000_000.0))]
     pub warmup_epochs: f64,
-    /// The last learning rate as a fraction of the peak, of cosine.
+    /// For cosine: the final learning rate as a fraction of the peak.
     #[garde(range(min = 0.0, max = 1.0))]
     pub final_factor: f64,
-    /// Epochs after which the rate is multiplied by `gamma`, of step; ascending, fractions are allowed.
+    /// For step: epochs after which the rate is multiplied by `gamma`. Ascending; fractions are
+    /// allowed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[garde(length(max = 1000), inner(range(min = 0.0, max = 1_000_000.0)))]
     pub milestones: Vec<f64>,
-    /// The factor at each milestone, of step. Default: 0.1.
+    /// For step: the factor applied at each milestone. Default: 0.1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-6, max = 1.0))]
     pub gamma: Option<f64>,
@@ -46,11 +47,11 @@ impl ScheduleSpec {
     /// The factor at each milestone.
     #[must_use]
     pub fn gamma(&self) -> f64 {
-        self.gamma.unwrap_or(GAMMA)
+        self.gamma.unwrap_or(DEFAULT_GAMMA)
     }
 }
 
-/// The schedules there are.
+/// The supported schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ScheduleName {
@@ -60,6 +61,6 @@ pub enum ScheduleName {
     Step,
     /// One rise and one fall, as PyTorch's `OneCycleLR` with its defaults.
     OneCycle,
-    /// Linear warm-up, then always the same.
+    /// Linear warm-up, then a constant rate.
     Constant,
 }

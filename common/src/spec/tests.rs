@@ -65,23 +65,23 @@ pub(super) fn valid() -> JobSpec {
     parse(VALID).unwrap()
 }
 
-/// The valid spec with one line replaced by others.
-pub(super) fn with(line: &str, by: &str) -> String {
+/// The valid spec with `line` replaced.
+pub(super) fn replaced(line: &str, replacement: &str) -> String {
     assert_eq!(VALID.matches(line).count(), 1, "{line}");
-    VALID.replace(line, by)
+    VALID.replace(line, replacement)
 }
 
-/// First lines of all problems.
+/// Formats each problem as `line:column path: reason`.
 fn problems(source: &str) -> Vec<String> {
     let errors = parse(source).unwrap_err();
-    let line = |problem: &Problem| {
-        let place = problem.place.as_ref().unwrap();
+    let summarize = |problem: &Problem| {
+        let location = problem.location.as_ref().unwrap();
         format!(
             "{}:{} {}: {}",
-            place.line, place.column, problem.path, problem.reason
+            location.line, location.column, problem.path, problem.reason
         )
     };
-    errors.problems().iter().map(line).collect()
+    errors.problems().iter().map(summarize).collect()
 }
 
 #[track_caller]
@@ -103,8 +103,8 @@ fn a_valid_spec_is_read_with_its_defaults() {
 }
 
 #[test]
-fn a_misspelt_key_is_shown_as_rustc_shows_it() {
-    let errors = parse(&with("global_batch = 128", "global_bach = 128")).unwrap_err();
+fn misspelt_key_is_displayed_like_a_rustc_error() {
+    let errors = parse(&replaced("global_batch = 128", "global_bach = 128")).unwrap_err();
     let expected = "\
 job.toml:19:1: training.global_bach: unknown key; did you mean `global_batch`?
 19 | global_bach = 128
@@ -115,7 +115,7 @@ job.toml:19:1: training.global_bach: unknown key; did you mean `global_batch`?
 
 #[test]
 fn all_problems_are_reported_in_the_order_of_the_file() {
-    let source = with("classes = 10", "classes = \"10\"")
+    let source = replaced("classes = 10", "classes = \"10\"")
         .replace("epochs = 5", "epochs = 0")
         .replace("name = \"sgd\"", "name = \"sdg\"")
         .replace("[checkpoints]\nfolder = \"checkpoints\"\n", "");
@@ -131,16 +131,16 @@ fn all_problems_are_reported_in_the_order_of_the_file() {
 }
 
 #[test]
-fn a_key_in_the_wrong_table_is_told_where_it_belongs() {
+fn key_in_the_wrong_table_suggests_the_right_one() {
     check(
-        &with("weight_decay = 5e-4", "weight_decay = 5e-4\nseed = 1"),
+        &replaced("weight_decay = 5e-4", "weight_decay = 5e-4\nseed = 1"),
         &["30:1 optimizer.seed: unknown key; did you mean `training.seed`?"],
     );
 }
 
 #[test]
 fn a_missing_key_is_shown_at_its_table() {
-    let errors = parse(&with("epochs = 5\n", "")).unwrap_err();
+    let errors = parse(&replaced("epochs = 5\n", "")).unwrap_err();
     let expected = "\
 job.toml:17:1: training.epochs: this key is missing
 17 | [training]
@@ -150,8 +150,8 @@ job.toml:17:1: training.epochs: this key is missing
 }
 
 #[test]
-fn an_unknown_model_lists_the_models_there_are() {
-    let errors = parse(&with("\"small_cnn\"", "\"vgg16\"")).unwrap_err();
+fn unknown_model_lists_the_valid_names() {
+    let errors = parse(&replaced("\"small_cnn\"", "\"vgg16\"")).unwrap_err();
     assert_eq!(errors.problems()[0].reason, "unknown name \"vgg16\"");
     assert_eq!(
         errors.problems()[0].note.as_deref(),
@@ -160,55 +160,55 @@ fn an_unknown_model_lists_the_models_there_are() {
 }
 
 #[test]
-fn wrong_types_say_what_is_wanted() {
+fn type_errors_name_the_expected_type() {
     check(
-        &with("classes = 10", "classes = 10.0"),
+        &replaced("classes = 10", "classes = 10.0"),
         &["5:11 model.classes: must be a whole number, is a number with a fraction"],
     );
     check(
-        &with("mean = [0.2860]", "mean = 0.2860"),
+        &replaced("mean = [0.2860]", "mean = 0.2860"),
         &["13:8 data.mean: must be a list in which each is a number, is a number with a fraction"],
     );
     check(
-        &with("mean = [0.2860]", "mean = [\"a\"]"),
+        &replaced("mean = [0.2860]", "mean = [\"a\"]"),
         &["13:9 data.mean[0]: must be a number, is a string"],
     );
     check(
-        &with("flip = true", "flip = 1"),
+        &replaced("flip = true", "flip = 1"),
         &["15:38 data.augment.flip: must be true or false, is a whole number"],
     );
     check(
-        &with("MAX = \"2\"", "MAX = 2"),
+        &replaced("MAX = \"2\"", "MAX = 2"),
         &["41:20 env.MALLOC_ARENA_MAX: must be a string, is a whole number"],
     );
     check(
-        &with("\"sgd\"", "7"),
+        &replaced("\"sgd\"", "7"),
         &["25:8 optimizer.name: must be a string, one of sgd, adamw, lars, is a whole number"],
     );
 }
 
 #[test]
-fn numbers_out_of_range_say_the_range() {
-    let rate = |text: &str| with("learning_rate = 0.1", &format!("learning_rate = {text}"));
-    let refused = |text: &str| {
+fn range_errors_state_the_valid_range() {
+    let rate = |text: &str| replaced("learning_rate = 0.1", &format!("learning_rate = {text}"));
+    let expected = |text: &str| {
         vec![format!(
             "26:17 optimizer.learning_rate: must be from 1e-9 to 1000.0, is {text}"
         )]
     };
     for text in ["0", "-1.0", "1e4", "nan", "inf", "-inf"] {
-        assert_eq!(problems(&rate(text)), refused(text));
+        assert_eq!(problems(&rate(text)), expected(text));
     }
     assert_eq!(parse(&rate("1")).unwrap().optimizer.learning_rate, 1.0);
     check(
-        &with("data_shards = 4", "data_shards = 0"),
+        &replaced("data_shards = 4", "data_shards = 0"),
         &["20:15 training.data_shards: must be from 1 to 4096, is 0"],
     );
     check(
-        &with("seed = 42", "seed = -1"),
+        &replaced("seed = 42", "seed = -1"),
         &["21:8 training.seed: must be from 0 to 18446744073709551615, is -1"],
     );
     check(
-        &with("std = [0.3530]", "std = []"),
+        &replaced("std = [0.3530]", "std = []"),
         &["14:7 data.std: must have 1 to 16 values, has 0"],
     );
 }
@@ -216,14 +216,14 @@ fn numbers_out_of_range_say_the_range() {
 #[test]
 fn the_largest_seed_is_read() {
     assert_eq!(
-        parse(&with("seed = 42", "seed = 18446744073709551615"))
+        parse(&replaced("seed = 42", "seed = 18446744073709551615"))
             .unwrap()
             .training
             .seed,
         u64::MAX
     );
     assert_eq!(
-        parse(&with("seed = 42", "seed = 0xff_ff"))
+        parse(&replaced("seed = 42", "seed = 0xff_ff"))
             .unwrap()
             .training
             .seed,
@@ -232,22 +232,22 @@ fn the_largest_seed_is_read() {
 }
 
 #[test]
-fn syntax_errors_have_a_place() {
+fn syntax_errors_have_a_location() {
     check(
-        &with("epochs = 5", "epochs = "),
+        &replaced("epochs = 5", "epochs = "),
         &["18:10 : string values must be quoted, expected literal string"],
     );
 }
 
 #[test]
-fn a_name_must_do_as_a_job_id() {
+fn name_must_be_a_valid_job_id() {
     let reason =
         "must be 1 to 64 letters, digits, '-', '_' or '.', starting with a letter or digit";
     for name in ["", "a b", "-a", "../a", &"a".repeat(65)] {
-        let found = problems(&with("\"fashion-mnist\"", &format!("{name:?}")));
+        let actual = problems(&replaced("\"fashion-mnist\"", &format!("{name:?}")));
         assert!(
-            found.len() == 1 && found[0].starts_with("1:8 name: ") && found[0].ends_with(reason),
-            "{found:?}"
+            actual.len() == 1 && actual[0].starts_with("1:8 name: ") && actual[0].ends_with(reason),
+            "{actual:?}"
         );
     }
 }
@@ -255,21 +255,21 @@ fn a_name_must_do_as_a_job_id() {
 #[test]
 fn paths_are_not_empty() {
     check(
-        &with("\"data/train-images.gz\"", "\"\""),
+        &replaced("\"data/train-images.gz\"", "\"\""),
         &["9:16 data.train_images: must not be empty"],
     );
     check(
-        &with("\"checkpoints\"", r#""a\u0000b""#),
+        &replaced("\"checkpoints\"", r#""a\u0000b""#),
         &["38:10 checkpoints.folder: a path must not hold NUL"],
     );
 }
 
 #[test]
-fn both_reproducibilities_are_read_and_no_other() {
-    let read = |text: &str| parse(&with("seed = 42", &format!("reproducibility = {text}")));
-    let of = |text: &str| read(text).unwrap().training.reproducibility;
-    assert_eq!(of("\"bitwise\""), Reproducibility::Bitwise);
-    assert_eq!(of("\"fast\""), Reproducibility::Fast);
+fn reproducibility_is_bitwise_or_fast() {
+    let read = |text: &str| parse(&replaced("seed = 42", &format!("reproducibility = {text}")));
+    let mode = |text: &str| read(text).unwrap().training.reproducibility;
+    assert_eq!(mode("\"bitwise\""), Reproducibility::Bitwise);
+    assert_eq!(mode("\"fast\""), Reproducibility::Fast);
     let errors = read("\"exact\"").unwrap_err();
     assert_eq!(errors.problems()[0].path, "training.reproducibility");
 }
@@ -277,7 +277,7 @@ fn both_reproducibilities_are_read_and_no_other() {
 #[test]
 fn nesterov_needs_momentum() {
     check(
-        &with("momentum = 0.9\n", ""),
+        &replaced("momentum = 0.9\n", ""),
         &["27:12 optimizer.nesterov: needs optimizer.momentum above 0, is 0"],
     );
 }
@@ -285,7 +285,7 @@ fn nesterov_needs_momentum() {
 #[test]
 fn mean_and_std_have_one_value_per_channel() {
     check(
-        &with("std = [0.3530]", "std = [0.3, 0.3, 0.3]"),
+        &replaced("std = [0.3530]", "std = [0.3, 0.3, 0.3]"),
         &["14:7 data.std: 3 values, but data.mean has 1"],
     );
 }
@@ -293,7 +293,7 @@ fn mean_and_std_have_one_value_per_channel() {
 #[test]
 fn warm_up_ends_within_the_job() {
     check(
-        &with("warmup_epochs = 0.5", "warmup_epochs = 5"),
+        &replaced("warmup_epochs = 0.5", "warmup_epochs = 5"),
         &[
             "32:17 schedule.warmup_epochs: a warm-up of 5 epochs does not end within the 5 epochs of training.epochs",
         ],
@@ -303,30 +303,30 @@ fn warm_up_ends_within_the_job() {
 #[test]
 fn worker_bounds_are_in_order() {
     check(
-        &with("max_workers = 4", "max_workers = 2\nmin_workers = 3"),
+        &replaced("max_workers = 4", "max_workers = 2\nmin_workers = 3"),
         &["36:15 elastic.min_workers: 3 is more than elastic.max_workers, 2"],
     );
 }
 
 #[test]
-fn more_workers_than_shards_are_refused_with_the_numbers() {
+fn more_workers_than_shards_are_rejected() {
     let reason = "more workers than data shards: up to 8 workers cannot share 4 data shards (training.data_shards), \
                   each needs one of its own";
     check(
-        &with("max_workers = 4", "max_workers = 8"),
+        &replaced("max_workers = 4", "max_workers = 8"),
         &[&format!("35:15 elastic.max_workers: {reason}")],
     );
 }
 
 #[test]
-fn default_of_max_workers_follows_shards_and_batch_only_where_it_would_be_refused() {
+fn default_max_workers_is_capped_by_shards_and_batch() {
     for (training, expected) in [
         ("global_batch = 128\ndata_shards = 2", (2, 2)),
         ("global_batch = 128\ndata_shards = 16", (8, 16)),
         ("global_batch = 16", (8, 8)),
         ("global_batch = 7", (3, 3)),
     ] {
-        let text = with("[elastic]\nmax_workers = 4\n", "")
+        let text = replaced("[elastic]\nmax_workers = 4\n", "")
             .replace("data_shards = 4\n", "")
             .replace("global_batch = 128", training);
         let spec = parse(&text).unwrap();
@@ -338,8 +338,8 @@ fn default_of_max_workers_follows_shards_and_batch_only_where_it_would_be_refuse
 }
 
 #[test]
-fn a_batch_too_small_for_the_shards_is_refused_with_the_numbers() {
-    let errors = parse(&with("global_batch = 128", "global_batch = 7")).unwrap_err();
+fn batch_too_small_for_the_shards_is_rejected_with_a_hint() {
+    let errors = parse(&replaced("global_batch = 128", "global_batch = 7")).unwrap_err();
     let problem = &errors.problems()[0];
     assert_eq!(problem.path, "training.global_batch");
     let reason = "7 samples cannot be cut into 4 data shards (training.data_shards) of at least 2 samples, which BatchNorm needs";
@@ -351,19 +351,19 @@ fn a_batch_too_small_for_the_shards_is_refused_with_the_numbers() {
 #[test]
 fn one_wrong_value_is_not_reported_twice() {
     check(
-        &with("data_shards = 4", "data_shards = 5000"),
+        &replaced("data_shards = 4", "data_shards = 5000"),
         &["20:15 training.data_shards: must be from 1 to 4096, is 5000"],
     );
 }
 
 #[test]
-fn variables_that_a_process_cannot_have_or_convoy_sets_are_refused() {
-    let env = |line: &str| problems(&with("MALLOC_ARENA_MAX = \"2\"", line));
-    let name = "the name of a variable must not be empty nor hold '=' or NUL";
-    assert_eq!(env("\"\" = \"x\""), [format!("41:1 env.\"\": {name}")]);
+fn invalid_and_reserved_env_variables_are_rejected() {
+    let env = |line: &str| problems(&replaced("MALLOC_ARENA_MAX = \"2\"", line));
+    let bad_name = "the name of a variable must not be empty nor hold '=' or NUL";
+    assert_eq!(env("\"\" = \"x\""), [format!("41:1 env.\"\": {bad_name}")]);
     assert_eq!(
         env("\"A=B\" = \"x\""),
-        [format!("41:1 env.\"A=B\": {name}")]
+        [format!("41:1 env.\"A=B\": {bad_name}")]
     );
     assert_eq!(
         env("CONVOY_LOG = \"x\""),
@@ -395,11 +395,11 @@ fn a_file_too_large_to_be_a_spec_is_not_read() {
 }
 
 #[test]
-fn of_very_many_problems_the_first_are_shown_and_the_rest_counted() {
+fn problems_beyond_the_limit_are_only_counted() {
     let lines: String = (0..100)
         .map(|number| format!("key-{number} = 1\n"))
         .collect();
-    let errors = parse(&with("[model]", &format!("{lines}\n[model]"))).unwrap_err();
+    let errors = parse(&replaced("[model]", &format!("{lines}\n[model]"))).unwrap_err();
     assert_eq!(errors.problems().len(), MAX_SPEC_PROBLEMS);
     assert!(
         errors
@@ -409,7 +409,7 @@ fn of_very_many_problems_the_first_are_shown_and_the_rest_counted() {
 }
 
 #[test]
-fn a_line_of_the_file_cannot_drive_the_terminal() {
+fn error_output_contains_no_control_characters() {
     let errors = parse("# \u{1b}[2J\n\tx\u{7f} = \u{9b}1\n")
         .unwrap_err()
         .to_string();
@@ -420,8 +420,8 @@ fn a_line_of_the_file_cannot_drive_the_terminal() {
 }
 
 #[test]
-fn the_caret_stands_below_its_character_in_long_and_wide_lines() {
-    let source = with(
+fn caret_is_aligned_in_long_multibyte_lines() {
+    let source = replaced(
         "[model]",
         &format!(
             "\"{}\" = 1 # {}\r\n[model]",
@@ -430,9 +430,15 @@ fn the_caret_stands_below_its_character_in_long_and_wide_lines() {
         ),
     );
     let errors = parse(&source).unwrap_err();
-    let place = errors.problems()[0].place.clone().unwrap();
-    assert_eq!((place.line, place.column, place.excerpt_column), (3, 1, 0));
-    assert_eq!((place.excerpt.chars().count(), place.width), (120, 120));
+    let location = errors.problems()[0].location.clone().unwrap();
+    assert_eq!(
+        (location.line, location.column, location.excerpt_column),
+        (3, 1, 0)
+    );
+    assert_eq!(
+        (location.excerpt.chars().count(), location.width),
+        (120, 120)
+    );
 }
 
 #[test]
@@ -460,7 +466,7 @@ fn relative_paths_are_resolved_against_the_folder_of_the_spec() {
 }
 
 #[test]
-fn workers_outside_the_bounds_are_refused_with_the_numbers() {
+fn worker_counts_outside_the_bounds_are_rejected() {
     let mut spec = valid();
     spec.elastic = ElasticSpec {
         min_workers: 2,
@@ -471,35 +477,35 @@ fn workers_outside_the_bounds_are_refused_with_the_numbers() {
     assert_eq!(spec.check_workers(3), Ok(()));
     assert_eq!(
         spec.check_workers(1),
-        Err(WorkersRefused::TooFew {
+        Err(WorkerCountError::TooFew {
             workers: 1,
             min_workers: 2
         })
     );
     assert_eq!(
         spec.check_workers(4),
-        Err(WorkersRefused::TooMany {
+        Err(WorkerCountError::TooMany {
             workers: 4,
             max_workers: 3
         })
     );
-    let refused = spec.check_workers(5).unwrap_err();
+    let error = spec.check_workers(5).unwrap_err();
     assert_eq!(
-        refused,
-        WorkersRefused::MoreThanShards {
+        error,
+        WorkerCountError::MoreThanShards {
             workers: 5,
             data_shards: 4
         }
     );
     assert!(
-        refused
+        error
             .to_string()
             .starts_with("more workers than data shards: 5 workers cannot share 4 data shards")
     );
 }
 
 #[test]
-fn json_is_checked_as_toml_is() {
+fn json_is_validated_like_toml() {
     let mut json = serde_json::to_value(valid()).unwrap();
     assert_eq!(JobSpec::from_json(&json.to_string()).unwrap(), valid());
     json["training"]["epochs"] = 0.into();
@@ -549,11 +555,11 @@ fn the_schema_has_the_ranges_names_and_defaults_of_the_structs() {
 }
 
 #[test]
-fn the_shape_check_understands_the_whole_schema() {
-    assert!(Shape::of(&json_schema()).is_known());
+fn shape_check_supports_the_spec_schema() {
+    assert!(Shape::from_schema(&json_schema()).is_supported());
 }
 
-/// The valid spec with a few bytes of it replaced, cut or put in.
+/// Generates copies of the valid spec with a few random edits.
 fn mutations() -> impl Strategy<Value = String> {
     let pieces = prop_oneof![
         ".{0,8}",
@@ -573,7 +579,7 @@ fn mutations() -> impl Strategy<Value = String> {
                 let floor = |index: usize| {
                     (0..=index.min(source.len()))
                         .rev()
-                        .find(|at| source.is_char_boundary(*at))
+                        .find(|offset| source.is_char_boundary(*offset))
                         .unwrap()
                 };
                 let (start, end) = (floor(start), floor(start + length));
@@ -583,18 +589,19 @@ fn mutations() -> impl Strategy<Value = String> {
     })
 }
 
-/// Whatever the text: no panic, every problem has a place in it, and what is accepted is right.
-fn check_any(source: &str) -> Result<(), TestCaseError> {
+/// For any input: parsing does not panic, every problem has a location in the source, and an
+/// accepted spec is valid.
+fn check_parse_invariants(source: &str) -> Result<(), TestCaseError> {
     match parse(source) {
         Ok(spec) => prop_assert_eq!(spec.check(), Ok(())),
         Err(errors) => {
             prop_assert!(!errors.problems().is_empty());
             let lines: Vec<&str> = source.split('\n').collect();
             for problem in errors.problems() {
-                let place = problem.place.as_ref().unwrap();
-                let line = lines.get(place.line - 1).copied().unwrap();
-                prop_assert!(place.column <= line.chars().count() + 1);
-                prop_assert!(place.width >= 1);
+                let location = problem.location.as_ref().unwrap();
+                let line = lines.get(location.line - 1).copied().unwrap();
+                prop_assert!(location.column <= line.chars().count() + 1);
+                prop_assert!(location.width >= 1);
             }
             prop_assert!(errors.to_string().starts_with("job.toml:"));
         }
@@ -607,17 +614,17 @@ proptest! {
 
     #[test]
     fn arbitrary_text_never_panics(source: String) {
-        check_any(&source)?;
+        check_parse_invariants(&source)?;
     }
 
     #[test]
     fn arbitrary_lines_never_panic(source in "([a-z\\[\\]{}.=\"'#, \n\u{e9}-]|1|true|model|data|env){0,80}") {
-        check_any(&source)?;
+        check_parse_invariants(&source)?;
     }
 
     #[test]
     fn a_damaged_spec_never_panics(source in mutations()) {
-        check_any(&source)?;
+        check_parse_invariants(&source)?;
     }
 
     #[test]
@@ -626,7 +633,7 @@ proptest! {
     }
 
     #[test]
-    fn the_wire_form_keeps_every_bit(
+    fn json_round_trip_is_exact(
         learning_rate in 1e-9..1e3f64, mean in 0.0..1.0f32, smoothing in 0.0..0.9f64, seed: u64, folder in "[^\0]{1,20}",
     ) {
         let mut spec = valid();

@@ -1,44 +1,47 @@
-//! `[training]`: duration, portions and number formats.
+//! The job spec's `[training]` table: epochs, batching, loss, precision and worker resources.
 
 use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_usual;
+use super::is_default;
 use crate::limits::{MAX_DATA_SHARDS, MAX_GPUS_PER_WORKER, MAX_METRIC_NAME_BYTES};
 
-/// The authors' choice, both.
-const FOCAL_GAMMA: f64 = 2.0;
-const GCE_Q: f64 = 0.7;
+/// Both defaults are the values recommended in the original papers.
+const DEFAULT_FOCAL_GAMMA: f64 = 2.0;
+const DEFAULT_GCE_Q: f64 = 0.7;
 
-/// Duration and portions.
+/// Epochs, batch size and other training settings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct TrainingSpec {
     /// Passes over the training split.
     #[garde(range(min = 1, max = 1_000_000))]
     pub epochs: u32,
-    /// Ends the job early, after so many epochs in a row that were no better than the best before them. The best state is kept. Default: all epochs.
+    /// Stop early after this many consecutive epochs without improvement. The best state is kept.
+    /// Default: train all epochs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub patience: Option<u32>,
-    /// What makes an epoch the best one, for `patience`, `checkpoints.keep_best` and `convoy fetch --best`: `"accuracy"`, `"loss"` (the lowest), or another
-    /// metric by its name, such as `"f1"`. It is taken from the validation split, or the test split if there is no other. Default: `"accuracy"`; `"loss"`
-    /// for a network that declares inputs or targets.
+    /// The metric that ranks epochs for `patience`, `checkpoints.keep_best` and
+    /// `convoy fetch --best`: `"accuracy"`, `"loss"` (lower is better), or another metric's name,
+    /// such as `"f1"`. It is measured on the validation split, or else the test split. Default:
+    /// `"accuracy"`; `"loss"` for a network that declares inputs or targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(length(min = 1, max = MAX_METRIC_NAME_BYTES))]
     pub best_by: Option<String>,
-    /// Which values of a metric of the network are the best.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// Whether the highest or lowest value of the network's metric is best.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub best_is: BestIs,
-    /// Samples of one optimizer update, over all workers. An epoch is cut into equal steps of at most this size; if that leaves a data
-    /// shard fewer than two samples, into one step fewer.
+    /// Samples per optimizer update, over all workers. An epoch is split into equal steps of at
+    /// most this size, or into one step fewer if a data shard would otherwise get fewer than two
+    /// samples.
     #[garde(range(min = 2, max = 1_048_576))]
     pub global_batch: u32,
-    /// Logical streams of samples: each step takes one micro-batch from each. BatchNorm sees one shard at a time, and a job can't have more
-    /// workers than shards. Default: `elastic.max_workers`.
+    /// Number of micro-batches that each step's batch is split into. BatchNorm sees one shard at a
+    /// time, and a job can't have more workers than shards. Default: `elastic.max_workers`.
     #[serde(default)]
     #[garde(range(min = 1, max = MAX_DATA_SHARDS))]
     pub data_shards: Option<u32>,
@@ -46,11 +49,11 @@ pub struct TrainingSpec {
     #[serde(default)]
     #[garde(skip)]
     pub seed: u64,
-    /// Number format of forward and backward.
+    /// Number format of the forward and backward passes.
     #[serde(default)]
     #[garde(skip)]
     pub precision: Precision,
-    /// Order of an image's values in memory.
+    /// Memory layout of image tensors.
     #[serde(default)]
     #[garde(skip)]
     pub memory_format: MemoryFormat,
@@ -58,7 +61,7 @@ pub struct TrainingSpec {
     #[serde(default = "one")]
     #[garde(range(min = 1, max = 1024))]
     pub threads_per_worker: u32,
-    /// What stays the same from run to run.
+    /// How exactly results can be reproduced.
     #[serde(default)]
     #[garde(skip)]
     pub reproducibility: Reproducibility,
@@ -66,52 +69,58 @@ pub struct TrainingSpec {
     #[serde(default)]
     #[garde(range(min = 0.0, max = 0.9))]
     pub label_smoothing: f64,
-    /// Weight of each class in the training loss, one number per class; see `torch.nn.CrossEntropyLoss`. The weighted sum is
-    /// divided by the samples of the step, where PyTorch's mean divides by the sum of the samples' weights. Default: all 1.
+    /// Weight of each class in the training loss; see `torch.nn.CrossEntropyLoss`. The weighted sum
+    /// is divided by the step's number of samples, whereas PyTorch divides by the sum of the
+    /// samples' weights. Default: all 1.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(length(max = 100_000), inner(range(min = 1e-6, max = 1e6)))]
     pub class_weights: Vec<f32>,
-    /// What is done so that all classes count alike, however many samples each has.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// How to compensate for class imbalance.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub balance_classes: Balance,
-    /// What training minimises. Evaluations of a classifier always report cross-entropy; those of a
-    /// network with its own inputs or targets report its own loss.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// The training loss. Evaluations always report cross-entropy for a classifier, and the
+    /// network's own loss if it declares inputs or targets.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub loss: LossName,
-    /// How much less `"focal"` counts samples that the network already classifies correctly. Default: 2.
+    /// How strongly `"focal"` down-weights samples that are already classified correctly.
+    /// Default: 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.0, max = 10.0))]
     pub focal_gamma: Option<f64>,
-    /// From 0.01, where `"generalized_cross_entropy"` is nearly cross-entropy, to 1, where a wrong label does least harm and learning is slowest. Default: 0.7.
+    /// Exponent of `"generalized_cross_entropy"`, from 0.01 (nearly cross-entropy) to 1 (most
+    /// robust to wrong labels, but slowest to learn). Default: 0.7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.01, max = 1.0))]
     pub gce_q: Option<f64>,
-    /// Adversarial training (FGSM): a first pass finds the gradient of the loss with respect to the images, and the step learns from images that are
-    /// moved by so much along its sign, where 1 is from black to white. 8/255 is 0.031. Default: none.
+    /// Adversarial training (FGSM): a first pass computes the gradient of the loss with respect to
+    /// the images, and the step trains on images shifted by this amount along its sign. 1 spans
+    /// black to white; 8/255 is 0.031. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.0001, max = 1.0))]
     pub adversarial_epsilon: Option<f64>,
-    /// Threads of each worker that read, decode and change images. Default: 1; on a GPU the
-    /// worker's CPUs minus one (1 to 16), if images are decoded or need augmentations that run on
-    /// the CPU.
+    /// Threads per worker that read, decode and augment images. Default: 1; on a GPU, the worker's
+    /// CPUs minus one (1 to 16) if images are decoded or augmented on the CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 256))]
     pub data_threads: Option<u32>,
-    /// Memory of each worker for decoded images, in MB. The first that are read stay there, and the others are decoded in every epoch. It changes no
-    /// result. Default: 1,000, or a tenth of the worker's memory if that is less.
+    /// Size of each worker's cache of decoded images, in MB. The first images read stay cached, and
+    /// the rest are decoded in every epoch. Results are unaffected. Default: 1,000, or a tenth of
+    /// the worker's memory if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0, max = 10_000_000))]
     pub image_cache_mb: Option<u32>,
-    /// Keeps few activations, and computes the others again in the backward pass. A step takes less memory and more time, and has the same result.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// Recompute most activations in the backward pass instead of storing them. Uses less memory
+    /// and more time, with the same result.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub recompute: bool,
-    /// Cuts the network into so many stages, on GPUs of one node. A worker then takes as many slots. It adds memory, not speed. Default: 1.
+    /// Split the network into this many stages, on GPUs of one node. A worker takes one slot per
+    /// stage. This adds memory, not speed. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_GPUS_PER_WORKER))]
     pub gpus_per_worker: Option<u32>,
@@ -121,8 +130,8 @@ pub(super) fn one() -> u32 {
     1
 }
 
-/// Holds a few thousand photographs, and leaves room for eight workers on a small node.
-const IMAGE_CACHE_MB: u32 = 1_000;
+/// Holds a few thousand images, and lets eight workers fit on a small node.
+const DEFAULT_IMAGE_CACHE_MB: u32 = 1_000;
 
 impl TrainingSpec {
     /// See [`TrainingSpec::image_cache_mb`]; `memory_bytes` is the worker's memory, if it is known.
@@ -131,10 +140,10 @@ impl TrainingSpec {
         let bytes = |megabytes: u32| u64::from(megabytes) * 1_000_000;
         let tenth = memory_bytes.map_or(u64::MAX, |memory| memory / 10);
         self.image_cache_mb
-            .map_or(bytes(IMAGE_CACHE_MB).min(tenth), bytes)
+            .map_or(bytes(DEFAULT_IMAGE_CACHE_MB).min(tenth), bytes)
     }
 
-    /// Also the slots that a worker takes.
+    /// Also the number of slots that a worker takes.
     #[must_use]
     pub fn gpus_per_worker(&self) -> u32 {
         self.gpus_per_worker.unwrap_or(1)
@@ -143,18 +152,18 @@ impl TrainingSpec {
     /// The exponent of `"focal"`.
     #[must_use]
     pub fn focal_gamma(&self) -> f64 {
-        self.focal_gamma.unwrap_or(FOCAL_GAMMA)
+        self.focal_gamma.unwrap_or(DEFAULT_FOCAL_GAMMA)
     }
 
     /// The exponent of `"generalized_cross_entropy"`.
     #[must_use]
     pub fn gce_q(&self) -> f64 {
-        self.gce_q.unwrap_or(GCE_Q)
+        self.gce_q.unwrap_or(DEFAULT_GCE_Q)
     }
 }
 
 impl BestIs {
-    /// As a spec names it.
+    /// The name used in a spec.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -165,7 +174,7 @@ impl BestIs {
 }
 
 impl LossName {
-    /// As a spec names it.
+    /// The name used in a spec.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -176,84 +185,89 @@ impl LossName {
     }
 }
 
-/// What training minimises.
+/// The training loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LossName {
     /// `torch.nn.CrossEntropyLoss`.
     #[default]
     CrossEntropy,
-    /// Lin et al., "Focal Loss for Dense Object Detection", 2017: for classes that are much rarer than others.
+    /// Lin et al., "Focal Loss for Dense Object Detection", 2017: for classes that are much rarer
+    /// than others.
     Focal,
-    /// Zhang and Sabuncu, "Generalized Cross Entropy Loss", 2018: for labels of which some are wrong.
+    /// Zhang and Sabuncu, "Generalized Cross Entropy Loss", 2018: for noisy labels.
     GeneralizedCrossEntropy,
 }
 
-/// Which values of a metric are the best.
+/// Whether the highest or lowest value of a metric is best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BestIs {
-    /// As for an accuracy.
+    /// Higher is better, as for accuracy.
     #[default]
     Highest,
-    /// As for an error rate.
+    /// Lower is better, as for an error rate.
     Lowest,
 }
 
-/// What is done so that all classes count alike.
+/// How to compensate for class imbalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Balance {
-    /// Nothing: samples count alike.
+    /// All samples have equal weight.
     #[default]
     None,
     /// Classes with few samples weigh more in the training loss.
     Weights,
-    /// Each epoch takes the same number of samples from every class: all of a small class several times, and a part of a large one, another in each
-    /// epoch. An epoch is as long as without it.
+    /// Each epoch draws equally many samples from every class: small classes are repeated, and
+    /// large ones contribute a different subset each epoch. The epoch length is unchanged.
     Sampling,
 }
 
-/// Number format of forward and backward.
+/// Number format of the forward and backward passes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Precision {
     /// 32-bit floats throughout.
     #[default]
     F32,
-    /// As `"f32"`, but GPUs from Ampere on multiply in TensorFloat-32, with 10 bits of mantissa, as PyTorch's convolutions do by
-    /// default. On other devices it is `"f32"`.
+    /// As `"f32"`, but GPUs from Ampere on multiply in TensorFloat-32, with 10 bits of mantissa, as
+    /// PyTorch's convolutions do by default. On other devices it is `"f32"`.
     Tf32,
-    /// Convolutions and matrix products in bfloat16 by libtorch's autocast; weights, BatchNorm's statistics, the loss and the
-    /// update stay in 32 bits.
+    /// Convolutions and matrix products in bfloat16 by libtorch's autocast; weights, BatchNorm's
+    /// statistics, the loss and the update stay in 32 bits.
     Bf16,
-    /// The same in half precision, for GPUs without bfloat16: the loss is scaled so that gradients fit into it.
+    /// Like `"bf16"` but in half precision, for GPUs without bfloat16. Loss scaling keeps gradients
+    /// in range.
     F16,
 }
 
-/// Order of an image's values in memory. It changes the last bits of results, never their meaning: checkpoints and exported weights
-/// are the same for both.
+/// Memory layout of image tensors. It affects only rounding; checkpoints and exported weights have
+/// the same format either way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MemoryFormat {
-    /// Pixel by pixel, each with all its channels: what convolution kernels work in, so that nothing is reordered.
+    /// Pixel by pixel, each with all its channels. Convolution kernels use this layout, so nothing
+    /// is reordered.
     #[default]
     ChannelsLast,
     /// Channel by channel: PyTorch's default.
     Contiguous,
 }
 
-/// What stays the same from run to run. In both, the samples of every step, its micro-batches and all random draws are the same for
-/// any number of workers.
+/// How exactly results can be reproduced. In both modes, each step's samples, micro-batches and
+/// random draws are independent of the number of workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Reproducibility {
-    /// Gradients are summed as 32-bit floats: results depend on the number of workers in the last bits.
+    /// Gradients are summed as 32-bit floats: results depend on the number of workers in the last
+    /// bits.
     Fast,
-    /// The same final bytes for any number of workers and any failures, on CPUs of one kind with equal
-    /// `threads_per_worker`: gradients are summed as 32-bit integers, each parameter's with a scale that follows its gradients.
-    // A key for what makes a sample's gradient depend on more than its own shard is to be refused with it: BatchNorm over all
-    // workers, mixing samples across shards, losses that are no sum over samples. There is none yet.
+    /// Identical final weights for any number of workers and any failures, on CPUs of one kind with
+    /// equal `threads_per_worker`. Gradients are summed as 32-bit integers, with an adaptive scale
+    /// per parameter.
+    // This mode must reject any future key that makes a sample's gradient depend on other shards:
+    // synchronized BatchNorm, mixing across shards, or a loss that is not a sum over samples.
     #[default]
     Bitwise,
 }

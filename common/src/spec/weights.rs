@@ -1,4 +1,4 @@
-//! `model.init`: where the weights are that a model starts from.
+//! The job spec's `model.init`: a local path or Hugging Face Hub address of the starting weights.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,24 +9,22 @@ use serde::{Deserialize, Serialize};
 use crate::document::{file_path, quoted};
 use crate::redaction::redacted;
 
-/// How addresses on the Hugging Face Hub begin.
 const SCHEME: &str = "hf://";
-/// The file that nearly every model has there.
-const USUAL_FILE: &str = "model.safetensors";
-/// The newest state of a repository.
-const USUAL_REVISION: &str = "main";
+/// The weights file of nearly every model on the Hub.
+const DEFAULT_FILE: &str = "model.safetensors";
+const DEFAULT_REVISION: &str = "main";
 
-/// Where weights are.
+/// The location of starting weights.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "PathBuf", into = "PathBuf")]
 pub enum WeightsSource {
-    /// In this file.
+    /// A local file.
     File(PathBuf),
     /// On the Hugging Face Hub.
     Hub(HubAddress),
 }
 
-/// `hf://owner/name`, as it was written. See [`HubAddress::file`].
+/// An unparsed `hf://owner/name` address. [`HubAddress::file`] parses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HubAddress(String);
 
@@ -42,13 +40,13 @@ pub struct HubFile {
 }
 
 impl From<PathBuf> for WeightsSource {
-    fn from(written: PathBuf) -> Self {
-        match written.to_str() {
-            // Others too, so that it is told how they are written.
+    fn from(input: PathBuf) -> Self {
+        match input.to_str() {
+            // Treat any URL as a Hub address, so that validation explains the expected syntax.
             Some(text) if text.starts_with("hf:") || text.contains("://") => {
                 Self::Hub(HubAddress(text.to_owned()))
             }
-            Some(_) | None => Self::File(written),
+            Some(_) | None => Self::File(input),
         }
     }
 }
@@ -78,27 +76,27 @@ impl fmt::Display for HubAddress {
 }
 
 impl HubAddress {
-    /// What it names: `hf://owner/name[@revision][/file]`.
+    /// Parses `hf://owner/name[@revision][/file]`.
     ///
     /// # Errors
-    /// If it is written in another way.
+    /// If the address is malformed.
     pub fn file(&self) -> Result<HubFile, String> {
-        let wrong = || {
+        let invalid = || {
             let example = "hf://timm/resnet18.a1_in1k";
-            let written = quoted(&redacted(&self.0));
+            let input = quoted(&redacted(&self.0));
             format!(
-                "{written} names no model: write hf://OWNER/NAME, as {example}, and behind it @REVISION or /FILE if needed"
+                "{input} names no model: write hf://OWNER/NAME, as {example}, and behind it @REVISION or /FILE if needed"
             )
         };
-        let rest = self.0.strip_prefix(SCHEME).ok_or_else(wrong)?;
-        let (owner, rest) = rest.split_once('/').ok_or_else(wrong)?;
+        let rest = self.0.strip_prefix(SCHEME).ok_or_else(invalid)?;
+        let (owner, rest) = rest.split_once('/').ok_or_else(invalid)?;
         let (name, path) = split_path(rest);
-        let (name, revision) = name.split_once('@').unwrap_or((name, USUAL_REVISION));
+        let (name, revision) = name.split_once('@').unwrap_or((name, DEFAULT_REVISION));
         let parts = [revision, path]
             .into_iter()
             .flat_map(|path| path.split('/'));
-        if !parts.chain([owner, name]).all(is_name) {
-            return Err(wrong());
+        if !parts.chain([owner, name]).all(is_safe_segment) {
+            return Err(invalid());
         }
         Ok(HubFile {
             repository: format!("{owner}/{name}"),
@@ -109,7 +107,7 @@ impl HubAddress {
 }
 
 impl HubFile {
-    /// The address of this file in one commit, which is hexadecimal.
+    /// The address of this file at `commit`, a hexadecimal hash.
     #[must_use]
     pub fn at_commit(&self, commit: &str) -> HubAddress {
         HubAddress(format!(
@@ -129,16 +127,18 @@ fn split_path(text: &str) -> (&str, &str) {
     let end = text
         .match_indices('/')
         .nth(if is_reference { 2 } else { 0 });
-    end.map_or((text, USUAL_FILE), |(at, _)| (&text[..at], &text[at + 1..]))
+    end.map_or((text, DEFAULT_FILE), |(slash, _)| {
+        (&text[..slash], &text[slash + 1..])
+    })
 }
 
-/// It becomes part of an address and of a path.
-fn is_name(part: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain)
+/// Whether `part` is safe to embed in a URL and in a file path.
+fn is_safe_segment(part: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_allowed)
 }
 
-/// garde's check of a source.
+/// garde validator for `model.init`.
 pub(super) fn weights_source(source: &WeightsSource, (): &()) -> garde::Result {
     match source {
         WeightsSource::File(path) => file_path(path, &()),
@@ -147,7 +147,7 @@ pub(super) fn weights_source(source: &WeightsSource, (): &()) -> garde::Result {
 }
 
 impl WeightsSource {
-    /// Its path, if it is a file here, to be changed in place.
+    /// The path, if the source is a local file.
     pub(super) fn path_mut(&mut self) -> Option<&mut PathBuf> {
         match self {
             Self::File(path) => Some(path),
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn address_names_repository_revision_and_file() {
-        let found = |repository: &str, revision: &str, path: &str| {
+        let expected = |repository: &str, revision: &str, path: &str| {
             let [repository, revision, path] = [repository, revision, path].map(str::to_owned);
             Ok(HubFile {
                 repository,
@@ -179,25 +179,25 @@ mod tests {
         };
         assert_eq!(
             file("hf://timm/resnet18.a1_in1k"),
-            found("timm/resnet18.a1_in1k", "main", "model.safetensors")
+            expected("timm/resnet18.a1_in1k", "main", "model.safetensors")
         );
         assert_eq!(
             file("hf://me/net@v1.0/weights/best.safetensors"),
-            found("me/net", "v1.0", "weights/best.safetensors")
+            expected("me/net", "v1.0", "weights/best.safetensors")
         );
         assert_eq!(
             file("hf://me/net@refs/pr/3"),
-            found("me/net", "refs/pr/3", "model.safetensors")
+            expected("me/net", "refs/pr/3", "model.safetensors")
         );
         assert_eq!(
             file("hf://me/net@refs/pr/3/a/b"),
-            found("me/net", "refs/pr/3", "a/b")
+            expected("me/net", "refs/pr/3", "a/b")
         );
     }
 
     #[test]
-    fn address_that_leads_elsewhere_is_refused() {
-        let wrong = [
+    fn malformed_and_path_traversing_addresses_are_rejected() {
+        let invalid = [
             "hf://",
             "hf://resnet18",
             "hf://a/",
@@ -211,7 +211,7 @@ mod tests {
             "hf://a/b@refs/pr/..",
             "https://example.com/a?secret",
         ];
-        for address in wrong {
+        for address in invalid {
             let reason = file(address).unwrap_err();
             assert!(reason.contains("write hf://OWNER/NAME"), "{reason}");
             assert!(!reason.contains("secret"), "{reason}");

@@ -1,81 +1,65 @@
-//! How many workers a spec allows.
+//! Checks a requested number of workers against the limits of a job spec.
 
 use serde::{Deserialize, Serialize};
 
 use super::JobSpec;
 
-/// What a spec says about the number of workers.
+/// A spec's limits on the number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerBounds {
-    /// Each worker owns at least one of them.
+    /// Each worker needs at least one data shard.
     pub data_shards: u32,
-    /// Fewer workers wait.
+    /// With fewer workers, the job waits.
     pub min_workers: u32,
-    /// More workers are not used.
     pub max_workers: u32,
 }
 
-/// Why a job can't run with so many workers.
+/// Why a job can't run with the requested number of workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum WorkersRefused {
+pub enum WorkerCountError {
     /// Some worker would own no shard.
     #[error(
         "more workers than data shards: {workers} workers cannot share {data_shards} data shards, each needs one of its own; \
          use at most {data_shards} workers or raise training.data_shards and elastic.max_workers"
     )]
-    MoreThanShards {
-        /// Wanted.
-        workers: u32,
-        /// What the spec has.
-        data_shards: u32,
-    },
-    /// Fewer than the job waits for.
+    MoreThanShards { workers: u32, data_shards: u32 },
+    /// Below `elastic.min_workers`.
     #[error(
         "too few workers: {workers}, and the job waits for elastic.min_workers = {min_workers}"
     )]
-    TooFew {
-        /// Wanted.
-        workers: u32,
-        /// What the spec has.
-        min_workers: u32,
-    },
-    /// More than the job uses.
+    TooFew { workers: u32, min_workers: u32 },
+    /// Above `elastic.max_workers`.
     #[error(
         "too many workers: {workers}, and the job uses at most elastic.max_workers = {max_workers}"
     )]
-    TooMany {
-        /// Wanted.
-        workers: u32,
-        /// What the spec has.
-        max_workers: u32,
-    },
+    TooMany { workers: u32, max_workers: u32 },
 }
 
 impl WorkerBounds {
     /// Whether a job with these bounds can run with `workers` workers.
     ///
     /// # Errors
-    /// If there are more than data shards, or they are outside the elastic bounds.
-    pub fn check(&self, workers: u32) -> Result<(), WorkersRefused> {
+    /// If `workers` exceeds the data shards or is outside the elastic bounds.
+    pub fn check(&self, workers: u32) -> Result<(), WorkerCountError> {
         let Self {
             data_shards,
             min_workers,
             max_workers,
         } = *self;
         if workers > data_shards {
-            return Err(WorkersRefused::MoreThanShards {
+            return Err(WorkerCountError::MoreThanShards {
                 workers,
                 data_shards,
             });
         }
         if workers < min_workers {
-            return Err(WorkersRefused::TooFew {
+            return Err(WorkerCountError::TooFew {
                 workers,
                 min_workers,
             });
         }
         if workers > max_workers {
-            return Err(WorkersRefused::TooMany {
+            return Err(WorkerCountError::TooMany {
                 workers,
                 max_workers,
             });
@@ -85,7 +69,7 @@ impl WorkerBounds {
 }
 
 impl JobSpec {
-    /// What the spec says about the number of workers.
+    /// The spec's limits on the number of workers.
     #[must_use]
     pub fn worker_bounds(&self) -> WorkerBounds {
         WorkerBounds {
@@ -98,8 +82,8 @@ impl JobSpec {
     /// Whether the job can run with `workers` workers.
     ///
     /// # Errors
-    /// If there are more than data shards, or they are outside the elastic bounds.
-    pub fn check_workers(&self, workers: u32) -> Result<(), WorkersRefused> {
+    /// See [`WorkerBounds::check`].
+    pub fn check_workers(&self, workers: u32) -> Result<(), WorkerCountError> {
         self.worker_bounds().check(workers)
     }
 }

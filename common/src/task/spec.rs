@@ -1,9 +1,9 @@
-//! Keys of a job spec that don't go with the task of its network.
+//! Checks that a job spec is compatible with the inputs and targets that its network declares.
 
-use super::{Field, Kind, Task};
+use super::{Field, FieldKind, Task};
 use crate::spec::{Balance, DataFiles, JobSpec, OnBroken};
 
-/// Such a key.
+/// A spec key that the network's task does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{key} does not go with the inputs and targets of this network: {reason}; leave the key out"
@@ -14,18 +14,18 @@ pub struct MisplacedKey {
 }
 
 impl Task {
-    /// Whether all that the spec asks for can be done.
+    /// Checks that the task supports every setting in `spec`.
     ///
     /// # Errors
-    /// The first key that can't.
+    /// The first unsupported key.
     pub fn check_spec(&self, spec: &JobSpec) -> Result<(), MisplacedKey> {
         let (DataFiles::Images(images), augment, training) =
             (&spec.data.files, &spec.data.augment, &spec.training)
         else {
             return Ok(());
         };
-        let has = |kind: Kind| self.targets.iter().any(|target| target.kind == kind);
-        let (whole, own_loss) = match self.is_built_in {
+        let has_target = |kind: FieldKind| self.targets.iter().any(|target| target.kind == kind);
+        let (size_reason, loss_reason) = match self.is_built_in {
             true => (
                 "it gets whole images, at the size in model.input_shape",
                 "model.task says what is minimised",
@@ -35,17 +35,19 @@ impl Task {
                 "its method loss() says what is minimised",
             ),
         };
+        // (is violated, key, reason)
         let keys = [
             (
                 images
                     .image_size
                     .is_some_and(|size| self.images[1..] != [size as usize; 2]),
                 "data.image_size",
-                whole,
+                size_reason,
             ),
-            (images.resize.is_some(), "data.resize", whole),
+            (images.resize.is_some(), "data.resize", size_reason),
             (
-                images.on_broken == OnBroken::Skip && (has(Kind::Image) || has(Kind::View)),
+                images.on_broken == OnBroken::Skip
+                    && (has_target(FieldKind::Image) || has_target(FieldKind::View)),
                 "data.on_broken",
                 "an image as a target can't be missing",
             ),
@@ -55,7 +57,7 @@ impl Task {
                 "its targets can't be mixed",
             ),
             (
-                training.balance_classes == Balance::Sampling && !has(Kind::Class),
+                training.balance_classes == Balance::Sampling && !has_target(FieldKind::Class),
                 "training.balance_classes",
                 "no target is of the kind class",
             ),
@@ -65,30 +67,31 @@ impl Task {
                 "it takes no images",
             ),
             (
-                spec.says_loss(),
+                spec.customizes_loss(),
                 "training.loss, label_smoothing, class_weights or balance_classes",
-                own_loss,
+                loss_reason,
             ),
             (
-                augment.mosaic > 0.0 && !self.can_be_tiled(),
+                augment.mosaic > 0.0 && !self.supports_mosaic(),
                 "data.augment.mosaic",
                 "only boxes and masks can be joined",
             ),
         ];
-        let misplaced = keys.into_iter().find(|(is_set, ..)| *is_set);
+        let misplaced = keys.into_iter().find(|(is_violated, ..)| *is_violated);
         misplaced.map_or(Ok(()), |(_, key, reason)| Err(MisplacedKey { key, reason }))
     }
 
-    fn can_be_tiled(&self) -> bool {
-        let is_tiled = |field: &Field| matches!(field.kind, Kind::Boxes { .. } | Kind::Mask { .. });
-        !self.without_image && self.fields().all(is_tiled)
+    fn supports_mosaic(&self) -> bool {
+        let is_tileable =
+            |field: &Field| matches!(field.kind, FieldKind::Boxes { .. } | FieldKind::Mask { .. });
+        !self.without_image && self.fields().all(is_tileable)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::best::Best;
+    use crate::best::RankingMetric;
     use crate::spec::BestIs;
 
     fn spec(key: &str) -> JobSpec {
@@ -125,8 +128,11 @@ mod tests {
     fn lowest_error_rate_is_the_best() {
         let names = crate::metrics::names(&Task::default(), vec!["age.mae".to_owned()]);
         for (key, name) in [("best_by = 'age.mae'", "age.mae"), ("seed = 1", "loss")] {
-            let best = Best::of(&spec(key).training, &names).unwrap();
-            assert_eq!((best.metric.as_str(), best.is), (name, BestIs::Lowest));
+            let ranking_metric = RankingMetric::from_spec(&spec(key).training, &names).unwrap();
+            assert_eq!(
+                (ranking_metric.metric.as_str(), ranking_metric.direction),
+                (name, BestIs::Lowest)
+            );
         }
     }
 }

@@ -63,7 +63,9 @@ impl Evaluation {
 
     fn text(&self, count: usize, value: fn(&Metric) -> Option<f64>) -> String {
         let first = self.results.iter().take(count);
-        metrics::text(first.map(|one| (one.name.as_str(), value(one).unwrap_or(f64::NAN))))
+        metrics::format_metrics(
+            first.map(|one| (one.name.as_str(), value(one).unwrap_or(f64::NAN))),
+        )
     }
 }
 
@@ -100,7 +102,7 @@ impl From<v1::Evaluation> for Evaluation {
             samples,
             results: results.collect(),
             best_by: ranking.map(|best| best.metric.clone()),
-            best_is: ranking.map(|best| best.is.name().to_owned()),
+            best_is: ranking.map(|best| best.direction.name().to_owned()),
             correct: measured.get(ACCURACY).map(|_| correct),
             loss,
             validation_accuracy: validated(ACCURACY),

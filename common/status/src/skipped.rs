@@ -28,7 +28,7 @@ pub struct SkippedSamples {
 impl SkippedSamples {
     pub(crate) fn from_evaluations(evaluations: &[v1::Evaluation]) -> Option<Self> {
         let epochs = evaluations.iter().filter_map(|one| one.skipped_samples);
-        let job = skipped::SkippedSamples::of_job(epochs.map(parse_skipped_samples))?;
+        let job = skipped::SkippedSamples::from_epochs(epochs.map(parse_skipped_samples))?;
         Some(Self {
             train: job.train,
             train_samples: job.train_samples,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{
-    Digest, InputKind, InputOrders, InputReport, JobOrder, Pins, Repair, Source, Staging,
-    StagingView, Status, Subject,
+    Digest, InputKind, InputOrders, InputReport, InputSource, JobInputOrder, JobStaging, Pins,
+    Repair, RepairSubject, StagingStatus, StagingView,
 };
 use convoy_common::limits::{MAX_REPORTED_INPUTS, MAX_SLOTS};
 use convoy_common::spec::is_sha256;
@@ -43,8 +43,8 @@ pub fn parse_digest(bytes: &[u8]) -> Result<Digest, MalformedMessage> {
 
 /// As they travel.
 #[must_use]
-pub fn sources(sources: &[Source]) -> Vec<v1::InputSource> {
-    let source = |source: &Source| v1::InputSource {
+pub fn sources(sources: &[InputSource]) -> Vec<v1::InputSource> {
+    let source = |source: &InputSource| v1::InputSource {
         node_id: source.node.to_string(),
         address: source.address.clone(),
     };
@@ -53,10 +53,10 @@ pub fn sources(sources: &[Source]) -> Vec<v1::InputSource> {
 
 /// # Errors
 /// If a node has no valid id.
-pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<Source>, MalformedMessage> {
+pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<InputSource>, MalformedMessage> {
     let source = |v1::InputSource { node_id, address }| {
         let node = NodeId::try_from(node_id).map_err(malformed)?;
-        Ok(Source { node, address })
+        Ok(InputSource { node, address })
     };
     sources.into_iter().map(source).collect()
 }
@@ -85,7 +85,7 @@ pub fn orders(orders: &InputOrders) -> v1::InputOrders {
 /// If an id is malformed.
 pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMessage> {
     let jobs = orders.jobs.into_iter().map(|job| {
-        let order = JobOrder {
+        let order = JobInputOrder {
             pins: parse_pins(&job.pins)?,
             unpinned: job.unpinned.into_iter().filter_map(parse_kind).collect(),
             is_pinner: job.is_pinner,
@@ -110,7 +110,7 @@ pub fn report(report: &InputReport) -> v1::InputReport {
     let staging = report.staging.iter().map(|(job, staging)| v1::JobStaging {
         job_id: job.to_string(),
         status: staging.status.as_ref().map(status),
-        moves: staging.moves,
+        moves: staging.progress_counter,
         proposed: pins(&staging.proposed),
     });
     let failed = report.failed.as_ref();
@@ -122,23 +122,23 @@ pub fn report(report: &InputReport) -> v1::InputReport {
     }
 }
 
-fn status(status: &Status) -> v1::StagingStatus {
+fn status(status: &StagingStatus) -> v1::StagingStatus {
     let ms = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
     v1::StagingStatus {
         stage: cut(status.stage.clone()),
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
-        left_ms: status.left.map(ms),
+        left_ms: status.time_left.map(ms),
         source_node_id: status.source.as_ref().map(ToString::to_string),
     }
 }
 
-fn parse_status(wire: v1::StagingStatus) -> Status {
-    Status {
+fn parse_status(wire: v1::StagingStatus) -> StagingStatus {
+    StagingStatus {
         stage: cut(wire.stage),
         done_bytes: wire.done_bytes,
         total_bytes: wire.total_bytes,
-        left: wire.left_ms.map(Duration::from_millis),
+        time_left: wire.left_ms.map(Duration::from_millis),
         source: wire.source_node_id.and_then(|id| id.try_into().ok()),
     }
 }
@@ -161,9 +161,9 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
     // One job for each slot, and one that is repaired.
     let jobs = report.staging.into_iter().take(MAX_SLOTS as usize + 1);
     let jobs = jobs.map(|job| {
-        let staging = Staging {
+        let staging = JobStaging {
             status: job.status.map(parse_status),
-            moves: job.moves,
+            progress_counter: job.moves,
             proposed: parse_pins(&job.proposed)?,
         };
         Ok((parse_job_id(&job.job_id)?, staging))
@@ -194,13 +194,13 @@ fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
         .collect()
 }
 
-fn subject(subject: &Subject) -> v1::RepairSubject {
+fn subject(subject: &RepairSubject) -> v1::RepairSubject {
     match subject {
-        Subject::Input(id) => v1::RepairSubject {
+        RepairSubject::Input(id) => v1::RepairSubject {
             id: id.0.to_vec(),
             ..Default::default()
         },
-        Subject::Network { job, sha256 } => v1::RepairSubject {
+        RepairSubject::Network { job, sha256 } => v1::RepairSubject {
             id: Vec::new(),
             job_id: job.to_string(),
             network_sha256: sha256.clone(),
@@ -208,11 +208,11 @@ fn subject(subject: &Subject) -> v1::RepairSubject {
     }
 }
 
-fn parse_subject(subject: v1::RepairSubject) -> Result<Subject, MalformedMessage> {
+fn parse_subject(subject: v1::RepairSubject) -> Result<RepairSubject, MalformedMessage> {
     if !is_sha256(&subject.network_sha256) {
-        return parse_digest(&subject.id).map(Subject::Input);
+        return parse_digest(&subject.id).map(RepairSubject::Input);
     }
-    Ok(Subject::Network {
+    Ok(RepairSubject::Network {
         job: parse_job_id(&subject.job_id)?,
         sha256: subject.network_sha256,
     })

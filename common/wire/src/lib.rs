@@ -14,7 +14,7 @@ pub mod sources;
 
 use std::time::Duration;
 
-use convoy_common::goodput::{Account, Pace, TimeSpent};
+use convoy_common::goodput::{ReferenceRate, TimeAccount, TimeSpent};
 use convoy_common::ids::{
     Attempt, EpochIndex, Generation, Incarnation, JobId, Phase, Position, StepIndex, WorkerId,
     WorkerRef,
@@ -144,8 +144,8 @@ pub fn parse_epoch(wire: &v1::LedgerEpoch) -> EpochSums {
 
 /// The wire form of where a job's time went.
 #[must_use]
-pub fn time_account(account: &Account) -> v1::TimeAccount {
-    let Account {
+pub fn time_account(account: &TimeAccount) -> v1::TimeAccount {
+    let TimeAccount {
         began_unix_ms,
         spent,
         pace,
@@ -166,8 +166,8 @@ pub fn time_account(account: &Account) -> v1::TimeAccount {
 
 /// Where a job's time went, from its wire form.
 #[must_use]
-pub fn parse_time_account(wire: &v1::TimeAccount) -> Account {
-    Account {
+pub fn parse_time_account(wire: &v1::TimeAccount) -> TimeAccount {
+    TimeAccount {
         began_unix_ms: wire.began_unix_ms,
         spent: TimeSpent {
             steps_us: wire.steps_us,
@@ -177,7 +177,7 @@ pub fn parse_time_account(wire: &v1::TimeAccount) -> Account {
             waiting_us: wire.waiting_us,
             rework_us: wire.rework_us,
         },
-        pace: Pace {
+        pace: ReferenceRate {
             members: wire.pace_members,
             samples: wire.pace_samples,
             steps_us: wire.pace_steps_us,
@@ -249,7 +249,7 @@ mod tests {
             };
             assert_eq!(parse_position(Some(&position(place))), Ok(place));
         }
-        let account = Account::of_numbers(std::array::from_fn(|number| number as u64));
+        let account = TimeAccount::from_array(std::array::from_fn(|number| number as u64));
         assert_eq!(parse_time_account(&time_account(&account)), account);
     }
 

@@ -1,14 +1,14 @@
 //! The metrics of an evaluation, to and from the wire.
 
-use convoy_common::best::Best;
-use convoy_common::metrics::{Encoded, EvaluationCounts, Metric};
+use convoy_common::best::RankingMetric;
+use convoy_common::metrics::{EncodedEvaluation, EvaluationCounts, Metric};
 use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::BestIs;
 use convoy_proto::v1;
 
 /// The wire form of an evaluation, without its step and epoch.
 #[must_use]
-pub fn evaluation(encoded: Encoded) -> v1::Evaluation {
+pub fn evaluation(encoded: EncodedEvaluation) -> v1::Evaluation {
     let metrics = encoded.metrics.into_iter().map(|metric| v1::Metric {
         name: metric.name,
         value: metric.value,
@@ -28,7 +28,7 @@ pub fn evaluation(encoded: Encoded) -> v1::Evaluation {
         without_accuracy: encoded.without_accuracy,
         ranking: encoded.ranking.map(|best| v1::Ranking {
             metric: best.metric,
-            lowest_is_best: best.is == BestIs::Lowest,
+            lowest_is_best: best.direction == BestIs::Lowest,
         }),
         ..Default::default()
     }
@@ -36,7 +36,7 @@ pub fn evaluation(encoded: Encoded) -> v1::Evaluation {
 
 /// What an evaluation measured, from its wire form.
 #[must_use]
-pub fn parse_evaluation(wire: v1::Evaluation) -> Encoded {
+pub fn parse_evaluation(wire: v1::Evaluation) -> EncodedEvaluation {
     let counts = |samples, correct, loss| EvaluationCounts {
         samples,
         correct,
@@ -47,7 +47,7 @@ pub fn parse_evaluation(wire: v1::Evaluation) -> Encoded {
         value: metric.value,
         validation: metric.validation,
     });
-    Encoded {
+    EncodedEvaluation {
         test: counts(wire.samples, wire.correct, wire.loss),
         validation: wire
             .validation
@@ -55,9 +55,9 @@ pub fn parse_evaluation(wire: v1::Evaluation) -> Encoded {
         without_accuracy: wire.without_accuracy,
         metrics: metrics.collect(),
         score: wire.score,
-        ranking: wire.ranking.map(|ranking| Best {
+        ranking: wire.ranking.map(|ranking| RankingMetric {
             metric: ranking.metric,
-            is: match ranking.lowest_is_best {
+            direction: match ranking.lowest_is_best {
                 true => BestIs::Lowest,
                 false => BestIs::Highest,
             },

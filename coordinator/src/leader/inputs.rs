@@ -9,7 +9,9 @@ mod repair;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::inputs::{Digest, InputOrders, InputReport, Source, StagingView, Status};
+use convoy_common::inputs::{
+    Digest, InputOrders, InputReport, InputSource, StagingStatus, StagingView,
+};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::Moment;
 use convoy_state_machine::{Cluster, Command};
@@ -80,7 +82,7 @@ impl Inputs {
     }
 
     /// What `node` does for `job`, if it says so.
-    pub(super) fn status_on(&self, job: &JobId, node: &NodeId) -> Option<&Status> {
+    pub(super) fn status_on(&self, job: &JobId, node: &NodeId) -> Option<&StagingStatus> {
         self.stores
             .get(node)?
             .report
@@ -175,7 +177,12 @@ impl<L: Log> Leader<L> {
                 continue;
             };
             let unpinned = self.cluster.unpinned_inputs(job);
-            if before.staging.get(id).map_or(0, |before| before.moves) != staging.moves {
+            if before
+                .staging
+                .get(id)
+                .map_or(0, |before| before.progress_counter)
+                != staging.progress_counter
+            {
                 self.inputs.note_move(id, Some(node), now);
                 // Once its data are pinned, nobody waits for the pinner.
                 if self.inputs.is_pinner(node, id) && orders::awaits_pin(job, &unpinned) {
@@ -205,9 +212,9 @@ impl<L: Log> Leader<L> {
     }
 }
 
-fn source(node: &NodeId, sessions: &Sessions) -> Option<Source> {
+fn source(node: &NodeId, sessions: &Sessions) -> Option<InputSource> {
     let address = &sessions.agent(node)?.offer.copies_address;
-    (!address.is_empty()).then(|| Source {
+    (!address.is_empty()).then(|| InputSource {
         node: node.clone(),
         address: address.clone(),
     })

@@ -2,7 +2,7 @@
 //! again when in doubt; every action carries the generation that justifies it.
 
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
-use convoy_common::ledger::comparability;
+use convoy_common::ledger::comparability_note;
 use convoy_common::metrics;
 use convoy_common::owner::JobOwner;
 
@@ -129,11 +129,11 @@ pub fn outcome(job: &Job) -> String {
                 .last()
                 .filter(|last| last.step >= *checkpoint);
             let tested = last.map_or_else(String::new, |last| {
-                format!("; test {}", metrics::text(last.measured().test()))
+                format!("; test {}", metrics::format_metrics(last.measured().test()))
             });
             let saved = job.last_checkpoint().map(Checkpoint::places);
             let saved = saved.map_or_else(String::new, |at| format!("; final checkpoint in {at}"));
-            let moved = job.comparable_until().map(comparability);
+            let moved = job.comparable_until().map(comparability_note);
             let moved = moved.map_or_else(String::new, |moved| format!("; {moved}"));
             format!("trained {epochs} in {checkpoint} steps{tested}{moved}{saved}")
         }

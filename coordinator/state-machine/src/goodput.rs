@@ -1,6 +1,6 @@
 //! Where a job's time went, over all members that it had, and all its returns to a checkpoint.
 
-use convoy_common::goodput::{Account, Goodput};
+use convoy_common::goodput::{Goodput, TimeAccount};
 use convoy_common::ids::{Generation, StepIndex};
 
 use crate::job::Job;
@@ -24,7 +24,7 @@ impl Job {
 
     /// Where its time went, since its first generation and without its pauses.
     #[must_use]
-    pub fn time(&self, newest: Option<&Progress>) -> Option<Account> {
+    pub fn time(&self, newest: Option<&Progress>) -> Option<TimeAccount> {
         let newest = self.since_restored(newest.or(self.progress.as_ref()));
         let newest = newest.and_then(|progress| progress.time.as_deref());
         followed(self.time_until(newest), newest)
@@ -32,7 +32,7 @@ impl Job {
 
     /// Where it went before this account began. Members that read a checkpoint begin another one, also where no step was lost because all
     /// had left.
-    fn time_until(&self, next: Option<&Account>) -> Option<Account> {
+    fn time_until(&self, next: Option<&TimeAccount>) -> Option<TimeAccount> {
         if !self.is_new_account(next) {
             return self.time_before;
         }
@@ -52,12 +52,12 @@ impl Job {
         self.progress = Some(progress);
     }
 
-    fn recorded_account(&self) -> Option<&Account> {
+    fn recorded_account(&self) -> Option<&TimeAccount> {
         self.since_restored(self.progress.as_ref())?.time.as_deref()
     }
 
-    fn is_new_account(&self, next: Option<&Account>) -> bool {
-        let began = |account: &Account| account.began_unix_ms;
+    fn is_new_account(&self, next: Option<&TimeAccount>) -> bool {
+        let began = |account: &TimeAccount| account.began_unix_ms;
         next.is_some() && next.map(began) != self.recorded_account().map(began)
     }
 
@@ -67,7 +67,7 @@ impl Job {
         let newest = self.since_restored(self.progress.as_ref());
         let reached = newest.map(|progress| progress.position.step).or(restored);
         let time = self.time(None);
-        self.time_before = time.map(|time| time.gone_back(reached.unwrap_or_default(), start));
+        self.time_before = time.map(|time| time.rolled_back(reached.unwrap_or_default(), start));
     }
 
     /// Progress, unless the job went back after it.
@@ -78,7 +78,7 @@ impl Job {
     }
 }
 
-fn followed(before: Option<Account>, since: Option<&Account>) -> Option<Account> {
+fn followed(before: Option<TimeAccount>, since: Option<&TimeAccount>) -> Option<TimeAccount> {
     match (before, since) {
         (Some(before), Some(since)) => Some(before.followed_by(since)),
         (before, since) => before.or(since.copied()),

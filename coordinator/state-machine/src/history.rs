@@ -190,7 +190,9 @@ impl Job {
             reached,
             skipped_steps: progress.map_or_else(Vec::new, |at| at.skipped_steps.clone()),
             skipped: progress.map_or(0, |at| at.skipped),
-            skipped_samples: SkippedSamples::of_job(self.evaluations.iter().filter_map(skipped)),
+            skipped_samples: SkippedSamples::from_epochs(
+                self.evaluations.iter().filter_map(skipped),
+            ),
             comparable_until: self.comparable_until(),
             spec_json: Arc::clone(self.spec.json()),
             owner: self.owner_name().cloned(),

@@ -10,7 +10,7 @@ mod worker;
 use std::collections::BTreeMap;
 
 use convoy_common::accounts::Actor;
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::inputs::Pins;
 use convoy_common::owner::OwnerToken;
@@ -105,7 +105,7 @@ pub struct Job {
     pub progress: Option<Progress>,
     /// Where its time went until it last went back to a checkpoint, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time_before: Option<Account>,
+    pub time_before: Option<TimeAccount>,
     /// The part of [`JobTimes::idle_ms`] that lies after the recorded account. It is left out of
     /// the gap before the next one.
     #[serde(default, skip_serializing_if = "is_zero")]

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use convoy_common::best::Best;
-use convoy_common::goodput::Account;
+use convoy_common::best::RankingMetric;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{
     Attempt, EpochIndex, Generation, NodeId, Position, Rank, ShardIndex, StepIndex, WorkerRef,
 };
@@ -11,7 +11,7 @@ use convoy_common::ledger::EpochSums;
 use convoy_common::limits::{
     MAX_CLASS_NAME_BYTES, MAX_LISTED_CLASSES, MAX_METRIC_NAME_BYTES, MAX_METRICS,
 };
-use convoy_common::metrics::{Encoded, Metrics};
+use convoy_common::metrics::{EncodedEvaluation, Metrics};
 pub use convoy_common::metrics::{EvaluationCounts, Metric};
 use convoy_common::skipped::SkippedSamples;
 use serde::de::{SeqAccess, Visitor};
@@ -163,7 +163,7 @@ pub struct Progress {
     pub coordinator_waits: u64,
     /// Where the job's time went, since it last went back to a checkpoint if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time: Option<Box<Account>>,
+    pub time: Option<Box<TimeAccount>>,
 }
 
 /// One evaluation over the whole test split, as it is logged. Views read [`Evaluation::measured`].
@@ -194,7 +194,7 @@ pub struct Evaluation {
     pub without_accuracy: bool,
     /// The metric that `score` is made of; none from older workers and below cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ranking: Option<Best>,
+    pub ranking: Option<RankingMetric>,
     /// None if none was skipped, from older workers and below cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_samples: Option<Box<SkippedSamples>>,
@@ -257,8 +257,8 @@ impl Evaluation {
 
     /// Without its step and epoch.
     #[must_use]
-    pub fn encoded(&self) -> Encoded {
-        Encoded {
+    pub fn encoded(&self) -> EncodedEvaluation {
+        EncodedEvaluation {
             test: EvaluationCounts {
                 samples: self.samples,
                 correct: self.correct,

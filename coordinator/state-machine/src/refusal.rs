@@ -9,7 +9,7 @@ use convoy_common::ids::{
 };
 use convoy_common::ledger::EpochSums;
 use convoy_common::scheduling::InvalidRange;
-use convoy_common::spec::WorkersRefused;
+use convoy_common::spec::WorkerCountError;
 use serde::{Deserialize, Serialize};
 
 use crate::job::PhaseName;
@@ -45,7 +45,7 @@ pub enum Refusal {
     #[error("job name {name:?} makes no id")]
     InvalidName { name: String },
     #[error("job {name} can't run: {why}")]
-    Workers { name: String, why: WorkersRefused },
+    Workers { name: String, why: WorkerCountError },
     #[error(transparent)]
     Range(InvalidRange),
     #[error("the job requires {labels} labels, and a node has at most {MAX_LABELS}")]

@@ -126,7 +126,7 @@ impl Plan {
     /// See [`JobPlan::never_fits`]; also for a job that is newer than the plan.
     #[must_use]
     pub fn never_fits(&self, cluster: &Cluster, job: &Job) -> bool {
-        let afresh = || !Fit::new(cluster, job).has_capacity(job.worker_range().least());
+        let afresh = || !Fit::new(cluster, job).has_capacity(job.worker_range().min_workers());
         job.is_queued() && self.job(job).map_or_else(afresh, |plan| plan.never_fits)
     }
 }

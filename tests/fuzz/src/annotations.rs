@@ -164,7 +164,7 @@ fn read(spec: &DataSpec, task: &Task) {
             fields
                 .iter()
                 .map(Vec::len)
-                .eq(task.fields().map(|field| task.values(&field.kind)))
+                .eq(task.fields().map(|field| task.value_count(&field.kind)))
         ),
         Err(error) => assert!(error.to_string().contains('/'), "it names no file: {error}"),
     }

@@ -42,7 +42,7 @@ pub(crate) fn scenario(bytes: &[u8]) {
         return;
     };
     for fault in scenario.faults().filter(|fault| fault.for_s.is_some()) {
-        parse_fault_time(fault.lasts_ms()).expect("agents accept how long a fault lasts");
+        parse_fault_time(fault.duration_ms()).expect("agents accept how long a fault lasts");
     }
 }
 
@@ -73,7 +73,7 @@ fn told(bytes: &[u8], errors: &SpecErrors) {
     assert!(!errors.to_string().is_empty() && !errors.problems().is_empty());
     // Each line has its end, in whatever encoding.
     let lines = bytes.split(|byte| *byte == b'\n').count();
-    for place in errors.problems().iter().flat_map(|one| &one.place) {
+    for place in errors.problems().iter().flat_map(|one| &one.location) {
         assert!((1..=lines).contains(&place.line), "{place:?} of {lines}");
     }
 }

@@ -4,7 +4,7 @@ use std::fmt::{Debug, Display};
 
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::relay::{MAX_OPENING_BYTES, Opening};
+use convoy_common::relay::{MAX_RELAY_REQUEST_BYTES, RelayRequest};
 use convoy_wire::redirect::{FOLLOWER, LEADER, ROLE, Redirect};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
@@ -59,10 +59,10 @@ pub(crate) fn redirects() -> Vec<Vec<u8>> {
 pub(crate) fn opening(bytes: &[u8]) {
     // As the relay does.
     let line = String::from_utf8_lossy(bytes);
-    shown_as_read(&line, |line| line.parse::<Opening>());
-    if let Ok(opening) = line.parse::<Opening>() {
+    shown_as_read(&line, |line| line.parse::<RelayRequest>());
+    if let Ok(opening) = line.parse::<RelayRequest>() {
         let written = opening.to_string();
-        assert!(written.len() <= MAX_OPENING_BYTES, "{written:?}");
+        assert!(written.len() <= MAX_RELAY_REQUEST_BYTES, "{written:?}");
         // What follows a line is for whom it names.
         assert_eq!(written.find('\n'), Some(written.len() - 1), "{written:?}");
     }

@@ -52,7 +52,10 @@ pub(super) fn proposed(state: &Cluster, command: &Command) -> Checked {
             worker.is_live() && state.node(&worker.node).unwrap().takes_workers()
         });
         let left = job.size() - workers.len() as u32;
-        is_whole && job.phase == JobPhase::Training && left > 0 && left < job.worker_range().least()
+        is_whole
+            && job.phase == JobPhase::Training
+            && left > 0
+            && left < job.worker_range().min_workers()
     } else {
         false
     };
@@ -78,7 +81,7 @@ pub(super) fn cannot_fit(state: &Cluster, job: &Job) -> bool {
     job.phase == JobPhase::Waiting
         && kinds
             .values()
-            .all(|slots| *slots < job.worker_range().least())
+            .all(|slots| *slots < job.worker_range().min_workers())
 }
 
 /// After a long time in which nothing happened: there is no preemption loop. Where all nodes are
@@ -122,7 +125,7 @@ pub(super) fn settled(cluster: &ModelCluster, is_uniform: bool, record: &mut Rec
         .open_jobs()
         .filter(|job| is_uniform && job.is_queued())
     {
-        let needed = job.worker_range().least();
+        let needed = job.worker_range().min_workers();
         record.see("quotas checked with a job waiting", (quota(job) > 0).into());
         if held(&|other| other.owner == job.owner) + needed <= quota(job) {
             return violated(format!("job {} waits within its owner's quota", job.id));

@@ -149,9 +149,9 @@ impl Arguments {
             allow_chaos: self.allow_chaos,
         };
         // Told in the words of flags, before the check tells it in those of a file.
-        config.guard().check(self.advertised_host)?;
+        config.listen_policy().check(self.advertised_host)?;
         if let Some(metrics) = config.metrics_listen {
-            config.guard().check(metrics.ip())?;
+            config.listen_policy().check(metrics.ip())?;
         }
         config.check()?;
         Ok(config)

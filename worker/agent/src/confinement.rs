@@ -12,7 +12,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::repeated_name;
-use convoy_common::confinement::{NotAllowed, check_member_spec};
+use convoy_common::confinement::{MemberSpecError, check_member_spec};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
 use convoy_common::owner::OwnerToken;
@@ -37,7 +37,7 @@ pub(crate) struct Confinement {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Denied {
     #[error(transparent)]
-    Spec(#[from] NotAllowed),
+    Spec(#[from] MemberSpecError),
     #[error(
         "members may not read {0:?} on this node, as it does not lead into the agent's member_folders: send the files with `convoy submit --upload`, or ask an admin to add their folder"
     )]
@@ -125,7 +125,7 @@ impl Confinement {
         };
         match (kind, &model.file, &model.init) {
             (InputKind::Data, _, _) => spec.data.files.locations().iter().try_for_each(check),
-            (InputKind::Network, Some(path), _) if model.kept_network().is_none() => {
+            (InputKind::Network, Some(path), _) if model.network_sha256().is_none() => {
                 paths.check_read(path)
             }
             (InputKind::Weights, _, Some(WeightsSource::File(path))) => paths.check_read(path),

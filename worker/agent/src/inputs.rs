@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 
 use convoy_client::inputs::on_thread;
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::inputs::{Digest, InputOrders, InputReport, JobOrder, Source, Staging};
+use convoy_common::inputs::{
+    Digest, InputOrders, InputReport, InputSource, JobInputOrder, JobStaging,
+};
 use convoy_common::limits::MAX_REPORTED_INPUTS;
 use convoy_inputs::{Claim, Progress, Store};
 use tokio::sync::{Notify, watch};
@@ -176,14 +178,14 @@ impl Inputs {
         }
     }
 
-    fn staging(&self) -> BTreeMap<JobId, Staging> {
+    fn staging(&self) -> BTreeMap<JobId, JobStaging> {
         let mut jobs = locked(&self.jobs);
         jobs.retain(|_, work| work.strong_count() > 0);
         let staging = |(job, work): (&JobId, &Weak<JobWork>)| {
             let work = work.upgrade()?;
-            let staging = Staging {
+            let staging = JobStaging {
                 status: work.progress.status(),
-                moves: work.progress.moves(),
+                progress_counter: work.progress.moves(),
                 proposed: locked(&work.proposed).clone(),
             };
             Some((job.clone(), staging))
@@ -201,10 +203,10 @@ impl Inputs {
     }
 
     /// The order for `job`, as soon as there is one that is `wanted`.
-    async fn order(&self, job: &JobId, wanted: impl Fn(&JobOrder) -> bool) -> JobOrder {
+    async fn order(&self, job: &JobId, wanted: impl Fn(&JobInputOrder) -> bool) -> JobInputOrder {
         let order = |orders: &Orders| match orders {
             Orders::Awaited => None,
-            Orders::Never => Some(JobOrder::default()),
+            Orders::Never => Some(JobInputOrder::default()),
             Orders::Given(orders) => orders.jobs.get(job).cloned(),
         };
         let mut orders = self.orders.subscribe();
@@ -222,8 +224,8 @@ impl Inputs {
         self.changed.notify_one();
     }
 
-    fn own_source(&self) -> Source {
-        Source {
+    fn own_source(&self) -> InputSource {
+        InputSource {
             node: self.node.clone(),
             address: locked(&self.address).clone(),
         }

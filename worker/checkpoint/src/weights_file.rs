@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use convoy_common::impostor::{Impostor, TELLING_BYTES};
 use convoy_common::limits::MAX_MODEL_BYTES;
+use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 use convoy_common::trained::TrainedModel;
 use convoy_files::FileError;
 
@@ -87,7 +87,7 @@ impl WeightsFile {
         let mut file = File::open(path).map_err(unreadable)?;
         let mut begin = Vec::new();
         file.by_ref()
-            .take(TELLING_BYTES as u64)
+            .take(SNIFF_BYTES as u64)
             .read_to_end(&mut begin)
             .map_err(unreadable)?;
         check_begin(&begin).map_err(invalid)?;
@@ -216,7 +216,7 @@ fn check_begin(begin: &[u8]) -> Result<(), String> {
     if begin.starts_with(&GZIP) && begin.get(8) != Some(&b'{') {
         return Err("it is compressed: unpack it with gunzip".to_owned());
     }
-    if let Some(impostor) = Impostor::of(begin) {
+    if let Some(impostor) = PlaceholderFile::detect(begin) {
         return Err(impostor.to_string());
     }
     let Some(length) = begin.first_chunk() else {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_common::ids::Rank;
-use convoy_common::listen::OpenToStrangers;
+use convoy_common::listen::ExposedListenerError;
 
 /// The error that broke a collective, shared by all calls that it fails.
 #[derive(Clone, Debug)]
@@ -192,7 +192,7 @@ pub enum Failure {
     },
     /// Strangers could join a ring.
     #[error(transparent)]
-    Open(OpenToStrangers),
+    Open(ExposedListenerError),
     /// The operating system refused something.
     #[error("could not {operation}: {source}")]
     System {

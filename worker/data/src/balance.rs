@@ -1,7 +1,7 @@
 //! What makes up for classes with uneven numbers of samples: weights for the loss, or epochs that take as many of each.
 
 use convoy_common::ids::EpochIndex;
-use convoy_common::order::{SampleOrder, spread};
+use convoy_common::order::{SampleOrder, hash_u64};
 
 use crate::dataset::Dataset;
 use crate::error::DataError;
@@ -71,7 +71,7 @@ impl BalancedEpochs {
         let before = u64::from(epoch.0) * of_epoch + entry / classes;
         let count = samples.len() as u64;
         let round = EpochIndex(u32::try_from(before / count).unwrap_or(u32::MAX));
-        let order = SampleOrder::new(self.seed ^ spread(class), round, count);
+        let order = SampleOrder::new(self.seed ^ hash_u64(class), round, count);
         samples[order.sample_at(before % count) as usize]
     }
 }

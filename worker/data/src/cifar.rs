@@ -8,7 +8,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use convoy_common::impostor::{Impostor, TELLING_BYTES};
+use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
@@ -180,9 +180,10 @@ impl CifarDataset {
         if actual == 0 {
             return Err(FileProblem::NoSamples);
         }
-        let beginning = bytes.slice(0, actual.min(TELLING_BYTES as u64))?;
+        let beginning = bytes.slice(0, actual.min(SNIFF_BYTES as u64))?;
         // Asked only about what is no such file: the pixels of an image may all be letters.
-        let wrong = |problem| Impostor::of(beginning).map_or(problem, FileProblem::Impostor);
+        let wrong =
+            |problem| PlaceholderFile::detect(beginning).map_or(problem, FileProblem::Impostor);
         if actual != expected {
             return Err(wrong(FileProblem::PartOfRecord {
                 expected,

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use std::sync::{Mutex, PoisonError};
 
 use convoy_common::order::mix;
-use convoy_common::task::{BOX_VALUES, Kind, MISSING, Task};
+use convoy_common::task::{BOX_VALUES, FieldKind, MISSING, Task};
 
 use crate::dataset::{Pixels, Sample};
 
@@ -166,7 +166,7 @@ impl ContentCheck {
     fn targets<'a>(
         &'a self,
         sample: &'a Sample<'_>,
-    ) -> impl Iterator<Item = (&'a Kind, &'a [f32])> {
+    ) -> impl Iterator<Item = (&'a FieldKind, &'a [f32])> {
         let fields = self.task.fields().zip(&sample.fields);
         let targets = fields.skip(self.task.inputs.len());
         targets.map(|(field, values)| (&field.kind, values.as_slice()))
@@ -179,15 +179,15 @@ impl ContentCheck {
         let inputs = inputs.map(|values| hash_values(values));
         let targets = self.targets(sample).map(|(kind, values)| match kind {
             // In any order.
-            Kind::Boxes { .. } => boxes(values).map(hash_values).fold(0, u64::wrapping_add),
+            FieldKind::Boxes { .. } => boxes(values).map(hash_values).fold(0, u64::wrapping_add),
             // An image may have several captions.
-            Kind::Text { .. } | Kind::View => 0,
-            Kind::Class
-            | Kind::Classes
-            | Kind::Mask { .. }
-            | Kind::Instances { .. }
-            | Kind::Numbers { .. }
-            | Kind::Image => hash_values(values),
+            FieldKind::Text { .. } | FieldKind::View => 0,
+            FieldKind::Class
+            | FieldKind::Classes
+            | FieldKind::Mask { .. }
+            | FieldKind::Instances { .. }
+            | FieldKind::Numbers { .. }
+            | FieldKind::Image => hash_values(values),
         });
         let label = sample.label.map_or(u64::MAX, u64::from);
         (inputs.fold(hash(pixels), chain), targets.fold(label, chain))
@@ -199,17 +199,21 @@ impl ContentCheck {
         let known = |value: f32| (value >= 0.0).then_some(value as usize);
         for (kind, values) in self.targets(sample) {
             match kind {
-                Kind::Class | Kind::Mask { .. } => {
+                FieldKind::Class | FieldKind::Mask { .. } => {
                     let runs = values.chunk_by(|one, next| one == next);
                     classes.extend(runs.filter_map(|run| known(run[0])));
                 }
-                Kind::Classes => classes.extend((0..values.len()).filter(|at| values[*at] > 0.0)),
-                Kind::Boxes { .. } => classes.extend(boxes(values).filter_map(|row| known(row[4]))),
-                Kind::Instances { .. }
-                | Kind::Text { .. }
-                | Kind::Numbers { .. }
-                | Kind::Image
-                | Kind::View => {}
+                FieldKind::Classes => {
+                    classes.extend((0..values.len()).filter(|at| values[*at] > 0.0))
+                }
+                FieldKind::Boxes { .. } => {
+                    classes.extend(boxes(values).filter_map(|row| known(row[4])))
+                }
+                FieldKind::Instances { .. }
+                | FieldKind::Text { .. }
+                | FieldKind::Numbers { .. }
+                | FieldKind::Image
+                | FieldKind::View => {}
             }
         }
         classes.sort_unstable();
@@ -220,8 +224,9 @@ impl ContentCheck {
     /// None for a sample without a mask.
     fn is_mask_uniform(&self, sample: &Sample<'_>) -> Option<bool> {
         let masks = self.targets(sample);
-        let masks =
-            masks.filter(|(kind, _)| matches!(kind, Kind::Mask { .. } | Kind::Instances { .. }));
+        let masks = masks.filter(|(kind, _)| {
+            matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. })
+        });
         let each = masks.filter_map(|(_, values)| {
             let mut known = values.iter().filter(|value| **value != MISSING);
             let first = known.next()?;

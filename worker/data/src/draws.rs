@@ -1,7 +1,7 @@
 //! The random numbers of one image.
 
 use convoy_common::ids::StepIndex;
-use convoy_common::order::{SplitMix64, mix, spread};
+use convoy_common::order::{SplitMix64, hash_u64, mix};
 
 /// Follow from the job's seed, the step and the position in the epoch, on nothing else.
 #[derive(Clone, Debug)]
@@ -11,8 +11,8 @@ impl Draws {
     /// `purpose` keeps what is drawn for one thing apart from all others.
     pub(crate) fn of(purpose: u64, seed: u64, step: StepIndex, position: u64) -> Self {
         let keyed = mix(seed.wrapping_add(purpose));
-        let of_step = spread(keyed.wrapping_add(step.0));
-        Self(SplitMix64::new(spread(of_step.wrapping_add(position))))
+        let of_step = hash_u64(keyed.wrapping_add(step.0));
+        Self(SplitMix64::new(hash_u64(of_step.wrapping_add(position))))
     }
 
     /// A number in `0..bound`, from the high bits of a product (Lemire, "Fast Random Integer Generation in an Interval",

@@ -6,8 +6,8 @@ mod tests;
 
 use std::borrow::Cow;
 
-use convoy_common::impostor::{Impostor, TELLING_BYTES};
 use convoy_common::limits::MAX_CLASSES;
+use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 
 use crate::dataset::{Dataset, ImageShape, Sample};
 use crate::draws::Draws;
@@ -61,8 +61,8 @@ impl IdxDataset {
 /// The header of a whole file, once its length is known to be right.
 pub(crate) fn checked_header(bytes: &FileBytes, content: Content) -> Result<Header, FileProblem> {
     let actual = bytes.len();
-    let beginning = bytes.slice(0, actual.min(TELLING_BYTES as u64))?;
-    if let Some(impostor) = Impostor::of(beginning) {
+    let beginning = bytes.slice(0, actual.min(SNIFF_BYTES as u64))?;
+    if let Some(impostor) = PlaceholderFile::detect(beginning) {
         return Err(FileProblem::Impostor(impostor));
     }
     let header = Header::parse(beginning, content)?;

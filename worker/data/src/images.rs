@@ -43,7 +43,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use convoy_common::spec::{DataSpec, HeldOut, ImagesSpec};
+use convoy_common::spec::{DataSpec, HeldOutSplit, ImagesSpec};
 use convoy_common::task::Task;
 
 use crate::batch::Split;
@@ -142,8 +142,8 @@ fn split<S>(
     };
     let mut taken = 0.0;
     let mut held_out = |own, split, from| match from {
-        HeldOut::Files(_) => filled(split, read(own)?),
-        HeldOut::Share(share) => {
+        HeldOutSplit::Files(_) => filled(split, read(own)?),
+        HeldOutSplit::Share(share) => {
             let (others, samples) = take(&train, taken..taken + share);
             (train, taken) = (others, taken + share);
             filled(split, samples)

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use convoy_common::impostor::Impostor;
+use convoy_common::placeholder::PlaceholderFile;
 use convoy_files::FileError;
 
 use crate::error::DataError;
@@ -36,7 +36,7 @@ pub enum FileProblem {
     },
     /// It isn't what its name says.
     #[error("{0}")]
-    Impostor(Impostor),
+    Impostor(PlaceholderFile),
     /// A folder, a pipe, a device.
     #[error("this is no regular file; correct the path")]
     NotAFile,

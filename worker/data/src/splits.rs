@@ -96,7 +96,7 @@ impl Splits {
 /// if `mean` and `std` don't fit the images. The error names the file, the numbers and what to do.
 pub fn open(spec: &DataSpec, classes: Option<u32>) -> Result<Splits, DataError> {
     let is_letterboxed = matches!(&spec.files, DataFiles::Images(images) if images.letterbox);
-    if is_letterboxed || spec.augment.places_images() {
+    if is_letterboxed || spec.augment.has_random_placement() {
         return Err(DataError::NotForClassifiers);
     }
     let mut splits = match &spec.files {

@@ -3,8 +3,8 @@
 //! **Invariant:** all members of a group decide the same: from the course, the place that they agreed on, and what all of them said with
 //! the newest step.
 
-use convoy_common::course::{BestEvaluation, Course};
 use convoy_common::ids::{EpochIndex, Generation, Phase, Position, StepIndex};
+use convoy_common::timeline::{BestEvaluation, JobTimeline};
 
 /// Where a state stands in its job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub fn all_hold(own: Generation, sum: u64, members: u32) -> bool {
 /// Where a member stands, and what follows from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agenda {
-    course: Course,
+    course: JobTimeline,
     generation: Generation,
     place: Place,
     /// Members that were writing a checkpoint when the newest step of this generation began.
@@ -91,7 +91,7 @@ pub struct Agenda {
 impl Agenda {
     /// At the beginning of the job.
     #[must_use]
-    pub fn new(course: Course) -> Self {
+    pub fn new(course: JobTimeline) -> Self {
         Self {
             course,
             generation: Generation::default(),
@@ -134,7 +134,7 @@ impl Agenda {
     ) {
         let place = Place {
             step,
-            phase: self.course.phase_restored(step, epoch_samples, best),
+            phase: self.course.phase_after_restore(step, epoch_samples, best),
             generation_start: step,
         };
         self.hold(generation, place);
@@ -208,8 +208,8 @@ impl Agenda {
         } = self.place;
         match phase {
             // One of the step from which this generation goes on is there, or was given up with the group before.
-            Phase::Train => step > generation_start && self.course.saves_after(step),
-            Phase::Evaluate => self.course.saves_after(step),
+            Phase::Train => step > generation_start && self.course.is_checkpoint_due(step),
+            Phase::Evaluate => self.course.is_checkpoint_due(step),
             // Whether it was written is not known.
             Phase::Finish => true,
         }

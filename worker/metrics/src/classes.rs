@@ -1,6 +1,6 @@
 //! Metrics that count, for each class, how often it was predicted, was true, and was both.
 
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 
 use crate::{Measure, Subject, class_of, ratio};
 
@@ -15,9 +15,9 @@ pub const THRESHOLD: f32 = 0.5;
 
 pub(crate) fn measure(Subject { kind, classes, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
     match kind {
-        Some(Kind::Class) => Some(Box::new(OneLabel { classes })),
-        Some(Kind::Classes) => Some(Box::new(SeveralLabels { classes })),
-        Some(Kind::Mask { .. }) => Some(Box::new(Pixels { classes })),
+        Some(FieldKind::Class) => Some(Box::new(OneLabel { classes })),
+        Some(FieldKind::Classes) => Some(Box::new(SeveralLabels { classes })),
+        Some(FieldKind::Mask { .. }) => Some(Box::new(Pixels { classes })),
         Some(_) | None => None,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 
 use crate::detection::{iou, rows};
 use crate::{Detection, THRESHOLD, class_of, detections};
@@ -18,7 +18,7 @@ pub type Confusions = BTreeMap<(Option<usize>, Option<usize>), u64>;
 /// Of samples, pixels, boxes or labels. None for a kind without classes.
 #[must_use]
 pub fn confusions(
-    kind: &Kind,
+    kind: &FieldKind,
     predicted: &[f32],
     target: &[f32],
     classes: usize,
@@ -27,7 +27,7 @@ pub fn confusions(
     let mut count = |truth, said| *cells.entry((truth, said)).or_default() += 1;
     let known = |value: &f32| class_of(*value, classes);
     match kind {
-        Kind::Class => {
+        FieldKind::Class => {
             // The first of equal scores, as everywhere.
             let best = (0..predicted.len())
                 .rev()
@@ -37,7 +37,7 @@ pub fn confusions(
                 .filter_map(known)
                 .for_each(|truth| count(Some(truth), best));
         }
-        Kind::Mask { .. } => {
+        FieldKind::Mask { .. } => {
             let labelled = target
                 .iter()
                 .map(known)
@@ -45,7 +45,7 @@ pub fn confusions(
                 .filter(|(truth, _)| truth.is_some());
             labelled.for_each(|(truth, said)| count(truth, known(said)));
         }
-        Kind::Classes => {
+        FieldKind::Classes => {
             for (class, (truth, said)) in target.iter().zip(predicted).enumerate() {
                 if *truth > 0.0 || *truth == 0.0 && *said >= THRESHOLD {
                     count(
@@ -55,16 +55,16 @@ pub fn confusions(
                 }
             }
         }
-        Kind::Boxes { nms_iou, .. } => pair(
+        FieldKind::Boxes { nms_iou, .. } => pair(
             &sure_detections(predicted, classes, *nms_iou),
             rows(target, classes).collect(),
             count,
         ),
-        Kind::Instances { .. }
-        | Kind::Text { .. }
-        | Kind::Numbers { .. }
-        | Kind::Image
-        | Kind::View => return None,
+        FieldKind::Instances { .. }
+        | FieldKind::Text { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => return None,
     }
     Some(cells)
 }
@@ -135,7 +135,7 @@ mod tests {
             object(60.0, 0.0, 0.7),
             object(80.0, 1.0, 0.9),
         ];
-        let kind = Kind::Boxes {
+        let kind = FieldKind::Boxes {
             length: 5,
             nms_iou: 0.5,
         };
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn unlabelled_pixels_and_unknown_labels_count_nowhere() {
         let mask = confusions(
-            &Kind::Mask { ignore: None },
+            &FieldKind::Mask { ignore: None },
             &[0.0, 1.0, 1.0],
             &[1.0, 1.0, MISSING],
             2,
@@ -162,7 +162,7 @@ mod tests {
             Some([((Some(1), Some(0)), 1), ((Some(1), Some(1)), 1)].into())
         );
         let labels = confusions(
-            &Kind::Classes,
+            &FieldKind::Classes,
             &[0.9, 0.1, 0.9, 0.1],
             &[0.0, 1.0, MISSING, 0.0],
             4,

@@ -1,6 +1,6 @@
 //! Non-maximum suppression, and mean average precision as COCO's own tool computes it for boxes of all sizes.
 
-use convoy_common::task::{BOX_VALUES, Kind, MISSING};
+use convoy_common::task::{BOX_VALUES, FieldKind, MISSING};
 
 use crate::{Measure, Subject, class_of, ratio};
 
@@ -87,7 +87,7 @@ pub(crate) struct Precision {
 }
 
 pub(crate) fn measure(Subject { kind, classes, .. }: Subject<'_>) -> Option<Box<dyn Measure>> {
-    let &Kind::Boxes { nms_iou, .. } = kind? else {
+    let &FieldKind::Boxes { nms_iou, .. } = kind? else {
         return None;
     };
     Some(Box::new(Precision { classes, nms_iou }))

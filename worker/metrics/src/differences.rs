@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::task::{Kind, decode};
+use convoy_common::task::{FieldKind, decode};
 
 use crate::{Measure, ONE, Subject, ratio};
 
@@ -11,11 +11,13 @@ const LARGEST_ERROR: f64 = 1e9;
 
 pub(crate) fn measure(subject: Subject<'_>) -> Option<Box<dyn Measure>> {
     match subject.kind {
-        Some(Kind::Text { alphabet, .. }) => Some(Box::new(Characters {
+        Some(FieldKind::Text { alphabet, .. }) => Some(Box::new(Characters {
             alphabet: alphabet.clone(),
         })),
-        Some(Kind::Numbers { .. } | Kind::Image | Kind::View) => Some(Box::new(Numbers)),
-        Some(Kind::Instances { .. }) => Some(Box::new(Instances)),
+        Some(FieldKind::Numbers { .. } | FieldKind::Image | FieldKind::View) => {
+            Some(Box::new(Numbers))
+        }
+        Some(FieldKind::Instances { .. }) => Some(Box::new(Instances)),
         Some(_) | None => None,
     }
 }

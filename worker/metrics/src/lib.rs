@@ -13,8 +13,8 @@ mod tests;
 
 use std::ops::Range;
 
-use convoy_common::task::{Kind, Task};
-use convoy_common::trained::Measured;
+use convoy_common::task::{FieldKind, Task};
+use convoy_common::trained::MetricResult;
 
 pub use classes::THRESHOLD;
 pub use confusion::{Confusions, MIN_SCORE, confusions, sure_detections};
@@ -40,7 +40,7 @@ type Constructor = fn(Subject<'_>) -> Option<Box<dyn Measure>>;
 #[derive(Clone, Copy)]
 struct Subject<'a> {
     /// That of its target; none for an embedding.
-    kind: Option<&'a Kind>,
+    kind: Option<&'a FieldKind>,
     classes: usize,
     /// For each sample.
     values: usize,
@@ -103,7 +103,7 @@ impl Tally {
     #[must_use]
     pub fn new(task: &Task) -> Self {
         let mut parts = Vec::new();
-        for (prediction, predicted) in task.predicted() {
+        for (prediction, predicted) in task.prediction_ranges() {
             let Some(target) = task.target_of(prediction) else {
                 continue;
             };
@@ -194,7 +194,7 @@ impl Tally {
 
     /// In the order of [`Tally::names`].
     #[must_use]
-    pub fn results(&self) -> Vec<Measured> {
+    pub fn results(&self) -> Vec<MetricResult> {
         let values = self.0.iter().flat_map(|part| {
             let (sums, rows) = part.numbers.split_at(part.measure.room().0);
             part.measure.values(sums, rows)
@@ -205,7 +205,7 @@ impl Tally {
                 .map(|value| value.is_finite().then_some(value))
                 .collect();
             let count = values.iter().flatten().count();
-            Measured {
+            MetricResult {
                 name,
                 value: (count > 0).then(|| values.iter().flatten().sum::<f64>() / count as f64),
                 classes: if values.len() > 1 { values } else { Vec::new() },

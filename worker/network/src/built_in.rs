@@ -75,7 +75,7 @@ impl BuiltIn {
         let values = match spec.task {
             TaskName::Detection => BOX_VALUES * detector::locations(task.images),
             TaskName::Classification | TaskName::MultiLabel | TaskName::Segmentation => {
-                task.values(&target.kind)
+                task.value_count(&target.kind)
             }
         };
         let name = target.name.clone();

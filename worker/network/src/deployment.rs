@@ -1,6 +1,6 @@
 //! What the Python of `convoy export` needs to know of a network, as JSON.
 
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{FieldKind, Task};
 use serde_json::{Value as Json, json};
 
 use crate::description::{Computation, Description, Value};
@@ -28,23 +28,26 @@ impl Description {
     }
 }
 
-fn prediction(task: &Task, name: &str, kind: Option<&Kind>, values: usize) -> Json {
+fn prediction(task: &Task, name: &str, kind: Option<&FieldKind>, values: usize) -> Json {
     let mut json = json!({ "name": name, "values": values, "shape": [values] });
     match kind {
-        Some(Kind::Class) => json["is_scores"] = true.into(),
-        Some(Kind::Boxes { nms_iou, .. }) => {
+        Some(FieldKind::Class) => json["is_scores"] = true.into(),
+        Some(FieldKind::Boxes { nms_iou, .. }) => {
             let columns = convoy_common::task::BOX_VALUES;
             json["shape"] = json!([values / columns, columns]);
             json["nms_iou"] = json!(nms_iou);
         }
-        Some(Kind::Text { alphabet, .. }) => json["alphabet"] = json!(alphabet),
-        Some(kind @ (Kind::Mask { .. } | Kind::Instances { .. } | Kind::Image | Kind::View)) => {
-            json["shape"] = json!(task.shape(kind))
-        }
-        Some(Kind::Classes | Kind::Numbers { .. }) | None => {}
+        Some(FieldKind::Text { alphabet, .. }) => json["alphabet"] = json!(alphabet),
+        Some(
+            kind @ (FieldKind::Mask { .. }
+            | FieldKind::Instances { .. }
+            | FieldKind::Image
+            | FieldKind::View),
+        ) => json["shape"] = json!(task.shape(kind)),
+        Some(FieldKind::Classes | FieldKind::Numbers { .. }) | None => {}
     }
     json["is_integer"] = kind
-        .is_some_and(|kind| kind.is_integer() && *kind != Kind::Class)
+        .is_some_and(|kind| kind.is_integer() && *kind != FieldKind::Class)
         .into();
     json
 }

@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn built_in_networks_are_allowed() {
-        let spec = ModelSpec::own("unused".into(), 10);
+        let spec = ModelSpec::from_file("unused".into(), 10);
         for name in [
             ModelName::SmallCnn,
             ModelName::Resnet18,

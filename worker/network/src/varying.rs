@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 
 use crate::description::{Call, Computation, Description, Role, Value};
 
@@ -53,7 +53,7 @@ impl Description {
     #[must_use]
     pub fn varying_on_gpus(&self) -> BTreeSet<&str> {
         let mut targets = self.task.iter().flat_map(|task| &task.targets);
-        let has_mask = targets.any(|target| matches!(target.kind, Kind::Mask { .. }));
+        let has_mask = targets.any(|target| matches!(target.kind, FieldKind::Mask { .. }));
         let mut calls = self.with_gradients(&self.training, None);
         if let Some(loss) = &self.loss {
             let outputs = loss.given().first().copied();

@@ -1,7 +1,7 @@
 //! From a row of predictions to what people read and see, by the kind of each target.
 
-use convoy_common::task::{Kind, decode};
-use convoy_common::trained::{Answer, Found, Predicted};
+use convoy_common::task::{FieldKind, decode};
+use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
 use convoy_data::{Drawing, save_mask};
 use convoy_metrics::THRESHOLD;
 use tch::Tensor;
@@ -19,10 +19,10 @@ impl Predictor<'_> {
         row: &[f32],
         source: &Samples,
         index: usize,
-        predicted: &mut Predicted,
+        predicted: &mut SamplePrediction,
     ) -> anyhow::Result<()> {
         let (task, file) = (&self.model.task, source.path(index));
-        for (prediction, range) in task.predicted() {
+        for (prediction, range) in task.prediction_ranges() {
             let (name, kind, values) = (&prediction.name, task.kind_of(prediction), &row[range]);
             let (mut answer, drawing) = match source.table().filter(|_| task.is_spatial(prediction))
             {
@@ -31,7 +31,7 @@ impl Predictor<'_> {
                     let mut drawing = Drawing::of_sample(table, index)?;
                     let frame = table.frame(drawing.size());
                     predicted.size = Some(frame.size);
-                    let answer = if let Some(Kind::Boxes { nms_iou, .. }) = kind {
+                    let answer = if let Some(FieldKind::Boxes { nms_iou, .. }) = kind {
                         self.boxes(values, *nms_iou, frame, &mut drawing)
                     } else {
                         let mask = frame.mask(values);
@@ -42,7 +42,7 @@ impl Predictor<'_> {
                                 &masks.path(&file, &format!("{name}-ids")),
                             )?;
                         }
-                        let has_classes = matches!(kind, Some(Kind::Mask { .. }));
+                        let has_classes = matches!(kind, Some(FieldKind::Mask { .. }));
                         let names = if has_classes {
                             &self.trained.classes[..]
                         } else {
@@ -56,7 +56,7 @@ impl Predictor<'_> {
             if let Some((pictures, drawing)) = self.pictures.as_mut().zip(drawing) {
                 let path = pictures.path(&file, name);
                 drawing.save(&path)?;
-                if let Answer::Text(text) = &mut answer {
+                if let PredictedValue::Text(text) = &mut answer {
                     *text = path.display().to_string();
                 }
             }
@@ -67,34 +67,38 @@ impl Predictor<'_> {
 
     fn of_whole_image(
         &self,
-        kind: Option<&Kind>,
+        kind: Option<&FieldKind>,
         values: &[f32],
-    ) -> anyhow::Result<(Answer, Option<Drawing>)> {
+    ) -> anyhow::Result<(PredictedValue, Option<Drawing>)> {
         let (names, shape) = (&self.trained.classes[..], self.model.task.images);
         let answer = match kind {
-            None | Some(Kind::Numbers { .. }) => {
-                Answer::Numbers(values.iter().copied().map(Some).collect())
+            None | Some(FieldKind::Numbers { .. }) => {
+                PredictedValue::Numbers(values.iter().copied().map(Some).collect())
             }
-            Some(Kind::Text { alphabet, .. }) => Answer::Text(decode(values, alphabet.as_deref())),
-            Some(Kind::Class) => {
+            Some(FieldKind::Text { alphabet, .. }) => {
+                PredictedValue::Text(decode(values, alphabet.as_deref()))
+            }
+            Some(FieldKind::Class) => {
                 let probabilities =
                     Tensor::f_from_slice(values)?.f_softmax(0, tch::Kind::Double)?;
                 let probabilities = Vec::<f64>::try_from(probabilities)?;
                 ranked(probabilities.into_iter().enumerate(), names, MAX_CLASSES)
             }
-            Some(Kind::Classes) => {
+            Some(FieldKind::Classes) => {
                 let all = values.iter().copied().map(f64::from).enumerate();
                 let present = all.filter(|(_, probability)| *probability >= THRESHOLD.into());
                 ranked(present, names, usize::MAX)
             }
-            Some(Kind::Mask { .. } | Kind::Instances { .. } | Kind::Boxes { .. }) => {
+            Some(
+                FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Boxes { .. },
+            ) => {
                 unreachable!("only tables have these, and they are spatial")
             }
-            Some(Kind::Image | Kind::View) => {
+            Some(FieldKind::Image | FieldKind::View) => {
                 let input = &self.trained.images;
                 let drawing = Drawing::of_values(values, shape, &input.mean, &input.std);
                 return Ok((
-                    Answer::Text("an image: --draw writes it".to_owned()),
+                    PredictedValue::Text("an image: --draw writes it".to_owned()),
                     Some(drawing),
                 ));
             }
@@ -108,10 +112,10 @@ pub(super) fn ranked(
     scores: impl Iterator<Item = (usize, f64)>,
     names: &[String],
     most: usize,
-) -> Answer {
+) -> PredictedValue {
     let mut scores: Vec<_> = scores.filter(|(_, score)| score.is_finite()).collect();
     scores.sort_by(|one, other| other.1.total_cmp(&one.1));
-    let found = |(number, score): (usize, f64)| Found {
+    let found = |(number, score): (usize, f64)| ScoredLabel {
         name: names
             .get(number)
             .cloned()
@@ -119,5 +123,5 @@ pub(super) fn ranked(
         score,
         edges: None,
     };
-    Answer::Found(scores.into_iter().take(most).map(found).collect())
+    PredictedValue::Labels(scores.into_iter().take(most).map(found).collect())
 }

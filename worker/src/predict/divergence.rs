@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use convoy_common::order::SplitMix64;
-use convoy_common::trained::Reply;
+use convoy_common::trained::PredictReply;
 use convoy_output::notice;
 use convoy_training::model::{ModelError, StartError};
 
@@ -25,7 +25,7 @@ pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
         )),
         Ok(()) => {}
     }
-    line::tell(&Reply::Finished(Vec::new()))
+    line::tell(&PredictReply::Finished(Vec::new()))
 }
 
 /// A model is loaded as starting weights, whose error names `model.init`.

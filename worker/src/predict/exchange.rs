@@ -50,7 +50,7 @@ impl Predictor<'_> {
         let inputs = task
             .inputs
             .iter()
-            .map(|field| values(task.values(&field.kind), field.kind.is_integer()));
+            .map(|field| values(task.value_count(&field.kind), field.kind.is_integer()));
         (images, inputs.collect())
     }
 

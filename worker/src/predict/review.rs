@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::Path;
 
-use convoy_common::task::{Kind, Task};
-use convoy_common::trained::{Counted, Mistake, Review, TrainedModel};
+use convoy_common::task::{FieldKind, Task};
+use convoy_common::trained::{Mistake, Review, ReviewUnit, TrainedModel};
 use convoy_data::Drawing;
 use convoy_metrics::{Confusions, boxes, confusions, sure_detections};
 
@@ -18,7 +18,7 @@ const SIDE_PX: u32 = 320;
 
 /// Reviews the first prediction that has classes.
 pub(super) struct Reviewer {
-    kind: Kind,
+    kind: FieldKind,
     /// Of the prediction in a row, and of its target among the fields.
     range: Range<usize>,
     field: usize,
@@ -41,7 +41,7 @@ struct Candidate {
 impl Reviewer {
     /// None if no prediction has classes.
     pub(super) fn new(task: &Task, model: &TrainedModel) -> Option<Self> {
-        task.predicted().find_map(|(prediction, range)| {
+        task.prediction_ranges().find_map(|(prediction, range)| {
             let kind = task.kind_of(prediction)?.clone();
             confusions(&kind, &[], &[], 0)?;
             Some(Self {
@@ -92,7 +92,7 @@ impl Reviewer {
         let name =
             |class: Option<usize>| class.map_or("nothing", |class| &self.model.classes[class]);
         let commonest = format!("{} taken for {}", name(truth), name(said));
-        if self.kind == Kind::Class {
+        if self.kind == FieldKind::Class {
             let top = f64::from(predicted[said?]);
             let sum: f64 = predicted
                 .iter()
@@ -101,7 +101,7 @@ impl Reviewer {
             let cross_entropy = top + sum.ln() - f64::from(predicted[truth?]);
             return Some((cross_entropy, format!("{commonest} ({:.1} %)", 100.0 / sum)));
         }
-        if matches!(self.kind, Kind::Mask { .. }) {
+        if matches!(self.kind, FieldKind::Mask { .. }) {
             let share = errors / cells.values().sum::<u64>() as f64;
             return Some((
                 share,
@@ -128,18 +128,24 @@ impl Reviewer {
             worst.push(Mistake {
                 file_name,
                 summary,
-                pictures,
+                images: pictures,
             });
         }
         let units = [
-            (Counted::Boxes, matches!(self.kind, Kind::Boxes { .. })),
-            (Counted::Pixels, matches!(self.kind, Kind::Mask { .. })),
-            (Counted::Labels, self.kind == Kind::Classes),
+            (
+                ReviewUnit::Boxes,
+                matches!(self.kind, FieldKind::Boxes { .. }),
+            ),
+            (
+                ReviewUnit::Pixels,
+                matches!(self.kind, FieldKind::Mask { .. }),
+            ),
+            (ReviewUnit::Labels, self.kind == FieldKind::Classes),
         ];
         let unit = units
             .iter()
             .find(|(_, is)| *is)
-            .map_or(Counted::Images, |(unit, _)| *unit);
+            .map_or(ReviewUnit::Images, |(unit, _)| *unit);
         let confusions = self
             .cells
             .iter()
@@ -160,7 +166,7 @@ impl Reviewer {
         let image = || {
             Drawing::of_values(&one.image, self.shape, &input.mean, &input.std).resized(size.into())
         };
-        if let Kind::Boxes { nms_iou, .. } = self.kind {
+        if let FieldKind::Boxes { nms_iou, .. } = self.kind {
             let sides = [
                 boxes(&one.target, names.len()).collect(),
                 sure_detections(&one.predicted, names.len(), nms_iou),
@@ -174,7 +180,7 @@ impl Reviewer {
                 drawing
             }));
         }
-        if !matches!(self.kind, Kind::Mask { .. }) {
+        if !matches!(self.kind, FieldKind::Mask { .. }) {
             return vec![image()];
         }
         Vec::from([&one.target, &one.predicted].map(|mask| {

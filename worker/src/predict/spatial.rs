@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::task::{BOX_VALUES, Kind, Task};
-use convoy_common::trained::{Answer, Found, Measured};
+use convoy_common::task::{BOX_VALUES, FieldKind, Task};
+use convoy_common::trained::{MetricResult, PredictedValue, ScoredLabel};
 use convoy_data::{Drawing, Frame, TaskDataset};
 use convoy_metrics::{Detection, Tally, detections};
 
@@ -37,12 +37,15 @@ impl OriginalTally {
         row: &[f32],
     ) -> anyhow::Result<()> {
         let task = &self.task;
-        for (prediction, range) in task.predicted().filter(|(one, _)| task.is_spatial(one)) {
+        for (prediction, range) in task
+            .prediction_ranges()
+            .filter(|(one, _)| task.is_spatial(one))
+        {
             let Some(target) = task.target_of(prediction) else {
                 continue;
             };
             let frame = dataset.frame(Drawing::of_sample(dataset, index)?.size());
-            let predicted = match matches!(task.targets[target].kind, Kind::Boxes { .. }) {
+            let predicted = match matches!(task.targets[target].kind, FieldKind::Boxes { .. }) {
                 true => original_boxes(&row[range], frame),
                 false => frame.mask(&row[range]),
             };
@@ -53,8 +56,8 @@ impl OriginalTally {
         Ok(())
     }
 
-    pub(super) fn results(&self) -> impl Iterator<Item = Measured> {
-        self.tally.results().into_iter().map(|metric| Measured {
+    pub(super) fn results(&self) -> impl Iterator<Item = MetricResult> {
+        self.tally.results().into_iter().map(|metric| MetricResult {
             name: format!("original.{}", metric.name),
             ..metric
         })
@@ -77,7 +80,7 @@ impl Predictor<'_> {
         nms_iou: f64,
         frame: Frame,
         drawing: &mut Drawing,
-    ) -> Answer {
+    ) -> PredictedValue {
         let names = &self.trained.classes;
         let mut found = detections(rows, names.len(), nms_iou);
         for one in &mut found {
@@ -91,16 +94,21 @@ impl Predictor<'_> {
                 |one: &Detection| format!("{} {:.2}", writable(names, one.class), one.score);
             draw_boxes(&found, drawing, label);
         }
-        let found = found.into_iter().map(|one| Found {
+        let found = found.into_iter().map(|one| ScoredLabel {
             name: names[one.class].clone(),
             score: one.score.into(),
             edges: Some(one.edges),
         });
-        Answer::Found(found.collect())
+        PredictedValue::Labels(found.collect())
     }
 
     /// Each number of a mask with its share of the pixels. Instances have no `names`.
-    pub(super) fn regions(&self, mask: &[f32], names: &[String], drawing: &mut Drawing) -> Answer {
+    pub(super) fn regions(
+        &self,
+        mask: &[f32],
+        names: &[String],
+        drawing: &mut Drawing,
+    ) -> PredictedValue {
         if self.pictures.is_some() {
             drawing.mask(mask, drawing.size().0 as usize);
             if !names.is_empty() {

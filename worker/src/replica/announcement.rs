@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use convoy_collective::{Collective, HostBuffer, ReadyEvent, ReduceOp, SharedBuffer};
-use convoy_common::course::BestEvaluation;
 use convoy_common::digest::StateDigest;
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Phase, StepIndex};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::skipped::SkippedSamples;
+use convoy_common::timeline::BestEvaluation;
 use convoy_membership::Place;
 use convoy_training::{Accounting, StateCounts};
 
@@ -46,7 +46,7 @@ const DIGEST_AT: usize = SUBJECTS.len();
 const HISTORY_AT: usize = DIGEST_AT + DIGEST_WORDS;
 /// After epoch, loss, accuracy and number of listed steps.
 const TIME_AT: usize = HISTORY_AT + 4;
-const END_AT: usize = TIME_AT + Account::NUMBERS;
+const END_AT: usize = TIME_AT + TimeAccount::ARRAY_LEN;
 const LIST_AT: usize = END_AT + EpochEnd::NUMBERS;
 const WORDS: usize = LIST_AT + MAX_LISTED_SKIPPED_STEPS;
 /// Takes the last places of the list, in jobs that have a validation split: workers of older builds, which know none, expect as many words.
@@ -157,7 +157,7 @@ fn tell_history(history: &History, best: BestEvaluation, words: &mut [Option<u64
         listed as u64,
     ];
     words[HISTORY_AT..TIME_AT].copy_from_slice(&numbers.map(Some));
-    words[TIME_AT..END_AT].copy_from_slice(&history.time.numbers().map(Some));
+    words[TIME_AT..END_AT].copy_from_slice(&history.time.as_array().map(Some));
     metrics.fill(Some(0));
     let bits = end.map(|end| end.metric_bits(metrics.len() / 2));
     for (word, bits) in metrics.iter_mut().zip(bits.into_iter().flatten()) {
@@ -170,7 +170,8 @@ fn tell_history(history: &History, best: BestEvaluation, words: &mut [Option<u64
         *word = Some(*step);
     }
     if list_end == BEST_AT {
-        words[BEST_AT..VALIDATION_AT].copy_from_slice(&[best.score, best.since].map(Some));
+        words[BEST_AT..VALIDATION_AT]
+            .copy_from_slice(&[best.score, best.evaluations_since].map(Some));
     }
     if let Some(end) = validation {
         words[VALIDATION_AT..].copy_from_slice(&end.validation_numbers().map(Some));
@@ -213,7 +214,7 @@ fn best(words: &[u64], listed: usize) -> BestEvaluation {
     match listed <= BEST_AT - LIST_AT {
         true => BestEvaluation {
             score: words[BEST_AT],
-            since: words[BEST_AT + 1],
+            evaluations_since: words[BEST_AT + 1],
         },
         false => BestEvaluation::default(),
     }
@@ -269,7 +270,7 @@ fn understood(words: &[u64]) -> (StateCounts, Holding) {
         epoch: EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX)),
         loss: f64::from_bits(loss),
         accuracy: f64::from_bits(accuracy),
-        time: Account::of_numbers(std::array::from_fn(|number| words[TIME_AT + number])),
+        time: TimeAccount::from_array(std::array::from_fn(|number| words[TIME_AT + number])),
         epoch_end: EpochEnd::of_numbers(
             std::array::from_fn(|number| words[END_AT + number]),
             validation,

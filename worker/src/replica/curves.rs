@@ -56,7 +56,7 @@ impl Curves {
         Self {
             folder: folder.map(|folder| folder.join(me.job.as_str())),
             me: me.clone(),
-            schedule: Schedule::of_job(spec, course.steps_per_epoch),
+            schedule: Schedule::from_spec(spec, course.steps_per_epoch),
             total_steps: course.total_steps(),
             metrics: loaded.metric_names.clone(),
             is_validated: loaded.splits.validation.is_some(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use convoy_collective::{AbortHandle, Collective, CollectiveError};
 use convoy_common::digest::StateDigest;
-use convoy_common::goodput::{Account, Activity};
+use convoy_common::goodput::{Activity, TimeAccount};
 use convoy_common::ids::{Attempt, Generation, Rank, StepIndex};
 use convoy_membership::{Input, Member, Place, Start, StateSource};
 use convoy_training::TrainingError;
@@ -281,7 +281,7 @@ impl Training {
         self.progress.restored();
         self.digest = None;
         // The coordinators have the one until now.
-        self.progress.time = Account::default();
+        self.progress.time = TimeAccount::default();
         let folder = checkpoint.folder.display();
         tracing::info!(step = step.0, %folder, "the checkpoint was restored");
         Ok(())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use convoy_collective::{Collective, CollectiveError, Holders, OpTag};
 use convoy_common::digest::StateDigest;
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Generation, Rank, StepIndex};
 use convoy_membership::Place;
 use convoy_torch::Region;
@@ -85,7 +85,7 @@ pub(crate) struct History {
     pub(crate) loss: f64,
     pub(crate) accuracy: f64,
     /// Where the job's time went.
-    pub(crate) time: Account,
+    pub(crate) time: TimeAccount,
     /// Of the newest epoch that is complete and evaluated.
     pub(crate) epoch_end: Option<EpochEnd>,
     /// The first steps that were skipped.

@@ -3,15 +3,15 @@
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
-use convoy_common::best::{Best, UnknownMetric};
-use convoy_common::course::Course;
+use convoy_common::best::{RankingMetric, UnknownMetric};
 use convoy_common::ids::{Generation, StepIndex, WorkerRef};
 use convoy_common::metrics;
 use convoy_common::order::dataset_hash_sum;
 use convoy_common::partition::{EpochPlan, PlanError};
 use convoy_common::spec::{
-    Balance, ClassWeightsDiffer, JobSpec, NetworkSource, Precision, Reproducibility,
+    Balance, ClassWeightsMismatch, JobSpec, NetworkSource, Precision, Reproducibility,
 };
+use convoy_common::timeline::JobTimeline;
 use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, DataError, Files, Splits, balanced_weights, image_input};
 use convoy_membership::Agenda;
@@ -26,11 +26,11 @@ pub(crate) enum LoadError {
     #[error(transparent)]
     Data(#[from] DataError),
     #[error(transparent)]
-    Fork(#[from] convoy_common::spec::ForkMisfit),
+    Fork(#[from] convoy_common::spec::ForkMismatch),
     #[error(transparent)]
     Plan(#[from] PlanError),
     #[error(transparent)]
-    Classes(#[from] ClassWeightsDiffer),
+    Classes(#[from] ClassWeightsMismatch),
     #[error(transparent)]
     Metric(#[from] UnknownMetric),
     #[error("model.file: {0}")]
@@ -51,9 +51,9 @@ pub(crate) struct Loaded {
     /// Which samples an epoch takes, where that is not each of them once.
     pub(crate) balanced: Option<Arc<BalancedEpochs>>,
     pub(crate) plan: EpochPlan,
-    pub(crate) course: Course,
+    pub(crate) course: JobTimeline,
     /// What decides which epoch is the best.
-    pub(crate) best: Best,
+    pub(crate) best: RankingMetric,
     /// All that an evaluation measures.
     pub(crate) metric_names: Vec<String>,
     /// What the accounting of a complete epoch must come to.
@@ -134,7 +134,7 @@ pub(crate) fn load(
     );
     let metric_names = metrics::names(trainer.task(), trainer.metric_names());
     Ok(Loaded {
-        best: Best::of(&spec.training, &metric_names)?,
+        best: RankingMetric::from_spec(&spec.training, &metric_names)?,
         metric_names,
         balanced: balanced(&spec, &splits)?,
         spec,
@@ -166,7 +166,7 @@ fn splits(spec: &JobSpec, files: &Files) -> Result<Splits, LoadError> {
 pub(super) fn trainer(
     spec: &JobSpec,
     splits: &Splits,
-    course: Course,
+    course: JobTimeline,
     processor: Processor,
 ) -> Result<Trainer, LoadError> {
     if processor.is_gpu() && spec.training.precision == Precision::Tf32 {
@@ -212,8 +212,8 @@ fn balanced(spec: &JobSpec, splits: &Splits) -> Result<Option<Arc<BalancedEpochs
     }
 }
 
-fn course(spec: &JobSpec, steps_per_epoch: u64) -> Course {
-    Course {
+fn course(spec: &JobSpec, steps_per_epoch: u64) -> JobTimeline {
+    JobTimeline {
         steps_per_epoch,
         epochs: spec.training.epochs,
         checkpoint_every_epochs: spec.checkpoints.every_epochs,

@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use convoy_checkpoint::SliceRecord;
 use convoy_collective::{AbortHandle, Limits, RingListener, WorkerGpus};
-use convoy_common::best::Best;
+use convoy_common::best::RankingMetric;
 use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
 use convoy_common::metrics::Metric;
 use convoy_common::spec::JobSpec;
@@ -125,7 +125,7 @@ pub(crate) struct Evaluated {
     pub(crate) end: EpochEnd,
     /// All that `end` measured.
     pub(crate) metrics: Vec<Metric>,
-    pub(crate) ranking: Best,
+    pub(crate) ranking: RankingMetric,
     /// What it made of single classes; one member tells.
     pub(crate) classes: Vec<ClassResult>,
 }

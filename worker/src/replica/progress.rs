@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{EpochIndex, Position};
 use convoy_common::limits::MAX_LISTED_SKIPPED_STEPS;
 use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
@@ -41,7 +41,7 @@ pub(crate) struct Progress {
     /// few.
     pub(crate) first_skipped: Arc<Vec<u64>>,
     /// Where the job's time went, since it went back to a checkpoint if it did; handed over as the samples are.
-    pub(crate) time: Account,
+    pub(crate) time: TimeAccount,
     /// Of the newest epoch that is complete and evaluated, once this worker knows of one.
     pub(crate) epoch_end: Option<EpochEnd>,
     pub(crate) epoch_skips: EpochSkips,
@@ -100,7 +100,7 @@ impl Progress {
         });
         self.stepped_samples += report.samples;
         self.in_steps += took;
-        self.time.step(members, report.samples, took);
+        self.time.record_step(members, report.samples, took);
         if report.skipped && self.first_skipped.len() < MAX_LISTED_SKIPPED_STEPS {
             let step = completed.position.step.0.saturating_sub(1);
             Arc::make_mut(&mut self.first_skipped).push(step);

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use convoy_checkpoint::{
     CheckpointError, Manifest, Spool, StoredCheckpoint, TensorView, WeightsFile,
 };
-use convoy_common::course::Course;
 use convoy_common::ids::{Phase, StepIndex};
-use convoy_common::spec::{ForkMisfit, ForkSpec, JobSpec, WeightsSource};
+use convoy_common::spec::{ForkMismatch, ForkSpec, JobSpec, WeightsSource};
+use convoy_common::timeline::JobTimeline;
 use convoy_training::{RestoreError, Trainer, TrainingError};
 
 /// A committed checkpoint and where it lies.
@@ -48,21 +48,23 @@ pub(super) fn restore(
 /// Gives the trainer of a fork the state of its parent. Does nothing for other jobs.
 pub(super) fn inherit(
     spec: &JobSpec,
-    course: Course,
+    course: JobTimeline,
     trainer: &mut Trainer,
-) -> Result<(), ForkMisfit> {
+) -> Result<(), ForkMismatch> {
     let Some(fork) = &spec.fork else {
         return Ok(());
     };
-    let misfit = |error: anyhow::Error| fork.misfit(format!("{error:#}"));
+    let misfit = |error: anyhow::Error| fork.mismatch(format!("{error:#}"));
     let Some(WeightsSource::File(path)) = &spec.model.init else {
-        return Err(fork.misfit("model.init must be the file that `convoy fork` wrote".to_owned()));
+        return Err(
+            fork.mismatch("model.init must be the file that `convoy fork` wrote".to_owned())
+        );
     };
     restore_file(path, fork, trainer).map_err(misfit)?;
     let (samples, best) = (trainer.accounting().samples, trainer.best_evaluation());
-    if course.phase_restored(StepIndex(fork.step), samples, best) == Phase::Finish {
+    if course.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
         let reason = "nothing is left to train: raise training.epochs or training.patience";
-        return Err(fork.misfit(reason.to_owned()));
+        return Err(fork.mismatch(reason.to_owned()));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use convoy_common::goodput::{Account, Activity};
+use convoy_common::goodput::{Activity, TimeAccount};
 
 use super::training::Training;
 
@@ -24,15 +24,15 @@ impl Training {
     /// What went by since the last entry of the account was spent on this.
     pub(super) fn spent_on(&mut self, activity: Activity) {
         let took = self.stopwatch.lap();
-        self.progress.time.spend(activity, took);
+        self.progress.time.record(activity, took);
     }
 
     /// A generation begins. The account does too, if the job has none or went back to a checkpoint: for all members at the same moment, by
     /// which it is known whoever reports it.
     pub(super) fn account_begins(&mut self, met_unix_ms: u64) {
         self.spent_on(Activity::Recovery);
-        if !self.progress.time.has_begun() {
-            self.progress.time = Account::beginning(met_unix_ms);
+        if !self.progress.time.has_started() {
+            self.progress.time = TimeAccount::starting_at(met_unix_ms);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Named inputs and targets as tensors.
 
-use convoy_common::task::{BOX_VALUES, Field, Kind, Task};
+use convoy_common::task::{BOX_VALUES, Field, FieldKind, Task};
 use convoy_torch::{Processor, upload};
 use tch::{Device, TchError, Tensor};
 
@@ -48,20 +48,20 @@ impl Fields {
 /// Values that any network of this task takes, the same everywhere.
 pub(crate) fn fixed(task: &Task, samples: usize) -> Vec<Vec<f32>> {
     let [_, height, width] = task.images;
-    let value = |kind: &Kind, index: usize| match kind {
-        Kind::Class | Kind::Mask { .. } => index % task.classes as usize,
-        Kind::Boxes { .. } => {
+    let value = |kind: &FieldKind, index: usize| match kind {
+        FieldKind::Class | FieldKind::Mask { .. } => index % task.classes as usize,
+        FieldKind::Boxes { .. } => {
             [0, 0, width.div_ceil(2), height.div_ceil(2), 0, 0][index % BOX_VALUES]
         }
-        Kind::Text { length, .. } => usize::from(index.is_multiple_of(*length)),
-        Kind::Classes
-        | Kind::Instances { .. }
-        | Kind::Numbers { .. }
-        | Kind::Image
-        | Kind::View => index % 2,
+        FieldKind::Text { length, .. } => usize::from(index.is_multiple_of(*length)),
+        FieldKind::Classes
+        | FieldKind::Instances { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => index % 2,
     };
     let values = |Field { kind, .. }: &Field| {
-        (0..samples * task.values(kind))
+        (0..samples * task.value_count(kind))
             .map(|index| value(kind, index) as f32)
             .collect()
     };

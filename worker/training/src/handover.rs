@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use convoy_common::course::BestEvaluation;
+use convoy_common::timeline::BestEvaluation;
 use convoy_torch::{FlatBuffer, Region};
 
 use crate::backup::Backup;

@@ -7,7 +7,7 @@ mod stages;
 
 use std::ops::Range;
 
-use convoy_common::memory::{DeviceMemory, MemoryEstimate, Shortage};
+use convoy_common::memory::{DeviceMemory, MemoryEstimate, MemoryShortage};
 use convoy_common::spec::{Freeze, MemoryFormat, OptimizerName, Precision, Reproducibility};
 use tch::{Device, Kind, TchError, Tensor};
 
@@ -75,7 +75,7 @@ pub fn estimate_memory(spec: &TrainerSpec) -> Result<MemoryEstimate, TrainingErr
         Err(TrainingError::Memory(message)) => {
             let is_certain = true;
             (
-                Some(Shortage {
+                Some(MemoryShortage {
                     is_certain,
                     message,
                 }),

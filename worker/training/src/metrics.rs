@@ -1,6 +1,6 @@
 //! Sums of the metrics that a network has of its own, over an evaluation.
 
-use convoy_common::trained::Measured;
+use convoy_common::trained::MetricResult;
 use convoy_network::Metric;
 use convoy_torch::{FlatBuffer, Processor};
 use tch::{Kind, TchError, Tensor};
@@ -63,8 +63,8 @@ impl MetricSums {
 
     /// Each metric by name, as `convoy evaluate` reports it.
     #[must_use]
-    pub fn results(&self) -> Vec<Measured> {
-        let measured = |(metric, value): (&Metric, f64)| Measured {
+    pub fn results(&self) -> Vec<MetricResult> {
+        let measured = |(metric, value): (&Metric, f64)| MetricResult {
             name: metric.name.clone(),
             value: value.is_finite().then_some(value),
             classes: Vec::new(),

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use convoy_common::ids::{ShardIndex, StepIndex};
-use convoy_common::order::{SplitMix64, mix, spread};
+use convoy_common::order::{SplitMix64, hash_u64, mix};
 use convoy_common::spec::AugmentSpec;
 use convoy_data::BatchRequest;
 use convoy_torch::{Processor, upload};
@@ -148,13 +148,13 @@ fn sides(images: &Tensor) -> (i64, i64) {
 
 fn shard_draws(seed: u64, step: StepIndex, shard: ShardIndex) -> SplitMix64 {
     let keyed = mix(seed.wrapping_add(MIXING));
-    SplitMix64::new(mix(keyed ^ spread(step.0)) ^ u64::from(shard.0))
+    SplitMix64::new(mix(keyed ^ hash_u64(step.0)) ^ u64::from(shard.0))
 }
 
 fn position_draws(seed: u64, step: StepIndex, position: u64) -> SplitMix64 {
     let keyed = mix(seed.wrapping_add(ERASING));
-    SplitMix64::new(spread(
-        spread(keyed.wrapping_add(step.0)).wrapping_add(position),
+    SplitMix64::new(hash_u64(
+        hash_u64(keyed.wrapping_add(step.0)).wrapping_add(position),
     ))
 }
 

@@ -7,7 +7,7 @@ mod slice_copy;
 use std::collections::BTreeMap;
 
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, weights_sha256};
-use convoy_common::course::BestEvaluation;
+use convoy_common::timeline::BestEvaluation;
 use tch::{Kind, TchError, Tensor};
 
 use self::places::{
@@ -223,7 +223,7 @@ impl Trainer {
         };
         self.best = self.best.map(|_| BestEvaluation {
             score: count(BEST_SCORE),
-            since: count(EVALUATIONS_SINCE),
+            evaluations_since: count(EVALUATIONS_SINCE),
         });
         Ok(())
     }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use convoy_common::course::BestEvaluation;
 use convoy_common::ids::{EpochIndex, Generation, StepIndex};
 use convoy_common::spec::{Freeze, Precision};
 use convoy_common::task::Task;
+use convoy_common::timeline::BestEvaluation;
 use convoy_data::Batch;
 use convoy_torch::{FlatBuffer, GradientHooks, Processor, forget_casts};
 use tch::{Kind, TchError};
@@ -345,7 +345,7 @@ impl Trainer {
     /// The epoch is evaluated; the higher the score, the better.
     pub fn evaluated(&mut self, score: u64) {
         if let Some(best) = &mut self.best {
-            best.compare(score);
+            best.record(score);
         }
     }
 

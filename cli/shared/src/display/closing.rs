@@ -6,7 +6,7 @@ use std::time::Duration;
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use comfy_table::{ContentArrangement, Table};
 use convoy_common::ids::StepIndex;
-use convoy_common::ledger::comparability;
+use convoy_common::ledger::comparability_note;
 use convoy_common::metrics::{self, ACCURACY, LOSS};
 use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
 
@@ -56,7 +56,7 @@ pub fn closing_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
     let moved = summary
         .comparable_until_step
         .map(StepIndex)
-        .map(comparability);
+        .map(comparability_note);
     let rows = [
         ("job", summary.job.as_ref().map(ToString::to_string)),
         ("outcome", Some(outcome(summary.outcome).to_owned())),
@@ -118,7 +118,7 @@ fn metrics(summary: &RunSummary) -> Option<String> {
         .filter_map(|(name, value)| Some((name, value?)));
     let custom = summary.metrics.iter();
     let custom = custom.map(|(name, value)| (name.as_str(), value.unwrap_or(f64::NAN)));
-    Some(metrics::text(counted.chain(custom))).filter(|all| !all.is_empty())
+    Some(metrics::format_metrics(counted.chain(custom))).filter(|all| !all.is_empty())
 }
 
 fn epochs(summary: &RunSummary) -> String {

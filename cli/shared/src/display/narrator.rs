@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_checkpoint::MANIFEST_FILE;
 use convoy_common::ids::StepIndex;
-use convoy_common::ledger::comparability;
+use convoy_common::ledger::comparability_note;
 use convoy_proto::v1;
 use convoy_status::Evaluation;
 
@@ -85,7 +85,7 @@ impl Narrator {
         let step = self.comparable_until.filter(|step| told != Some(*step))?;
         Some(format!(
             "note: the job's {}",
-            comparability(StepIndex(step))
+            comparability_note(StepIndex(step))
         ))
     }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use convoy_client::inputs::RemoteStore;
 use convoy_client::{AccountsClient, Caller, JobsClient};
-use convoy_common::inputs::{Digest, InputKind, Source};
+use convoy_common::inputs::{Digest, InputKind, InputSource};
 use convoy_common::limits::MAX_INPUT_SOURCES;
 use convoy_inputs::digest_of;
 use convoy_proto::v1;
@@ -86,7 +86,7 @@ impl<'a> Nodes<'a> {
             lacks_address: false,
             has_gpus,
         };
-        for (store, Source { node, address }) in join_all(sources.map(connect)).await {
+        for (store, InputSource { node, address }) in join_all(sources.map(connect)).await {
             match store {
                 Ok(store) => nodes.stores.push(store),
                 Err(error) => {
@@ -152,8 +152,8 @@ impl<'a> Nodes<'a> {
     }
 }
 
-fn source(node: v1::NodeView) -> Option<Source> {
-    Some(Source {
+fn source(node: v1::NodeView) -> Option<InputSource> {
+    Some(InputSource {
         node: node.node_id.try_into().ok()?,
         address: node.copies_address,
     })

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
-use convoy_common::inputs::{InputKind, Source};
+use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::limits::INPUT_COPIES;
 use convoy_inputs::{PinnedFiles, Progress, Wanted};
 use convoy_output::notice;
@@ -25,7 +25,7 @@ static IS_UPLOADING: AtomicBool = AtomicBool::new(false);
 
 /// An input that is on the nodes.
 pub(super) struct Uploaded {
-    pub(super) holders: Vec<Source>,
+    pub(super) holders: Vec<InputSource>,
     /// From this machine.
     pub(super) sent_bytes: u64,
 }
@@ -111,7 +111,7 @@ pub(super) async fn upload(
 
 impl Upload<'_> {
     /// Returns the holders.
-    async fn attempt(&mut self, stores: &[RemoteStore]) -> Result<Vec<Source>, Failure> {
+    async fn attempt(&mut self, stores: &[RemoteStore]) -> Result<Vec<InputSource>, Failure> {
         let (mut holders, targets) = self.choose(stores).await?;
         for (store, wanted) in targets {
             let sources = Vec::from_iter(holders.iter().map(|holder| holder.source().clone()));

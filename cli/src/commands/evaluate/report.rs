@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use convoy_cli::words::{count, grouped, percent, printable};
-use convoy_common::trained::{Counted, Review};
+use convoy_common::trained::{Review, ReviewUnit};
 use convoy_data::Drawing;
 use convoy_files::FileError;
 
@@ -101,7 +101,7 @@ fn by_class(
 ) -> std::fmt::Result {
     let unit = review.unit;
     *html += "<h2>Precision and recall</h2>";
-    if unit == Counted::Boxes {
+    if unit == ReviewUnit::Boxes {
         write!(
             html,
             "<p>Of boxes with a score of {} or more, at an IoU of 0.5.</p>",
@@ -126,7 +126,7 @@ fn by_class(
         };
         *html += "<tr><th scope=\"row\">";
         // Masks leave class 0 as it is.
-        if unit == Counted::Boxes || unit == Counted::Pixels && class > 0 {
+        if unit == ReviewUnit::Boxes || unit == ReviewUnit::Pixels && class > 0 {
             let [red, green, blue] = Drawing::colour(class);
             write!(
                 html,
@@ -209,7 +209,7 @@ fn matrix(
 }
 
 fn mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
-    let introduction = match review.worst.first().map(|first| first.pictures.len()) {
+    let introduction = match review.worst.first().map(|first| first.images.len()) {
         None => "There are none.",
         Some(1) => "As the network saw them, the worst first.",
         Some(_) => "As the network saw them, the worst first: the truth, then the prediction.",
@@ -219,13 +219,13 @@ fn mistakes(html: &mut String, review: &Review) -> anyhow::Result<()> {
         "<h2>Worst mistakes</h2><p>{introduction}</p><div class=\"mistakes\">"
     )?;
     for mistake in &review.worst {
-        let roles: &[&str] = if mistake.pictures.len() == 1 {
+        let roles: &[&str] = if mistake.images.len() == 1 {
             &["Image"]
         } else {
             &["Truth", "Prediction"]
         };
         *html += "\n<figure>";
-        for (path, role) in mistake.pictures.iter().zip(roles) {
+        for (path, role) in mistake.images.iter().zip(roles) {
             let bytes = std::fs::read(path).map_err(|error| FileError::new("read", path, error))?;
             write!(
                 html,

@@ -1,7 +1,7 @@
 //! Predicted boxes as a COCO file: labelling tools import it, and its `annotations` are results
 //! for pycocotools.
 
-use convoy_common::trained::Answer;
+use convoy_common::trained::PredictedValue;
 use serde_json::{Value, json};
 
 use super::predictor::Results;
@@ -17,8 +17,8 @@ pub(super) fn document(results: &Results) -> Value {
         let image_id = images.len() + 1;
         images.push(json!({ "id": image_id, "file_name": sample.file_name, "width": width, "height": height }));
         let found = sample.targets.values().flat_map(|answer| match answer {
-            Answer::Found(found) => found.as_slice(),
-            Answer::Text(_) | Answer::Numbers(_) => &[],
+            PredictedValue::Labels(found) => found.as_slice(),
+            PredictedValue::Text(_) | PredictedValue::Numbers(_) => &[],
         });
         for (one, [left, top, right, bottom]) in found.filter_map(|one| Some((one, one.edges?))) {
             let (width, height) = (right - left, bottom - top);

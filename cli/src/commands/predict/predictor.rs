@@ -9,7 +9,9 @@ use anyhow::{Context, bail};
 use convoy_cli::words::printable;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::task::LABEL;
-use convoy_common::trained::{Answer, Found, Measured, Predicted, Reply, Review};
+use convoy_common::trained::{
+    MetricResult, PredictReply, PredictedValue, Review, SamplePrediction, ScoredLabel,
+};
 use convoy_output::notice;
 use convoy_process::Spawner;
 use indicatif::{ProgressBar, ProgressDrawTarget};
@@ -23,10 +25,10 @@ pub(in crate::commands) struct Results {
     pub(in crate::commands) model: String,
     pub(in crate::commands) is_classifier: bool,
     pub(in crate::commands) class_names: Vec<String>,
-    pub(in crate::commands) samples: Vec<Predicted>,
+    pub(in crate::commands) samples: Vec<SamplePrediction>,
     /// One for each sample in the evaluation of a classifier.
     pub(in crate::commands) labels: Vec<u32>,
-    pub(in crate::commands) metrics: Vec<Measured>,
+    pub(in crate::commands) metrics: Vec<MetricResult>,
     pub(in crate::commands) review: Option<Review>,
     /// Of an evaluation: how many samples were found in the training split, if any.
     pub(in crate::commands) training_samples: Option<u64>,
@@ -57,7 +59,7 @@ impl Results {
         };
         for line in BufReader::new(output).lines() {
             match serde_json::from_str(&line?)? {
-                Reply::Started {
+                PredictReply::Started {
                     samples,
                     is_classifier,
                     class_names,
@@ -65,18 +67,18 @@ impl Results {
                     bar.set_length(samples as u64);
                     (results.is_classifier, results.class_names) = (is_classifier, class_names);
                 }
-                Reply::Sample { label, predicted } => {
+                PredictReply::Sample { label, predicted } => {
                     bar.inc(1);
                     results.labels.extend(label);
                     results.samples.push(predicted);
                 }
-                Reply::Review(review) => results.review = Some(review),
-                Reply::Finished(metrics) => {
+                PredictReply::Review(review) => results.review = Some(review),
+                PredictReply::Finished(metrics) => {
                     bar.finish_and_clear();
                     let _ = child.wait();
                     return Ok(Self { metrics, ..results });
                 }
-                Reply::Failed(reason) => bail!(reason),
+                PredictReply::Failed(reason) => bail!(reason),
             }
         }
         // It has said why on standard error, which it shares with this program.
@@ -103,9 +105,9 @@ pub(in crate::commands) fn option(flag: &str, path: &Path) -> OsString {
 }
 
 /// The likeliest classes that a classifier gave a sample, the likeliest first.
-pub(in crate::commands) fn classes(sample: &Predicted) -> &[Found] {
+pub(in crate::commands) fn classes(sample: &SamplePrediction) -> &[ScoredLabel] {
     match sample.targets.get(LABEL) {
-        Some(Answer::Found(classes)) => classes,
-        Some(Answer::Text(_) | Answer::Numbers(_)) | None => &[],
+        Some(PredictedValue::Labels(classes)) => classes,
+        Some(PredictedValue::Text(_) | PredictedValue::Numbers(_)) | None => &[],
     }
 }

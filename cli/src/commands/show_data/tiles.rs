@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use convoy_cli::words::printable;
 use convoy_common::spec::DataSpec;
-use convoy_common::task::{self, BOX_VALUES, Field, Kind, MISSING, Task};
+use convoy_common::task::{self, BOX_VALUES, Field, FieldKind, MISSING, Task};
 use convoy_data::{Batch, Dataset, Drawing, mean_and_std};
 
 /// Images are enlarged by a whole factor up to this longer side.
@@ -82,28 +82,28 @@ impl<'a> Painter<'a> {
 
     fn add(&mut self, field: &Field, values: &[f32], image: &[f32], tile: &mut Tile) {
         let text = match &field.kind {
-            Kind::Image | Kind::View => return tile.pictures.push(self.picture(values)),
-            Kind::Mask { .. } | Kind::Instances { .. } => {
+            FieldKind::Image | FieldKind::View => return tile.pictures.push(self.picture(values)),
+            FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
                 // Beside the image, which the colours would hide.
                 let mut picture = self.picture(image);
                 self.mask(&field.kind, values, &mut picture);
                 return tile.pictures.push(picture);
             }
-            Kind::Boxes { .. } => {
+            FieldKind::Boxes { .. } => {
                 let drawn = tile
                     .pictures
                     .first_mut()
                     .map(|picture| self.boxes(values, picture));
                 drawn.unwrap_or(0).to_string()
             }
-            Kind::Class if values[0] == MISSING => "none".to_owned(),
-            Kind::Class => self.name(values[0] as usize),
-            Kind::Classes => {
+            FieldKind::Class if values[0] == MISSING => "none".to_owned(),
+            FieldKind::Class => self.name(values[0] as usize),
+            FieldKind::Classes => {
                 let classes = (0..values.len()).filter(|class| values[*class] > 0.0);
                 Vec::from_iter(classes.map(|class| self.name(class))).join(", ")
             }
-            Kind::Text { alphabet, .. } => task::decode(values, alphabet.as_deref()),
-            Kind::Numbers { .. } => {
+            FieldKind::Text { alphabet, .. } => task::decode(values, alphabet.as_deref()),
+            FieldKind::Numbers { .. } => {
                 let numbers = values.iter().filter(|value| !value.is_nan());
                 Vec::from_iter(numbers.map(f32::to_string)).join(", ")
             }
@@ -122,8 +122,8 @@ impl<'a> Painter<'a> {
         drawing.resized((scaled(width), scaled(height)))
     }
 
-    fn mask(&mut self, kind: &Kind, values: &[f32], picture: &mut Drawing) {
-        let is_of_classes = matches!(kind, Kind::Mask { .. });
+    fn mask(&mut self, kind: &FieldKind, values: &[f32], picture: &mut Drawing) {
+        let is_of_classes = matches!(kind, FieldKind::Mask { .. });
         self.has_ignored |= values.contains(&MISSING);
         if is_of_classes {
             let known = values.iter().filter(|value| **value != MISSING);

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use convoy_cli::spec_file::Workload;
 use convoy_cli::words::{one_line, printable};
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_common::memory::{MemoryEstimate, MemoryQuestion};
+use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::spec::JobSpec;
 use convoy_output::notice;
 
@@ -69,7 +69,7 @@ fn ask(
     workload: &Workload,
 ) -> anyhow::Result<MemoryEstimate> {
     let images = workload.images;
-    let question = MemoryQuestion {
+    let question = MemoryQuery {
         spec_json: spec.to_json()?,
         model: workload.model.clone(),
         images: [images.channels, images.height, images.width],

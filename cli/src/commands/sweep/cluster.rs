@@ -13,7 +13,7 @@ use convoy_client::{AccountsClient, ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
-use convoy_common::spec::{JobSpec, check_message};
+use convoy_common::spec::{JobSpec, check_message_size};
 use convoy_output::notice;
 use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
@@ -84,7 +84,7 @@ impl Queue {
             },
         };
         shipping.ship(&mut trial.spec).await?;
-        check_message(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
+        check_message_size(&trial.spec.to_json()?, self.workers.max.min(MAX_SLOTS))?;
         Ok(trial)
     }
 

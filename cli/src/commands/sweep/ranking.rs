@@ -48,7 +48,7 @@ impl<'a> Row<'a> {
                 .and_then(|metric| Some((metric.name.as_str(), value(metric)?)));
             known.map_or_else(
                 || "-".to_owned(),
-                |known| printable(&metrics::text([known])),
+                |known| printable(&metrics::format_metrics([known])),
             )
         };
         [text(|metric| metric.validation), text(|metric| metric.test)]

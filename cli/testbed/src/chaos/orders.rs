@@ -134,7 +134,7 @@ fn coordinator(fault: &FaultSpec, draw: u64, known: &Known) -> Result<Hit, Strin
     let address = member.address.parse();
     let address =
         address.map_err(|_| format!("the address of coordinator {} is unknown", member.id))?;
-    let for_ms = fault.lasts_ms();
+    let for_ms = fault.duration_ms();
     let what = match fault.action {
         Action::Kill => CoordinatorFault::Kill(v1::KillCoordinator {}),
         Action::Pause => CoordinatorFault::Pause(v1::PauseCoordinator { for_ms }),
@@ -209,7 +209,7 @@ fn to_worker(fault: &FaultSpec, worker: &v1::WorkerView, known: &Known) -> Resul
     let what = match fault.action == Action::Pause {
         true => NodeFault::PauseWorker(v1::PauseWorker {
             worker: Some(reference),
-            for_ms: fault.lasts_ms(),
+            for_ms: fault.duration_ms(),
         }),
         false => NodeFault::KillWorker(reference),
     };
@@ -258,7 +258,7 @@ fn node_id(name: &str) -> Result<NodeId, String> {
 }
 
 fn to_node(fault: &FaultSpec, node: NodeId, known: &Known) -> Result<Hit, String> {
-    let for_ms = fault.lasts_ms();
+    let for_ms = fault.duration_ms();
     let job_id = known.job.job_id.clone();
     let subject = Some(Subject::Node(node.to_string()));
     let hit = |order| Ok(Hit { subject, order });

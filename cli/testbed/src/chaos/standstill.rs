@@ -22,7 +22,7 @@ pub(super) struct Standstill {
 
 impl Standstill {
     pub(super) fn of(schedule: &[Planned], now: Instant) -> Self {
-        let lasting = schedule.iter().map(|planned| planned.fault.lasts_ms());
+        let lasting = schedule.iter().map(|planned| planned.fault.duration_ms());
         let longest = Duration::from_millis(lasting.max().unwrap_or(0));
         Self {
             limit: longest + LIMIT,

@@ -1,4 +1,4 @@
-//! The formats of datasets, and which keys go with each.
+//! The values of `data.format` in a job spec, and the keys that each format requires or allows.
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DataFormat {
-    /// The IDX files of MNIST and its kin, plain or `.gz`, also with a dimension for the channels.
+    /// IDX files as used by MNIST, plain or `.gz`, optionally with a channel dimension.
     #[default]
     Idx,
     /// The binary version of CIFAR-10.
@@ -22,7 +22,7 @@ pub enum DataFormat {
 impl DataFormat {
     pub(super) const ALL: [Self; 4] = [Self::Idx, Self::Cifar10, Self::Cifar100, Self::Images];
 
-    /// As a spec names it.
+    /// The name used in a spec.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -33,8 +33,7 @@ impl DataFormat {
         }
     }
 
-    /// The keys that it needs.
-    pub(super) fn needed_keys(self) -> &'static [&'static str] {
+    pub(super) fn required_keys(self) -> &'static [&'static str] {
         match self {
             Self::Idx => &["train_images", "train_labels", "test_images", "test_labels"],
             Self::Cifar10 | Self::Cifar100 => &["folder"],
@@ -42,8 +41,8 @@ impl DataFormat {
         }
     }
 
-    /// The keys that it may have beside those that go with every format.
-    fn other_keys(self) -> &'static [&'static str] {
+    /// Excludes the keys common to all formats.
+    fn optional_keys(self) -> &'static [&'static str] {
         match self {
             Self::Idx | Self::Cifar10 | Self::Cifar100 => &[],
             Self::Images => &[
@@ -71,23 +70,28 @@ impl DataFormat {
         }
     }
 
-    /// All that go with it alone, or with some formats.
-    pub(super) fn own_keys(self) -> impl Iterator<Item = &'static str> {
-        self.needed_keys().iter().chain(self.other_keys()).copied()
+    /// The required and optional keys of this format.
+    pub(super) fn specific_keys(self) -> impl Iterator<Item = &'static str> {
+        self.required_keys()
+            .iter()
+            .chain(self.optional_keys())
+            .copied()
     }
 }
 
-/// Adds to the table's schema, for each format, which keys it needs and which it must not have.
+/// Adds each format's required and forbidden keys to the schema of `[data]`.
 pub(super) fn keys_by_format(schema: &mut Schema) {
     let case = |format: DataFormat| {
-        let others = DataFormat::ALL.into_iter().flat_map(DataFormat::own_keys);
-        let refused: Map<String, Value> = others
-            .filter(|key| !format.own_keys().any(|own| own == *key))
+        let all_keys = DataFormat::ALL
+            .into_iter()
+            .flat_map(DataFormat::specific_keys);
+        let forbidden: Map<String, Value> = all_keys
+            .filter(|key| !format.specific_keys().any(|allowed| allowed == *key))
             .map(|key| (key.to_owned(), Value::Bool(false)))
             .collect();
         json!({
             "if": { "properties": { "format": { "const": format.name() } }, "required": ["format"] },
-            "then": { "required": format.needed_keys(), "properties": refused },
+            "then": { "required": format.required_keys(), "properties": forbidden },
         })
     };
     schema.insert(

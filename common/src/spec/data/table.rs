@@ -1,4 +1,5 @@
-//! `[data]` as it is written: a flat table, whose keys depend on `format`.
+//! The serialized form of the job spec's `[data]`: a flat table whose valid keys depend on
+//! `format`. Converts to and from [`DataSpec`].
 
 use std::path::PathBuf;
 
@@ -12,23 +13,24 @@ use crate::document::file_path;
 use crate::spec::augment::{AugmentSpec, with_preset};
 use crate::spec::{
     DataLayout, ImagesSpec, Interpolation, LabelsSpec, MAX_CHANNELS, MAX_IMAGE_SIZE_PX,
-    MAX_RESIZE_PX, MasksSpec, OnBroken, PixelsSpec, SplitFolders, is_usual,
+    MAX_RESIZE_PX, MasksSpec, OnBroken, PixelsSpec, SplitFolders, is_default,
 };
 
-/// `[data]` as it is written.
+/// The `[data]` table as written in a spec.
 #[derive(Default, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 #[schemars(transform = keys_by_format)]
 pub(super) struct DataTable {
-    /// Format of the files; the keys that name them depend on it.
+    /// Format of the dataset. Determines which other keys apply.
     #[garde(skip)]
     format: DataFormat,
-    /// The folder, zip or tar archive, or bucket that the other paths of `[data]` start from.
+    /// The folder, zip or tar archive, or bucket that the other paths of `[data]` are relative to.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     root: Option<PathBuf>,
-    /// How images and labels are laid out; `convoy new` recognises it. Default: what the path of each split is.
+    /// How images and labels are laid out; `convoy new` detects it. Default: inferred from each
+    /// split's path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "DataLayout")]
     #[garde(skip)]
@@ -38,119 +40,129 @@ pub(super) struct DataTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     folder: Option<PathBuf>,
-    /// The IDX file of the training images; a `.gz` file is decompressed once, beside itself. With `format = "images"`, the folder of the
-    /// images that `train` names. Default there: beside it.
+    /// The IDX file of the training images; a `.gz` file is decompressed once, into the same
+    /// folder. With `format = "images"`, the folder of the images that `train` lists, by default
+    /// the folder that contains `train`.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     train_images: Option<PathBuf>,
-    /// The IDX file of the training labels. With `format = "images"`, the folder of their masks or label files.
+    /// The IDX file of the training labels. With `format = "images"`, the folder of the training
+    /// masks or label files.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     train_labels: Option<PathBuf>,
-    /// The same as `train_images`, of the test split.
+    /// Like `train_images`, for the test split.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     test_images: Option<PathBuf>,
-    /// The same as `train_labels`, of the test split.
+    /// Like `train_labels`, for the test split.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     test_labels: Option<PathBuf>,
-    /// The same as `train_images`, of the validation split.
+    /// Like `train_images`, for the validation split.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     validation_images: Option<PathBuf>,
-    /// The same as `train_labels`, of the validation split.
+    /// Like `train_labels`, for the validation split.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     validation_labels: Option<PathBuf>,
-    /// The training split: a folder, a table, a list of images, an annotation file, or archives (`train-{0000..0127}.tar`, `train-*.tar`). It may
-    /// lie in a bucket (`s3://`, `gs://`), and tables and archives on a web server (`https://`). See [Data](data.md).
+    /// The training split: a folder, a table, a list of images, an annotation file, or archives
+    /// (`train-{0000..0127}.tar`, `train-*.tar`). It may be in a bucket (`s3://`, `gs://`); tables
+    /// and archives may also be on a web server (`https://`). See [Data](data.md).
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     train: Option<PathBuf>,
-    /// Where the test split lies, in the same forms and with the classes of `train`. Default: a share of the training files.
+    /// The test split, in any form that `train` accepts and with the same classes. Default: a
+    /// fraction of the training files.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     test: Option<PathBuf>,
-    /// This share of the files of `train` is the test split, chosen by their names: files that come later change nothing about the others.
-    /// Default: 0.1, without `test`.
+    /// Fraction of the files of `train` to hold out as the test split. Files are chosen by name, so
+    /// adding files does not reassign existing ones. Default: 0.1, without `test`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.001, max = 0.9))]
     test_share: Option<f64>,
-    /// Where a validation split lies, in the same forms: it is evaluated as the test split is, and `checkpoints.keep_best` goes by it, so that nothing is chosen by
-    /// the test split. Default: none.
+    /// The validation split, in any form that `train` accepts. It is evaluated like the test split,
+    /// and `checkpoints.keep_best` ranks by it, so that the test split does not influence model
+    /// selection. Default: none.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     validation: Option<PathBuf>,
-    /// This share of the files of `train` is the validation split, chosen as those of `test_share` are.
+    /// Fraction of the files of `train` to hold out as the validation split, chosen as for
+    /// `test_share`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.001, max = 0.9))]
     validation_share: Option<f64>,
-    /// Side of the squares that the network gets, in pixels. Default: 224.
+    /// Side of the network's square input, in pixels. Default: 224.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_IMAGE_SIZE_PX))]
     image_size: Option<u32>,
-    /// Test images are scaled to this shorter side, in pixels, and their middle is taken; training images too, without `random_resized_crop`.
-    /// Default: `image_size` / 0.875, which is 256 of 224.
+    /// Test images are scaled to this shorter side, in pixels, and then centre-cropped; so are
+    /// training images without `random_resized_crop`. Default: `image_size` / 0.875, which is 256
+    /// for 224.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_RESIZE_PX))]
     resize: Option<u32>,
-    /// For boxes, masks and other targets: keep the aspect ratio of each image, and pad it with black to the network's size. Otherwise it is stretched.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// For boxes, masks and other targets: keep the aspect ratio of each image, and pad it with
+    /// black to the network's size. Otherwise it is stretched.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     letterbox: bool,
     /// How images are scaled.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     interpolation: Interpolation,
-    /// What is done about a file that can't be decoded.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// How to handle a file that can't be decoded.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     on_broken: OnBroken,
-    /// Subtracted from each channel after scaling to 0..1. With `format = "images"`, one value has images turned grey. Default: that of ImageNet
-    /// for colour images, 0.5 for others.
+    /// Subtracted from each channel after scaling to 0..1. With `format = "images"`, a single value
+    /// converts images to grey. Default: the ImageNet mean for colour images, 0.5 for others.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.0, max = 1.0)))]
     #[garde(inner(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.0, max = 1.0))))]
     mean: Option<Vec<f32>>,
-    /// Divides each channel afterwards. Default: that of ImageNet for colour images, 0.25 for others.
+    /// Divides each channel after subtracting `mean`. Default: the ImageNet values for colour
+    /// images, 0.25 for others.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.001, max = 10.0)))]
     #[garde(inner(length(min = 1, max = MAX_CHANNELS), inner(range(min = 0.001, max = 10.0))))]
     std: Option<Vec<f32>>,
-    /// How labels are written.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    /// How labels are encoded.
+    #[serde(default, skip_serializing_if = "is_default")]
     #[garde(dive)]
     labels: LabelsSpec,
     /// What the values in image files mean.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[garde(dive)]
     pixels: PixelsSpec,
     /// What the values in mask files mean.
-    #[serde(default, skip_serializing_if = "is_usual")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[garde(dive)]
     masks: MasksSpec,
-    /// Random changes to training images.
+    /// Random augmentation of training images.
     #[serde(default, deserialize_with = "with_preset")]
     #[garde(dive)]
     augment: AugmentSpec,
 }
 
-/// Why a table of right types means no dataset. Users see it for JSON only; for TOML the shape check says it with a place.
+/// The keys don't match the format. Users see this only for JSON; for TOML, the shape check reports
+/// it with a source location.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WrongKeys {
+pub(super) enum DataKeyError {
     #[error("data.{key} is missing, which format {:?} needs", format.name())]
     Missing {
         key: &'static str,
@@ -164,16 +176,16 @@ pub(super) enum WrongKeys {
 }
 
 impl DataTable {
-    /// The keys that some formats don't have, and whether they are there.
-    fn own_keys(&self) -> [(&'static str, bool); 22] {
+    /// Each format-specific key, and whether it is set.
+    fn specific_keys(&self) -> [(&'static str, bool); 22] {
         [
             ("root", self.root.is_some()),
             ("layout", self.layout.is_some()),
             ("validation_images", self.validation_images.is_some()),
             ("validation_labels", self.validation_labels.is_some()),
-            ("labels", !is_usual(&self.labels)),
-            ("pixels", !is_usual(&self.pixels)),
-            ("masks", !is_usual(&self.masks)),
+            ("labels", !is_default(&self.labels)),
+            ("pixels", !is_default(&self.pixels)),
+            ("masks", !is_default(&self.masks)),
             ("folder", self.folder.is_some()),
             ("train_images", self.train_images.is_some()),
             ("train_labels", self.train_labels.is_some()),
@@ -187,19 +199,19 @@ impl DataTable {
             ("image_size", self.image_size.is_some()),
             ("resize", self.resize.is_some()),
             ("letterbox", self.letterbox),
-            ("interpolation", !is_usual(&self.interpolation)),
-            ("on_broken", !is_usual(&self.on_broken)),
+            ("interpolation", !is_default(&self.interpolation)),
+            ("on_broken", !is_default(&self.on_broken)),
         ]
     }
 
-    fn check_keys(&self) -> Result<(), WrongKeys> {
+    fn check_keys(&self) -> Result<(), DataKeyError> {
         let format = self.format;
-        for (key, is_there) in self.own_keys() {
-            if is_there && !format.own_keys().any(|own| own == key) {
-                return Err(WrongKeys::Misplaced { key, format });
+        for (key, is_set) in self.specific_keys() {
+            if is_set && !format.specific_keys().any(|allowed| allowed == key) {
+                return Err(DataKeyError::Misplaced { key, format });
             }
-            if !is_there && format.needed_keys().contains(&key) {
-                return Err(WrongKeys::Missing { key, format });
+            if !is_set && format.required_keys().contains(&key) {
+                return Err(DataKeyError::Missing { key, format });
             }
         }
         Ok(())
@@ -207,27 +219,27 @@ impl DataTable {
 }
 
 impl TryFrom<DataTable> for DataSpec {
-    type Error = WrongKeys;
+    type Error = DataKeyError;
 
-    fn try_from(table: DataTable) -> Result<Self, WrongKeys> {
+    fn try_from(table: DataTable) -> Result<Self, DataKeyError> {
         table.check_keys()?;
-        let needed = Option::unwrap_or_default;
+        let required = Option::unwrap_or_default;
         let folders = |images, labels| SplitFolders { images, labels };
         let files = match table.format {
             DataFormat::Idx => DataFiles::Idx(IdxPaths {
-                train_images: needed(table.train_images),
-                train_labels: needed(table.train_labels),
-                test_images: needed(table.test_images),
-                test_labels: needed(table.test_labels),
+                train_images: required(table.train_images),
+                train_labels: required(table.train_labels),
+                test_images: required(table.test_images),
+                test_labels: required(table.test_labels),
             }),
             DataFormat::Cifar10 => DataFiles::Cifar10 {
-                folder: needed(table.folder),
+                folder: required(table.folder),
             },
             DataFormat::Cifar100 => DataFiles::Cifar100 {
-                folder: needed(table.folder),
+                folder: required(table.folder),
             },
             DataFormat::Images => DataFiles::Images(ImagesSpec {
-                train: needed(table.train),
+                train: required(table.train),
                 test: table.test,
                 test_share: table.test_share,
                 validation: table.validation,
@@ -260,10 +272,10 @@ impl TryFrom<DataTable> for DataSpec {
 
 impl From<DataSpec> for DataTable {
     fn from(spec: DataSpec) -> Self {
-        let given = |values: Vec<f32>| Some(values).filter(|values| !values.is_empty());
+        let non_empty = |values: Vec<f32>| Some(values).filter(|values| !values.is_empty());
         let common = Self {
-            mean: given(spec.mean),
-            std: given(spec.std),
+            mean: non_empty(spec.mean),
+            std: non_empty(spec.std),
             augment: spec.augment,
             ..Self::default()
         };
@@ -324,7 +336,7 @@ impl DataTable {
 impl Validate for DataSpec {
     type Context = ();
 
-    /// As the table, so that a report names the keys that a user wrote.
+    /// Validates the table form, so that errors name the keys that the user wrote.
     fn validate_into(
         &self,
         context: &(),

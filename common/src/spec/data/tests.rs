@@ -3,9 +3,9 @@ use std::path::Path;
 use serde_json::{Map, Value, json};
 
 use super::*;
-use crate::spec::{HeldOut, JobSpec, Problem, json_schema};
+use crate::spec::{HeldOutSplit, JobSpec, Problem, json_schema};
 
-/// A spec with these lines under `[data]`, the first of them line 6.
+/// A spec whose `[data]` table contains `data`, starting at line 6.
 fn source(data: &str) -> String {
     format!(
         r#"name = "pictures"
@@ -43,21 +43,21 @@ fn read(data: &str) -> JobSpec {
 #[track_caller]
 fn check(data: &str, expected: &[&str]) {
     let errors = JobSpec::parse(&source(data), "job.toml").unwrap_err();
-    let line = |problem: &Problem| {
-        let place = problem.place.as_ref().unwrap();
+    let summarize = |problem: &Problem| {
+        let location = problem.location.as_ref().unwrap();
         format!(
             "{}:{} {}: {}",
-            place.line, place.column, problem.path, problem.reason
+            location.line, location.column, problem.path, problem.reason
         )
     };
     assert_eq!(
-        errors.problems().iter().map(line).collect::<Vec<_>>(),
+        errors.problems().iter().map(summarize).collect::<Vec<_>>(),
         expected
     );
 }
 
 #[test]
-fn format_written_as_people_know_it_decides_about_keys_too_and_is_told_as_ever() {
+fn alternative_format_spelling_is_normalized() {
     let spec = read(&CIFAR10.replace("cifar10", "CIFAR-10"));
     assert_eq!(spec, read(CIFAR10));
     assert!(spec.to_json().unwrap().contains("\"cifar10\""));
@@ -85,22 +85,22 @@ fn each_format_reads_its_own_keys() {
 }
 
 #[test]
-fn images_need_one_line_and_have_the_usual_sizes() {
+fn images_need_only_train_and_have_default_sizes() {
     let spec = read(IMAGES);
     let DataFiles::Images(images) = &spec.data.files else {
         panic!("{:?}", spec.data.files);
     };
     assert_eq!((images.image_size(), images.resize()), (224, 256));
-    assert_eq!(images.test_split(), HeldOut::Share(0.1));
-    let whole = format!(
+    assert_eq!(images.test_split(), HeldOutSplit::Share(0.1));
+    let customized = format!(
         "{IMAGES}\ntest = \"photos/val\"\nimage_size = 32\nresize = 32\ninterpolation = \"bicubic\"\naugment = {{ random_resized_crop = [0.08, 1] }}"
     );
-    let spec = read(&whole);
+    let spec = read(&customized);
     assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
 }
 
 #[test]
-fn keys_of_images_that_contradict_each_other_are_told() {
+fn conflicting_image_keys_are_reported() {
     check(
         &format!("{IMAGES}\ntest = \"a\"\ntest_share = 0.2"),
         &["9:14 data.test_share: data.test names the test split already"],
@@ -120,13 +120,13 @@ fn keys_of_images_that_contradict_each_other_are_told() {
 }
 
 #[test]
-fn mean_and_std_each_have_a_default_of_their_own() {
+fn mean_and_std_default_independently() {
     assert!(read(&format!("{IMAGES}\nmean = [0.5]")).data.std.is_empty());
     assert!(read(&format!("{IMAGES}\nstd = [0.5]")).data.mean.is_empty());
 }
 
 #[test]
-fn wrong_keys_of_pixels_and_masks_are_refused() {
+fn invalid_pixel_and_mask_settings_are_rejected() {
     let cases = [
         ("pixels = { value_range = [9, 1] }", "two ascending numbers"),
         ("pixels = { bands = [0] }", "data.pixels.bands[0]"),
@@ -150,7 +150,7 @@ fn wrong_keys_of_pixels_and_masks_are_refused() {
 }
 
 #[test]
-fn a_missing_key_is_one_of_the_format() {
+fn required_keys_depend_on_the_format() {
     check(
         &CIFAR10.replace("folder = \"data/cifar-10-batches-bin\"\n", ""),
         &["5:1 data.folder: this key is missing"],
@@ -162,7 +162,7 @@ fn a_missing_key_is_one_of_the_format() {
 }
 
 #[test]
-fn a_key_of_another_format_is_told_where_it_goes() {
+fn misplaced_key_error_names_the_formats_that_allow_it() {
     check(
         &format!("{CIFAR10}\ntrain_images = \"a\""),
         &["10:1 data.train_images: goes with format = \"idx\" or \"images\", not with \"cifar10\""],
@@ -177,7 +177,7 @@ fn a_key_of_another_format_is_told_where_it_goes() {
 }
 
 #[test]
-fn files_of_one_format_under_the_name_of_another_are_all_told() {
+fn wrong_format_reports_every_mismatched_key() {
     check(
         &IDX.replace("\"idx\"", "\"cifar10\""),
         &[
@@ -191,7 +191,7 @@ fn files_of_one_format_under_the_name_of_another_are_all_told() {
 }
 
 #[test]
-fn the_nearest_key_is_one_of_the_format() {
+fn suggestions_are_limited_to_keys_of_the_format() {
     check(
         &CIFAR10.replace("folder", "foldr"),
         &["7:1 data.foldr: unknown key; did you mean `folder`?"],
@@ -203,7 +203,7 @@ fn the_nearest_key_is_one_of_the_format() {
 }
 
 #[test]
-fn without_a_known_format_no_key_of_files_is_missing_or_refused() {
+fn invalid_format_suppresses_format_specific_errors() {
     check(
         &CIFAR10.replace("cifar10", "cifar"),
         &["6:10 data.format: unknown name \"cifar\"; did you mean \"cifar10\"?"],
@@ -233,7 +233,7 @@ fn paths_and_ranges_are_checked_in_every_format() {
 }
 
 #[test]
-fn the_folder_is_resolved_against_that_of_the_spec() {
+fn data_folder_is_relative_to_the_spec() {
     let mut spec = read(CIFAR10);
     spec.resolve_paths(Path::new("/jobs"));
     let folder = "/jobs/data/cifar-10-batches-bin".into();
@@ -241,7 +241,7 @@ fn the_folder_is_resolved_against_that_of_the_spec() {
 }
 
 #[test]
-fn the_wire_form_has_the_keys_of_the_format_alone() {
+fn json_contains_only_the_keys_of_the_format() {
     for (data, keys) in [
         (CIFAR10, vec!["augment", "folder", "format", "mean", "std"]),
         (
@@ -262,9 +262,9 @@ fn the_wire_form_has_the_keys_of_the_format_alone() {
         let json = spec.to_json().unwrap();
         assert_eq!(JobSpec::from_json(&json).unwrap(), spec);
         let value: Value = serde_json::from_str(&json).unwrap();
-        let mut found: Vec<_> = value["data"].as_object().unwrap().keys().cloned().collect();
-        found.sort();
-        assert_eq!(found, keys);
+        let mut actual: Vec<_> = value["data"].as_object().unwrap().keys().cloned().collect();
+        actual.sort();
+        assert_eq!(actual, keys);
     }
 }
 
@@ -292,7 +292,7 @@ fn json_with_the_keys_of_another_format_is_refused() {
 }
 
 #[test]
-fn the_schema_says_which_keys_go_with_which_format() {
+fn schema_lists_required_and_forbidden_keys_per_format() {
     let data = &json_schema()["properties"]["data"];
     assert_eq!(data["required"], json!(["format"]));
     assert_eq!(data["additionalProperties"], json!(false));
@@ -322,7 +322,7 @@ fn the_schema_says_which_keys_go_with_which_format() {
 }
 
 #[test]
-fn preset_stands_for_its_keys_of_which_others_take_the_place() {
+fn preset_expands_and_explicit_keys_override_it() {
     let augment = |lines: &str| {
         let table = format!("{IMAGES}\n[data.augment]\n{lines}");
         read(&table).data.augment
@@ -335,7 +335,7 @@ fn preset_stands_for_its_keys_of_which_others_take_the_place() {
              gaussian_blur = 0.1\nautocontrast = 0.2"
         )
     );
-    let other = augment("preset = \"scratch\"\nrand_augment = [2, 9]\nflip = false");
-    assert!(!other.trivial_augment_wide, "one policy is enough");
-    assert!(!other.flip && other.erase > 0.0);
+    let overridden = augment("preset = \"scratch\"\nrand_augment = [2, 9]\nflip = false");
+    assert!(!overridden.trivial_augment_wide, "one policy is enough");
+    assert!(!overridden.flip && overridden.erase > 0.0);
 }

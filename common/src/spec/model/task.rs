@@ -1,4 +1,5 @@
-//! `model.task`: what a built-in network learns.
+//! The job spec's `model.task` (classification, detection or segmentation) and the defaults of
+//! task-specific keys.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,13 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::ModelSpec;
 use crate::spec::{MAX_CHANNELS, MAX_IMAGE_SIZE_PX};
 
-/// The loss compares each box of an image with each prediction.
+/// Bounded because the loss compares every box of an image with every prediction.
 pub const MAX_BOXES: u32 = 10_000;
-/// The coarsest feature map of a ResNet then has one pixel.
+/// At this size, a ResNet's coarsest feature map is one pixel.
 pub const MIN_INPUT_SIDE_PX: u32 = 32;
 const DEFAULT_INPUT_SHAPE: [u32; 3] = [3, 320, 320];
 const DEFAULT_MAX_BOXES: u32 = 100;
-/// Marks unlabelled pixels in Pascal VOC and Cityscapes, and the foreground in black and white masks.
+/// Marks unlabelled pixels in Pascal VOC and Cityscapes, and the foreground in black and white
+/// masks.
 const WHITE: u16 = 255;
 
 /// What a built-in network learns.
@@ -41,7 +43,7 @@ impl TaskName {
         Self::Segmentation,
     ];
 
-    /// The name as a spec writes it.
+    /// The name used in a spec.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -52,7 +54,7 @@ impl TaskName {
         }
     }
 
-    /// Whether it predicts at every position of an image, from several feature maps.
+    /// Whether the task predicts at every image position, from several feature maps.
     #[must_use]
     pub fn is_dense(self) -> bool {
         match self {
@@ -73,8 +75,8 @@ impl FromStr for TaskName {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let name = text.replace('-', "_");
-        let found = Self::ALL.into_iter().find(|task| task.as_str() == name);
-        found.ok_or_else(|| format!("the tasks are {}", Self::ALL.map(Self::as_str).join(", ")))
+        let matched = Self::ALL.into_iter().find(|task| task.as_str() == name);
+        matched.ok_or_else(|| format!("the tasks are {}", Self::ALL.map(Self::as_str).join(", ")))
     }
 }
 
@@ -86,7 +88,7 @@ impl ModelSpec {
         shape.map(|side| side as usize)
     }
 
-    /// The most boxes of an image.
+    /// The maximum number of boxes per image.
     #[must_use]
     pub fn max_boxes(&self) -> usize {
         self.max_boxes.unwrap_or(DEFAULT_MAX_BOXES) as usize
@@ -95,15 +97,15 @@ impl ModelSpec {
     /// The value of unlabelled pixels in mask files.
     #[must_use]
     pub fn ignore_index(&self) -> Option<u16> {
-        let is_class = self.outputs() == 2 || self.outputs() > u32::from(WHITE);
-        self.ignore_index.or((!is_class).then_some(WHITE))
+        let white_is_class = self.outputs() == 2 || self.outputs() > u32::from(WHITE);
+        self.ignore_index.or((!white_is_class).then_some(WHITE))
     }
 }
 
 pub(super) fn input_shape(shape: &[u32; 3], (): &()) -> garde::Result {
     let [channels, sides @ ..] = shape;
-    let fits = |side| (MIN_INPUT_SIDE_PX..=MAX_IMAGE_SIZE_PX).contains(side);
-    if (1..=MAX_CHANNELS).contains(&(*channels as usize)) && sides.iter().all(fits) {
+    let is_in_range = |side| (MIN_INPUT_SIDE_PX..=MAX_IMAGE_SIZE_PX).contains(side);
+    if (1..=MAX_CHANNELS).contains(&(*channels as usize)) && sides.iter().all(is_in_range) {
         return Ok(());
     }
     Err(garde::Error::new(format!(

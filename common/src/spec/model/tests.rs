@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use super::super::JobSpec;
-use super::super::tests::{check, parse, with};
+use super::super::tests::{check, parse, replaced};
 use super::*;
 
 const ALL: [ModelName; 6] = [
@@ -14,16 +14,20 @@ const ALL: [ModelName; 6] = [
 ];
 
 #[test]
-fn every_network_is_read_by_the_name_it_shows() {
+fn every_model_name_round_trips() {
     for name in ALL {
-        let spec = parse(&with("name = \"small_cnn\"", &format!("name = \"{name}\""))).unwrap();
+        let spec = parse(&replaced(
+            "name = \"small_cnn\"",
+            &format!("name = \"{name}\""),
+        ))
+        .unwrap();
         assert_eq!(spec.model, ModelSpec::new(name, 10));
     }
 }
 
 #[test]
 fn stem_and_starting_weights_are_read() {
-    let spec = parse(&with(
+    let spec = parse(&replaced(
         "name = \"small_cnn\"",
         "name = \"resnet18\"\nstem = \"cifar\"\ninit = \"w.safetensors\"",
     ))
@@ -31,48 +35,48 @@ fn stem_and_starting_weights_are_read() {
     assert_eq!(spec.model.stem, Stem::Cifar);
     let file = WeightsSource::File("w.safetensors".into());
     assert_eq!(spec.model.init, Some(file));
-    let again = JobSpec::from_json(&spec.to_json().unwrap()).unwrap();
-    assert_eq!(again.model, spec.model, "as a worker gets it");
+    let round_tripped = JobSpec::from_json(&spec.to_json().unwrap()).unwrap();
+    assert_eq!(round_tripped.model, spec.model, "as a worker gets it");
 }
 
 #[test]
-fn a_network_without_stem_takes_no_stem() {
+fn small_cnn_rejects_a_stem() {
     check(
-        &with("classes = 10", "classes = 10\nstem = \"cifar\""),
+        &replaced("classes = 10", "classes = 10\nstem = \"cifar\""),
         &["6:8 model.stem: model.name small_cnn has no stem to choose"],
     );
 }
 
 #[test]
-fn a_network_of_ones_own_takes_the_place_of_a_name() {
-    let own = "file = \"net.graph\"\nfreeze = \"backbone\"";
-    let mut spec = parse(&with("name = \"small_cnn\"", own)).unwrap();
+fn model_file_is_an_alternative_to_model_name() {
+    let custom = "file = \"net.graph\"\nfreeze = \"backbone\"";
+    let mut spec = parse(&replaced("name = \"small_cnn\"", custom)).unwrap();
     spec.resolve_paths(Path::new("/jobs"));
     let file = Path::new("/jobs/net.graph");
     assert_eq!(spec.model.network(), NetworkSource::File(file));
-    let again = JobSpec::from_json(&spec.to_json().unwrap()).unwrap();
-    assert_eq!(again.model, spec.model, "as a worker gets it");
+    let round_tripped = JobSpec::from_json(&spec.to_json().unwrap()).unwrap();
+    assert_eq!(round_tripped.model, spec.model, "as a worker gets it");
     check(
-        &with(
+        &replaced(
             "name = \"small_cnn\"",
             "file = \"net.graph\"\ndropout = 0.5",
         ),
         &["5:11 model.dropout: is for built-in networks"],
     );
     check(
-        &with("classes = 10", "classes = 10\nfile = \"net.graph\""),
+        &replaced("classes = 10", "classes = 10\nfile = \"net.graph\""),
         &["6:8 model.file: model.name names a network too"],
     );
     check(
-        &with("name = \"small_cnn\"\n", ""),
+        &replaced("name = \"small_cnn\"\n", ""),
         &["3:2 model: names no network"],
     );
 }
 
 #[test]
-fn misspelt_networks_and_stems_are_told_the_nearest_name() {
+fn misspelt_networks_and_stems_get_a_suggestion() {
     check(
-        &with(
+        &replaced(
             "name = \"small_cnn\"",
             "name = \"resnet5\"\nstem = \"cifar10\"",
         ),
@@ -84,17 +88,17 @@ fn misspelt_networks_and_stems_are_told_the_nearest_name() {
 }
 
 #[test]
-fn weights_come_from_the_hub_and_the_address_is_no_path() {
+fn hub_address_is_validated_and_not_resolved_as_a_path() {
     let init = "classes = 10\ninit = \"hf://timm/resnet18.a1_in1k\"\nfreeze = \"backbone\"";
-    let mut spec = parse(&with("classes = 10", init)).unwrap();
+    let mut spec = parse(&replaced("classes = 10", init)).unwrap();
     assert_eq!(spec.model.freeze, Freeze::Backbone);
     spec.resolve_paths(Path::new("/jobs"));
     let source = spec.model.init.as_ref().unwrap();
     assert_eq!(source.to_string(), "hf://timm/resnet18.a1_in1k");
-    let again = JobSpec::from_json(&spec.to_json().unwrap()).unwrap();
-    assert_eq!(again.model, spec.model, "as a worker gets it");
+    let round_tripped = JobSpec::from_json(&spec.to_json().unwrap()).unwrap();
+    assert_eq!(round_tripped.model, spec.model, "as a worker gets it");
     check(
-        &with("classes = 10", "classes = 10\ninit = \"hf://resnet18\""),
+        &replaced("classes = 10", "classes = 10\ninit = \"hf://resnet18\""),
         &[
             "6:8 model.init: \"hf://resnet18\" names no model: write hf://OWNER/NAME, as hf://timm/resnet18.a1_in1k, and behind it \
              @REVISION or /FILE if needed",
@@ -103,9 +107,9 @@ fn weights_come_from_the_hub_and_the_address_is_no_path() {
 }
 
 #[test]
-fn random_weights_are_not_frozen() {
+fn freezing_requires_starting_weights() {
     check(
-        &with("classes = 10", "classes = 10\nfreeze = \"backbone\""),
+        &replaced("classes = 10", "classes = 10\nfreeze = \"backbone\""),
         &["6:10 model.freeze: needs model.init: random weights would never be trained"],
     );
 }
@@ -113,7 +117,7 @@ fn random_weights_are_not_frozen() {
 #[test]
 fn an_empty_path_of_starting_weights_is_refused() {
     check(
-        &with("classes = 10", "classes = 10\ninit = \"\""),
+        &replaced("classes = 10", "classes = 10\ninit = \"\""),
         &["6:8 model.init: must not be empty"],
     );
 }
@@ -132,7 +136,7 @@ fn images_that_small_cnn_cannot_halve_twice_are_refused() {
 }
 
 #[test]
-fn keys_that_do_not_go_with_the_task_are_refused() {
+fn keys_incompatible_with_the_task_are_rejected() {
     let problems = |keys: &str| {
         let text = format!(
             "name = 'x'\nmodel = {{ {keys} }}\ndata = {{ format = 'images', train = 'x' }}\ntraining = {{ epochs = 1, global_batch = 8 }}\n\
@@ -178,11 +182,14 @@ fn keys_that_do_not_go_with_the_task_are_refused() {
         ("input_shape = [3, 64, 64]", "does not go with"),
         ("freeze = 'first_stage', freeze_epochs = 1", "to the end"),
     ] {
-        let found = resnet(keys).unwrap_or_default();
-        assert!(found.contains(expected), "{keys}: {found}");
+        let actual = resnet(keys).unwrap_or_default();
+        assert!(actual.contains(expected), "{keys}: {actual}");
     }
-    let random = problems("name = 'resnet18', freeze_batch_norm = true").unwrap();
-    assert!(random.contains("no statistics to keep"), "{random}");
+    let without_init = problems("name = 'resnet18', freeze_batch_norm = true").unwrap();
+    assert!(
+        without_init.contains("no statistics to keep"),
+        "{without_init}"
+    );
     for network in ["name = 'small_cnn'", "file = 'net.graph'"] {
         assert!(problems(&format!("{network}, task = 'detection', classes = 2")).is_some());
     }

@@ -1,60 +1,61 @@
-//! Rules of `format = "images"`.
+//! Cross-field validation of a job spec's `[data]` with `format = "images"`.
 
 use super::path;
 use crate::document::Finding;
-use crate::spec::{AugmentSpec, DataFiles, DataSpec, HeldOut, ImagesSpec, is_remote};
+use crate::spec::{AugmentSpec, DataFiles, DataSpec, HeldOutSplit, ImagesSpec, is_remote};
 
-/// Of the images in one folder.
-const MOST_HELD_OUT: f64 = 0.9;
+/// Maximum fraction of the training files that the test and validation splits may take together.
+const MAX_HELD_OUT: f64 = 0.9;
 
 pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
     let DataFiles::Images(images) = &data.files else {
         return Vec::new();
     };
-    let found = [
-        two_test_splits(images),
-        two_validation_splits(images),
-        nothing_left(images),
-        crop_beyond_image(images),
-        address_below_root(images),
-        two_crops(&data.augment),
+    let findings = [
+        check_test_split(images),
+        check_validation_split(images),
+        check_held_out_share(images),
+        check_crop_size(images),
+        check_no_url_under_root(images),
+        check_crop_conflict(&data.augment),
     ];
-    found.into_iter().flatten().collect()
+    findings.into_iter().flatten().collect()
 }
 
-fn two_test_splits(images: &ImagesSpec) -> Option<Finding> {
+fn check_test_split(images: &ImagesSpec) -> Option<Finding> {
     images.test.as_ref().and(images.test_share).map(|_| {
         let reason = "data.test names the test split already";
         Finding::value(path("data.test_share"), reason).note("leave one of them out")
     })
 }
 
-fn two_validation_splits(images: &ImagesSpec) -> Option<Finding> {
-    let twice = images.validation.as_ref().and(images.validation_share);
-    twice.map(|_| {
+fn check_validation_split(images: &ImagesSpec) -> Option<Finding> {
+    let conflict = images.validation.as_ref().and(images.validation_share);
+    conflict.map(|_| {
         let reason = "data.validation names the validation split already";
         Finding::value(path("data.validation_share"), reason).note("leave one of them out")
     })
 }
 
-/// Shares of one folder leave something to train on.
-fn nothing_left(images: &ImagesSpec) -> Option<Finding> {
+/// The held-out splits must leave something to train on.
+fn check_held_out_share(images: &ImagesSpec) -> Option<Finding> {
     let share = |split| match split {
-        Some(HeldOut::Share(share)) => share,
-        Some(HeldOut::Files(_)) | None => 0.0,
+        Some(HeldOutSplit::Share(share)) => share,
+        Some(HeldOutSplit::Files(_)) | None => 0.0,
     };
-    let taken = share(Some(images.test_split())) + share(images.validation_split());
-    (taken > MOST_HELD_OUT).then(|| {
-        let reason = format!("test and validation split together would take {taken} of the images");
+    let held_out = share(Some(images.test_split())) + share(images.validation_split());
+    (held_out > MAX_HELD_OUT).then(|| {
+        let reason =
+            format!("test and validation split together would take {held_out} of the images");
         Finding::value(path("data.validation_share"), reason)
             .or_at(path("data.test_share"))
             .note(format!(
-                "lower one of them: together at most {MOST_HELD_OUT}"
+                "lower one of them: together at most {MAX_HELD_OUT}"
             ))
     })
 }
 
-fn crop_beyond_image(images: &ImagesSpec) -> Option<Finding> {
+fn check_crop_size(images: &ImagesSpec) -> Option<Finding> {
     let (resize, size) = (images.resize(), images.image_size());
     (resize < size).then(|| {
         let reason =
@@ -65,20 +66,20 @@ fn crop_beyond_image(images: &ImagesSpec) -> Option<Finding> {
     })
 }
 
-fn address_below_root(images: &ImagesSpec) -> Option<Finding> {
-    let has_address = images
+fn check_no_url_under_root(images: &ImagesSpec) -> Option<Finding> {
+    let has_url = images
         .clone()
-        .members_mut()
+        .non_root_paths_mut()
         .iter()
-        .any(|one| is_remote(one));
-    (images.root.is_some() && has_address).then(|| {
+        .any(|location| is_remote(location));
+    (images.root.is_some() && has_url).then(|| {
         let reason = "the other paths of [data] start from data.root, and one is an address";
         Finding::value(path("data.root"), reason).note("put the address into data.root")
     })
 }
 
-fn two_crops(augment: &AugmentSpec) -> Option<Finding> {
-    (augment.random_resized_crop.is_some() && augment.places_images()).then(|| {
+fn check_crop_conflict(augment: &AugmentSpec) -> Option<Finding> {
+    (augment.random_resized_crop.is_some() && augment.has_random_placement()).then(|| {
         let reason =
             "random_resized_crop, which presets set too, does not go with scale_jitter or mosaic";
         Finding::key(path("data.augment"), reason).note("leave one of them out")

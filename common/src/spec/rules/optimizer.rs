@@ -1,34 +1,38 @@
-//! Which keys of `[optimizer]` go together.
+//! Cross-field validation of a job spec's `[optimizer]`.
 
 use super::super::optimizer::MAX_BETA;
 use super::super::{OptimizerName, OptimizerSpec};
 use super::path;
 use crate::document::Finding;
 
-/// Every rule that the table breaks.
 pub(super) fn check(spec: &OptimizerSpec) -> Vec<Finding> {
     let mut findings = Vec::new();
-    findings.extend(betas(spec));
-    findings.extend(momentum(spec));
-    findings.extend(nesterov(spec));
+    findings.extend(check_betas(spec));
+    findings.extend(check_momentum(spec));
+    findings.extend(check_nesterov(spec));
     let (sgd, adamw, lars) = (
         OptimizerName::Sgd,
         OptimizerName::AdamW,
         OptimizerName::Lars,
     );
-    findings.extend(foreign(spec, "betas", spec.betas.is_some(), adamw));
-    findings.extend(foreign(spec, "eps", spec.eps.is_some(), adamw));
-    let trust = spec.trust_coefficient.is_some();
-    findings.extend(foreign(spec, "trust_coefficient", trust, lars));
-    let looks_ahead = spec.nesterov && spec.momentum > 0.0;
-    findings.extend(foreign(spec, "nesterov", looks_ahead, sgd));
+    findings.extend(check_only_for(spec, "betas", spec.betas.is_some(), adamw));
+    findings.extend(check_only_for(spec, "eps", spec.eps.is_some(), adamw));
+    let has_trust = spec.trust_coefficient.is_some();
+    findings.extend(check_only_for(spec, "trust_coefficient", has_trust, lars));
+    let uses_nesterov = spec.nesterov && spec.momentum > 0.0;
+    findings.extend(check_only_for(spec, "nesterov", uses_nesterov, sgd));
     findings
 }
 
-/// Here, since garde names a pair but not which of the two is wrong.
-fn betas(spec: &OptimizerSpec) -> Option<Finding> {
-    let wrong = |(_, beta): &(usize, &f64)| !(0.0..=MAX_BETA).contains(*beta);
-    let (index, beta) = spec.betas.iter().flatten().enumerate().find(wrong)?;
+/// Not left to garde, which would not report which of the two values is out of range.
+fn check_betas(spec: &OptimizerSpec) -> Option<Finding> {
+    let is_out_of_range = |(_, beta): &(usize, &f64)| !(0.0..=MAX_BETA).contains(*beta);
+    let (index, beta) = spec
+        .betas
+        .iter()
+        .flatten()
+        .enumerate()
+        .find(is_out_of_range)?;
     let reason = format!("must be from 0 to {MAX_BETA}, is {beta}");
     Some(Finding::value(
         path(&format!("optimizer.betas[{index}]")),
@@ -36,18 +40,18 @@ fn betas(spec: &OptimizerSpec) -> Option<Finding> {
     ))
 }
 
-fn momentum(spec: &OptimizerSpec) -> Option<Finding> {
-    let has_one = match spec.name {
+fn check_momentum(spec: &OptimizerSpec) -> Option<Finding> {
+    let supports_momentum = match spec.name {
         OptimizerName::Sgd | OptimizerName::Lars => true,
         OptimizerName::AdamW => false,
     };
-    (spec.momentum > 0.0 && !has_one).then(|| {
+    (spec.momentum > 0.0 && !supports_momentum).then(|| {
         Finding::value(path("optimizer.momentum"), "\"adamw\" has no momentum")
             .note("remove the key; what adamw keeps of earlier gradients is optimizer.betas")
     })
 }
 
-fn nesterov(spec: &OptimizerSpec) -> Option<Finding> {
+fn check_nesterov(spec: &OptimizerSpec) -> Option<Finding> {
     (spec.nesterov && spec.momentum <= 0.0).then(|| {
         let reason = format!("needs optimizer.momentum above 0, is {}", spec.momentum);
         let note = match spec.name {
@@ -60,20 +64,27 @@ fn nesterov(spec: &OptimizerSpec) -> Option<Finding> {
     })
 }
 
-/// A key that is set although it is for the optimizer `owner` alone.
-fn foreign(spec: &OptimizerSpec, key: &str, is_set: bool, owner: OptimizerName) -> Option<Finding> {
-    (is_set && spec.name != owner).then(|| {
+/// Reports `key` if it is set but the optimizer is not `required`.
+fn check_only_for(
+    spec: &OptimizerSpec,
+    key: &str,
+    is_set: bool,
+    required: OptimizerName,
+) -> Option<Finding> {
+    (is_set && spec.name != required).then(|| {
         let reason = format!(
             "is for \"{}\", but optimizer.name is \"{}\"",
-            word(owner),
-            word(spec.name)
+            spec_name(required),
+            spec_name(spec.name)
         );
-        Finding::value(path(&format!("optimizer.{key}")), reason)
-            .note(format!("remove the key, or use \"{}\"", word(owner)))
+        Finding::value(path(&format!("optimizer.{key}")), reason).note(format!(
+            "remove the key, or use \"{}\"",
+            spec_name(required)
+        ))
     })
 }
 
-fn word(name: OptimizerName) -> &'static str {
+fn spec_name(name: OptimizerName) -> &'static str {
     match name {
         OptimizerName::Sgd => "sgd",
         OptimizerName::AdamW => "adamw",

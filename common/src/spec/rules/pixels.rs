@@ -1,4 +1,4 @@
-//! Rules of `[data.pixels]` and `[data.masks]`.
+//! Cross-field validation of a job spec's `[data.pixels]` and `[data.masks]`.
 
 use super::path;
 use crate::document::Finding;
@@ -9,13 +9,18 @@ pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
         return Vec::new();
     };
     let has_floats = images.pixels.has_floats();
-    let colours = colour_changes(&data.augment).filter(|_| has_floats);
-    colours.into_iter().chain(masks(&images.masks)).collect()
+    let colour_finding = check_no_colour_augmentation(&data.augment).filter(|_| has_floats);
+    colour_finding
+        .into_iter()
+        .chain(check_masks(&images.masks))
+        .collect()
 }
 
-/// They are defined on 8-bit RGB.
-fn colour_changes(augment: &AugmentSpec) -> Option<Finding> {
-    let has_jitter = augment.color_jitter.is_some_and(|all| all != [0.0; 4]);
+/// Colour augmentations are defined only on 8-bit RGB, not on float pixels.
+fn check_no_colour_augmentation(augment: &AugmentSpec) -> Option<Finding> {
+    let has_jitter = augment
+        .color_jitter
+        .is_some_and(|amounts| amounts != [0.0; 4]);
     let keys = [
         ("color_jitter", has_jitter),
         ("grayscale", augment.grayscale > 0.0),
@@ -25,12 +30,12 @@ fn colour_changes(augment: &AugmentSpec) -> Option<Finding> {
         ("rand_augment", augment.rand_augment.is_some()),
         ("trivial_augment_wide", augment.trivial_augment_wide),
     ];
-    let set = keys.iter().filter(|(_, is_set)| *is_set);
-    let set = Vec::from_iter(set.map(|(key, _)| *key));
-    (!set.is_empty()).then(|| {
+    let enabled = keys.iter().filter(|(_, is_set)| *is_set);
+    let enabled = Vec::from_iter(enabled.map(|(key, _)| *key));
+    (!enabled.is_empty()).then(|| {
         let reason = format!(
             "{} can only change 8-bit colours, and data.pixels.value_range or data.pixels.bands is set",
-            set.join(", ")
+            enabled.join(", ")
         );
         Finding::key(path("data.augment"), reason).note(
             "use no preset, and only random_resized_crop, scale_jitter, mosaic, crop_padding, flip, vertical_flip, rotation, erase, mixup and cutmix",
@@ -38,7 +43,7 @@ fn colour_changes(augment: &AugmentSpec) -> Option<Finding> {
     })
 }
 
-fn masks(masks: &MasksSpec) -> Option<Finding> {
+fn check_masks(masks: &MasksSpec) -> Option<Finding> {
     let (has_palette, has_levels) = (!masks.palette.is_empty(), !masks.levels.is_empty());
     let is_in_palette = |colour| masks.palette.contains(colour);
     let (key, reason) = match () {

@@ -1,19 +1,19 @@
-//! Which keys of `[model]` go with `model.task`.
+//! Checks that a job spec's `[model]` keys are compatible with `model.task`.
 
 use super::path;
 use crate::document::Finding;
 use crate::spec::{DataFiles, Freeze, JobSpec, ModelName, ModelSpec, Stem, TaskName};
 
 pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(prerequisites(spec));
-    findings.extend(one_class(&spec.model));
-    findings.extend(freeze(&spec.model));
-    findings.extend(foreign_keys(&spec.model));
+    let mut findings = Vec::from_iter(check_prerequisites(spec));
+    findings.extend(check_class_count(&spec.model));
+    findings.extend(check_freeze(&spec.model));
+    findings.extend(check_task_specific_keys(&spec.model));
     findings
 }
 
-fn prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding> {
-    let (reason, cure) = match () {
+fn check_prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding> {
+    let (reason, hint) = match () {
         () if model.task == TaskName::Classification => return None,
         () if model.file.is_some() => (
             "is for built-in networks",
@@ -33,23 +33,24 @@ fn prerequisites(JobSpec { model, data, .. }: &JobSpec) -> Option<Finding> {
         ),
         () => return None,
     };
-    Some(Finding::value(path("model.task"), reason).note(cure))
+    Some(Finding::value(path("model.task"), reason).note(hint))
 }
 
-fn one_class(model: &ModelSpec) -> Option<Finding> {
-    let is_exclusive = [TaskName::Classification, TaskName::Segmentation].contains(&model.task);
-    (is_exclusive && model.classes == Some(1)).then(|| {
-        let cure = match model.file {
+fn check_class_count(model: &ModelSpec) -> Option<Finding> {
+    let has_exclusive_classes =
+        [TaskName::Classification, TaskName::Segmentation].contains(&model.task);
+    (has_exclusive_classes && model.classes == Some(1)).then(|| {
+        let hint = match model.file {
             Some(_) => "leave the key out: a network of your own says it",
             None => "count the background as a class",
         };
-        Finding::value(path("model.classes"), "must be at least 2, is 1").note(cure)
+        Finding::value(path("model.classes"), "must be at least 2, is 1").note(hint)
     })
 }
 
-fn freeze(model: &ModelSpec) -> Option<Finding> {
+fn check_freeze(model: &ModelSpec) -> Option<Finding> {
     let is_resnet = model.name.is_some_and(|name| name != ModelName::SmallCnn);
-    let (reason, other) = match model.freeze {
+    let (reason, alternative) = match model.freeze {
         Freeze::Backbone if model.task.is_dense() => (
             "is for networks that end in one linear layer",
             "first_stage",
@@ -57,11 +58,11 @@ fn freeze(model: &ModelSpec) -> Option<Finding> {
         Freeze::FirstStage if !is_resnet => ("is for built-in ResNets", "backbone"),
         Freeze::None | Freeze::Backbone | Freeze::FirstStage => return None,
     };
-    let cure = format!("set model.freeze = \"{other}\", or remove the key");
-    Some(Finding::value(path("model.freeze"), reason).note(cure))
+    let hint = format!("set model.freeze = \"{alternative}\", or remove the key");
+    Some(Finding::value(path("model.freeze"), reason).note(hint))
 }
 
-fn foreign_keys(model: &ModelSpec) -> Vec<Finding> {
+fn check_task_specific_keys(model: &ModelSpec) -> Vec<Finding> {
     let task = model.task;
     let keys = [
         (
@@ -86,6 +87,6 @@ fn foreign_keys(model: &ModelSpec) -> Vec<Finding> {
         };
         Finding::value(path("model").key(key), reason).note("remove the key")
     };
-    let foreign = keys.into_iter().filter(|(_, is_foreign)| *is_foreign);
-    foreign.map(finding).collect()
+    let misplaced = keys.into_iter().filter(|(_, is_misplaced)| *is_misplaced);
+    misplaced.map(finding).collect()
 }

@@ -1,4 +1,4 @@
-//! Which keys of `[training]` go together.
+//! Cross-field validation of a job spec's `[training]`.
 
 use super::super::{Balance, BestIs, Freeze, JobSpec, LossName, TrainingSpec};
 use super::path;
@@ -8,22 +8,22 @@ use crate::metrics::ACCURACY;
 pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
     let spec = &job.training;
     let findings = [
-        best_is(spec),
-        frozen_adversary(job),
-        balanced_twice(spec),
-        foreign(
+        check_best_is(spec),
+        check_adversarial_training(job),
+        check_class_balancing(spec),
+        check_only_for(
             spec,
             "label_smoothing",
             spec.label_smoothing > 0.0,
             LossName::CrossEntropy,
         ),
-        foreign(
+        check_only_for(
             spec,
             "focal_gamma",
             spec.focal_gamma.is_some(),
             LossName::Focal,
         ),
-        foreign(
+        check_only_for(
             spec,
             "gce_q",
             spec.gce_q.is_some(),
@@ -33,7 +33,7 @@ pub(super) fn check(job: &JobSpec) -> Vec<Finding> {
     findings.into_iter().flatten().collect()
 }
 
-fn best_is(spec: &TrainingSpec) -> Option<Finding> {
+fn check_best_is(spec: &TrainingSpec) -> Option<Finding> {
     let name = spec.best_by.as_deref().unwrap_or(ACCURACY);
     (spec.best_is == BestIs::Lowest && name == ACCURACY).then(|| {
         let reason = "the highest accuracy is the best";
@@ -42,7 +42,7 @@ fn best_is(spec: &TrainingSpec) -> Option<Finding> {
     })
 }
 
-fn frozen_adversary(job: &JobSpec) -> Option<Finding> {
+fn check_adversarial_training(job: &JobSpec) -> Option<Finding> {
     (job.training.adversarial_epsilon.is_some() && job.model.freeze == Freeze::Backbone).then(
         || {
             let reason = "no gradient reaches the images through a frozen backbone";
@@ -52,18 +52,23 @@ fn frozen_adversary(job: &JobSpec) -> Option<Finding> {
     )
 }
 
-fn balanced_twice(spec: &TrainingSpec) -> Option<Finding> {
-    let is_twice = spec.balance_classes == Balance::Weights && !spec.class_weights.is_empty();
-    is_twice.then(|| {
+fn check_class_balancing(spec: &TrainingSpec) -> Option<Finding> {
+    let has_conflict = spec.balance_classes == Balance::Weights && !spec.class_weights.is_empty();
+    has_conflict.then(|| {
         let reason = "training.class_weights says already how much each class counts";
         Finding::value(path("training.balance_classes"), reason).note("leave one of them out")
     })
 }
 
-/// A key that is set although it is for the loss `owner` alone.
-fn foreign(spec: &TrainingSpec, key: &str, is_set: bool, owner: LossName) -> Option<Finding> {
-    (is_set && spec.loss != owner).then(|| {
-        let reason = format!("goes with training.loss = \"{}\" only", owner.name());
+/// Reports `key` if it is set but the loss is not `required`.
+fn check_only_for(
+    spec: &TrainingSpec,
+    key: &str,
+    is_set: bool,
+    required: LossName,
+) -> Option<Finding> {
+    (is_set && spec.loss != required).then(|| {
+        let reason = format!("goes with training.loss = \"{}\" only", required.name());
         Finding::value(path("training").key(key), reason).note("leave the key out, or set the loss")
     })
 }

@@ -1,9 +1,9 @@
-//! `[checkpoints]`: when they are written, and which are kept.
+//! Tests of the job spec's `[checkpoints]` table: intervals and retention.
 
 use super::*;
 
 #[test]
-fn three_checkpoints_are_kept_where_nothing_is_said() {
+fn three_checkpoints_are_kept_by_default() {
     let spec = valid().checkpoints;
     assert_eq!((spec.every_epochs, spec.keep_last), (1, 3));
     assert_eq!(
@@ -13,8 +13,9 @@ fn three_checkpoints_are_kept_where_nothing_is_said() {
 }
 
 #[test]
-fn checkpoints_are_kept_only_where_there_are_some() {
-    let checkpoints = |keys: &str| with("\"checkpoints\"\n", &format!("\"checkpoints\"\n{keys}\n"));
+fn intervals_and_retention_are_parsed_and_validated() {
+    let checkpoints =
+        |keys: &str| replaced("\"checkpoints\"\n", &format!("\"checkpoints\"\n{keys}\n"));
     let all = "every_epochs = 2\nevery_steps = 500\nkeep_last = 5\nkeep_every = 10\nkeep_best = 1";
     let spec = parse(&checkpoints(all)).unwrap().checkpoints;
     assert_eq!((spec.every_steps, spec.keep_last), (Some(500), 5));

@@ -1,4 +1,5 @@
-//! Specs as editors and people leave them.
+//! Tests of real-world spec files: encodings, pasted characters, alternative spellings and `~` in
+//! paths.
 
 use std::path::PathBuf;
 
@@ -10,22 +11,22 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     units.flat_map(bytes).collect()
 }
 
-/// Line, column, reason and note of the one thing that is wrong.
-fn refused(bytes: &[u8]) -> (usize, usize, String, Option<String>) {
+/// Line, column, reason and note of the spec's only problem.
+fn only_problem(bytes: &[u8]) -> (usize, usize, String, Option<String>) {
     let errors = JobSpec::parse(bytes, "job.toml").unwrap_err();
     let [problem] = errors.problems() else {
         panic!("{errors}");
     };
-    let place = problem.place.clone().unwrap();
+    let location = problem.location.clone().unwrap();
     let (reason, note) = (problem.reason.clone(), problem.note.clone());
-    (place.line, place.column, reason, note)
+    (location.line, location.column, reason, note)
 }
 
 #[test]
-fn a_spec_with_a_byte_order_mark_is_the_same_spec() {
-    let marked = [b"\xef\xbb\xbf", VALID.as_bytes()].concat();
+fn byte_order_marks_are_accepted() {
+    let with_bom = [b"\xef\xbb\xbf", VALID.as_bytes()].concat();
     for bytes in [
-        marked,
+        with_bom,
         utf16(VALID, u16::to_le_bytes),
         utf16(VALID, u16::to_be_bytes),
     ] {
@@ -34,51 +35,53 @@ fn a_spec_with_a_byte_order_mark_is_the_same_spec() {
 }
 
 #[test]
-fn other_encodings_are_refused_with_the_place_and_the_cure() {
-    let cure = || Some("save it as UTF-8".to_owned());
+fn other_encodings_are_rejected_with_location_and_hint() {
+    let hint = || Some("save it as UTF-8".to_owned());
     let latin = VALID.replace("[model]", "# Gr\u{f6}\u{df}e\n[model]");
-    let latin: Vec<u8> = latin.chars().map(|letter| letter as u8).collect();
+    let latin: Vec<u8> = latin.chars().map(|character| character as u8).collect();
     let reason = "the byte 0xf6 is not UTF-8: the file has another encoding, such as Windows-1252";
-    assert_eq!(refused(&latin), (3, 5, reason.to_owned(), cure()));
+    assert_eq!(only_problem(&latin), (3, 5, reason.to_owned(), hint()));
 
-    let unmarked = &utf16(VALID, u16::to_le_bytes)[2..];
+    let without_bom = &utf16(VALID, u16::to_le_bytes)[2..];
     let reason = "the file is UTF-16 without a byte-order mark";
-    assert_eq!(refused(unmarked), (1, 1, reason.to_owned(), cure()));
+    assert_eq!(only_problem(without_bom), (1, 1, reason.to_owned(), hint()));
     let reason = "the file is UTF-32";
     let utf32 = [0xff, 0xfe, 0, 0, b'n', 0, 0, 0];
-    assert_eq!(refused(&utf32), (1, 1, reason.to_owned(), cure()));
+    assert_eq!(only_problem(&utf32), (1, 1, reason.to_owned(), hint()));
 
-    let mut cut = utf16("a = 1\nb = 2", u16::to_le_bytes);
-    cut.pop();
+    let mut truncated = utf16("a = 1\nb = 2", u16::to_le_bytes);
+    truncated.pop();
     let reason = "this is damaged UTF-16";
-    assert_eq!(refused(&cut), (2, 5, reason.to_owned(), cure()));
+    assert_eq!(only_problem(&truncated), (2, 5, reason.to_owned(), hint()));
 }
 
 #[test]
-fn quotes_and_spaces_of_a_word_processor_are_pointed_out() {
-    for (found, name) in [
+fn curly_quotes_and_non_breaking_spaces_get_a_hint() {
+    for (line, description) in [
         ("epochs\u{a0}= 5", "U+00A0, which looks like a plain space"),
         (
             "epochs = \u{201c}5\u{201d}",
             "U+201C, which looks like a plain quote",
         ),
     ] {
-        let error = parse(&with("epochs = 5", found)).unwrap_err().to_string();
-        let note = format!("= this line has {name}: type it again");
+        let error = parse(&replaced("epochs = 5", line))
+            .unwrap_err()
+            .to_string();
+        let note = format!("= this line has {description}: type it again");
         assert!(error.contains(&note), "{error}");
     }
 }
 
 #[test]
-fn names_of_a_list_count_however_they_are_written() {
-    let spelt = |text: &str| parse(text).unwrap();
+fn enum_values_ignore_case_and_separators() {
+    let parsed = |text: &str| parse(text).unwrap();
     for (canonical, others) in [
         ("\"small_cnn\"", ["\"Small-CNN\"", "\"smallcnn\""]),
         ("\"idx\"", ["\"IDX\"", "\"Idx\""]),
         ("\"sgd\"", ["\"SGD\"", "\"s_g_d\""]),
     ] {
         for other in others {
-            assert_eq!(spelt(&VALID.replace(canonical, other)), valid(), "{other}");
+            assert_eq!(parsed(&VALID.replace(canonical, other)), valid(), "{other}");
         }
     }
     let error = parse(&VALID.replace("\"idx\"", "\"I-D\"")).unwrap_err();
@@ -107,8 +110,8 @@ fn tilde_is_the_home_folder_in_every_path() {
         let expanded = expand_home(&mut spec, Some(home), "job.toml");
         expanded.map(|()| spec.checkpoints.folder)
     };
-    for (written, meant) in [("~", "/h/ada"), ("a/~/b", "a/~/b"), ("./~x", "./~x")] {
-        assert_eq!(with_folder(written), Ok(meant.into()));
+    for (input, expected) in [("~", "/h/ada"), ("a/~/b", "a/~/b"), ("./~x", "./~x")] {
+        assert_eq!(with_folder(input), Ok(expected.into()));
     }
     let error = with_folder("~bob/x").unwrap_err().to_string();
     assert_eq!(

@@ -1,10 +1,10 @@
-//! `[logging]`: where the numbers of a job go that people look at.
+//! Tests of the job spec's `[logging]` table.
 
 use super::*;
 
 #[test]
-fn folder_for_tensorboard_is_resolved_as_other_paths_are() {
-    let logging = |keys: &str| with("[env]\n", &format!("[logging]\n{keys}\n[env]\n"));
+fn tensorboard_folder_is_resolved_like_other_paths() {
+    let logging = |keys: &str| replaced("[env]\n", &format!("[logging]\n{keys}\n[env]\n"));
     let mut spec = parse(&logging("tensorboard = \"curves\"")).unwrap();
     spec.resolve_paths(Path::new("/jobs"));
     assert_eq!(
@@ -18,7 +18,7 @@ fn folder_for_tensorboard_is_resolved_as_other_paths_are() {
 }
 
 #[test]
-fn spec_that_says_nothing_about_logging_is_one_that_older_builds_take() {
+fn default_logging_is_omitted_from_json_for_older_builds() {
     let json = valid().to_json().unwrap();
     assert!(!json.contains("logging"), "{json}");
     assert_eq!(JobSpec::from_json(&json).unwrap(), valid());

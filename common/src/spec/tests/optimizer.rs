@@ -1,10 +1,10 @@
-//! Optimizers, schedules and what the loss is told.
+//! Tests of the job spec's optimizer, learning-rate schedule and class weights.
 
 use super::*;
 use crate::schedule::{Curve, Schedule};
 
-/// The valid spec with other tables for optimizer and schedule.
-fn tables(optimizer: &str, schedule: &str) -> String {
+/// The valid spec with its `[optimizer]` and `[schedule]` tables replaced.
+fn with_tables(optimizer: &str, schedule: &str) -> String {
     let old = "\
 name = \"sgd\"
 learning_rate = 0.1
@@ -15,15 +15,15 @@ weight_decay = 5e-4
 [schedule]
 warmup_epochs = 0.5
 ";
-    with(old, &format!("{optimizer}\n[schedule]\n{schedule}\n"))
+    replaced(old, &format!("{optimizer}\n[schedule]\n{schedule}\n"))
 }
 
-fn optimizer(lines: &str) -> Vec<String> {
-    problems(&tables(&format!("learning_rate = 0.1\n{lines}"), ""))
+fn optimizer_problems(lines: &str) -> Vec<String> {
+    problems(&with_tables(&format!("learning_rate = 0.1\n{lines}"), ""))
 }
 
-fn schedule(lines: &str) -> Vec<String> {
-    problems(&tables("name = \"sgd\"\nlearning_rate = 0.1", lines))
+fn schedule_problems(lines: &str) -> Vec<String> {
+    problems(&with_tables("name = \"sgd\"\nlearning_rate = 0.1", lines))
 }
 
 const ADAMW: &str = "\
@@ -37,7 +37,7 @@ ema_decay = 0.999";
 
 #[test]
 fn every_optimizer_is_read_with_its_defaults() {
-    let spec = parse(&tables(ADAMW, "name = \"constant\"")).unwrap();
+    let spec = parse(&with_tables(ADAMW, "name = \"constant\"")).unwrap();
     assert_eq!(spec.optimizer.name, OptimizerName::AdamW);
     assert_eq!(spec.optimizer.betas(), [0.9, 0.95]);
     assert_eq!(spec.optimizer.eps(), 1e-8);
@@ -50,7 +50,7 @@ fn every_optimizer_is_read_with_its_defaults() {
     );
 
     let lars = "name = \"lars\"\nlearning_rate = 2.0\nmomentum = 0.9";
-    let spec = parse(&tables(lars, "")).unwrap();
+    let spec = parse(&with_tables(lars, "")).unwrap();
     assert_eq!(spec.optimizer.trust_coefficient(), 0.001);
     assert_eq!(spec.optimizer.betas(), [0.9, 0.999]);
     assert!(spec.optimizer.decay_norm_and_bias);
@@ -61,7 +61,7 @@ fn every_optimizer_is_read_with_its_defaults() {
 }
 
 #[test]
-fn the_wire_form_leaves_out_what_is_not_set() {
+fn json_omits_unset_keys() {
     let json = valid().to_json().unwrap();
     for key in [
         "betas",
@@ -79,11 +79,13 @@ fn the_wire_form_leaves_out_what_is_not_set() {
 #[test]
 fn keys_of_another_optimizer_are_refused() {
     assert_eq!(
-        optimizer("name = \"adamw\"\nmomentum = 0.9"),
+        optimizer_problems("name = \"adamw\"\nmomentum = 0.9"),
         ["27:12 optimizer.momentum: \"adamw\" has no momentum"]
     );
     assert_eq!(
-        optimizer("name = \"sgd\"\nbetas = [0.9, 0.99]\neps = 1e-6\ntrust_coefficient = 0.01"),
+        optimizer_problems(
+            "name = \"sgd\"\nbetas = [0.9, 0.99]\neps = 1e-6\ntrust_coefficient = 0.01"
+        ),
         [
             "27:9 optimizer.betas: is for \"adamw\", but optimizer.name is \"sgd\"",
             "28:7 optimizer.eps: is for \"adamw\", but optimizer.name is \"sgd\"",
@@ -91,27 +93,27 @@ fn keys_of_another_optimizer_are_refused() {
         ]
     );
     assert_eq!(
-        optimizer("name = \"lars\"\nmomentum = 0.9\nnesterov = true"),
+        optimizer_problems("name = \"lars\"\nmomentum = 0.9\nnesterov = true"),
         ["28:12 optimizer.nesterov: is for \"sgd\", but optimizer.name is \"lars\""]
     );
     assert_eq!(
-        optimizer("name = \"adamw\"\nnesterov = true"),
+        optimizer_problems("name = \"adamw\"\nnesterov = true"),
         ["27:12 optimizer.nesterov: needs optimizer.momentum above 0, is 0"]
     );
 }
 
 #[test]
-fn values_of_an_optimizer_have_ranges() {
+fn optimizer_values_are_range_checked() {
     assert_eq!(
-        optimizer("name = \"adamw\"\nbetas = [0.9, 1.0]"),
+        optimizer_problems("name = \"adamw\"\nbetas = [0.9, 1.0]"),
         ["27:15 optimizer.betas[1]: must be from 0.0 to 0.999999, is 1.0"]
     );
     assert_eq!(
-        optimizer("name = \"adamw\"\nbetas = [0.9]"),
+        optimizer_problems("name = \"adamw\"\nbetas = [0.9]"),
         ["27:9 optimizer.betas: must have 2 values, has 1"]
     );
     assert_eq!(
-        optimizer("name = \"sgd\"\nclip_norm = 0\nema_decay = 1.0"),
+        optimizer_problems("name = \"sgd\"\nclip_norm = 0\nema_decay = 1.0"),
         [
             "27:13 optimizer.clip_norm: must be from 1e-9 to 1000000000.0, is 0",
             "28:13 optimizer.ema_decay: must be from 0.0 to 0.9999999, is 1.0",
@@ -129,8 +131,8 @@ fn values_from_json_have_the_same_ranges() {
 }
 
 #[test]
-fn the_learning_rate_is_scaled_to_the_batch_when_told_for_which_it_is() {
-    let spec = parse(&tables(
+fn base_batch_scales_the_learning_rate() {
+    let spec = parse(&with_tables(
         "name = \"sgd\"\nlearning_rate = 0.1\nbase_batch = 256",
         "",
     ))
@@ -140,12 +142,12 @@ fn the_learning_rate_is_scaled_to_the_batch_when_told_for_which_it_is() {
 }
 
 #[test]
-fn each_schedule_becomes_steps() {
-    let of = |lines: &str| {
-        let source = tables("name = \"sgd\"\nlearning_rate = 0.1", lines);
-        Schedule::of_job(&parse(&source).unwrap(), 10)
+fn schedule_epochs_are_converted_to_steps() {
+    let build = |lines: &str| {
+        let source = with_tables("name = \"sgd\"\nlearning_rate = 0.1", lines);
+        Schedule::from_spec(&parse(&source).unwrap(), 10)
     };
-    let schedule = of("warmup_epochs = 0.5");
+    let schedule = build("warmup_epochs = 0.5");
     assert_eq!((schedule.peak, schedule.warmup_steps), (0.1, 5));
     let cosine = Curve::Cosine {
         total_steps: 50,
@@ -156,30 +158,30 @@ fn each_schedule_becomes_steps() {
         milestones: vec![20, 35],
         gamma: 0.1,
     };
-    assert_eq!(of("name = \"step\"\nmilestones = [2, 3.5]").curve, step);
+    assert_eq!(build("name = \"step\"\nmilestones = [2, 3.5]").curve, step);
     assert_eq!(
-        of("name = \"one_cycle\"").curve,
+        build("name = \"one_cycle\"").curve,
         Curve::OneCycle { total_steps: 50 }
     );
-    assert_eq!(of("name = \"constant\"").curve, Curve::Constant);
+    assert_eq!(build("name = \"constant\"").curve, Curve::Constant);
 }
 
 #[test]
 fn milestones_ascend_within_the_job_and_after_the_warm_up() {
     assert_eq!(
-        schedule("name = \"step\""),
+        schedule_problems("name = \"step\""),
         ["28:8 schedule.name: \"step\" needs at least one milestone"]
     );
     assert_eq!(
-        schedule("name = \"step\"\nmilestones = [3, 2]"),
+        schedule_problems("name = \"step\"\nmilestones = [3, 2]"),
         ["29:14 schedule.milestones: 2 follows 3; they must ascend"]
     );
     assert_eq!(
-        schedule("name = \"step\"\nmilestones = [3, 5]"),
+        schedule_problems("name = \"step\"\nmilestones = [3, 5]"),
         ["29:14 schedule.milestones: 5 does not lie within the 5 epochs of training.epochs"]
     );
     assert_eq!(
-        schedule("name = \"step\"\nmilestones = [0.5, 2]\nwarmup_epochs = 1"),
+        schedule_problems("name = \"step\"\nmilestones = [0.5, 2]\nwarmup_epochs = 1"),
         [
             "29:14 schedule.milestones: 0.5 must be above 0 and not before the end of schedule.warmup_epochs, 1"
         ]
@@ -189,18 +191,18 @@ fn milestones_ascend_within_the_job_and_after_the_warm_up() {
 #[test]
 fn keys_of_another_schedule_are_refused() {
     assert_eq!(
-        schedule("milestones = [3]\ngamma = 0.5"),
+        schedule_problems("milestones = [3]\ngamma = 0.5"),
         [
             "28:14 schedule.milestones: is for \"step\", but schedule.name is \"cosine\"",
             "29:9 schedule.gamma: is for \"step\", but schedule.name is \"cosine\"",
         ]
     );
     assert_eq!(
-        schedule("name = \"constant\"\nfinal_factor = 0.1"),
+        schedule_problems("name = \"constant\"\nfinal_factor = 0.1"),
         ["29:16 schedule.final_factor: is for \"cosine\", but schedule.name is \"constant\""]
     );
     assert_eq!(
-        schedule("name = \"one_cycle\"\nwarmup_epochs = 1"),
+        schedule_problems("name = \"one_cycle\"\nwarmup_epochs = 1"),
         ["29:17 schedule.warmup_epochs: \"one_cycle\" begins with a rise of its own"]
     );
 }
@@ -208,7 +210,7 @@ fn keys_of_another_schedule_are_refused() {
 #[test]
 fn class_weights_are_one_per_class_and_positive() {
     let weights = |values: &str| {
-        with(
+        replaced(
             "label_smoothing = 0.1",
             &format!("class_weights = [{values}]"),
         )

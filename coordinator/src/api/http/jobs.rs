@@ -179,7 +179,7 @@ async fn schedule(api: &Api, job: &str, stale: Option<Stale>) -> Result<Option<S
         .await?;
     let known = JobSpec::from_json(&submitted.json).ok().zip(progress);
     Ok(known.map(|(spec, progress)| {
-        Schedule::of_job(&spec, progress.steps / u64::from(spec.training.epochs))
+        Schedule::from_spec(&spec, progress.steps / u64::from(spec.training.epochs))
     }))
 }
 

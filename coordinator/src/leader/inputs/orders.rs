@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use convoy_common::ids::NodeId;
-use convoy_common::inputs::{InputKind, InputOrders, JobOrder, Source, Subject};
+use convoy_common::inputs::{InputKind, InputOrders, InputSource, JobInputOrder, RepairSubject};
 use convoy_common::limits::MAX_INPUT_SOURCES;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
@@ -69,7 +69,7 @@ impl Inputs {
             let sources = self.sources(job, &unpinned, sessions);
             let pinner = self.pinner(job, &nodes);
             for node in nodes {
-                let order = JobOrder {
+                let order = JobInputOrder {
                     pins: pins.clone(),
                     unpinned: unpinned.clone(),
                     is_pinner: Some(node) == pinner,
@@ -83,7 +83,7 @@ impl Inputs {
         }
         for (node, repair) in self.repairs.under_way() {
             let orders = orders.entry(node.clone()).or_default();
-            if let Subject::Input(id) = repair.subject {
+            if let RepairSubject::Input(id) = repair.subject {
                 orders.pinned.insert(id);
             }
             orders.repair = Some(repair.clone());
@@ -104,7 +104,12 @@ impl Inputs {
     }
 
     /// Those that hold its inputs. Before its data are pinned, also others that may have them.
-    fn sources(&self, job: &Job, unpinned: &[InputKind], sessions: &Sessions) -> Arc<[Source]> {
+    fn sources(
+        &self,
+        job: &Job,
+        unpinned: &[InputKind],
+        sessions: &Sessions,
+    ) -> Arc<[InputSource]> {
         let pins = job.pins();
         let holders = pins
             .values()

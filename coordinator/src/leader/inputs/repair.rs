@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::inputs::{Digest, InputKind, InputReport, Repair, Subject};
+use convoy_common::inputs::{Digest, InputKind, InputReport, Repair, RepairSubject};
 use convoy_common::limits::{INPUT_COPIES, MAX_INPUT_SOURCES};
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Cluster;
@@ -30,9 +30,9 @@ pub(super) struct Unreported {
 
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
-    pub(super) planner: Planner<Subject, Repair>,
+    pub(super) planner: Planner<RepairSubject, Repair>,
     /// Inputs that are on no node that stays, and why they can't be copied.
-    obstacles: BTreeMap<Subject, String>,
+    obstacles: BTreeMap<RepairSubject, String>,
     /// Nodes that leave, and have to stay until a repair is done.
     needed: BTreeSet<NodeId>,
     /// The SHA-256 of each job's network, if its spec has one: parsed once.
@@ -48,7 +48,13 @@ impl Repairs {
         self.needed.contains(node)
     }
 
-    pub(super) fn failed(&mut self, node: &NodeId, subject: &Subject, why: &str, now: Moment) {
+    pub(super) fn failed(
+        &mut self,
+        node: &NodeId,
+        subject: &RepairSubject,
+        why: &str,
+        now: Moment,
+    ) {
         if self
             .planner
             .order(node)
@@ -60,14 +66,14 @@ impl Repairs {
     }
 
     /// The network of a job without workers that only the coordinators have.
-    fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<Subject> {
+    fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<RepairSubject> {
         let is_unpinned = cluster.unpinned_inputs(job).contains(&InputKind::Network);
         if !is_unpinned || !job.busy_nodes().is_empty() {
             return None;
         }
         let parse = || {
             let spec = JobSpec::from_json(job.spec.json()).ok()?;
-            spec.model.kept_network().map(str::to_owned)
+            spec.model.network_sha256().map(str::to_owned)
         };
         let sha256 = self
             .networks
@@ -75,7 +81,7 @@ impl Repairs {
             .or_insert_with(parse)
             .clone()?;
         let job = job.id.clone();
-        Some(Subject::Network { job, sha256 })
+        Some(RepairSubject::Network { job, sha256 })
     }
 }
 
@@ -120,7 +126,7 @@ impl Inputs {
             let pins = job.pins().into_values();
             let pins = pins.filter(|id| self.lacks_copy(id, job, stays));
             lacking.extend(
-                pins.map(Subject::Input)
+                pins.map(RepairSubject::Input)
                     .chain(repairs.unpinned_network(job, cluster)),
             );
         }
@@ -155,15 +161,15 @@ impl Inputs {
             && (copies == 0 || !job.busy_nodes().iter().any(fetches))
     }
 
-    fn holds(&self, node: &NodeId, subject: &Subject) -> bool {
+    fn holds(&self, node: &NodeId, subject: &RepairSubject) -> bool {
         self.holders_of_subject(subject)
             .any(|holder| holder == node)
     }
 
-    fn holders_of_subject(&self, subject: &Subject) -> impl Iterator<Item = &NodeId> {
+    fn holders_of_subject(&self, subject: &RepairSubject) -> impl Iterator<Item = &NodeId> {
         let id = match subject {
-            Subject::Input(id) => Some(*id),
-            Subject::Network { .. } => None,
+            RepairSubject::Input(id) => Some(*id),
+            RepairSubject::Network { .. } => None,
         };
         id.and_then(|id| self.holders.get(&id))
             .into_iter()
@@ -173,7 +179,7 @@ impl Inputs {
     fn assign(
         &self,
         repairs: &mut Repairs,
-        subject: Subject,
+        subject: RepairSubject,
         stays: impl Fn(&NodeId) -> bool,
         sessions: &Sessions,
         now: Moment,
@@ -211,7 +217,7 @@ impl Inputs {
             job.spec
                 .uploads()
                 .values()
-                .map(|id| (&job.id, Subject::Input(*id)))
+                .map(|id| (&job.id, RepairSubject::Input(*id)))
         });
         uploads.find_map(|(job, subject)| {
             let obstacle = self

@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use convoy_common::balance::{Division, LEAST_SAVED_PERCENT};
+use convoy_common::balance::{MIN_SAVED_PERCENT, ShardAssignment};
 use convoy_common::ids::{Generation, Position, WorkerId, WorkerRef};
 use convoy_state_machine::records::Member;
 use convoy_state_machine::time::{Moment, Seconds};
@@ -163,7 +163,11 @@ impl Activities {
     }
 
     /// The division of data shards that should take the place of that of `members`: one that has been better for some time.
-    pub(super) fn better_division(&mut self, members: &[Member], now: Moment) -> Option<Division> {
+    pub(super) fn better_division(
+        &mut self,
+        members: &[Member],
+        now: Moment,
+    ) -> Option<ShardAssignment> {
         let times = members.iter();
         let times: Vec<u64> = times
             .map(|member| self.shard_us(member.worker.worker))
@@ -172,9 +176,9 @@ impl Activities {
         let shards: Vec<u32> = shards.filter_map(|own| u32::try_from(own).ok()).collect();
         let data_shards = shards.iter().sum();
         let is_known = !times.is_empty() && !times.contains(&0);
-        let better = is_known.then(|| Division::worthwhile(data_shards, &times));
-        let running = Division::new(shards, &times);
-        let better = better.filter(|better| better.saved_percent(&running) >= LEAST_SAVED_PERCENT);
+        let better = is_known.then(|| ShardAssignment::balanced_if_worthwhile(data_shards, &times));
+        let running = ShardAssignment::new(shards, &times);
+        let better = better.filter(|better| better.saved_percent(&running) >= MIN_SAVED_PERCENT);
         if better.is_none() {
             self.better_since = None;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::Phase;
 use convoy_common::inputs::{
-    Digest, InputKind, InputOrders, InputReport, Pins, Staging, Status, Step,
+    Digest, InputKind, InputOrders, InputReport, JobStaging, Pins, StagingStatus, StagingStep,
 };
 use convoy_state_machine::job::JobPhase;
 
@@ -16,15 +16,15 @@ use crate::leader::{AgentDirective, AgentReport, WorkerReport};
 const STATUS: &str = "fetching the data from node n2: 1.2 GB of 4.0 GB, 25 s left";
 
 fn stages(scene: &mut Scene<InMemoryLog>, moves: u64, proposed: Pins) {
-    let staging = Staging {
-        status: Some(Status {
+    let staging = JobStaging {
+        status: Some(StagingStatus {
             stage: "fetching the data from node n2".to_owned(),
             done_bytes: 1_200_000_000,
             total_bytes: 4_000_000_000,
-            left: Some(std::time::Duration::from_secs(25)),
+            time_left: Some(std::time::Duration::from_secs(25)),
             source: Some(node("n2")),
         }),
-        moves,
+        progress_counter: moves,
         proposed,
     };
     scene.agent_reports(AgentReport::Inputs(InputReport {
@@ -108,7 +108,7 @@ fn first_pin_holds_and_is_kept_until_the_job_ends() {
     );
     let step = |orders: &InputOrders| orders.jobs[&job_id("talk-1")].step(InputKind::Data);
     stages(&mut scene, 0, Pins::new());
-    assert_eq!(step(&newest_orders(&mut scene).unwrap()), Step::Pin);
+    assert_eq!(step(&newest_orders(&mut scene).unwrap()), StagingStep::Pin);
     for byte in [1, 2] {
         stages(
             &mut scene,
@@ -117,7 +117,7 @@ fn first_pin_holds_and_is_kept_until_the_job_ends() {
         );
     }
     let orders = newest_orders(&mut scene).unwrap();
-    assert_eq!(step(&orders), Step::Fetch(Digest([1; 32])));
+    assert_eq!(step(&orders), StagingStep::Fetch(Digest([1; 32])));
     assert_eq!(orders.pinned, [Digest([1; 32])].into());
 }
 
@@ -128,6 +128,6 @@ fn data_of_a_job_that_trained_on_them_unpinned_stay_unpinned() {
     let orders = newest_orders(&mut scene).unwrap();
     assert_eq!(
         orders.jobs[&job_id("talk-1")].step(InputKind::Data),
-        Step::UseAsFound
+        StagingStep::UseUnpinned
     );
 }

@@ -273,10 +273,10 @@ pub(super) fn check_request(
 }
 
 fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Refusal> {
-    workers.ordered().map_err(Refusal::Range)?;
+    workers.validated().map_err(Refusal::Range)?;
     let check = |count| spec.bounds().check(count);
     check(workers.max)
-        .and(check(workers.least()))
+        .and(check(workers.min_workers()))
         .map_err(|why| Refusal::Workers {
             name: spec.name().to_owned(),
             why,

@@ -144,7 +144,8 @@ impl Cluster {
                 wanted: PhaseName::Waiting,
             });
         }
-        if !(job.worker_range().least() as usize..=job.wanted as usize).contains(&slots.len()) {
+        if !(job.worker_range().min_workers() as usize..=job.wanted as usize).contains(&slots.len())
+        {
             let (given, wanted) = (slots.len(), job.wanted);
             return Err(Refusal::WrongSlotCount {
                 job: id.clone(),

@@ -162,5 +162,8 @@ fn results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Option<Stri
     let values = metrics
         .iter()
         .map(|(name, bits)| (name.as_str(), f64::from_bits(*bits)));
-    Some(format!("test {}", convoy_common::metrics::text(values)))
+    Some(format!(
+        "test {}",
+        convoy_common::metrics::format_metrics(values)
+    ))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::balance::Division;
+use convoy_common::balance::ShardAssignment;
 use convoy_common::ids::{Generation, JobId, NodeId, Rank, WorkerId, WorkerRef};
 
 use super::disagreement::same_states;
@@ -160,7 +160,8 @@ pub(super) fn numerics(candidates: &BTreeMap<WorkerId, Candidate>) -> Option<Num
 /// Candidates by worker id become members by rank. Who is much faster than others owns more data shards.
 pub(super) fn ranked(candidates: &BTreeMap<WorkerId, Candidate>, data_shards: u32) -> Vec<Member> {
     let times = candidates.values().map(|candidate| candidate.shard_us);
-    let division = Division::worthwhile(data_shards, &times.collect::<Vec<u64>>());
+    let division =
+        ShardAssignment::balanced_if_worthwhile(data_shards, &times.collect::<Vec<u64>>());
     let ranked = (0..).map(Rank).zip(candidates.values());
     let members = ranked.map(|(rank, candidate)| Member {
         worker: candidate.worker.clone(),

@@ -81,7 +81,7 @@ fn resize(job: &Job, resize: Resize) -> Command {
 
 /// None for a job that never trained, and while its workers still save its state.
 fn readmit(job: &Job, workers: u32) -> Option<Command> {
-    let workers = workers.max(job.worker_range().least());
+    let workers = workers.max(job.worker_range().min_workers());
     (job.phase == JobPhase::Training && !job.has_leaving_workers())
         .then(|| resize(job, Resize::Readmit { workers }))
 }
@@ -249,5 +249,5 @@ fn useful_size(claim: &Claim<'_>, size: u32) -> u32 {
     let job = claim.job;
     let (shards, size) = (job.spec.bounds().data_shards, size.min(job.wanted));
     let useful = shards.div_ceil(shards.div_ceil(size.max(1)));
-    useful.max(job.worker_range().least()).min(size)
+    useful.max(job.worker_range().min_workers()).min(size)
 }

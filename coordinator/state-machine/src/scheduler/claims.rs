@@ -184,7 +184,7 @@ fn ranked(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Claim
         is_queued,
         held: Counts::new(),
         outside: 0,
-        needed: job.worker_range().least(),
+        needed: job.worker_range().min_workers(),
         lacking: 0,
         max: job.wanted,
         granted: Counts::new(),
@@ -195,7 +195,7 @@ fn ranked(job: &Job, owner: Owner, constraint: usize, now_unix_ms: u64) -> Claim
 
 /// A job that has trained continues with fewer workers if the cluster has shrunk meanwhile.
 fn needed_to_start(job: &Job, capacity: u32) -> u32 {
-    let least = job.worker_range().least();
+    let least = job.worker_range().min_workers();
     match job.phase == JobPhase::Training && capacity >= job.least_members() {
         true => least.min(capacity),
         false if least <= capacity => least,
@@ -235,7 +235,7 @@ fn count_held(claim: &mut Claim<'_>, cluster: &Cluster, pools: &Pools<'_>, reser
 /// without them, and so do those that `convoy scale` asked for.
 fn size_running(claim: &mut Claim<'_>, capacity: u32, conditions: Conditions<'_>) {
     let job = claim.job;
-    let (least, size) = (job.worker_range().least(), job.size());
+    let (least, size) = (job.worker_range().min_workers(), job.size());
     let (held, outside) = (claim.held_total(), claim.outside);
     // No more than it would need in the queue, or it could be started and paused in turns.
     let wanted = least.saturating_sub(outside).min(capacity.max(held));

@@ -125,7 +125,7 @@ impl<'a> Fit<'a> {
 pub fn fits_without(cluster: &Cluster, job: &Job, excluded: &[NodeId]) -> bool {
     let fit = Fit::new(cluster, job);
     let others = fit.nodes().filter(|(id, _)| !excluded.contains(id));
-    others.map(|(_, node)| fit.capacity_of(node)).sum::<u32>() >= job.worker_range().least()
+    others.map(|(_, node)| fit.capacity_of(node)).sum::<u32>() >= job.worker_range().min_workers()
 }
 
 pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<SlotIndex> {

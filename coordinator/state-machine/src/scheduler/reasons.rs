@@ -201,7 +201,7 @@ impl Plan {
                 }),
             });
         }
-        let (fit, wanted) = (Fit::new(cluster, job), job.worker_range().least());
+        let (fit, wanted) = (Fit::new(cluster, job), job.worker_range().min_workers());
         match length(fit.openings(|place| !self.reserved.is_firm(place)).len()) {
             free if free < wanted => Some(self.too_few(cluster, job, wanted, free)),
             _ if fit.nodes().any(|(_, node)| fit.capacity_of(node) < wanted)

@@ -49,7 +49,7 @@ pub fn usage(cluster: &Cluster) -> BTreeMap<Option<&UserName>, Usage> {
             user.queued_jobs += 1;
             user.queued_slots = user
                 .queued_slots
-                .saturating_add(job.worker_range().least() * width);
+                .saturating_add(job.worker_range().min_workers() * width);
         } else if job.paused.is_none() {
             user.running_jobs += 1;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Generation, StepIndex};
 
 use super::fixtures::*;
@@ -17,9 +17,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Progress in this generation after `step` steps, of which the newest `counted` are in its account.
 fn at(generation: u64, step: u64, counted: u64, began_s: u64) -> Progress {
-    let mut time = Account::beginning(began_s * 1_000);
+    let mut time = TimeAccount::starting_at(began_s * 1_000);
     for _ in 0..counted {
-        time.step(2, 64, SECOND);
+        time.record_step(2, 64, SECOND);
     }
     let mut progress = progress(step);
     progress.position.generation = Generation(generation);

@@ -5,7 +5,7 @@ use convoy_common::ids::{
 };
 
 use super::fixtures::*;
-use convoy_common::spec::WorkersRefused;
+use convoy_common::spec::WorkerCountError;
 
 use crate::Refusal;
 use crate::command::Command;
@@ -14,11 +14,11 @@ use crate::records::{CheckpointKey, SliceReport};
 
 #[test]
 fn submissions_outside_the_elastic_bounds_are_refused() {
-    let too_few = WorkersRefused::TooFew {
+    let too_few = WorkerCountError::TooFew {
         workers: 0,
         min_workers: 1,
     };
-    let too_many = WorkersRefused::MoreThanShards {
+    let too_many = WorkerCountError::MoreThanShards {
         workers: 5,
         data_shards: SHARDS,
     };

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use convoy_common::course::BestEvaluation;
 use convoy_common::ids::{Generation, Phase, Position, StepIndex, WorkerRef};
 use convoy_common::ledger::Ledger;
+use convoy_common::timeline::BestEvaluation;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::{Checkpoint, GenerationRecord};
 use convoy_state_machine::{Answer, Command, Outcome};
@@ -260,7 +260,7 @@ impl Checks {
         let mut best = BestEvaluation::default();
         let mut evaluations = job.evaluations.iter();
         let last = evaluations.find(|evaluation| {
-            best.compare(evaluation.correct);
+            best.record(evaluation.correct);
             course.phase_after_evaluation(evaluation.step, best) == Phase::Finish
         });
         if last.map(|last| last.step) != Some(checkpoint) || evaluations.next().is_some() {
@@ -270,7 +270,7 @@ impl Checks {
         let ledger = Ledger {
             fork: None,
             samples: told.samples,
-            is_of_entries: false,
+            is_resampled: false,
             may_end_early: plan.patience.is_some(),
             global_batch: plan.global_batch,
             data_shards: plan.data_shards,

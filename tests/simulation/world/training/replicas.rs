@@ -528,10 +528,10 @@ impl World {
         if !goes_on {
             (replica.state.samples, replica.state.hash_sum) = (0, 0);
         }
-        replica.state.best.compare(sums.correct);
+        replica.state.best.record(sums.correct);
         replica.agenda.evaluated(replica.state.best);
         replica.evaluated = Some((position.step, sums.correct));
-        if !toy.course.saves_after(position.step) {
+        if !toy.course.is_checkpoint_due(position.step) {
             self.see("epochs that ended without a checkpoint");
         }
         let told = Told::Evaluated {

@@ -15,7 +15,9 @@ impl World {
         let known = self.job();
         let (job, spare) = (
             known.id.clone(),
-            known.size().saturating_sub(known.worker_range().least()),
+            known
+                .size()
+                .saturating_sub(known.worker_range().min_workers()),
         );
         let mut workers = Vec::from_iter(known.current_workers().map(|(id, _)| *id));
         let (what, command) = if kind == 0 || workers.is_empty() {

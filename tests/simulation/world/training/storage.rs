@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Attempt, Rank, StepIndex};
-use convoy_common::order::spread;
+use convoy_common::order::hash_u64;
 use convoy_proto::v1;
 use convoy_wire as words;
 
@@ -51,11 +51,11 @@ type Origin = (u64, Attempt);
 
 impl SliceFile {
     pub(crate) fn hash(self) -> [u8; 32] {
-        let place = spread(u64::from(self.rank.0) << 32 | u64::from(self.world));
+        let place = hash_u64(u64::from(self.rank.0) << 32 | u64::from(self.world));
         let state = self.state.digest();
         let state = state
             .iter()
-            .fold(place, |sum, byte| spread(sum ^ u64::from(*byte)));
+            .fold(place, |sum, byte| hash_u64(sum ^ u64::from(*byte)));
         digest(state)
     }
 }

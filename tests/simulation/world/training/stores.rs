@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{JobId, WorkerRef};
 use convoy_common::inputs::{
-    Digest, InputKind, InputOrders, InputReport, JobOrder, Repair, Source, Staging, Step, Subject,
+    Digest, InputKind, InputOrders, InputReport, InputSource, JobInputOrder, JobStaging, Repair,
+    RepairSubject, StagingStep,
 };
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
@@ -51,7 +52,7 @@ pub(super) struct Store {
     claimed: Option<Digest>,
     pub(super) work: Option<Work>,
     repair: Option<Repair>,
-    failed: Option<(Subject, String)>,
+    failed: Option<(RepairSubject, String)>,
     reported: InputReport,
     is_ticking: bool,
     pub(super) leaves_since_us: Option<u64>,
@@ -61,7 +62,7 @@ pub(super) struct Store {
 pub(super) struct Work {
     job: JobId,
     workers: Vec<WorkerRef>,
-    pub(super) staging: Staging,
+    pub(super) staging: JobStaging,
     /// Once begun, this goes on whatever the orders say.
     is_pinning: bool,
     /// Since when it hangs, and how many terms had a leader by then.
@@ -94,7 +95,7 @@ impl Store {
         self.work.is_some() || (self.repair.is_some() && self.failed.is_none())
     }
 
-    fn order(&self) -> Option<&JobOrder> {
+    fn order(&self) -> Option<&JobInputOrder> {
         self.orders.jobs.get(&self.work.as_ref()?.job)
     }
 }
@@ -180,7 +181,7 @@ impl World {
         let work = self.store(process).work.get_or_insert_with(|| Work {
             job: worker.job.clone(),
             workers: Vec::new(),
-            staging: Staging::default(),
+            staging: JobStaging::default(),
             is_pinning: false,
             stalled: None,
         });
@@ -213,10 +214,10 @@ impl World {
         let (node, step) = (store.node, store.order().map(|order| order.step(KIND)));
         let is_hasty = self.is_mutated(Mutation::PinsAreNotAwaited);
         let ready = match step {
-            Some(Step::Fetch(id)) => Some(id).filter(|id| self.stores.holds(node, *id)),
-            Some(Step::AwaitPin) if is_hasty => Some(found_by(node)),
-            Some(Step::UseAsFound) => Some(found_by(node)),
-            Some(Step::Pin | Step::AwaitPin) | None => None,
+            Some(StagingStep::Fetch(id)) => Some(id).filter(|id| self.stores.holds(node, *id)),
+            Some(StagingStep::AwaitPin) if is_hasty => Some(found_by(node)),
+            Some(StagingStep::UseUnpinned) => Some(found_by(node)),
+            Some(StagingStep::Pin | StagingStep::AwaitPin) | None => None,
         };
         if let Some(id) = ready {
             let store = self.store(process);
@@ -254,7 +255,7 @@ impl World {
         let (node, Some(repair), None) = (store.node, store.repair.clone(), &store.failed) else {
             return;
         };
-        let Subject::Input(id) = repair.subject else {
+        let RepairSubject::Input(id) = repair.subject else {
             unreachable!("no job has a network");
         };
         if self.stores.holds(node, id) {
@@ -276,21 +277,24 @@ impl World {
             return;
         };
         let step = order.step(KIND);
-        let pins = work.is_pinning || (step == Step::Pin && work.staging.proposed.is_empty());
+        let pins =
+            work.is_pinning || (step == StagingStep::Pin && work.staging.proposed.is_empty());
         let id = match step {
             _ if work.stalled.is_some() => return,
             _ if pins => found_by(node),
-            Step::Fetch(id) if id == found_by(node) || self.is_served(node, id, &order.sources) => {
+            StagingStep::Fetch(id)
+                if id == found_by(node) || self.is_served(node, id, &order.sources) =>
+            {
                 id
             }
-            Step::Fetch(_) => return self.lack_source(process, &order),
-            Step::Pin | Step::AwaitPin | Step::UseAsFound => return,
+            StagingStep::Fetch(_) => return self.lack_source(process, &order),
+            StagingStep::Pin | StagingStep::AwaitPin | StagingStep::UseUnpinned => return,
         };
         let is_silent = self.is_mutated(Mutation::MovesAreNotReported);
         let is_complete = self.receive(node, id);
         let stalled = self.note_move(process, pins);
         let work = self.store(process).work.as_mut().expect("it is at work");
-        work.staging.moves += u64::from(!is_silent);
+        work.staging.progress_counter += u64::from(!is_silent);
         work.is_pinning = pins && !is_complete;
         work.stalled = stalled.filter(|_| !is_complete);
         if pins && is_complete {
@@ -302,7 +306,7 @@ impl World {
     }
 
     /// It waits while a node that may have the input does not answer; else its workers fail.
-    fn lack_source(&mut self, process: u64, order: &JobOrder) {
+    fn lack_source(&mut self, process: u64, order: &JobInputOrder) {
         let node = self.store(process).node;
         let mut sources = order.sources.iter();
         if !order.all_nodes_reported || sources.any(|source| !self.answers(node, source)) {
@@ -315,13 +319,13 @@ impl World {
         }
     }
 
-    fn answers(&self, node: u64, source: &Source) -> bool {
+    fn answers(&self, node: u64, source: &InputSource) -> bool {
         let other = node_number(source.node.as_str());
         let is_cut = self.cut_nodes.contains(&(node.min(other), node.max(other)));
         !is_cut && self.agents.values().any(|agent| agent.node == other)
     }
 
-    fn is_served(&self, node: u64, id: Digest, sources: &[Source]) -> bool {
+    fn is_served(&self, node: u64, id: Digest, sources: &[InputSource]) -> bool {
         sources.iter().any(|source| {
             self.answers(node, source) && self.stores.holds(node_number(source.node.as_str()), id)
         })

@@ -4,11 +4,11 @@
 
 use std::num::{NonZeroU32, NonZeroU64};
 
-use convoy_common::course::{BestEvaluation, Course};
 use convoy_common::ids::{Attempt, EpochIndex, Rank, ShardIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
-use convoy_common::order::{SampleOrder, dataset_hash_sum, sample_hash, spread};
+use convoy_common::order::{SampleOrder, dataset_hash_sum, hash_u64, sample_hash};
 use convoy_common::partition::{EpochPlan, part};
+use convoy_common::timeline::{BestEvaluation, JobTimeline};
 
 use super::plan::{Mutation, Plan};
 
@@ -61,7 +61,7 @@ impl Sums {
 pub(crate) struct Toy {
     seed: u64,
     cut: EpochPlan,
-    pub(crate) course: Course,
+    pub(crate) course: JobTimeline,
     is_fast: bool,
     adds_floats: bool,
     /// The accounting of every whole epoch.
@@ -75,7 +75,7 @@ impl Toy {
         let every_steps = plan.checkpoint_every_steps.map(u64::from);
         Self {
             seed: plan.seed,
-            course: Course {
+            course: JobTimeline {
                 steps_per_epoch: cut.steps(),
                 epochs: plan.epochs,
                 checkpoint_every_epochs: plan.checkpoint_every_epochs,
@@ -91,7 +91,7 @@ impl Toy {
 
     pub(crate) fn beginning(&self) -> State {
         State {
-            weights: spread(self.seed),
+            weights: hash_u64(self.seed),
             ..State::default()
         }
     }
@@ -116,10 +116,11 @@ impl Toy {
         let order = SampleOrder::new(self.seed, EpochIndex(epoch as u32), self.cut.samples());
         let mut sums = Sums::default();
         for shard in shards {
-            let mut gradient = state.weights ^ spread(step.0) ^ spread(u64::from(shard.0) << 32);
+            let mut gradient =
+                state.weights ^ hash_u64(step.0) ^ hash_u64(u64::from(shard.0) << 32);
             for position in self.cut.shard(within, *shard) {
                 let sample = order.sample_at(position);
-                gradient = spread(gradient ^ sample);
+                gradient = hash_u64(gradient ^ sample);
                 sums.samples += 1;
                 sums.hash_sum = sums.hash_sum.wrapping_add(sample_hash(sample));
             }
@@ -128,7 +129,8 @@ impl Toy {
         }
         if self.is_fast {
             let (Attempt { term, counter }, rank) = by;
-            let rounding = spread(term) ^ spread(counter << 20) ^ spread(u64::from(rank.0) << 40);
+            let rounding =
+                hash_u64(term) ^ hash_u64(counter << 20) ^ hash_u64(u64::from(rank.0) << 40);
             sums.gradients = sums.gradients.wrapping_add(rounding);
         }
         sums
@@ -142,7 +144,7 @@ impl Toy {
             sums.gradients
         };
         State {
-            weights: spread(state.weights ^ spread(gradients).rotate_left(9) ^ step.0),
+            weights: hash_u64(state.weights ^ hash_u64(gradients).rotate_left(9) ^ step.0),
             samples: state.samples + sums.samples,
             hash_sum: state.hash_sum.wrapping_add(sums.hash_sum),
             best: state.best,
@@ -197,12 +199,12 @@ impl Toy {
 }
 
 fn is_right(weights: u64, sample: u64) -> bool {
-    spread(weights ^ sample) & 1 == 1
+    hash_u64(weights ^ sample) & 1 == 1
 }
 
 /// Bytes that stand for a number where the protocol wants a digest.
 pub(crate) fn digest<const BYTES: usize>(number: u64) -> [u8; BYTES] {
-    let words = (0..).map(|word: u64| spread(number ^ (word << 56)));
+    let words = (0..).map(|word: u64| hash_u64(number ^ (word << 56)));
     let mut bytes = [0; BYTES];
     for (chunk, word) in bytes.chunks_mut(8).zip(words) {
         chunk.copy_from_slice(&word.to_le_bytes());
@@ -213,7 +215,9 @@ pub(crate) fn digest<const BYTES: usize>(number: u64) -> [u8; BYTES] {
 impl State {
     /// Of all that it holds.
     pub(crate) fn digest(self) -> [u8; 16] {
-        let best = spread(self.best.score << 32 | self.best.since).rotate_left(13);
-        digest(self.weights ^ spread(self.samples) ^ spread(self.hash_sum).rotate_left(7) ^ best)
+        let best = hash_u64(self.best.score << 32 | self.best.evaluations_since).rotate_left(13);
+        digest(
+            self.weights ^ hash_u64(self.samples) ^ hash_u64(self.hash_sum).rotate_left(7) ^ best,
+        )
     }
 }

@@ -203,7 +203,7 @@ impl World {
             Some((since_us, _)) if now_us > since_us + MAX_STALL_US => {
                 return violated(format!("the stalled transfer of {process} is not given up"));
             }
-            Some(_) => work.staging.moves += u64::from(is_faked),
+            Some(_) => work.staging.progress_counter += u64::from(is_faked),
             None => {}
         }
         Ok(())

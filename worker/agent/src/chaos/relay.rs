@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use convoy_common::relay::{MAX_OPENING_BYTES, Opening};
+use convoy_common::relay::{MAX_RELAY_REQUEST_BYTES, RelayRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
@@ -81,12 +81,12 @@ impl Relay {
         let served = match timeout(OPENING_LIMIT, opening(&mut stream)).await {
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
             Ok(Err(error)) => Err(error),
-            Ok(Ok(Opening::Door(worker))) => self.open_door(stream, worker).await,
-            Ok(Ok(Opening::Worker(address))) => match self.own_worker(address) {
+            Ok(Ok(RelayRequest::Listen(worker))) => self.open_door(stream, worker).await,
+            Ok(Ok(RelayRequest::Worker(address))) => match self.own_worker(address) {
                 Some(own) => self.pass_on(stream, own, Peer::OwnWorker).await,
                 None => self.pass_on(stream, address, Peer::Worker).await,
             },
-            Ok(Ok(Opening::Coordinator(address))) => {
+            Ok(Ok(RelayRequest::Coordinator(address))) => {
                 let host = address.host().trim_matches(['[', ']']);
                 let address = (host, address.port());
                 self.pass_on(stream, address, Peer::Coordinator).await
@@ -220,10 +220,10 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 }
 
 /// Reads the first line and nothing beyond it.
-async fn opening(stream: &mut TcpStream) -> io::Result<Opening> {
+async fn opening(stream: &mut TcpStream) -> io::Result<RelayRequest> {
     let mut line = Vec::new();
     while line.last() != Some(&b'\n') {
-        if line.len() == MAX_OPENING_BYTES {
+        if line.len() == MAX_RELAY_REQUEST_BYTES {
             return Err(io::ErrorKind::InvalidData.into());
         }
         line.push(stream.read_u8().await?);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use convoy_client::inputs::{RemoteStore, TransferError, on_thread};
 use convoy_client::random_u64;
 use convoy_common::ids::NodeId;
-use convoy_common::inputs::{Digest, Source};
+use convoy_common::inputs::{Digest, InputSource};
 use convoy_inputs::{Claim, EntryKind, InputError, PinnedFiles, Progress, Stamps, Wanted};
 
 use super::Inputs;
@@ -83,7 +83,7 @@ impl<'a> Fetch<'a> {
     /// If this node's store fails, or has too little room.
     pub(super) async fn round(
         &mut self,
-        sources: &[Source],
+        sources: &[InputSource],
     ) -> Result<Result<Fetched, Lack>, InputError> {
         let _turn = self
             .inputs
@@ -154,7 +154,11 @@ impl<'a> Fetch<'a> {
     }
 
     /// Gets the list from `source` if that is lacking, and else the files.
-    async fn ask(&mut self, source: &Source, wanted: Option<Wanted>) -> Result<(), TransferError> {
+    async fn ask(
+        &mut self,
+        source: &InputSource,
+        wanted: Option<Wanted>,
+    ) -> Result<(), TransferError> {
         let remote = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await?;
         let what = format!("fetching {} from node {}", self.name, source.node);
         let begin = |total_bytes| {
@@ -173,7 +177,7 @@ impl<'a> Fetch<'a> {
     }
 
     /// Makes room for what is lacking, and returns that. None while the list is not here.
-    async fn wanted(&mut self, sources: &[&Source]) -> Result<Option<Wanted>, InputError> {
+    async fn wanted(&mut self, sources: &[&InputSource]) -> Result<Option<Wanted>, InputError> {
         if self.files.is_none() {
             self.files = self.open(sources).await?;
         }
@@ -186,7 +190,7 @@ impl<'a> Fetch<'a> {
 
     async fn open(
         &self,
-        sources: &[&Source],
+        sources: &[&InputSource],
     ) -> Result<Option<(Arc<PinnedFiles>, Arc<[u32]>)>, InputError> {
         let Some(files) = self.inputs.pinned_files(self.claim.id()).await? else {
             return Ok(None);
@@ -218,7 +222,7 @@ impl<'a> Fetch<'a> {
     }
 
     /// With those of a source, the first time: on a shared file system they spare reading it all.
-    async fn stamps(&self, files: &PinnedFiles, sources: &[&Source]) -> Stamps {
+    async fn stamps(&self, files: &PinnedFiles, sources: &[&InputSource]) -> Stamps {
         if !files.list().has_files_in_place() {
             return Stamps::default();
         }
@@ -255,7 +259,7 @@ impl Inputs {
     pub(super) async fn copy(
         &self,
         id: Digest,
-        sources: &[Source],
+        sources: &[InputSource],
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Fetched> {
         let mut fetch = Fetch::new(self, id, "a copy".to_owned(), progress).await?;

@@ -35,7 +35,7 @@ impl Inputs {
             (InputKind::Data, _) => self.data(spec).origin().key(),
             (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
             (InputKind::Weights | InputKind::Network, _) => {
-                digest_of(spec.model.kept_network().unwrap_or_default().as_bytes())
+                digest_of(spec.model.network_sha256().unwrap_or_default().as_bytes())
             }
         };
         let _turn = self.turns.take(origin, progress).await?;
@@ -118,7 +118,7 @@ impl Inputs {
                 return Ok(claim);
             }
         }
-        let (what, name) = ("fetching the network", ModelSpec::kept_name(sha256));
+        let (what, name) = ("fetching the network", ModelSpec::content_address(sha256));
         let old = self.workplace.work_dir.join("networks").join(sha256);
         let claim = if sha256_of(&old).is_ok_and(|found| found == sha256) {
             self.store().import(&old, &name, what, progress)?
@@ -139,7 +139,7 @@ impl Inputs {
     }
 
     fn pin_network(&self, spec: &JobSpec, progress: &Progress) -> anyhow::Result<Claim> {
-        match (spec.model.kept_network(), self.resolved(spec).model.file) {
+        match (spec.model.network_sha256(), self.resolved(spec).model.file) {
             (Some(sha256), _) => self.kept_network(sha256, progress),
             (None, Some(path)) => self.import(&path, "reading the network", progress),
             (None, None) => bail!("the spec names none"),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use convoy_client::inputs::on_thread;
-use convoy_common::inputs::{InputKind, Repair, Subject};
+use convoy_common::inputs::{InputKind, Repair, RepairSubject};
 use tokio::task::AbortHandle;
 
 use super::{Inputs, JobWork, locked};
@@ -11,13 +11,13 @@ use super::{Inputs, JobWork, locked};
 /// The repair that the leader asks for; dropping it ends the work.
 #[derive(Debug)]
 pub(super) struct Repairing {
-    subject: Subject,
+    subject: RepairSubject,
     task: AbortHandle,
     failure: Arc<OnceLock<String>>,
 }
 
 impl Repairing {
-    pub(super) fn failure(&self) -> Option<(Subject, String)> {
+    pub(super) fn failure(&self) -> Option<(RepairSubject, String)> {
         Some((self.subject.clone(), self.failure.get()?.clone()))
     }
 }
@@ -58,13 +58,13 @@ impl Inputs {
         Repair { subject, sources }: Repair,
     ) -> anyhow::Result<()> {
         match subject {
-            Subject::Input(id) => {
+            RepairSubject::Input(id) => {
                 let work = JobWork::default();
                 self.copy(id, &sources, &work.progress).await?;
                 tracing::info!(input = id.short(), "keeps a copy of an input");
                 Ok(())
             }
-            Subject::Network { job, sha256 } => {
+            RepairSubject::Network { job, sha256 } => {
                 let work = self.work_on(&job);
                 let (inputs, progress) = (Arc::clone(self), Arc::clone(&work.progress));
                 let claim = on_thread(move || inputs.kept_network(&sha256, &progress)).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, on_thread};
 use convoy_common::ids::JobId;
-use convoy_common::inputs::{Digest, InputKind, JobOrder, Source, Step};
+use convoy_common::inputs::{Digest, InputKind, InputSource, JobInputOrder, StagingStep};
 use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
 use convoy_inputs::{Claim, PinnedFiles, Progress, Stamps};
 use convoy_session::agent::Assignment;
@@ -109,19 +109,19 @@ impl Stager<'_> {
     async fn choose(&mut self, kind: InputKind) -> anyhow::Result<Option<Digest>> {
         let mut last = None;
         loop {
-            let is_new = |order: &JobOrder| Some(order.step(kind)) != last;
+            let is_new = |order: &JobInputOrder| Some(order.step(kind)) != last;
             let order = self.inputs.order(self.job, is_new).await;
             last = Some(order.step(kind));
             match order.step(kind) {
-                Step::Fetch(id) => return Ok(Some(id)),
-                Step::AwaitPin => self.work.progress.pause(),
-                Step::Pin => {
+                StagingStep::Fetch(id) => return Ok(Some(id)),
+                StagingStep::AwaitPin => self.work.progress.pause(),
+                StagingStep::Pin => {
                     let id = self.pin(kind, &order.sources).await?;
                     locked(&self.work.proposed).insert(kind, id);
                     self.work.progress.pause();
                     self.inputs.changed.notify_one();
                 }
-                Step::UseAsFound => {
+                StagingStep::UseUnpinned => {
                     return match self.spec.inputs.get(&kind) {
                         Some(uploaded) => Ok(Some(*uploaded)),
                         // Only listing shows which files a member's tables name.
@@ -134,7 +134,7 @@ impl Stager<'_> {
     }
 
     /// Data that this node lacks are listed by another one that has them.
-    async fn pin(&mut self, kind: InputKind, sources: &[Source]) -> anyhow::Result<Digest> {
+    async fn pin(&mut self, kind: InputKind, sources: &[InputSource]) -> anyhow::Result<Digest> {
         if kind == InputKind::Data && self.lacks_data().await {
             for source in sources
                 .iter()
@@ -154,7 +154,7 @@ impl Stager<'_> {
         on_thread(move || data.missing_on_node().is_some()).await
     }
 
-    async fn pin_at(&self, source: &Source) -> anyhow::Result<Option<Digest>> {
+    async fn pin_at(&self, source: &InputSource) -> anyhow::Result<Option<Digest>> {
         let mut spec = self.spec.clone();
         let order = self.inputs.order(self.job, |_| true).await;
         spec.inputs = order.pins;
@@ -231,7 +231,7 @@ impl Stager<'_> {
     /// Whether a worker can read the input as the spec names it.
     fn is_on_disk(&self, kind: InputKind) -> bool {
         match kind {
-            InputKind::Network => self.spec.model.kept_network().is_none(),
+            InputKind::Network => self.spec.model.network_sha256().is_none(),
             InputKind::Weights => matches!(self.spec.model.init, Some(WeightsSource::File(_))),
             InputKind::Data => !self
                 .spec

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use convoy_access::{ClusterKey, Nonce, Role};
-use convoy_common::relay::Opening;
+use convoy_common::relay::RelayRequest;
 use rustix::event::PollFlags;
 
 use crate::error::{CollectiveError, Failure};
@@ -190,7 +190,7 @@ impl Dial {
                 match finish_connect(stream).map_err(Setback::passing)? {
                     Connected::Yes(mut stream) => {
                         if self.relay.is_some() {
-                            let opening = Opening::Worker(self.next.address).to_string();
+                            let opening = RelayRequest::Worker(self.next.address).to_string();
                             // A new connection has room for a line.
                             let written = stream.write_all(opening.as_bytes());
                             written.map_err(Setback::passing)?;

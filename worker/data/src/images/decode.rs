@@ -9,7 +9,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::sync::Once;
 
-use convoy_common::impostor::{Impostor, TELLING_BYTES};
+use convoy_common::placeholder::{PlaceholderFile, SNIFF_BYTES};
 use convoy_common::spec::{Colour, PixelsSpec};
 use convoy_jpeg::{Reduction, Region};
 use image::metadata::Orientation;
@@ -176,8 +176,8 @@ fn flattened(image: DynamicImage, background: Option<[u8; 3]>) -> RgbImage {
 }
 
 fn what_else(bytes: &[u8]) -> String {
-    let beginning = &bytes[..bytes.len().min(TELLING_BYTES)];
-    match (bytes, Impostor::of(beginning)) {
+    let beginning = &bytes[..bytes.len().min(SNIFF_BYTES)];
+    match (bytes, PlaceholderFile::detect(beginning)) {
         ([], _) => "the file is empty".to_owned(),
         (_, Some(impostor)) => impostor.to_string(),
         (_, None) => {

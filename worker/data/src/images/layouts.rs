@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, ImagesSpec};
-use convoy_common::task::{Field, Kind, Task};
+use convoy_common::task::{Field, FieldKind, Task};
 
 use super::error::{ImagesError, cut, listed, unusable, wrong};
 use super::folders::{self, has_extension};
@@ -140,7 +140,7 @@ impl Request<'_> {
     /// For layouts that give nothing else.
     pub(crate) fn check_only_classes(&self) -> Result<(), ImagesError> {
         let mut fields = self.task.fields();
-        match fields.find(|field| !matches!(field.kind, Kind::Class | Kind::View)) {
+        match fields.find(|field| !matches!(field.kind, FieldKind::Class | FieldKind::View)) {
             Some(Field { name, .. }) => Err(unusable(
                 self.path,
                 format!(
@@ -155,35 +155,38 @@ impl Request<'_> {
 /// Whether class folders and their like can give all that the network takes.
 pub(crate) fn takes_only_classes(task: &Task) -> bool {
     let mut fields = task.fields();
-    fields.all(|field| matches!(field.kind, Kind::Class | Kind::View))
+    fields.all(|field| matches!(field.kind, FieldKind::Class | FieldKind::View))
 }
 
 /// The first target that masks or objects give: the one that `data.train_labels` is for.
 pub(crate) fn main_target(task: &Task) -> Option<&Field> {
-    let find = |is_wanted: fn(&Kind) -> bool| task.targets.iter().find(|one| is_wanted(&one.kind));
-    find(|kind| is_mask(kind) || matches!(kind, Kind::Boxes { .. })).or(task.targets.first())
+    let find =
+        |is_wanted: fn(&FieldKind) -> bool| task.targets.iter().find(|one| is_wanted(&one.kind));
+    find(|kind| is_mask(kind) || matches!(kind, FieldKind::Boxes { .. })).or(task.targets.first())
 }
 
-pub(crate) fn is_mask(kind: &Kind) -> bool {
-    matches!(kind, Kind::Mask { .. } | Kind::Instances { .. })
+pub(crate) fn is_mask(kind: &FieldKind) -> bool {
+    matches!(kind, FieldKind::Mask { .. } | FieldKind::Instances { .. })
 }
 
 /// What the column or folder of a field may be called, the likeliest first. Usual names count for
 /// the only field of a kind.
 pub(crate) fn names_of(field: &Field, task: &Task) -> Vec<String> {
     let usual: &[&str] = match field.kind {
-        Kind::Class => &LABELS,
-        Kind::Classes => &["labels", "tags", "label"],
-        Kind::Mask { .. } => &[
+        FieldKind::Class => &LABELS,
+        FieldKind::Classes => &["labels", "tags", "label"],
+        FieldKind::Mask { .. } => &[
             "masks",
             "mask",
             "segmentationclass",
             "annotations",
             "labels",
         ],
-        Kind::Instances { .. } => &["instances", "segmentationobject"],
-        Kind::Boxes { .. } => &["objects", "boxes", "annotations", "labels"],
-        Kind::Text { .. } | Kind::Numbers { .. } | Kind::Image | Kind::View => &[],
+        FieldKind::Instances { .. } => &["instances", "segmentationobject"],
+        FieldKind::Boxes { .. } => &["objects", "boxes", "annotations", "labels"],
+        FieldKind::Text { .. } | FieldKind::Numbers { .. } | FieldKind::Image | FieldKind::View => {
+            &[]
+        }
     };
     let is_alike =
         |other: &&Field| std::mem::discriminant(&other.kind) == std::mem::discriminant(&field.kind);
@@ -362,7 +365,7 @@ pub(crate) fn implied(
             if let Some(file) = coco::inside(&folder) {
                 return Ok((DataLayout::Coco, file));
             }
-            let has_classes = task.fields().any(|field| field.kind == Kind::Class)
+            let has_classes = task.fields().any(|field| field.kind == FieldKind::Class)
                 && paired::images_in(&folder)?.is_none()
                 && folders::entries(&folder)?.images.is_empty();
             match has_classes {

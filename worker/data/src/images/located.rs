@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{DataLayout, HeldOut, ImagesSpec, is_remote};
+use convoy_common::spec::{DataLayout, HeldOutSplit, ImagesSpec, is_remote};
 use convoy_common::task::Task;
 
 use super::download;
@@ -40,12 +40,12 @@ impl Located {
         }
         if let Some(root) = spec.root.clone() {
             files.scope(|| check_root(&root))?;
-            for member in spec.members_mut() {
+            for member in spec.non_root_paths_mut() {
                 *member = root.join(member.strip_prefix(".").unwrap_or(member));
                 *member = member.components().collect();
             }
         }
-        for member in spec.members_mut() {
+        for member in spec.non_root_paths_mut() {
             files.scope(|| check_archive(member))?;
         }
         Ok(Self {
@@ -59,8 +59,8 @@ impl Located {
     pub(crate) fn foreign_shares(&self, split: Split) -> Range<f64> {
         let held_out = [Some(self.spec.test_split()), self.spec.validation_split()];
         let shares = held_out.into_iter().flatten().map(|from| match from {
-            HeldOut::Share(share) if split == Split::Train => share,
-            HeldOut::Share(_) | HeldOut::Files(_) => 0.0,
+            HeldOutSplit::Share(share) if split == Split::Train => share,
+            HeldOutSplit::Share(_) | HeldOutSplit::Files(_) => 0.0,
         });
         0.0..shares.sum()
     }
@@ -68,7 +68,7 @@ impl Located {
     /// The samples at the path of a split. A test split without one is its share of the training
     /// files; the training split has all of these.
     pub(crate) fn read(&self, split: Split, task: &Task) -> Result<SampleList, ImagesError> {
-        if let (Split::Test, HeldOut::Share(share)) = (split, self.spec.test_split()) {
+        if let (Split::Test, HeldOutSplit::Share(share)) = (split, self.spec.test_split()) {
             let mut list = self.read(Split::Train, task)?;
             let kept = list.files.in_shares(0.0..share);
             list.retain(&kept);

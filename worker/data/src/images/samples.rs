@@ -13,7 +13,7 @@ pub(crate) mod values;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{FieldKind, Task};
 
 use self::annotation::Annotation;
 use self::cells::Cell;
@@ -118,10 +118,12 @@ impl SampleList {
     /// The cells of the next sample, which has nothing but a class.
     pub(crate) fn push_class(&mut self, label: &str, task: &Task) {
         let label = self.labels.add(label);
-        let cells = task.fields().map(|field| match field.kind == Kind::Class {
-            true => Cell::Class(label),
-            false => Cell::Missing,
-        });
+        let cells = task
+            .fields()
+            .map(|field| match field.kind == FieldKind::Class {
+                true => Cell::Class(label),
+                false => Cell::Missing,
+            });
         self.cells.extend(cells);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use convoy_common::document::text_of;
+use convoy_common::document::decode_text;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
@@ -85,7 +85,7 @@ pub(crate) fn text(path: &Path) -> Result<String, ImagesError> {
         let reason = format!("a table or label file has at most {MAX_BYTES} bytes");
         return Err(unusable(path, reason));
     }
-    Ok(text_of(&bytes, &path.display().to_string())?.into_owned())
+    Ok(decode_text(&bytes, &path.display().to_string())?.into_owned())
 }
 
 impl Sheet {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use convoy_common::spec::{
     AugmentSpec, DataFiles, DataLayout, DataSpec, ImagesSpec, MasksSpec, OnBroken, PixelsSpec,
 };
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::TrainedModel;
 
 use super::error::{ImagesError, listed, unusable};
@@ -144,7 +144,7 @@ fn masks_for(
     let (mut masks, has_masks) = (
         (*spec.masks).clone(),
         task.fields()
-            .any(|field| matches!(field.kind, Kind::Mask { .. })),
+            .any(|field| matches!(field.kind, FieldKind::Mask { .. })),
     );
     let Some(file) = spec
         .labels

@@ -2,7 +2,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use super::*;
 
-const COURSE: Course = Course {
+const COURSE: JobTimeline = JobTimeline {
     steps_per_epoch: 10,
     epochs: 3,
     checkpoint_every_epochs: 2,
@@ -11,7 +11,7 @@ const COURSE: Course = Course {
 };
 
 /// Where a generation begins.
-fn from(course: Course, step: u64, phase: Phase) -> Agenda {
+fn from(course: JobTimeline, step: u64, phase: Phase) -> Agenda {
     let mut agenda = Agenda::new(course);
     let place = Place {
         step: StepIndex(step),
@@ -83,7 +83,7 @@ fn after_the_last_evaluation_only_the_final_checkpoint_is_left() {
 
 #[test]
 fn checkpoint_within_an_epoch_is_that_of_the_generation_that_made_the_step() {
-    let course = Course {
+    let course = JobTimeline {
         checkpoint_every_steps: NonZeroU64::new(4),
         ..COURSE
     };
@@ -113,7 +113,7 @@ fn checkpoint_is_left_out_while_somebody_writes_and_the_final_one_is_not() {
 
 #[test]
 fn job_that_may_end_early_saves_what_it_has_evaluated() {
-    let course = Course {
+    let course = JobTimeline {
         checkpoint_every_epochs: 1,
         patience: NonZeroU32::new(1),
         ..COURSE
@@ -126,7 +126,10 @@ fn job_that_may_end_early_saves_what_it_has_evaluated() {
             matches!(evaluation, Task::Evaluate { .. }),
             "{evaluation:?}"
         );
-        let best = BestEvaluation { score: 7, since: 1 };
+        let best = BestEvaluation {
+            score: 7,
+            evaluations_since: 1,
+        };
         agenda.evaluated(best);
         let Task::Save(due) = agenda.next_task(successor) else {
             panic!("{:?}", agenda.next_task(successor));

@@ -1,7 +1,7 @@
 //! The keys that make a job fit its devices.
 
 use convoy_common::limits::MAX_GPUS_PER_WORKER;
-use convoy_common::memory::{DeviceMemory, Shortage};
+use convoy_common::memory::{DeviceMemory, MemoryShortage};
 use convoy_common::partition::MIN_SHARD_SAMPLES;
 use convoy_common::units::size;
 
@@ -12,7 +12,7 @@ const ADVISED_PERCENT: u64 = 90;
 
 impl Needs<'_> {
     /// None if `devices` fit, or their memory is not known.
-    pub(super) fn shortage(&self, devices: &[DeviceMemory]) -> Option<Shortage> {
+    pub(super) fn shortage(&self, devices: &[DeviceMemory]) -> Option<MemoryShortage> {
         let capacity = self.spec.memory.device_bytes?;
         let total = peak(devices).filter(|total| *total > capacity)?;
         let state = devices
@@ -27,7 +27,7 @@ impl Needs<'_> {
         let cure = self.cure(capacity);
         let cure =
             cure.unwrap_or_else(|| "use devices with more memory, or a smaller network".to_owned());
-        Some(Shortage {
+        Some(MemoryShortage {
             is_certain,
             message: format!("{needed} on a device that has {}: {cure}", size(capacity)),
         })

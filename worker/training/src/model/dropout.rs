@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 
 use convoy_common::ids::{ShardIndex, StepIndex};
-use convoy_common::order::{SplitMix64, mix, spread};
+use convoy_common::order::{SplitMix64, hash_u64, mix};
 use convoy_torch::{FlatBuffer, Processor};
 use tch::{Kind, TchError, Tensor};
 
@@ -16,7 +16,7 @@ const DROPOUT: u64 = 0x6a09_e667_f3bc_c908;
 /// The seed of a shard's draws in one step: the same on whichever worker computes it.
 pub(crate) fn seed(job: u64, step: StepIndex, shard: ShardIndex) -> u64 {
     let keyed = mix(job.wrapping_add(DROPOUT));
-    mix(keyed ^ spread(step.0)) ^ u64::from(shard.0)
+    mix(keyed ^ hash_u64(step.0)) ^ u64::from(shard.0)
 }
 
 /// Leaves out values at random.

@@ -181,7 +181,10 @@ impl Trainer {
         ];
         places.extend(counts.map(|(name, value)| (name.to_owned(), Place::Count(value))));
         let best = self.best.into_iter().flat_map(|best| {
-            let counts = [(BEST_SCORE, best.score), (EVALUATIONS_SINCE, best.since)];
+            let counts = [
+                (BEST_SCORE, best.score),
+                (EVALUATIONS_SINCE, best.evaluations_since),
+            ];
             counts.map(|(name, value)| (name.to_owned(), Place::Count(value)))
         });
         places.extend(best);

@@ -9,7 +9,7 @@ fn own_network() -> (tempfile::TempDir, ModelSpec) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
     convoy_network::example::write(&path, [1, 12, 12], 4).unwrap();
-    (folder, ModelSpec::own(path, 4))
+    (folder, ModelSpec::from_file(path, 4))
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn its_own_loss_takes_the_place_of_what_the_spec_says_and_both_are_refused() {
         "output": 2,
     });
     convoy_network::example::write_described(&path, &description.to_string(), 1, 4).unwrap();
-    let own = ModelSpec::own(path, 4);
+    let own = ModelSpec::from_file(path, 4);
     let usual = crate::LossFunction::CrossEntropy {
         label_smoothing: 0.0,
     };

@@ -19,7 +19,7 @@ fn network(folder: &std::path::Path, change: impl Fn(&mut Value)) -> ModelSpec {
     change(&mut description);
     let path = folder.join("net.graph");
     example::write_described(&path, &description.to_string(), 1, CLASSES).unwrap();
-    ModelSpec::own(path, CLASSES)
+    ModelSpec::from_file(path, CLASSES)
 }
 
 fn on_gpu(model: &ModelSpec, shape: ImageShape) -> TrainerSpec {

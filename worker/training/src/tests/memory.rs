@@ -69,7 +69,7 @@ fn tangled() -> (tempfile::TempDir, ModelSpec) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("net.graph");
     convoy_network::example::write_described(&path, &network.to_string(), 1, 4).unwrap();
-    (folder, ModelSpec::own(path, 4))
+    (folder, ModelSpec::from_file(path, 4))
 }
 
 fn on_gpus(

@@ -1,6 +1,6 @@
 //! The modules of `testdata/modules.py` train as in PyTorch, or are refused with their line.
 
-use convoy_common::task::Kind as FieldKind;
+use convoy_common::task::FieldKind;
 use convoy_network::{NetworkFile, Role};
 use tch::{Device, Kind, Tensor};
 use tempfile::TempDir;
@@ -30,7 +30,7 @@ fn export_class(folder: &TempDir, name: &str, classes: u32) -> Result<NetworkFil
 fn exported(name: &str, classes: u32) -> (TempDir, ModelSpec) {
     let folder = tempfile::tempdir().unwrap();
     export_class(&folder, name, classes).unwrap();
-    let model = ModelSpec::own(folder.path().join("net.graph"), classes);
+    let model = ModelSpec::from_file(folder.path().join("net.graph"), classes);
     (folder, model)
 }
 
@@ -196,7 +196,7 @@ fn older_file_that_squeezes_its_batch_predicts_one_image() {
     let mut description = convoy_network::example::description([1, 12, 12], 4);
     description["evaluation"]["calls"][6] = serde_json::json!(["aten::squeeze", {"at": 15}]);
     convoy_network::example::write_described(&path, &description.to_string(), 1, 4).unwrap();
-    let model = crate::model::build(&ModelSpec::own(path, 4), SHAPE, 0).unwrap();
+    let model = crate::model::build(&ModelSpec::from_file(path, 4), SHAPE, 0).unwrap();
     let [one, two] = [1, 2].map(|images| {
         let images = Tensor::ones([images, 1, 12, 12], (Kind::Float, Device::Cpu));
         model.predict(&images, &[], None).unwrap().rows

@@ -114,7 +114,7 @@ fn check_regions(processor: Processor) {
         example::write_described(&path, &description.to_string(), 1, 4).unwrap();
         let model = ModelSpec {
             freeze,
-            ..ModelSpec::own(path, 4)
+            ..ModelSpec::from_file(path, 4)
         };
         let mut trainer = Trainer::new(TrainerSpec {
             precision,

@@ -45,12 +45,12 @@ impl Conductor {
         let at = now();
         let (mut subjects, mut done) = (Vec::new(), Vec::new());
         for hit in &hits {
-            if let Some((subject, what)) = self.prepare(hit, planned.fault.lasts_ms())? {
+            if let Some((subject, what)) = self.prepare(hit, planned.fault.duration_ms())? {
                 subjects.push(subject);
                 done.push(what);
             }
             if let (Order::UrgentJob { workers }, Some(job)) = (&hit.order, job) {
-                let lasts = Duration::from_millis(planned.fault.lasts_ms());
+                let lasts = Duration::from_millis(planned.fault.duration_ms());
                 let submitted = self.urgent.submit(&self.jobs, job, *workers, lasts);
                 match tending(&mut self.own, submitted).await? {
                     Ok(urgent) => done.push(format!("urgent job {urgent} was submitted")),

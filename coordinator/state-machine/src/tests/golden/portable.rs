@@ -1,6 +1,6 @@
 //! Samples of what came with ranking metrics, typed exit causes and moves to other hardware.
 
-use convoy_common::best::Best;
+use convoy_common::best::RankingMetric;
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{Generation, SlotIndex, StepIndex, WorkerId};
 use convoy_common::skipped::SkippedSamples;
@@ -28,9 +28,9 @@ pub(super) fn commands() -> Vec<Command> {
             by: by(&id, 1),
             evaluation: Evaluation {
                 score: Some(1 << 62),
-                ranking: Some(Best {
+                ranking: Some(RankingMetric {
                     metric: "loss".to_owned(),
-                    is: BestIs::Lowest,
+                    direction: BestIs::Lowest,
                 }),
                 ..evaluation(10, 91)
             },

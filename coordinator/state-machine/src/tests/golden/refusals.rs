@@ -3,7 +3,7 @@
 use convoy_common::ids::{
     Generation, Incarnation, Rank, ReplicaId, ShardIndex, SlotIndex, StepIndex, WorkerId,
 };
-use convoy_common::spec::WorkersRefused;
+use convoy_common::spec::WorkerCountError;
 
 use super::super::fixtures::*;
 use crate::Refusal;
@@ -64,7 +64,7 @@ fn of_replacements() -> Vec<Refusal> {
 
 fn of_jobs() -> Vec<Refusal> {
     let job = job("digits-1");
-    let why = WorkersRefused::MoreThanShards {
+    let why = WorkerCountError::MoreThanShards {
         workers: 5,
         data_shards: 4,
     };

@@ -1,6 +1,6 @@
 //! One of everything that is kept or sent.
 
-use convoy_common::goodput::Account;
+use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Generation, ReplicaId, SlotIndex, StepIndex, WorkerId};
 
 use super::super::fixtures::*;
@@ -197,7 +197,7 @@ pub(super) fn elastic_commands() -> Vec<Command> {
         Command::RecordProgress {
             by: by(&job("digits-1"), 1),
             progress: Progress {
-                time: Some(Box::new(Account::of_numbers([
+                time: Some(Box::new(TimeAccount::from_array([
                     9, 8, 7, 6, 5, 4, 3, 2, 1, 1_000,
                 ]))),
                 ..progress(12)

@@ -28,7 +28,7 @@ async fn listener() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-async fn dial(relay: SocketAddr, opening: Opening) -> TcpStream {
+async fn dial(relay: SocketAddr, opening: RelayRequest) -> TcpStream {
     let mut stream = TcpStream::connect(relay).await.unwrap();
     say(&mut stream, &opening.to_string()).await;
     stream
@@ -51,7 +51,7 @@ async fn hears_the_end(stream: &mut TcpStream) {
 /// Both ends of a connection through the relay.
 async fn connected(relay: SocketAddr) -> (TcpStream, TcpStream) {
     let (listener, address) = listener().await;
-    let mut near = dial(relay, Opening::Worker(address)).await;
+    let mut near = dial(relay, RelayRequest::Worker(address)).await;
     say(&mut near, "hello").await;
     let (mut far, _) = listener.accept().await.unwrap();
     hears(&mut far, "hello").await;
@@ -84,7 +84,7 @@ async fn what_is_cut_waits_without_a_word_and_arrives_afterwards() {
     say(&mut near, "waits").await;
     say(&mut far, "too").await;
     // Others are not meant. What passes here was said later.
-    let mut other = dial(address, Opening::Coordinator(at.into())).await;
+    let mut other = dial(address, RelayRequest::Coordinator(at.into())).await;
     say(&mut other, "passes").await;
     let (mut coordinator, _) = coordinators.accept().await.unwrap();
     hears(&mut coordinator, "passes").await;
@@ -102,12 +102,12 @@ async fn who_gives_up_while_cut_off_was_never_there() {
     let (relay, address) = start().await;
     let (listener, at) = listener().await;
     cut_workers_off(&relay);
-    let mut gives_up = dial(address, Opening::Worker(at)).await;
+    let mut gives_up = dial(address, RelayRequest::Worker(at)).await;
     say(&mut gives_up, "hello?").await;
     gives_up.shutdown().await.unwrap();
     hears_the_end(&mut gives_up).await;
     relay.change(|links| *links = Links::default());
-    let mut next = dial(address, Opening::Worker(at)).await;
+    let mut next = dial(address, RelayRequest::Worker(at)).await;
     say(&mut next, "hello").await;
     let (mut first, _) = listener.accept().await.unwrap();
     hears(&mut first, "hello").await;
@@ -117,7 +117,7 @@ async fn who_gives_up_while_cut_off_was_never_there() {
 async fn worker_is_reached_at_its_door_as_long_as_it_lives() {
     let (relay, address) = start().await;
     let (worker, inside) = listener().await;
-    let mut door = dial(address, Opening::Door(inside)).await;
+    let mut door = dial(address, RelayRequest::Listen(inside)).await;
     let mut port = String::new();
     while !port.ends_with('\n') {
         port.push(char::from(door.read_u8().await.unwrap()));
@@ -130,7 +130,7 @@ async fn worker_is_reached_at_its_door_as_long_as_it_lives() {
 
     // Another worker of this node reaches it also when nobody else does.
     cut_workers_off(&relay);
-    let mut own = dial(address, Opening::Worker(outside)).await;
+    let mut own = dial(address, RelayRequest::Worker(outside)).await;
     say(&mut own, "from inside").await;
     let (mut heard, _) = worker.accept().await.unwrap();
     hears(&mut heard, "from inside").await;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use convoy_common::spec::DataLayout;
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 
 use super::{Request, paired, takes_only_classes};
 use crate::files::{self, Files, audit};
@@ -22,7 +22,10 @@ use crate::images::unsupported::explain;
 const THREADS: usize = 8;
 
 pub(crate) fn recognise(survey: &Survey<'_>) -> Vec<Part> {
-    let has_class = survey.task.fields().any(|field| field.kind == Kind::Class);
+    let has_class = survey
+        .task
+        .fields()
+        .any(|field| field.kind == FieldKind::Class);
     if !has_class || !takes_only_classes(survey.task) {
         return Vec::new();
     }

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::DataLayout;
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use self::file::{Category, Coco, Crowd, Object, Outline, Presence, Rotation, Segmentation};
@@ -204,7 +204,10 @@ fn samples<S: Outline>(
 
 /// For a class, annotations without a box are of the whole image, as in iNaturalist.
 fn annotation(unit: Unit, mut objects: Vec<Annotated>, request: &Request<'_>) -> Annotation {
-    let has_class = request.task.fields().any(|field| field.kind == Kind::Class);
+    let has_class = request
+        .task
+        .fields()
+        .any(|field| field.kind == FieldKind::Class);
     let is_tag =
         |object: &mut Annotated| has_class && object.edges.is_none() && object.shapes.is_empty();
     let tags = objects

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
-use convoy_common::task::{Field, Kind};
+use convoy_common::task::{Field, FieldKind};
 
 use super::table::columns::check_whole;
 use super::{Request, is_mask, labelme, main_target, names_of, voc, yolo};
@@ -109,7 +109,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
         yolo_folders: BTreeSet::new(),
         folders: HashMap::new(),
     };
-    let mut is_found = Vec::from_iter(task.fields().map(|field| field.kind == Kind::View));
+    let mut is_found = Vec::from_iter(task.fields().map(|field| field.kind == FieldKind::View));
     for set in &sets {
         let columns = task.fields().map(|field| reader.files_of(set, field));
         let columns: Vec<Vec<Option<PathBuf>>> = columns.collect::<Result<_, _>>()?;
@@ -142,7 +142,7 @@ pub(crate) fn read(request: &Request<'_>) -> Result<SampleList, ImagesError> {
 
 fn class_names(request: &Request<'_>, root: &Path) -> Result<Vec<String>, ImagesError> {
     let mut fields = request.task.fields();
-    let has_boxes = fields.any(|field| matches!(field.kind, Kind::Boxes { .. }));
+    let has_boxes = fields.any(|field| matches!(field.kind, FieldKind::Boxes { .. }));
     let configs = ["data.yaml", "../data.yaml"].iter().filter(|_| has_boxes);
     let own = yolo::is_config(request.path).then(|| request.path.to_path_buf());
     let beside = CLASS_NAMES
@@ -255,7 +255,7 @@ impl<'a> Reader<'a> {
                     (None, kind) if are_yolo[number] && self.gives_objects(kind) => yolo::empty()
                         .cell(kind, &image)
                         .map_err(|reason| unusable(&image, reason))?,
-                    (None, Kind::Text { .. }) if number < task.inputs.len() => Cell::Values {
+                    (None, FieldKind::Text { .. }) if number < task.inputs.len() => Cell::Values {
                         values: Vec::new(),
                         padding: 0.0,
                     },
@@ -275,12 +275,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Whether a `.txt` file for this kind lists objects, and is not the value itself.
-    fn gives_objects(&self, kind: &Kind) -> bool {
+    fn gives_objects(&self, kind: &FieldKind) -> bool {
         let is_yolo = self.request.spec.layout == Some(DataLayout::Yolo);
-        is_mask(kind) || matches!(kind, Kind::Boxes { .. }) || (is_yolo && *kind == Kind::Classes)
+        is_mask(kind)
+            || matches!(kind, FieldKind::Boxes { .. })
+            || (is_yolo && *kind == FieldKind::Classes)
     }
 
-    fn cell(&mut self, file: &Path, kind: &Kind) -> Result<Cell, ImagesError> {
+    fn cell(&mut self, file: &Path, kind: &FieldKind) -> Result<Cell, ImagesError> {
         let name = file.strip_prefix(&self.list.folder).unwrap_or(file);
         if !has_extension(file, &["txt"]) || self.gives_objects(kind) {
             if has_extension(file, &["txt"]) && files::audit::is_active() {
@@ -309,12 +311,12 @@ impl<'a> Reader<'a> {
 pub(crate) fn cell(
     path: &Path,
     name: PathBuf,
-    kind: &Kind,
+    kind: &FieldKind,
     keys: &LabelsSpec,
     labels: &mut Labels,
 ) -> Result<Cell, ImagesError> {
     let has_objects =
-        matches!(kind, Kind::Boxes { .. }) || has_extension(path, &["txt", "xml", "json"]);
+        matches!(kind, FieldKind::Boxes { .. }) || has_extension(path, &["txt", "xml", "json"]);
     if !has_objects {
         return Ok(Cell::File(name));
     }
@@ -355,17 +357,24 @@ fn is_image_file(extensions: &[&str]) -> bool {
 }
 
 /// Of the files that hold a kind, the likeliest first.
-fn extensions(kind: &Kind, layout: Option<DataLayout>) -> &'static [&'static str] {
-    let is_of_objects = is_mask(kind) || matches!(kind, Kind::Boxes { .. } | Kind::Classes);
+fn extensions(kind: &FieldKind, layout: Option<DataLayout>) -> &'static [&'static str] {
+    let is_of_objects =
+        is_mask(kind) || matches!(kind, FieldKind::Boxes { .. } | FieldKind::Classes);
     match (kind, layout) {
-        (Kind::View, _) => &[],
-        (_, Some(DataLayout::Labelme)) if is_of_objects || *kind == Kind::Class => &["json"],
+        (FieldKind::View, _) => &[],
+        (_, Some(DataLayout::Labelme)) if is_of_objects || *kind == FieldKind::Class => &["json"],
         (_, Some(DataLayout::Yolo)) if is_of_objects => &["txt"],
-        (Kind::Boxes { .. } | Kind::Classes, Some(DataLayout::Voc)) => &["xml"],
-        (Kind::Mask { .. } | Kind::Instances { .. } | Kind::Image, _) => {
+        (FieldKind::Boxes { .. } | FieldKind::Classes, Some(DataLayout::Voc)) => &["xml"],
+        (FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Image, _) => {
             &["png", "jpg", "jpeg", "webp", "bmp", "tif", "tiff", "gif"]
         }
-        (Kind::Boxes { .. }, _) => &["txt", "xml"],
-        (Kind::Class | Kind::Classes | Kind::Text { .. } | Kind::Numbers { .. }, _) => &["txt"],
+        (FieldKind::Boxes { .. }, _) => &["txt", "xml"],
+        (
+            FieldKind::Class
+            | FieldKind::Classes
+            | FieldKind::Text { .. }
+            | FieldKind::Numbers { .. },
+            _,
+        ) => &["txt"],
     }
 }

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::path::{Path, PathBuf};
 
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 use serde_json::Value;
 
 use self::columns::Column;
@@ -161,7 +161,7 @@ impl Reader<'_> {
             .map(|name| column_name(name))
             .take(profile::COLUMNS_TRIED);
         let unused = Vec::from_iter(unused.filter(|name| is_checked && !used.contains(name)));
-        let are_tags = |kind: &Kind| matches!(kind, Kind::Classes | Kind::View);
+        let are_tags = |kind: &FieldKind| matches!(kind, FieldKind::Classes | FieldKind::View);
         let merges = columns.iter().any(Column::has_row_for_each_object)
             || (request.is_declared() && task.fields().all(|field| are_tags(&field.kind)));
         self.list.labels.file = path.to_path_buf();

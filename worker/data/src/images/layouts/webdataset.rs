@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use convoy_common::document::text_of;
+use convoy_common::document::decode_text;
 use convoy_common::spec::DataLayout;
 use serde_json::Value;
 use tar::{Builder, Header};
@@ -149,7 +149,7 @@ fn names_beside(archive: &Path) -> Result<Vec<String>, ImagesError> {
         path: file.clone(),
         source,
     })?;
-    let text = text_of(&bytes, &file.display().to_string())?;
+    let text = decode_text(&bytes, &file.display().to_string())?;
     // Some web servers answer with a page for every file that they don't have.
     let first = text
         .trim_start()

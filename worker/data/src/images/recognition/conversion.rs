@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use convoy_common::spec::{ImagesSpec, PixelsSpec};
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{FieldKind, Task};
 
 use crate::images::class_list::ClassList;
 use crate::images::contents::{Contents, spread};
@@ -44,7 +44,7 @@ pub(super) fn suggest(
         *spec.pixels = pixels(&contents, channels.unwrap_or(3), notes);
     }
     let ignore = task.fields().find_map(|field| {
-        let Kind::Mask { ignore } = field.kind else {
+        let FieldKind::Mask { ignore } = field.kind else {
             return None;
         };
         Some(ignore)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec, TaskName};
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{FieldKind, Task};
 
 use super::names::Role;
 use super::survey::{MAX_EXAMPLES, Survey};
@@ -105,21 +105,22 @@ impl Content {
 
     /// If `is_all`, no other file can give the fields beside the main target.
     pub(crate) fn fit(self, task: &Task, is_all: bool) -> Fit {
-        let gives = |kind: &Kind| match kind {
+        let gives = |kind: &FieldKind| match kind {
             _ if is_mask(kind) => self.has_masks,
-            Kind::Boxes { .. } => self.has_boxes,
-            Kind::Class => self.has_tags,
-            Kind::Classes => self.has_tags || self.has_boxes,
-            Kind::View => true,
-            Kind::Mask { .. }
-            | Kind::Instances { .. }
-            | Kind::Text { .. }
-            | Kind::Numbers { .. }
-            | Kind::Image => false,
+            FieldKind::Boxes { .. } => self.has_boxes,
+            FieldKind::Class => self.has_tags,
+            FieldKind::Classes => self.has_tags || self.has_boxes,
+            FieldKind::View => true,
+            FieldKind::Mask { .. }
+            | FieldKind::Instances { .. }
+            | FieldKind::Text { .. }
+            | FieldKind::Numbers { .. }
+            | FieldKind::Image => false,
         };
-        let main = main_target(task).filter(|main| main.kind != Kind::View && gives(&main.kind));
+        let main =
+            main_target(task).filter(|main| main.kind != FieldKind::View && gives(&main.kind));
         match main.filter(|_| !is_all || task.fields().all(|field| gives(&field.kind))) {
-            Some(main) if main.kind == Kind::Classes && !self.has_tags => Fit::Guessed,
+            Some(main) if main.kind == FieldKind::Classes && !self.has_tags => Fit::Guessed,
             Some(_) => Fit::Named,
             None => Fit::OtherTask(match (self.has_boxes, self.has_masks) {
                 (true, true) => LabelKind::BoxesAndMasks,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 
 use super::boxes::{self, Object, Unit};
 use super::cells::Cell;
@@ -62,10 +62,10 @@ impl Annotation {
     }
 
     /// `image` is named in notes.
-    pub(crate) fn cell(&self, kind: &Kind, image: &Path) -> Result<Cell, String> {
+    pub(crate) fn cell(&self, kind: &FieldKind, image: &Path) -> Result<Cell, String> {
         Ok(match kind {
-            Kind::View => Cell::Missing,
-            Kind::Class => match self.tags[..] {
+            FieldKind::View => Cell::Missing,
+            FieldKind::Class => match self.tags[..] {
                 [] => Cell::Missing,
                 [label] => Cell::Class(label),
                 [..] => {
@@ -75,14 +75,16 @@ impl Annotation {
                     ));
                 }
             },
-            Kind::Classes => {
+            FieldKind::Classes => {
                 let objects = self.objects.iter().map(|object| &object.label);
                 let labels = self.tags.iter().chain(objects);
                 Cell::Classes(labels.map(|label| (*label, 1.0)).collect())
             }
-            Kind::Boxes { .. } => Cell::Boxes(boxes::checked(self.boxes(image))?),
-            Kind::Mask { .. } | Kind::Instances { .. } => Cell::Regions(self.regions(image).into()),
-            Kind::Text { .. } | Kind::Numbers { .. } | Kind::Image => {
+            FieldKind::Boxes { .. } => Cell::Boxes(boxes::checked(self.boxes(image))?),
+            FieldKind::Mask { .. } | FieldKind::Instances { .. } => {
+                Cell::Regions(self.regions(image).into())
+            }
+            FieldKind::Text { .. } | FieldKind::Numbers { .. } | FieldKind::Image => {
                 let reason = "annotation files give classes, boxes and masks; list the samples in a table, with a column for it";
                 return Err(reason.to_owned());
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::limits::MAX_CLASSES;
-use convoy_common::task::{Field, Kind, Task};
+use convoy_common::task::{Field, FieldKind, Task};
 
 use super::SampleList;
 use super::cells::{Cell, whole};
@@ -26,7 +26,7 @@ pub(crate) fn assign(
     task: &Task,
     known: Option<&[String]>,
 ) -> Result<Vec<String>, ImagesError> {
-    let is_mask = |kind: &Kind| matches!(kind, Kind::Mask { .. });
+    let is_mask = |kind: &FieldKind| matches!(kind, FieldKind::Mask { .. });
     let mut cells = task.fields().cycle().zip(&list.cells);
     let has_background =
         cells.any(|(field, cell)| is_mask(&field.kind) && matches!(cell, Cell::Regions(_)));
@@ -85,7 +85,7 @@ fn of_masks(mut names: Vec<String>, task: &Task, is_declared: bool) -> Vec<Strin
 /// Instances are numbered within their image, so their labels are no classes.
 fn each_label(list: &mut SampleList, task: &Task, visit: &mut dyn FnMut(&mut u32)) {
     for (field, cell) in task.fields().cycle().zip(&mut list.cells) {
-        if !matches!(field.kind, Kind::Instances { .. }) {
+        if !matches!(field.kind, FieldKind::Instances { .. }) {
             cell.each_label(visit);
         }
     }
@@ -110,7 +110,10 @@ impl Classes {
         let has_classes = task.fields().any(|field| {
             matches!(
                 field.kind,
-                Kind::Class | Kind::Classes | Kind::Boxes { .. } | Kind::Mask { .. }
+                FieldKind::Class
+                    | FieldKind::Classes
+                    | FieldKind::Boxes { .. }
+                    | FieldKind::Mask { .. }
             )
         });
         let labels = list.labels.texts().filter(|_| has_classes);
@@ -121,7 +124,7 @@ impl Classes {
             // A list may end with a name for the pixels that are ignored.
             let ignore = u16::try_from(own.len() - 1).ok();
             let is_ignored =
-                |field: &Field| ignore.is_some() && field.kind == Kind::Mask { ignore };
+                |field: &Field| ignore.is_some() && field.kind == FieldKind::Mask { ignore };
             let fits = own.len() - 1 == task.classes as usize && task.fields().any(is_ignored);
             own.truncate(if fits { own.len() - 1 } else { 0 });
         }

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use convoy_common::task::{Kind, MISSING};
+use convoy_common::task::{FieldKind, MISSING};
 
 use super::boxes::{Unit, around};
 
@@ -227,7 +227,7 @@ impl Regions {
     pub(crate) fn draw(
         &self,
         (width, height): (u32, u32),
-        kind: &Kind,
+        kind: &FieldKind,
     ) -> Result<Vec<f32>, String> {
         let scales = self.unit.scales([width, height].map(f64::from))?;
         let (width, height) = (width as usize, height as usize);
@@ -237,7 +237,7 @@ impl Regions {
             height,
             scales,
         };
-        let are_instances = matches!(kind, Kind::Instances { .. });
+        let are_instances = matches!(kind, FieldKind::Instances { .. });
         let is_ignored =
             |region: &&Region| region.class.is_none() || (are_instances && region.is_crowd);
         let ignored = self.regions.iter().filter(is_ignored);

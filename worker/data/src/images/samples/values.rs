@@ -1,7 +1,7 @@
 //! From what is written in a cell, or in a text file beside an image, to an input or target.
 
 use convoy_common::spec::{BoxFormat, DecimalMark, LabelsSpec};
-use convoy_common::task::{Kind, MISSING, encode};
+use convoy_common::task::{FieldKind, MISSING, encode};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -26,19 +26,19 @@ pub(crate) struct ValueReader<'a> {
 }
 
 impl ValueReader<'_> {
-    pub(crate) fn cell(&mut self, value: &Value, kind: &Kind) -> Result<Cell, String> {
+    pub(crate) fn cell(&mut self, value: &Value, kind: &FieldKind) -> Result<Cell, String> {
         if value.is_null() {
             return Ok(Cell::Missing);
         }
         Ok(match kind {
-            Kind::View => Cell::Missing,
-            Kind::Class => Cell::Class(self.label(value)?),
-            Kind::Classes => Cell::Classes(self.classes(value)?),
-            Kind::Image => Cell::File(self.files.find(&text(value)?)?),
-            Kind::Mask { .. } | Kind::Instances { .. } | Kind::Boxes { .. } => {
+            FieldKind::View => Cell::Missing,
+            FieldKind::Class => Cell::Class(self.label(value)?),
+            FieldKind::Classes => Cell::Classes(self.classes(value)?),
+            FieldKind::Image => Cell::File(self.files.find(&text(value)?)?),
+            FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Boxes { .. } => {
                 self.objects(value, kind)?
             }
-            Kind::Text { length, alphabet } => {
+            FieldKind::Text { length, alphabet } => {
                 let values = encode(&text(value)?, alphabet.as_deref());
                 let values = values.map_err(|symbol| format!("{symbol:?} is not in the network's \"alphabet\"; add it, and export the network again"))?;
                 let unit = alphabet.as_ref().map_or("bytes", |_| "characters");
@@ -48,7 +48,7 @@ impl ValueReader<'_> {
                     padding: 0.0,
                 }
             }
-            Kind::Numbers { length } => {
+            FieldKind::Numbers { length } => {
                 let values = self.numbers(value, *length)?;
                 check_length(values.len(), *length, "numbers")?;
                 Cell::Values {
@@ -64,7 +64,7 @@ impl ValueReader<'_> {
     }
 
     /// Of JSON, also as text in a cell, or of the file that the cell names.
-    fn objects(&mut self, value: &Value, kind: &Kind) -> Result<Cell, String> {
+    fn objects(&mut self, value: &Value, kind: &FieldKind) -> Result<Cell, String> {
         if let Some(objects) = Objects::new(value, &Value::Null) {
             return self.listed(&objects, kind);
         }
@@ -109,7 +109,7 @@ impl ValueReader<'_> {
         ))
     }
 
-    pub(crate) fn listed(&mut self, objects: &Objects, kind: &Kind) -> Result<Cell, String> {
+    pub(crate) fn listed(&mut self, objects: &Objects, kind: &FieldKind) -> Result<Cell, String> {
         rotation::check(&objects.0, &self.labels.file);
         let (boxes, unnamed) = (objects.boxes().unwrap_or_default(), Value::from(OBJECT));
         let classes = objects.list(&CLASS_KEYS).unwrap_or_else(|| {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use convoy_common::spec::{MasksSpec, OnBroken};
-use convoy_common::task::{Kind, Task};
+use convoy_common::task::{FieldKind, Task};
 use image::RgbImage;
 
 use super::masks;
@@ -110,7 +110,7 @@ impl TaskDataset {
         };
         let (pixels, placement) = see()?;
         let cells = self.task.fields().zip(self.samples.cells(index));
-        let fields = cells.map(|(field, cell)| match field.kind == Kind::View {
+        let fields = cells.map(|(field, cell)| match field.kind == FieldKind::View {
             true => Ok(self.normalised(&see()?.0)),
             false => self.values(index, &field.kind, cell, &placement),
         });
@@ -133,13 +133,13 @@ impl TaskDataset {
     pub(super) fn values(
         &self,
         index: usize,
-        kind: &Kind,
+        kind: &FieldKind,
         cell: &Cell,
         placement: &Placement,
     ) -> Result<Vec<f32>, ImagesError> {
-        let count = self.task.values(kind);
+        let count = self.task.value_count(kind);
         Ok(match cell {
-            Cell::Missing => vec![kind.missing(); count],
+            Cell::Missing => vec![kind.missing_value(); count],
             Cell::Class(label) => vec![*label as f32],
             Cell::Classes(labels) => {
                 let mut values = vec![0.0; count];
@@ -163,7 +163,7 @@ impl TaskDataset {
             Cell::File(name) => {
                 let path = self.samples.folder.join(name);
                 let bytes = decode::read(&path);
-                if *kind == Kind::Image {
+                if *kind == FieldKind::Image {
                     let see = |bytes: &[u8]| {
                         self.view
                             .beside(&self.view.decode(bytes, Purpose::Original)?, placement)
@@ -186,13 +186,13 @@ impl TaskDataset {
 
     /// Black, with inputs of zeros and without any target.
     fn left_out(&self) -> Sample<'_> {
-        let all = |kind, value| vec![value; self.task.values(kind)];
+        let all = |kind, value| vec![value; self.task.value_count(kind)];
         let inputs = self.task.inputs.iter().map(|field| all(&field.kind, 0.0));
         let targets = self
             .task
             .targets
             .iter()
-            .map(|field| all(&field.kind, field.kind.missing()));
+            .map(|field| all(&field.kind, field.kind.missing_value()));
         Sample {
             pixels: vec![0; self.shape().values()].into(),
             label: None,

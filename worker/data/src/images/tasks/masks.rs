@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use convoy_common::spec::{Colour, MasksSpec};
-use convoy_common::task::{Field, Kind, MISSING, Task};
+use convoy_common::task::{Field, FieldKind, MISSING, Task};
 
 use super::samples::Samples;
 use crate::files::audit;
@@ -32,15 +32,15 @@ pub(super) const WHITE: u16 = 255;
 pub(super) fn values(
     bytes: &[u8],
     image: (u32, u32),
-    kind: &Kind,
+    kind: &FieldKind,
     task: &Task,
     spec: &MasksSpec,
 ) -> Result<Vec<f32>, Defect> {
     let file = MaskFile::decode(bytes).map_err(Defect::Mask)?;
     let plain = MasksSpec::default();
-    let (ignore, classes, spec) = if let Kind::Mask { ignore } = kind {
+    let (ignore, classes, spec) = if let FieldKind::Mask { ignore } = kind {
         (*ignore, task.classes, spec)
-    } else if let Kind::Instances { ignore } = kind {
+    } else if let FieldKind::Instances { ignore } = kind {
         (*ignore, u32::MAX, &plain)
     } else {
         unreachable!("only masks and instances are read as masks")
@@ -237,7 +237,7 @@ pub(super) fn check(samples: &Samples, task: &Task, spec: &MasksSpec) -> Result<
     let named = spec.palette.len().max(spec.levels.len());
     let named = if spec.threshold.is_some() { 2 } else { named };
     for (index, Field { name, kind }) in task.fields().enumerate() {
-        let Kind::Mask { ignore } = kind else {
+        let FieldKind::Mask { ignore } = kind else {
             continue;
         };
         if named > task.classes as usize {

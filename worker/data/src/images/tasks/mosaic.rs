@@ -1,7 +1,7 @@
 //! A training sample that is put together from four, with their boxes and masks.
 
 use convoy_common::spec::OnBroken;
-use convoy_common::task::{BOX_VALUES, Kind, MISSING};
+use convoy_common::task::{BOX_VALUES, FieldKind, MISSING};
 
 use super::TaskDataset;
 use crate::dataset::{Dataset, Flaws, Sample};
@@ -48,16 +48,16 @@ impl TaskDataset {
             });
             let tiles: Vec<_> = tiles.collect::<Result<_, _>>()?;
             fields.push(match field.kind {
-                Kind::Boxes { length, .. } => joined_boxes(&tiles, length),
-                Kind::Mask { .. } => tiles.into_iter().reduce(joined_masks),
+                FieldKind::Boxes { length, .. } => joined_boxes(&tiles, length),
+                FieldKind::Mask { .. } => tiles.into_iter().reduce(joined_masks),
                 // `Task::check_spec` refuses mosaics for these.
-                Kind::Class
-                | Kind::Classes
-                | Kind::Instances { .. }
-                | Kind::Text { .. }
-                | Kind::Numbers { .. }
-                | Kind::Image
-                | Kind::View => None,
+                FieldKind::Class
+                | FieldKind::Classes
+                | FieldKind::Instances { .. }
+                | FieldKind::Text { .. }
+                | FieldKind::Numbers { .. }
+                | FieldKind::Image
+                | FieldKind::View => None,
             });
         }
         let fields: Option<_> = fields.into_iter().collect();

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use convoy_common::task::{Field, Kind, Task};
+use convoy_common::task::{Field, FieldKind, Task};
 
 use crate::batch::Split;
 use crate::images::error::{ImagesError, listed, unusable};
@@ -46,7 +46,7 @@ impl Samples {
         }
         let fields = task.fields().count();
         for (index, (field, cell)) in task.fields().cycle().zip(&list.cells).enumerate() {
-            if let (Kind::Boxes { length, .. }, Cell::Boxes(boxes)) = (&field.kind, cell) {
+            if let (FieldKind::Boxes { length, .. }, Cell::Boxes(boxes)) = (&field.kind, cell) {
                 check_length(boxes.len(), *length, "boxes").map_err(|reason| {
                     let image = list.files.path(index / fields);
                     let reason = match task.is_built_in {
@@ -92,7 +92,10 @@ impl Samples {
             let mut targets = self.cells(index)[task.inputs.len()..].iter();
             targets.all(|cell| matches!(cell, Cell::Missing))
         };
-        let has_targets = task.targets.iter().all(|field| field.kind != Kind::View);
+        let has_targets = task
+            .targets
+            .iter()
+            .all(|field| field.kind != FieldKind::View);
         has_targets && !task.targets.is_empty() && (0..self.files.len()).all(lacks)
     }
 
@@ -113,7 +116,7 @@ impl Samples {
         for (field, Field { name, .. }) in task
             .fields()
             .enumerate()
-            .filter(|(_, field)| field.kind != Kind::View)
+            .filter(|(_, field)| field.kind != FieldKind::View)
         {
             notes.push((
                 count(field, Cell::has_gaps),

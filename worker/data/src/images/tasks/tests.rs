@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use convoy_common::ids::StepIndex;
 use convoy_common::spec::ImagesSpec;
-use convoy_common::task::{Kind, MISSING};
+use convoy_common::task::{FieldKind, MISSING};
 use image::{GrayImage, Luma, Rgb, RgbImage};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -264,7 +264,7 @@ fn mask_with_a_palette_gives_its_indexes() {
     let values = masks::values(
         &bytes,
         (3, 1),
-        &Kind::Mask { ignore: None },
+        &FieldKind::Mask { ignore: None },
         &Task {
             classes: 3,
             ..Task::default()

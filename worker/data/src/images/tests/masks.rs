@@ -1,7 +1,7 @@
 //! Masks as people have them, and the keys that read them.
 
 use convoy_common::spec::{MasksSpec, Stem, TaskName};
-use convoy_common::task::{Field, Kind, MISSING};
+use convoy_common::task::{Field, FieldKind, MISSING};
 use convoy_common::trained::TrainedModel;
 use image::{GrayImage, Luma, RgbImage, Rgba, RgbaImage};
 
@@ -92,7 +92,7 @@ impl Case {
         if !label_map.is_empty() {
             write(folder.path(), "labelmap.txt", label_map.as_bytes());
         }
-        let (name, kind) = ("mask".to_owned(), Kind::Mask { ignore: Some(255) });
+        let (name, kind) = ("mask".to_owned(), FieldKind::Mask { ignore: Some(255) });
         let task = Task {
             images: [3, HEIGHT as usize, WIDTH as usize],
             classes,
@@ -284,7 +284,7 @@ fn list_of_classes_may_end_with_the_ignored_value() {
         |shift| levels(ImageFormat::Png, 1, shift),
         "sky\nroad\ncar\nvoid\n",
     );
-    (case.task.classes, case.task.targets[0].kind) = (3, Kind::Mask { ignore: Some(3) });
+    (case.task.classes, case.task.targets[0].kind) = (3, FieldKind::Mask { ignore: Some(3) });
     let train = open_for(&case.data, None, Some(&case.task)).unwrap().train;
     assert_eq!(train.class_names(), ["sky", "road", "car"]);
 }

@@ -74,7 +74,7 @@ fn exported(folder: &Path, source: &str, side: usize) -> Result<(), String> {
 /// The names of all that differs from PyTorch's step.
 fn differences(folder: &Path, side: usize) -> Vec<String> {
     let file = folder.join("net.graph");
-    let spec = ModelSpec::own(file.clone(), 10);
+    let spec = ModelSpec::from_file(file.clone(), 10);
     let network = from_file(&spec, &file, [3, side, side], Kernels::Libtorch).unwrap();
     let registry = &network.registry;
     let mut step = WeightsFile::open(&folder.join("step.safetensors")).unwrap();
@@ -128,7 +128,7 @@ fn our_own_kernels_give_the_same_up_to_rounding() {
     let images = images.permute([0, 2, 3, 1]).contiguous();
     let images = images.permute([0, 3, 1, 2]);
     let [plain, fused] = [Kernels::Libtorch, Kernels::Convoy].map(|kernels| {
-        let spec = ModelSpec::own(file.clone(), 5);
+        let spec = ModelSpec::from_file(file.clone(), 5);
         let network = from_file(&spec, &file, [3, 24, 24], kernels).unwrap();
         let registry = &network.registry;
         let alone = GENERATOR.lock().unwrap();

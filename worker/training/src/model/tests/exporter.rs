@@ -115,7 +115,7 @@ fn exported_network_computes_the_same_in_both_memory_formats() {
         height: 28,
         width: 28,
     };
-    let spec = ModelSpec::own(folder.path().join("net.graph"), 5);
+    let spec = ModelSpec::from_file(folder.path().join("net.graph"), 5);
     let model = build(&spec, shape, 0).unwrap();
     let channels_last = noise(&[2, 28, 28, 3], Kind::Float).permute([0, 3, 1, 2]);
     let [expected, found] = [channels_last.contiguous(), channels_last]
@@ -154,7 +154,7 @@ fn region_without_autocast_is_exported_and_one_with_it_is_refused() {
         height: 28,
         width: 28,
     };
-    let spec = ModelSpec::own(folder.path().join("net.graph"), 5);
+    let spec = ModelSpec::from_file(folder.path().join("net.graph"), 5);
     let model = build(&spec, shape, 0).unwrap();
     let (images, pass) = (noise(&[2, 1, 28, 28], Kind::Float), Pass::Evaluation);
     let expected = model.backbone(&images, pass).unwrap();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 
 use super::groups::{FileType, Pair, pairs};
 use crate::files;
@@ -149,8 +149,8 @@ fn with_masks(survey: &Survey<'_>, mut part: Part) -> Option<Part> {
         .chain([&pattern])
         .flat_map(|name| words(name))
         .any(|word| ["object", "instance", "instances"].contains(&&*word));
-    let is_of_other_kind =
-        target.is_some_and(|main| matches!(main.kind, Kind::Instances { .. }) != is_of_instances);
+    let is_of_other_kind = target
+        .is_some_and(|main| matches!(main.kind, FieldKind::Instances { .. }) != is_of_instances);
     let is_named = is_usual || marks(&own) + marks(std::slice::from_ref(&pattern)) > of_images;
     part.examples.retain(|file| {
         !file.starts_with(labels)
@@ -211,9 +211,9 @@ fn with_evidence(part: Part) -> Part {
 pub(crate) fn unlabelled(survey: &Survey<'_>) -> Vec<Part> {
     let task = survey.task;
     let has_objects = main_target(task)
-        .is_some_and(|main| is_mask(&main.kind) || matches!(main.kind, Kind::Boxes { .. }));
+        .is_some_and(|main| is_mask(&main.kind) || matches!(main.kind, FieldKind::Boxes { .. }));
     let has_class =
-        takes_only_classes(task) && task.fields().any(|field| field.kind == Kind::Class);
+        takes_only_classes(task) && task.fields().any(|field| field.kind == FieldKind::Class);
     let has_texts = survey
         .others
         .iter()

@@ -1,7 +1,7 @@
 //! Where a table has a field, and what a row says of it.
 
 use convoy_common::spec::{BoxFormat, LabelsSpec, RunOrder};
-use convoy_common::task::{Field, Kind};
+use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
 use crate::files::audit;
@@ -50,7 +50,7 @@ impl Column {
         sheet: &Sheet,
     ) -> Result<Self, ImagesError> {
         let (task, keys) = (request.task, &request.spec.labels);
-        if field.kind == Kind::View {
+        if field.kind == FieldKind::View {
             return Ok(Self::None);
         }
         // Where a file holds its images, the column of the class may have any key.
@@ -88,7 +88,7 @@ impl Column {
             let mut classes = classes.iter();
             classes.all(|name| sheet.find_column(&[name]).is_some())
         };
-        let is_unmarked = field.kind == Kind::Numbers { length: 1 }
+        let is_unmarked = field.kind == FieldKind::Numbers { length: 1 }
             && keys.decimal_mark.is_none()
             && sheet.is_comma_separated();
         match sheet.column(&names, "columns") {
@@ -101,7 +101,9 @@ impl Column {
             }
             Ok(name) if is_unmarked => Ok(Self::Unmarked(name)),
             Ok(name) => Ok(Self::One(name)),
-            Err(_) if field.kind == Kind::Classes && !classes.is_empty() && has_each_class() => {
+            Err(_)
+                if field.kind == FieldKind::Classes && !classes.is_empty() && has_each_class() =>
+            {
                 Ok(Self::EachClass(classes.clone()))
             }
             Err(error) => Err(error),
@@ -109,13 +111,13 @@ impl Column {
     }
 
     fn named(
-        kind: &Kind,
+        kind: &FieldKind,
         written: &[String],
         mut names: Vec<String>,
         keys: &LabelsSpec,
     ) -> Option<Self> {
         let count = names.len();
-        if matches!(kind, Kind::Boxes { .. }) && (count > 1 || keys.box_format.is_some()) {
+        if matches!(kind, FieldKind::Boxes { .. }) && (count > 1 || keys.box_format.is_some()) {
             let class = matches!(count, 2 | 5).then(|| names.remove(0));
             return matches!(names.len(), 1 | 4).then_some(Self::Box {
                 class,
@@ -128,8 +130,8 @@ impl Column {
         }
         match (count, kind) {
             (1, _) => names.pop().map(Self::One),
-            (2.., Kind::Class | Kind::Classes) => Some(Self::EachClass(written.to_vec())),
-            (2.., Kind::Numbers { .. }) => Some(Self::Numbers(names)),
+            (2.., FieldKind::Class | FieldKind::Classes) => Some(Self::EachClass(written.to_vec())),
+            (2.., FieldKind::Numbers { .. }) => Some(Self::Numbers(names)),
             _ => None,
         }
     }
@@ -169,7 +171,7 @@ impl Column {
     pub(super) fn cell(
         &self,
         row: &Value,
-        kind: &Kind,
+        kind: &FieldKind,
         is_input: bool,
         reader: &mut ValueReader<'_>,
     ) -> Result<Cell, String> {
@@ -177,7 +179,7 @@ impl Column {
             Self::None => return Ok(Cell::Missing),
             Self::Verbatim(name) => Cell::Class(reader.labels.add(&verbatim(row, name)?)),
             Self::One(name)
-                if row[name].is_null() && is_input && matches!(kind, Kind::Text { .. }) =>
+                if row[name].is_null() && is_input && matches!(kind, FieldKind::Text { .. }) =>
             {
                 reader.cell(&"".into(), kind)?
             }
@@ -186,7 +188,7 @@ impl Column {
                 check_thousands(&row[name])?;
                 reader.cell(&row[name], kind)?
             }
-            Self::EachClass(names) if *kind == Kind::Class => one_hot(row, names, reader)?,
+            Self::EachClass(names) if *kind == FieldKind::Class => one_hot(row, names, reader)?,
             Self::EachClass(names) => {
                 let mark = |name: &String| (name.clone(), row[column_name(name)].clone());
                 reader.cell(&names.iter().map(mark).collect(), kind)?
@@ -221,8 +223,8 @@ impl Column {
     }
 }
 
-pub(crate) fn check_whole(cell: &Cell, kind: &Kind, is_input: bool) -> Result<(), String> {
-    let is_needed = *kind != Kind::View && (is_input || *kind == Kind::Image);
+pub(crate) fn check_whole(cell: &Cell, kind: &FieldKind, is_input: bool) -> Result<(), String> {
+    let is_needed = *kind != FieldKind::View && (is_input || *kind == FieldKind::Image);
     if is_needed && matches!(cell, Cell::Missing) {
         return Err("it is missing, and inputs and images are needed for every sample".to_owned());
     }
@@ -277,7 +279,7 @@ fn objects(
     row: &Value,
     class: Option<&str>,
     object: Option<impl FnOnce(u32) -> Annotated>,
-    kind: &Kind,
+    kind: &FieldKind,
     reader: &mut ValueReader<'_>,
 ) -> Result<Cell, String> {
     let mut objects = Vec::new();

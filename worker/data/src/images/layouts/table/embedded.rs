@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 use serde_json::Value;
 
 use super::columns::Column;
@@ -42,7 +42,7 @@ pub(super) fn prepare(
 ) -> Result<(), ImagesError> {
     let (images, mut used) = (&sheet.types.images, Vec::from_iter(image_column.cloned()));
     for (field, column) in request.task.fields().zip(columns) {
-        let is_class = matches!(field.kind, Kind::Class | Kind::Classes);
+        let is_class = matches!(field.kind, FieldKind::Class | FieldKind::Classes);
         if let Some(name) = column
             .name()
             .filter(|name| is_class && images.contains(name))

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use convoy_common::spec::LabelsSpec;
-use convoy_common::task::{Field, Kind};
+use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
 use super::notation::notation;
@@ -50,7 +50,7 @@ pub(super) fn readings(
         return vec![(keys.clone(), Fit::OtherTask(content))];
     }
     let mut readings = vec![(keys.clone(), Fit::Named)];
-    for field in task.fields().filter(|field| field.kind != Kind::View) {
+    for field in task.fields().filter(|field| field.kind != FieldKind::View) {
         let extended = |(keys, fit): &(LabelsSpec, Fit)| {
             let with = |guess: Guess| {
                 let mut keys = keys.clone();
@@ -92,7 +92,7 @@ pub(super) fn readings(
 
 /// What the table holds, if a network that takes one class for each image would misread it.
 fn other_task(survey: &Survey<'_>, table: &Profile, keys: &LabelsSpec) -> Option<LabelKind> {
-    main_target(survey.task).filter(|target| target.kind == Kind::Class)?;
+    main_target(survey.task).filter(|target| target.kind == FieldKind::Class)?;
     let images = table.distinct(keys.image_column.as_ref()?).len();
     let repeats = images < table.rows.len();
     // Without a header the class follows the name, as in Tiny ImageNet.
@@ -201,7 +201,7 @@ fn by_name<'t>(
     is_main: bool,
 ) -> Option<&'t String> {
     let mut names = names_of(field, survey.task);
-    if matches!(field.kind, Kind::Class | Kind::Classes) && is_main {
+    if matches!(field.kind, FieldKind::Class | FieldKind::Classes) && is_main {
         names.extend(
             LABELS
                 .iter()
@@ -215,21 +215,21 @@ fn by_name<'t>(
 /// The columns of a table with a row for each box or region, that of the class first.
 fn of_objects(table: &Profile, field: &Field, free: &[&String]) -> Option<Vec<String>> {
     let own = match field.kind {
-        Kind::Boxes { .. } => table.box_columns()?.0,
-        Kind::Mask { .. } | Kind::Instances { .. } => vec![table.runs_column()?.clone()],
-        Kind::Class
-        | Kind::Classes
-        | Kind::Text { .. }
-        | Kind::Numbers { .. }
-        | Kind::Image
-        | Kind::View => return None,
+        FieldKind::Boxes { .. } => table.box_columns()?.0,
+        FieldKind::Mask { .. } | FieldKind::Instances { .. } => vec![table.runs_column()?.clone()],
+        FieldKind::Class
+        | FieldKind::Classes
+        | FieldKind::Text { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => return None,
     };
     let texts = free
         .iter()
         .copied()
         .filter(|one| !own.contains(one) && !table.is_numeric(one));
     let texts = Vec::from_iter(
-        texts.filter(|one| column_name(one) != "source" && may_hold(table, one, &Kind::Class)),
+        texts.filter(|one| column_name(one) != "source" && may_hold(table, one, &FieldKind::Class)),
     );
     let class = table
         .find(&LABELS)
@@ -242,7 +242,7 @@ fn of_objects(table: &Profile, field: &Field, free: &[&String]) -> Option<Vec<St
 
 fn in_several_columns<'t>(
     table: &Profile,
-    kind: &Kind,
+    kind: &FieldKind,
     free: &[&'t String],
 ) -> Option<Vec<&'t String>> {
     let those = |is_so: &dyn Fn(&str) -> bool| {
@@ -250,24 +250,24 @@ fn in_several_columns<'t>(
     };
     let is_uncertain = |cell: &Value| is_mark(cell) || number(cell, None) == Ok(-1.0);
     let columns = match kind {
-        Kind::Class => {
+        FieldKind::Class => {
             Some(those(&|one| table.all(one, is_mark))).filter(|all| is_one_hot(table, all))
         }
-        Kind::Classes => Some(those(&|one| table.all(one, is_uncertain))),
-        Kind::Numbers { length } => {
+        FieldKind::Classes => Some(those(&|one| table.all(one, is_uncertain))),
+        FieldKind::Numbers { length } => {
             Some(those(&|one| table.is_numeric(one))).filter(|all| all.len() == *length)
         }
-        Kind::Mask { .. }
-        | Kind::Instances { .. }
-        | Kind::Boxes { .. }
-        | Kind::Text { .. }
-        | Kind::Image
-        | Kind::View => None,
+        FieldKind::Mask { .. }
+        | FieldKind::Instances { .. }
+        | FieldKind::Boxes { .. }
+        | FieldKind::Text { .. }
+        | FieldKind::Image
+        | FieldKind::View => None,
     };
     columns.filter(|columns| columns.len() > 1)
 }
 
-pub(super) fn may_hold(table: &Profile, column: &str, kind: &Kind) -> bool {
+pub(super) fn may_hold(table: &Profile, column: &str, kind: &FieldKind) -> bool {
     let is_file = |extensions: &'static [&str]| {
         move |cell: &Value| {
             let name = Path::new(cell.as_str().unwrap_or_default());
@@ -283,16 +283,17 @@ pub(super) fn may_hold(table: &Profile, column: &str, kind: &Kind) -> bool {
     let (different, rows) = (table.distinct(column).len(), table.rows.len());
     let is_id = ["id", "idx"].contains(&&*column_name(column));
     match kind {
-        Kind::Class => (2..=(3 * rows / 4).max(2)).contains(&different) && !is_id,
-        Kind::Classes => {
+        FieldKind::Class => (2..=(3 * rows / 4).max(2)).contains(&different) && !is_id,
+        FieldKind::Classes => {
             different > 1 && !table.is_numeric(column) && !table.all(column, is_file(&[]))
         }
-        Kind::Numbers { .. } => table.is_numeric(column) && !is_id,
-        Kind::Text { .. } => different > 1 && !is_id && !table.all(column, is_file(&[])),
-        Kind::Mask { .. } | Kind::Instances { .. } | Kind::Image => {
-            table.all(column, is_file(&[])) || (*kind != Kind::Image && is_regions(table, column))
+        FieldKind::Numbers { .. } => table.is_numeric(column) && !is_id,
+        FieldKind::Text { .. } => different > 1 && !is_id && !table.all(column, is_file(&[])),
+        FieldKind::Mask { .. } | FieldKind::Instances { .. } | FieldKind::Image => {
+            table.all(column, is_file(&[]))
+                || (*kind != FieldKind::Image && is_regions(table, column))
         }
-        Kind::Boxes { .. } => {
+        FieldKind::Boxes { .. } => {
             let is_label_file = |cell: &Value| {
                 has_extension(
                     Path::new(cell.as_str().unwrap_or_default()),
@@ -302,7 +303,7 @@ pub(super) fn may_hold(table: &Profile, column: &str, kind: &Kind) -> bool {
             table.all(column, is_label_file)
                 || (table.all(column, is_json) && is_regions(table, column))
         }
-        Kind::View => false,
+        FieldKind::View => false,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use convoy_common::spec::{DataLayout, LabelsSpec};
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 use serde_json::Value;
 
 use super::fields::readings;
@@ -94,7 +94,7 @@ fn filled(survey: &Survey<'_>, table: &Profile, mut part: Part) -> Option<Part> 
         .and_then(|target| part.keys.columns.get(&target.name))
         .cloned();
     let columns = columns.unwrap_or_default();
-    let is_class = target.is_some_and(|target| target.kind == Kind::Class);
+    let is_class = target.is_some_and(|target| target.kind == FieldKind::Class);
     if let [column] = &columns[..] {
         part.classes = values(column)
             .map(|label| composed(whole(&label)).into())

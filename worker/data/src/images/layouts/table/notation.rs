@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use convoy_common::spec::{DecimalMark, LabelsSpec, RunOrder};
-use convoy_common::task::{Field, Kind};
+use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
 use super::profile::Profile;
@@ -26,7 +26,7 @@ pub(super) fn notation(
         return;
     };
     match field.kind {
-        Kind::Boxes { .. } => {
+        FieldKind::Boxes { .. } => {
             let edges = &columns[usize::from(matches!(columns.len(), 2 | 5))..];
             if let Some(boxes) = table.boxes(edges).filter(|boxes| !boxes.is_empty()) {
                 let named = table.box_columns().filter(|(own, _)| own == edges);
@@ -34,11 +34,15 @@ pub(super) fn notation(
                 keys.normalized_boxes = boxes.as_flattened().iter().all(|value| *value < 1.1);
             }
         }
-        Kind::Mask { .. } | Kind::Instances { .. } if table.runs_column() == Some(last) => {
+        FieldKind::Mask { .. } | FieldKind::Instances { .. }
+            if table.runs_column() == Some(last) =>
+        {
             keys.run_lengths = Some(RunOrder::Columns);
         }
-        Kind::Classes if columns.len() == 1 => class_lists(table, last, survey.task.classes, keys),
-        Kind::Classes => {
+        FieldKind::Classes if columns.len() == 1 => {
+            class_lists(table, last, survey.task.classes, keys)
+        }
+        FieldKind::Classes => {
             let has = |mark| {
                 columns
                     .iter()
@@ -46,7 +50,7 @@ pub(super) fn notation(
             };
             keys.minus_one_is_absent = has(-1.0) && !has(0.0);
         }
-        Kind::Numbers { length: 1 } => {
+        FieldKind::Numbers { length: 1 } => {
             let with_commas = table
                 .cells(last)
                 .filter_map(Value::as_str)
@@ -61,13 +65,13 @@ pub(super) fn notation(
             };
             keys.decimal_mark = (!with_commas.is_empty()).then_some(mark);
         }
-        Kind::Class
-        | Kind::Mask { .. }
-        | Kind::Instances { .. }
-        | Kind::Text { .. }
-        | Kind::Numbers { .. }
-        | Kind::Image
-        | Kind::View => {}
+        FieldKind::Class
+        | FieldKind::Mask { .. }
+        | FieldKind::Instances { .. }
+        | FieldKind::Text { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => {}
     }
 }
 

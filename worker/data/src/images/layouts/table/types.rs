@@ -1,7 +1,7 @@
 //! Finds the columns of a field by their types: classes, lists, objects, images.
 
 use convoy_common::spec::LabelsSpec;
-use convoy_common::task::{Field, Kind};
+use convoy_common::task::{Field, FieldKind};
 use serde_json::Value;
 
 use super::fields::{Guess, MORE_LABELS, may_hold};
@@ -36,7 +36,7 @@ pub(super) fn other_labels(table: &Profile, keys: &LabelsSpec) -> Vec<String> {
     let has_class_names = |column: &String| {
         free.contains(&column)
             && table.all(column, Value::is_string)
-            && may_hold(table, column, &Kind::Class)
+            && may_hold(table, column, &FieldKind::Class)
     };
     let is_other = |column: &&String| {
         let name = column_name(column);
@@ -60,7 +60,7 @@ pub(super) fn other_type(
     table: &Profile,
     keys: &LabelsSpec,
 ) -> Option<LabelKind> {
-    main_target(survey.task).filter(|target| target.kind == Kind::Class)?;
+    main_target(survey.task).filter(|target| target.kind == FieldKind::Class)?;
     let is_other = |kind: &LabelKind| *kind != LabelKind::Class;
     if let Some(chosen) = survey.choices.columns.last() {
         let is_box = table
@@ -96,16 +96,16 @@ pub(super) fn by_type(
 ) -> Vec<Guess> {
     let is_untyped = named.is_some_and(|own| table.label_kind(own).is_none());
     let wanted = match field.kind {
-        Kind::Class if !is_untyped => LabelKind::Class,
-        Kind::Classes if !is_untyped && table.types.has_images() => LabelKind::SeveralClasses,
-        Kind::Boxes { .. } => LabelKind::Boxes,
-        Kind::Mask { .. } | Kind::Instances { .. } => LabelKind::Masks,
-        Kind::Class
-        | Kind::Classes
-        | Kind::Text { .. }
-        | Kind::Numbers { .. }
-        | Kind::Image
-        | Kind::View => return Vec::new(),
+        FieldKind::Class if !is_untyped => LabelKind::Class,
+        FieldKind::Classes if !is_untyped && table.types.has_images() => LabelKind::SeveralClasses,
+        FieldKind::Boxes { .. } => LabelKind::Boxes,
+        FieldKind::Mask { .. } | FieldKind::Instances { .. } => LabelKind::Masks,
+        FieldKind::Class
+        | FieldKind::Classes
+        | FieldKind::Text { .. }
+        | FieldKind::Numbers { .. }
+        | FieldKind::Image
+        | FieldKind::View => return Vec::new(),
     };
     let mut columns = typed(table, keys);
     columns.retain(|(_, kind)| *kind == wanted);

@@ -1,7 +1,7 @@
 //! Choices among readings, specs without a layout, limits, and the encodings of masks.
 
 use convoy_common::spec::DataLayout;
-use convoy_common::task::Kind;
+use convoy_common::task::FieldKind;
 use serde_json::json;
 
 use super::writers::{self, POLYGON};
@@ -283,7 +283,10 @@ fn brush_masks_of_label_studio_are_read() {
     let value =
         json!({"rle": Vec::from_iter(bits.as_bytes().chunks(8).map(byte)), "brushlabels": ["a"]});
     let result = json!({"original_width": WIDTH, "original_height": HEIGHT, "value": value});
-    let (path, kind) = (std::path::Path::new("a"), Kind::Instances { ignore: None });
+    let (path, kind) = (
+        std::path::Path::new("a"),
+        FieldKind::Instances { ignore: None },
+    );
     let annotation =
         label_studio::regions(&[result], &mut SampleList::new(path, path, true).labels);
     let Ok(Cell::Regions(regions)) = annotation.unwrap().cell(&kind, path) else {

@@ -1,46 +1,46 @@
-//! Text where a binary file should be: what servers and Git leave in its place.
+//! Detects text where a binary file was expected, such as an HTML error page or a Git LFS pointer,
+//! to give a helpful error.
 
 use std::fmt;
 
 use crate::document::quoted;
 
-/// Bytes at the beginning of a file that tell.
-pub const TELLING_BYTES: usize = 4 << 10;
+/// How many leading bytes are enough for detection.
+pub const SNIFF_BYTES: usize = 4 << 10;
 
-/// What is there instead of the file itself.
+/// Text found instead of the expected binary file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Impostor {
-    /// A page for a browser: an error, or a login.
-    Page {
-        /// What it is called; empty if it does not say.
+pub enum PlaceholderFile {
+    /// Typically an error or login page.
+    HtmlPage {
+        /// Empty if the page has no title.
         title: String,
     },
-    /// What a clone without Git LFS has.
+    /// Left by a clone without Git LFS.
     LfsPointer {
-        /// Length of the file itself; empty if it does not say.
+        /// Size of the real file; empty if not stated.
         bytes: String,
     },
-    /// Other text.
     Text {
         /// Its first line.
         line: String,
     },
 }
 
-impl Impostor {
-    /// What a file is that begins so, if it is text.
+impl PlaceholderFile {
+    /// Classifies a file by its first bytes. Returns `None` unless they are text.
     #[must_use]
-    pub fn of(beginning: &[u8]) -> Option<Self> {
-        let text = match std::str::from_utf8(beginning) {
+    pub fn detect(prefix: &[u8]) -> Option<Self> {
+        let text = match std::str::from_utf8(prefix) {
             Ok(text) => text,
-            // A character may be cut at the end.
+            // The prefix may end in the middle of a character.
             Err(error) if error.error_len().is_none() => {
-                std::str::from_utf8(&beginning[..error.valid_up_to()]).ok()?
+                std::str::from_utf8(&prefix[..error.valid_up_to()]).ok()?
             }
             Err(_) => return None,
         };
         let text = text.trim_start_matches('\u{feff}').trim();
-        let is_printable = |letter: char| !letter.is_control() || letter.is_whitespace();
+        let is_printable = |character: char| !character.is_control() || character.is_whitespace();
         if text.is_empty() || !text.chars().all(is_printable) {
             return None;
         }
@@ -49,11 +49,11 @@ impl Impostor {
             let bytes = size.unwrap_or_default().to_owned();
             return Some(Self::LfsPointer { bytes });
         }
-        // Of the same length, letter by letter.
+        // ASCII lowercasing preserves byte offsets.
         let lower = text.to_ascii_lowercase();
         if lower.contains("<html") || lower.contains("<!doctype html") {
             let title = title(text, &lower).unwrap_or_default();
-            return Some(Self::Page { title });
+            return Some(Self::HtmlPage { title });
         }
         let line = text.lines().next().unwrap_or_default().to_owned();
         Some(Self::Text { line })
@@ -68,11 +68,11 @@ fn title(text: &str, lower: &str) -> Option<String> {
     Some(words.join(" "))
 }
 
-impl fmt::Display for Impostor {
+impl fmt::Display for PlaceholderFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Page { title } if title.is_empty() => f.write_str("this is an HTML page")?,
-            Self::Page { title } => write!(f, "this is an HTML page, {}", quoted(title))?,
+            Self::HtmlPage { title } if title.is_empty() => f.write_str("this is an HTML page")?,
+            Self::HtmlPage { title } => write!(f, "this is an HTML page, {}", quoted(title))?,
             Self::LfsPointer { bytes } => {
                 f.write_str("this is a pointer of Git LFS to the file itself")?;
                 if !bytes.is_empty() {
@@ -90,21 +90,21 @@ impl fmt::Display for Impostor {
 mod tests {
     use super::*;
 
-    fn told(beginning: &[u8]) -> Option<String> {
-        Impostor::of(beginning).map(|impostor| impostor.to_string())
+    fn message(prefix: &[u8]) -> Option<String> {
+        PlaceholderFile::detect(prefix).map(|placeholder| placeholder.to_string())
     }
 
     #[test]
-    fn pages_pointers_and_other_text_are_told_with_what_to_do() {
-        let again = "not the file itself: fetch it again, with a login if it needs one";
-        for (beginning, expected) in [
+    fn html_lfs_pointers_and_text_are_reported_with_a_hint() {
+        let hint = "not the file itself: fetch it again, with a login if it needs one";
+        for (prefix, expected) in [
             (
                 "<!DOCTYPE html>\n<html><head><TITLE lang=en>403\n Forbidden</title>",
-                format!("this is an HTML page, \"403 Forbidden\", {again}"),
+                format!("this is an HTML page, \"403 Forbidden\", {hint}"),
             ),
             (
                 "\u{feff}<html><body>\u{1f600}",
-                format!("this is an HTML page, {again}"),
+                format!("this is an HTML page, {hint}"),
             ),
             (
                 "version https://git-lfs.github.com/spec/v1\noid sha256:aa\nsize 46807446\n",
@@ -113,19 +113,22 @@ mod tests {
             ),
             (
                 "Entry not found\n",
-                format!("this is text that begins \"Entry not found\", {again}"),
+                format!("this is text that begins \"Entry not found\", {hint}"),
             ),
         ] {
-            assert_eq!(told(beginning.as_bytes()), Some(expected));
+            assert_eq!(message(prefix.as_bytes()), Some(expected));
         }
     }
 
     #[test]
-    fn binary_files_are_no_text() {
-        for beginning in [&b""[..], b" \n", b"ab\0", b"\x89PNG\r\n", b"\x1f\x8b\x08"] {
-            assert_eq!(told(beginning), None);
+    fn binary_files_are_not_placeholders() {
+        for prefix in [&b""[..], b" \n", b"ab\0", b"\x89PNG\r\n", b"\x1f\x8b\x08"] {
+            assert_eq!(message(prefix), None);
         }
         let cut = "Gr\u{fc}".as_bytes();
-        assert!(told(&cut[..3]).is_some(), "a letter that is cut at the end");
+        assert!(
+            message(&cut[..3]).is_some(),
+            "a letter that is cut at the end"
+        );
     }
 }
