@@ -78,7 +78,7 @@ impl Failure {
         operation: &'static str,
         status: &Status,
     ) -> Self {
-        if let Some(Redirect { leader }) = Redirect::of(status) {
+        if let Some(Redirect { leader }) = Redirect::from_status(status) {
             let sent = Redirect::is_undecided(status);
             return Self::Follower { leader, sent };
         }

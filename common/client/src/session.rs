@@ -278,7 +278,9 @@ fn check_epoch<T>(
     );
     match answer {
         // It is tried again anyway, and its own message says more.
-        Err(status) if is_connection_loss(status) && Redirect::of(status).is_none() => Ok(()),
+        Err(status) if is_connection_loss(status) && Redirect::from_status(status).is_none() => {
+            Ok(())
+        }
         Ok(_) | Err(_) => Err(Failure::Lost {
             message,
             sent: false,

@@ -1,19 +1,22 @@
-//! How a coordinator names the epoch of its cluster to agents and workers.
+//! Sends the cluster epoch to agents and workers as gRPC metadata. The epoch orders a recovered
+//! cluster after the clusters that it replaces.
 
 use convoy_common::ids::ClusterEpoch;
 use tonic::metadata::MetadataMap;
 
-/// Metadata of every answer to the opening of a session.
-const EPOCH: &str = "convoy-epoch";
+/// Set on every response to a request that opens a session.
+const EPOCH_KEY: &str = "convoy-epoch";
 
-/// Names `epoch` in the metadata of a response or a status.
+/// Adds `epoch` to the metadata of a response or status.
 pub fn insert(metadata: &mut MetadataMap, epoch: ClusterEpoch) {
-    metadata.insert(EPOCH, epoch.0.into());
+    metadata.insert(EPOCH_KEY, epoch.0.into());
 }
 
-/// The epoch that the metadata name. Older builds name none, and have the first.
+/// Defaults to epoch 0, because older builds send none.
 #[must_use]
 pub fn parse(metadata: &MetadataMap) -> ClusterEpoch {
-    let text = metadata.get(EPOCH).and_then(|value| value.to_str().ok());
+    let text = metadata
+        .get(EPOCH_KEY)
+        .and_then(|value| value.to_str().ok());
     ClusterEpoch(text.and_then(|text| text.parse().ok()).unwrap_or(0))
 }

@@ -1,9 +1,8 @@
-//! Exit causes on the wire.
+//! Converts worker exit causes to and from protobuf.
 
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_proto::v1;
 
-/// The wire form of a cause.
 #[must_use]
 pub fn exit_cause(cause: ExitCause) -> v1::ExitCause {
     match cause {
@@ -19,7 +18,7 @@ pub fn exit_cause(cause: ExitCause) -> v1::ExitCause {
     }
 }
 
-/// None from an agent that is older than exit causes, or reports one that this build doesn't know.
+/// `None` if the agent is too old to report a cause, or reports one that this build doesn't know.
 #[must_use]
 pub fn parse_exit_cause(wire: i32) -> Option<ExitCause> {
     Some(match v1::ExitCause::try_from(wire).ok()? {

@@ -1,4 +1,5 @@
-//! Orders and reports about inputs, to and from the wire.
+//! Protobuf conversions for the leader's orders and the agents' reports about job inputs (network,
+//! starting weights and data).
 
 use std::time::Duration;
 
@@ -13,10 +14,9 @@ use convoy_proto::v1;
 
 use crate::{MalformedMessage, parse_job_id};
 
-/// Of a status or a failure: a sentence that names a few files.
+/// Limit for status and failure messages; enough to name a few files.
 const MAX_TEXT_BYTES: usize = 1_000;
 
-/// As it travels.
 #[must_use]
 pub fn kind(kind: InputKind) -> i32 {
     let kind = match kind {
@@ -27,21 +27,20 @@ pub fn kind(kind: InputKind) -> i32 {
     kind.into()
 }
 
-/// None for a kind that a newer build knows.
+/// `None` for a kind that only newer builds know.
 #[must_use]
 pub fn parse_kind(number: i32) -> Option<InputKind> {
     InputKind::ALL
         .into_iter()
-        .find(|known| kind(*known) == number)
+        .find(|candidate| kind(*candidate) == number)
 }
 
 /// # Errors
-/// If it has another length.
+/// If the length is wrong.
 pub fn parse_digest(bytes: &[u8]) -> Result<Digest, MalformedMessage> {
     bytes.try_into().map_err(malformed)
 }
 
-/// As they travel.
 #[must_use]
 pub fn sources(sources: &[InputSource]) -> Vec<v1::InputSource> {
     let source = |source: &InputSource| v1::InputSource {
@@ -52,7 +51,7 @@ pub fn sources(sources: &[InputSource]) -> Vec<v1::InputSource> {
 }
 
 /// # Errors
-/// If a node has no valid id.
+/// If a node id is invalid.
 pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<InputSource>, MalformedMessage> {
     let source = |v1::InputSource { node_id, address }| {
         let node = NodeId::try_from(node_id).map_err(malformed)?;
@@ -61,7 +60,6 @@ pub fn parse_sources(sources: Vec<v1::InputSource>) -> Result<Vec<InputSource>, 
     sources.into_iter().map(source).collect()
 }
 
-/// As they travel.
 #[must_use]
 pub fn orders(orders: &InputOrders) -> v1::InputOrders {
     let jobs = orders.jobs.iter().map(|(job, order)| v1::JobInputOrder {
@@ -104,7 +102,6 @@ pub fn parse_orders(orders: v1::InputOrders) -> Result<InputOrders, MalformedMes
     })
 }
 
-/// As it travels.
 #[must_use]
 pub fn report(report: &InputReport) -> v1::InputReport {
     let staging = report.staging.iter().map(|(job, staging)| v1::JobStaging {
@@ -118,14 +115,14 @@ pub fn report(report: &InputReport) -> v1::InputReport {
         held: report.held.iter().map(|id| id.0.to_vec()).collect(),
         staging: staging.collect(),
         failed: failed.map(|(failed, _)| subject(failed)),
-        failure: failed.map_or_else(String::new, |(_, why)| cut(why.clone())),
+        failure: failed.map_or_else(String::new, |(_, reason)| truncate(reason.clone())),
     }
 }
 
 fn status(status: &StagingStatus) -> v1::StagingStatus {
-    let ms = |left: Duration| u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    let ms = |remaining: Duration| u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
     v1::StagingStatus {
-        stage: cut(status.stage.clone()),
+        stage: truncate(status.stage.clone()),
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
         left_ms: status.time_left.map(ms),
@@ -135,7 +132,7 @@ fn status(status: &StagingStatus) -> v1::StagingStatus {
 
 fn parse_status(wire: v1::StagingStatus) -> StagingStatus {
     StagingStatus {
-        stage: cut(wire.stage),
+        stage: truncate(wire.stage),
         done_bytes: wire.done_bytes,
         total_bytes: wire.total_bytes,
         time_left: wire.left_ms.map(Duration::from_millis),
@@ -143,7 +140,6 @@ fn parse_status(wire: v1::StagingStatus) -> StagingStatus {
     }
 }
 
-/// The wire form of a job's staging.
 #[must_use]
 pub fn staging(view: &StagingView) -> v1::StagingView {
     v1::StagingView {
@@ -153,12 +149,12 @@ pub fn staging(view: &StagingView) -> v1::StagingView {
     }
 }
 
-/// Takes what is within the limits.
+/// Parses a report, truncating lists and texts that exceed their limits.
 ///
 /// # Errors
 /// If an id is malformed.
 pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMessage> {
-    // One job for each slot, and one that is repaired.
+    // At most one job per slot, plus one whose input is being repaired.
     let jobs = report.staging.into_iter().take(MAX_SLOTS as usize + 1);
     let jobs = jobs.map(|job| {
         let staging = JobStaging {
@@ -173,23 +169,23 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
     Ok(InputReport {
         held: held.map(|id| parse_digest(id)).collect::<Result<_, _>>()?,
         staging: jobs.collect::<Result<_, MalformedMessage>>()?,
-        failed: failed.map(|subject| (subject, cut(report.failure))),
+        failed: failed.map(|subject| (subject, truncate(report.failure))),
     })
 }
 
 fn pins(pins: &Pins) -> Vec<v1::Pin> {
-    let pin = |(which, id): (&InputKind, &Digest)| v1::Pin {
-        kind: kind(*which),
+    let pin = |(input_kind, id): (&InputKind, &Digest)| v1::Pin {
+        kind: kind(*input_kind),
         id: id.0.to_vec(),
     };
     pins.iter().map(pin).collect()
 }
 
 fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
-    let known = pins
+    let supported = pins
         .iter()
         .filter_map(|pin| Some((parse_kind(pin.kind)?, &pin.id)));
-    known
+    supported
         .map(|(kind, id)| Ok((kind, parse_digest(id)?)))
         .collect()
 }
@@ -218,7 +214,7 @@ fn parse_subject(subject: v1::RepairSubject) -> Result<RepairSubject, MalformedM
     })
 }
 
-fn cut(mut text: String) -> String {
+fn truncate(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
     text
 }

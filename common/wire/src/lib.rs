@@ -1,7 +1,7 @@
-//! The words that every message shares, between their wire form and their types: ids, attempts, positions, how a
-//! follower names the leader, and what a transport's error says.
+//! Protobuf conversions for types that many messages share: ids, attempts, positions and leader
+//! redirects. `x` converts to protobuf and `parse_x` converts back. Also formats transport errors.
 //!
-//! **Boundary:** conversions only; who talks to whom is nothing to it.
+//! **Boundary:** conversions only; this crate knows nothing about connections or peers.
 
 pub mod epoch;
 pub mod exit;
@@ -23,38 +23,35 @@ use convoy_common::ledger::EpochSums;
 use convoy_common::limits::MAX_FAULT_MS;
 use convoy_proto::v1;
 
-/// A message lacks a part or carries one that makes no sense.
+/// A message has a missing or invalid field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed message: {what}")]
+#[error("malformed message: {description}")]
 pub struct MalformedMessage {
-    what: String,
+    description: String,
 }
 
 impl MalformedMessage {
-    /// `what` is wrong.
     #[must_use]
-    pub fn new(what: impl Into<String>) -> Self {
-        Self { what: what.into() }
+    pub fn new(description: impl Into<String>) -> Self {
+        Self {
+            description: description.into(),
+        }
     }
 
-    /// There is no `what`.
     #[must_use]
-    pub fn missing(what: &str) -> Self {
-        Self::new(format!("no {what}"))
+    pub fn missing(field: &str) -> Self {
+        Self::new(format!("no {field}"))
     }
 }
 
-/// A job id from its text.
-///
 /// # Errors
-/// If the text is no id.
+/// If the text is not a valid job id.
 pub fn parse_job_id(text: &str) -> Result<JobId, MalformedMessage> {
     JobId::try_from(text.to_owned()).map_err(|error| MalformedMessage {
-        what: error.to_string(),
+        description: error.to_string(),
     })
 }
 
-/// The wire form of a worker's name.
 #[must_use]
 pub fn worker_ref(worker: &WorkerRef) -> v1::WorkerRef {
     v1::WorkerRef {
@@ -64,10 +61,8 @@ pub fn worker_ref(worker: &WorkerRef) -> v1::WorkerRef {
     }
 }
 
-/// A worker's name from its wire form.
-///
 /// # Errors
-/// If it is missing or its job id is none.
+/// If the worker is missing or its job id is invalid.
 pub fn parse_worker_ref(worker: Option<&v1::WorkerRef>) -> Result<WorkerRef, MalformedMessage> {
     let worker = worker.ok_or_else(|| MalformedMessage::missing("worker"))?;
     Ok(WorkerRef {
@@ -77,20 +72,19 @@ pub fn parse_worker_ref(worker: Option<&v1::WorkerRef>) -> Result<WorkerRef, Mal
     })
 }
 
-/// For how long a fault lasts that is caused on purpose.
+/// Validates the duration of an injected fault.
 ///
 /// # Errors
-/// If that is no time at all, or more than [`MAX_FAULT_MS`].
+/// If it is zero or exceeds [`MAX_FAULT_MS`].
 pub fn parse_fault_time(for_ms: u64) -> Result<Duration, MalformedMessage> {
     if (1..=MAX_FAULT_MS).contains(&for_ms) {
         return Ok(Duration::from_millis(for_ms));
     }
     Err(MalformedMessage {
-        what: format!("a fault lasts for 1 to {MAX_FAULT_MS} ms, not {for_ms}"),
+        description: format!("a fault lasts for 1 to {MAX_FAULT_MS} ms, not {for_ms}"),
     })
 }
 
-/// The wire form of an attempt.
 #[must_use]
 pub fn attempt(attempt: Attempt) -> v1::Attempt {
     v1::Attempt {
@@ -99,10 +93,8 @@ pub fn attempt(attempt: Attempt) -> v1::Attempt {
     }
 }
 
-/// An attempt from its wire form.
-///
 /// # Errors
-/// If it is missing.
+/// If the attempt is missing.
 pub fn parse_attempt(attempt: Option<&v1::Attempt>) -> Result<Attempt, MalformedMessage> {
     let attempt = attempt.ok_or_else(|| MalformedMessage::missing("attempt"))?;
     Ok(Attempt {
@@ -111,7 +103,6 @@ pub fn parse_attempt(attempt: Option<&v1::Attempt>) -> Result<Attempt, Malformed
     })
 }
 
-/// The wire form of a position.
 #[must_use]
 pub fn position(position: Position) -> v1::Position {
     v1::Position {
@@ -121,7 +112,7 @@ pub fn position(position: Position) -> v1::Position {
     }
 }
 
-/// The wire form of what an epoch took that ended after `step` steps.
+/// Converts the sample count and hash sum of an epoch that ended after `step` steps.
 #[must_use]
 pub fn epoch(step: StepIndex, sums: &EpochSums) -> v1::LedgerEpoch {
     v1::LedgerEpoch {
@@ -132,7 +123,6 @@ pub fn epoch(step: StepIndex, sums: &EpochSums) -> v1::LedgerEpoch {
     }
 }
 
-/// What an epoch took, from its wire form.
 #[must_use]
 pub fn parse_epoch(wire: &v1::LedgerEpoch) -> EpochSums {
     EpochSums {
@@ -142,13 +132,13 @@ pub fn parse_epoch(wire: &v1::LedgerEpoch) -> EpochSums {
     }
 }
 
-/// The wire form of where a job's time went.
+/// Converts the breakdown of how a job's time was spent.
 #[must_use]
 pub fn time_account(account: &TimeAccount) -> v1::TimeAccount {
     let TimeAccount {
         began_unix_ms,
         spent,
-        pace,
+        pace: reference_rate,
     } = *account;
     v1::TimeAccount {
         began_unix_ms,
@@ -158,13 +148,12 @@ pub fn time_account(account: &TimeAccount) -> v1::TimeAccount {
         recovery_us: spent.recovery_us,
         waiting_us: spent.waiting_us,
         rework_us: spent.rework_us,
-        pace_members: pace.members,
-        pace_samples: pace.samples,
-        pace_steps_us: pace.steps_us,
+        pace_members: reference_rate.members,
+        pace_samples: reference_rate.samples,
+        pace_steps_us: reference_rate.steps_us,
     }
 }
 
-/// Where a job's time went, from its wire form.
 #[must_use]
 pub fn parse_time_account(wire: &v1::TimeAccount) -> TimeAccount {
     TimeAccount {
@@ -185,7 +174,6 @@ pub fn parse_time_account(wire: &v1::TimeAccount) -> TimeAccount {
     }
 }
 
-/// The wire form of a phase.
 #[must_use]
 pub fn phase(phase: Phase) -> v1::Phase {
     match phase {
@@ -195,10 +183,8 @@ pub fn phase(phase: Phase) -> v1::Phase {
     }
 }
 
-/// A position from its wire form.
-///
 /// # Errors
-/// If it is missing or its phase is unknown.
+/// If the position is missing or its phase is unknown.
 pub fn parse_position(position: Option<&v1::Position>) -> Result<Position, MalformedMessage> {
     let position = position.ok_or_else(|| MalformedMessage::missing("position"))?;
     Ok(Position {
@@ -208,13 +194,11 @@ pub fn parse_position(position: Option<&v1::Position>) -> Result<Position, Malfo
     })
 }
 
-/// A phase from its number on the wire.
-///
 /// # Errors
-/// If it is unknown.
+/// If the phase is unknown.
 pub fn parse_phase(phase: i32) -> Result<Phase, MalformedMessage> {
     let unknown = || MalformedMessage {
-        what: format!("position of unknown phase {phase}"),
+        description: format!("position of unknown phase {phase}"),
     };
     match v1::Phase::try_from(phase).map_err(|_| unknown())? {
         v1::Phase::Unspecified => Err(unknown()),
@@ -229,32 +213,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_come_back_as_they_went() {
+    fn conversions_round_trip() {
         let worker = WorkerRef {
             job: parse_job_id("fashion-mnist-1").unwrap(),
             worker: WorkerId(3),
             incarnation: Incarnation(9),
         };
         assert_eq!(parse_worker_ref(Some(&worker_ref(&worker))), Ok(worker));
-        let one = Attempt {
+        let original = Attempt {
             term: 2,
             counter: 5,
         };
-        assert_eq!(parse_attempt(Some(&attempt(one))), Ok(one));
+        assert_eq!(parse_attempt(Some(&attempt(original))), Ok(original));
         for phase in [Phase::Train, Phase::Evaluate, Phase::Finish] {
-            let place = Position {
+            let expected = Position {
                 generation: Generation(4),
                 step: StepIndex(469),
                 phase,
             };
-            assert_eq!(parse_position(Some(&position(place))), Ok(place));
+            assert_eq!(parse_position(Some(&position(expected))), Ok(expected));
         }
         let account = TimeAccount::from_array(std::array::from_fn(|number| number as u64));
         assert_eq!(parse_time_account(&time_account(&account)), account);
     }
 
     #[test]
-    fn nonsense_is_refused_by_name() {
+    fn errors_name_the_missing_or_invalid_field() {
         let check = |error: MalformedMessage, part: &str| {
             assert!(error.to_string().contains(part), "{error}")
         };
@@ -262,17 +246,17 @@ mod tests {
         check(parse_attempt(None).unwrap_err(), "no attempt");
         check(parse_position(None).unwrap_err(), "no position");
         check(parse_job_id("../etc").unwrap_err(), "\"../etc\"");
-        let place = |phase| v1::Position {
+        let with_phase = |phase| v1::Position {
             generation: 1,
             step: 1,
             phase,
         };
         check(
-            parse_position(Some(&place(0))).unwrap_err(),
+            parse_position(Some(&with_phase(0))).unwrap_err(),
             "unknown phase 0",
         );
         check(
-            parse_position(Some(&place(77))).unwrap_err(),
+            parse_position(Some(&with_phase(77))).unwrap_err(),
             "unknown phase 77",
         );
     }

@@ -1,4 +1,4 @@
-//! The metrics of an evaluation, to and from the wire.
+//! Converts evaluation metrics to and from protobuf.
 
 use convoy_common::best::RankingMetric;
 use convoy_common::metrics::{EncodedEvaluation, EvaluationCounts, Metric};
@@ -6,7 +6,7 @@ use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::BestIs;
 use convoy_proto::v1;
 
-/// The wire form of an evaluation, without its step and epoch.
+/// Leaves the step and epoch unset.
 #[must_use]
 pub fn evaluation(encoded: EncodedEvaluation) -> v1::Evaluation {
     let metrics = encoded.metrics.into_iter().map(|metric| v1::Metric {
@@ -26,15 +26,14 @@ pub fn evaluation(encoded: EncodedEvaluation) -> v1::Evaluation {
         metrics: metrics.collect(),
         score: encoded.score,
         without_accuracy: encoded.without_accuracy,
-        ranking: encoded.ranking.map(|best| v1::Ranking {
-            metric: best.metric,
-            lowest_is_best: best.direction == BestIs::Lowest,
+        ranking: encoded.ranking.map(|ranking_metric| v1::Ranking {
+            metric: ranking_metric.metric,
+            lowest_is_best: ranking_metric.direction == BestIs::Lowest,
         }),
         ..Default::default()
     }
 }
 
-/// What an evaluation measured, from its wire form.
 #[must_use]
 pub fn parse_evaluation(wire: v1::Evaluation) -> EncodedEvaluation {
     let counts = |samples, correct, loss| EvaluationCounts {
@@ -51,7 +50,7 @@ pub fn parse_evaluation(wire: v1::Evaluation) -> EncodedEvaluation {
         test: counts(wire.samples, wire.correct, wire.loss),
         validation: wire
             .validation
-            .map(|of| counts(of.samples, of.correct, of.loss)),
+            .map(|split| counts(split.samples, split.correct, split.loss)),
         without_accuracy: wire.without_accuracy,
         metrics: metrics.collect(),
         score: wire.score,
@@ -65,7 +64,6 @@ pub fn parse_evaluation(wire: v1::Evaluation) -> EncodedEvaluation {
     }
 }
 
-/// The wire form of the samples that an epoch skipped.
 #[must_use]
 pub fn skipped_samples(skipped: SkippedSamples) -> v1::SkippedSamples {
     v1::SkippedSamples {
@@ -79,7 +77,6 @@ pub fn skipped_samples(skipped: SkippedSamples) -> v1::SkippedSamples {
     }
 }
 
-/// The samples that an epoch skipped, from their wire form.
 #[must_use]
 pub fn parse_skipped_samples(wire: v1::SkippedSamples) -> SkippedSamples {
     SkippedSamples {

@@ -1,10 +1,9 @@
-//! The owner of a job's folders, between its wire form and its type.
+//! Protobuf conversions for `JobOwner`, which identifies the folders that a job may write to.
 
 use convoy_common::ids::JobId;
 use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
 use convoy_proto::v1;
 
-/// The wire form.
 #[must_use]
 pub fn job_owner(owner: JobOwner) -> v1::JobOwner {
     let adoption = |adoption| match adoption {
@@ -19,7 +18,7 @@ pub fn job_owner(owner: JobOwner) -> v1::JobOwner {
     }
 }
 
-/// An unknown kind of adoption is read as none, which touches no other job's files.
+/// An unknown adoption mode is read as `Never`, which touches no other job's files.
 #[must_use]
 pub fn parse_job_owner(owner: v1::JobOwner) -> JobOwner {
     let adoption = |adoption| match adoption {
@@ -34,8 +33,12 @@ pub fn parse_job_owner(owner: v1::JobOwner) -> JobOwner {
     }
 }
 
-/// The same for a message that carries the spec, and no owner if it is from an older build.
+/// Like [`parse_job_owner`], but derives the owner from the spec if an older build sent none.
 #[must_use]
-pub fn owner_or_assumed(owner: Option<v1::JobOwner>, job: &JobId, spec_json: &str) -> JobOwner {
+pub fn parse_owner_or_derive(
+    owner: Option<v1::JobOwner>,
+    job: &JobId,
+    spec_json: &str,
+) -> JobOwner {
     owner.map_or_else(|| JobOwner::from_spec(job, spec_json), parse_job_owner)
 }

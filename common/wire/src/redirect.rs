@@ -1,37 +1,37 @@
-//! How a follower sends its callers to the leader.
+//! The gRPC status with which a follower coordinator redirects callers to the leader.
 
 use convoy_common::address::CoordinatorAddress;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-/// Metadata of a refusal: what the coordinator is.
+/// Metadata key for the role of the coordinator that rejected the request.
 pub const ROLE: &str = "convoy-role";
 
-/// The value of [`ROLE`] of one that does not lead.
+/// The value of [`ROLE`] for any coordinator but the leader.
 pub const FOLLOWER: &str = "follower";
 
-/// Metadata of a refusal by a follower: where the leader is reached. Absent while an election goes on.
+/// Metadata key for the leader's address. Absent during an election.
 pub const LEADER: &str = "convoy-leader";
 
-/// Metadata of a refusal by a follower that led when the call came: what it asks for may be done all the same.
+/// Metadata key set if leadership was lost during the request, which may still take effect.
 pub const UNDECIDED: &str = "convoy-undecided";
 
-/// What a follower answers.
+/// A follower's response to a request that only the leader can serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
-    /// Where the leader is, if the follower knows, and named it in a way that can be understood.
+    /// `None` if the follower knows no leader, or sent an address that can't be parsed.
     pub leader: Option<CoordinatorAddress>,
 }
 
 impl Redirect {
-    /// The answer of a follower that knows this leader, or none.
+    /// Encodes the redirect as an `Unavailable` status.
     #[must_use]
     pub fn status(&self) -> Status {
         let mut metadata = MetadataMap::new();
         metadata.insert(ROLE, tonic::metadata::MetadataValue::from_static(FOLLOWER));
         let message = match &self.leader {
             Some(leader) => {
-                // An address is ASCII.
+                // Always succeeds, because addresses are ASCII.
                 if let Ok(value) = leader.to_string().parse() {
                     metadata.insert(LEADER, value);
                 }
@@ -43,24 +43,25 @@ impl Redirect {
         Status::with_metadata(Code::Unavailable, message, metadata)
     }
 
-    /// The answer of one that led when the call came, and does not know whether its successor carries it out.
+    /// The status for a request during which leadership was lost. The next leader may still commit
+    /// it.
     #[must_use]
     pub fn undecided_status(&self) -> Status {
         let mut status = self.status();
-        let is_so = tonic::metadata::MetadataValue::from_static("true");
-        status.metadata_mut().insert(UNDECIDED, is_so);
+        let flag = tonic::metadata::MetadataValue::from_static("true");
+        status.metadata_mut().insert(UNDECIDED, flag);
         status
     }
 
-    /// Whether what was asked for may be done all the same.
+    /// Whether the request may take effect despite the error.
     #[must_use]
     pub fn is_undecided(status: &Status) -> bool {
         status.metadata().contains_key(UNDECIDED)
     }
 
-    /// What a refusal says about the leader; `None` if it does not come from a follower.
+    /// `None` if the status is not a follower's redirect.
     #[must_use]
-    pub fn of(status: &Status) -> Option<Self> {
+    pub fn from_status(status: &Status) -> Option<Self> {
         let text = |name: &str| {
             let value = status.metadata().get(name)?;
             value.to_str().ok()
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_come_back_as_they_went() {
+    fn redirects_round_trip() {
         for leader in [
             None,
             Some("http://10.0.0.2:7700"),
@@ -90,25 +91,31 @@ mod tests {
             let undecided = redirect.undecided_status();
             assert!(Redirect::is_undecided(&undecided));
             for status in [undecided, redirect.status()] {
-                assert_eq!(Redirect::of(&status).as_ref(), Some(&redirect));
+                assert_eq!(Redirect::from_status(&status).as_ref(), Some(&redirect));
             }
         }
     }
 
     #[test]
-    fn other_refusals_are_no_redirects() {
-        assert_eq!(Redirect::of(&Status::unavailable("starting")), None);
-        let mut refused = Redirect { leader: None }.status();
-        refused = Status::with_metadata(Code::NotFound, "no", refused.metadata().clone());
-        assert_eq!(Redirect::of(&refused), None);
+    fn other_errors_are_not_redirects() {
+        assert_eq!(
+            Redirect::from_status(&Status::unavailable("starting")),
+            None
+        );
+        let mut status = Redirect { leader: None }.status();
+        status = Status::with_metadata(Code::NotFound, "no", status.metadata().clone());
+        assert_eq!(Redirect::from_status(&status), None);
     }
 
     #[test]
-    fn leader_that_can_not_be_understood_is_none() {
+    fn unparsable_leader_address_is_ignored() {
         let mut status = Redirect { leader: None }.status();
         status
             .metadata_mut()
             .insert(LEADER, "nowhere".parse().unwrap());
-        assert_eq!(Redirect::of(&status), Some(Redirect { leader: None }));
+        assert_eq!(
+            Redirect::from_status(&status),
+            Some(Redirect { leader: None })
+        );
     }
 }

@@ -1,9 +1,8 @@
-//! What a job asks of the scheduler, on the wire.
+//! Converts a job's scheduling request to and from protobuf.
 
 use convoy_common::scheduling::{InvalidPriority, JobRequest, Priority};
 use convoy_proto::v1;
 
-/// Its wire form.
 #[must_use]
 pub fn request(request: &JobRequest) -> v1::JobRequest {
     v1::JobRequest {
@@ -13,7 +12,7 @@ pub fn request(request: &JobRequest) -> v1::JobRequest {
     }
 }
 
-/// The default where there is none.
+/// A missing request or priority gets the default.
 ///
 /// # Errors
 /// If its priority is unknown.

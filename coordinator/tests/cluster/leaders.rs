@@ -54,7 +54,7 @@ async fn follower_names_the_leader() {
     let expected = Redirect {
         leader: Some(group.endpoint(leader)),
     };
-    assert_eq!(Redirect::of(&refused), Some(expected), "{refused}");
+    assert_eq!(Redirect::from_status(&refused), Some(expected), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

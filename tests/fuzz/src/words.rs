@@ -48,8 +48,8 @@ pub(crate) fn redirect(bytes: &[u8]) {
     metadata.insert(ROLE, MetadataValue::from_static(FOLLOWER));
     metadata.insert(LEADER, value);
     let status = Status::with_metadata(Code::Unavailable, "a follower", metadata);
-    let read = Redirect::of(&status).expect("a follower's refusal is one");
-    assert_eq!(Redirect::of(&read.status()), Some(read));
+    let read = Redirect::from_status(&status).expect("a follower's refusal is one");
+    assert_eq!(Redirect::from_status(&read.status()), Some(read));
 }
 
 pub(crate) fn redirects() -> Vec<Vec<u8>> {

@@ -18,7 +18,7 @@ use convoy_files::FileError;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::copied::Outcome;
-use convoy_wire::owner::owner_or_assumed;
+use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Mutex;
 
@@ -51,7 +51,7 @@ impl Wanted {
     ) -> anyhow::Result<Option<Self>> {
         let spec = workplace.spec(&which.spec_json)?;
         let job = parse_job_id(&which.job_id)?;
-        let owner = owner_or_assumed(which.owner, &job, &which.spec_json);
+        let owner = parse_owner_or_derive(which.owner, &job, &which.spec_json);
         let Some(root) = locate(checkpoints_claim(&spec.checkpoints.folder, &job, owner))? else {
             return Ok(None);
         };

@@ -3,7 +3,7 @@
 use convoy_checkpoint::{Manifest, latest};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_wire::owner::owner_or_assumed;
+use convoy_wire::owner::parse_owner_or_derive;
 use convoy_wire::{attempt, parse_job_id};
 
 use crate::folders::checkpoints_claim;
@@ -27,7 +27,7 @@ fn newest(
 ) -> anyhow::Result<Option<v1::Manifest>> {
     let spec = workplace.spec(&query.spec_json)?;
     let job = parse_job_id(&query.job_id)?;
-    let owner = owner_or_assumed(query.owner, &job, &query.spec_json);
+    let owner = parse_owner_or_derive(query.owner, &job, &query.spec_json);
     let Some(root) = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()? else {
         return Ok(None);
     };

@@ -6,7 +6,7 @@ use convoy_proto::v1::copied::Outcome;
 use convoy_state_machine::limits::MAX_REASON_BYTES;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey, Holder, Slice};
 use convoy_wire as words;
-use convoy_wire::owner::{job_owner, owner_or_assumed};
+use convoy_wire::owner::{job_owner, parse_owner_or_derive};
 use tonic::Status;
 
 use super::incoming::{job_id, malformed};
@@ -57,7 +57,7 @@ pub(super) fn copied(copied: v1::Copied) -> Result<Copied, Status> {
 fn kept(which: v1::KeptCheckpoint) -> Result<KeptCheckpoint, Status> {
     let job = job_id(&which.job_id)?;
     Ok(KeptCheckpoint {
-        owner: owner_or_assumed(which.owner, &job, &which.spec_json),
+        owner: parse_owner_or_derive(which.owner, &job, &which.spec_json),
         job,
         spec_json: which.spec_json.into(),
         key: CheckpointKey {

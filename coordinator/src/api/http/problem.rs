@@ -119,7 +119,7 @@ impl From<Status> for Refusal {
             }
         };
         Self {
-            is_moved: Redirect::of(&status).is_some(),
+            is_moved: Redirect::from_status(&status).is_some(),
             ..Self::new(code, status.message())
         }
     }

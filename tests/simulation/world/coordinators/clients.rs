@@ -138,7 +138,7 @@ impl Answer {
             Ok(job) => return Self::Done(job),
             Err(status) => status,
         };
-        let leader = Redirect::of(&status).and_then(|redirect| redirect.leader);
+        let leader = Redirect::from_status(&status).and_then(|redirect| redirect.leader);
         match leader.as_ref().and_then(coordinator_at) {
             Some(ReplicaId(leader)) => Self::Elsewhere(leader),
             None if is_connection_loss(&status) => Self::Retry,
