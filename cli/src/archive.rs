@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::{Access, ClusterKey};
 use convoy_cleanup::names::{SPEC_FOLDER_FILE, STATE_FILE};
 use convoy_client::{CoordinatorAddress, Endpoints, JobsClient};
@@ -78,7 +78,7 @@ impl Archive {
 
     /// To its dashboard, for reading until this Unix time.
     pub(crate) fn link(&self, expires_s: u64) -> String {
-        let token = Tokens::of(&self.key).issue(Scope::Read, expires_s);
+        let token = KeyTokens::new(&self.key).issue(Scope::Read, expires_s);
         format!("{}/jobs?token={token}", self.address)
     }
 

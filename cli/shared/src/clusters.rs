@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use convoy_access::tls::{Authority, Credentials, Identity};
-use convoy_access::tokens::Tokens;
+use convoy_access::tokens::KeyTokens;
 use convoy_access::{ClusterKey, TOKEN_VARIABLE};
 use convoy_client::{CoordinatorAddress, Endpoints};
 use convoy_common::config::{ClientConfig, ClusterConfig};
@@ -61,7 +61,7 @@ pub(crate) fn endpoints(flags: Choice, authority: Option<&Path>) -> anyhow::Resu
             .filter(|_| !is_key_named)
     };
     // One made with a cluster key is for the status API, which commands don't use.
-    let is_for_commands = |token: &OsString| !Tokens::is_of_a_key(&token.to_string_lossy());
+    let is_for_commands = |token: &OsString| !KeyTokens::is_key_token(&token.to_string_lossy());
     let credentials = if let Some(folder) = authority {
         credentials.with_identity(Identity::coordinator(
             Authority::read(folder)?,

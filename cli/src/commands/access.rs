@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdout};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
-use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::unix_seconds;
 use convoy_cli::Interrupts;
 use convoy_cli::failure::Misuse;
@@ -129,7 +129,7 @@ fn issue(caller: &Caller, request: v1::IssueTokenRequest) -> anyhow::Result<Opti
     };
     Ok(credentials
         .key()
-        .map(|key| Tokens::of(key).issue(scope, unix_seconds() + request.lifetime_s)))
+        .map(|key| KeyTokens::new(key).issue(scope, unix_seconds() + request.lifetime_s)))
 }
 
 /// Whether something was there to open the link with.

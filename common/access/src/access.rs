@@ -1,4 +1,4 @@
-//! What a process was told about strangers.
+//! A process's authentication mode, which determines its credentials and where it may listen.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -10,26 +10,27 @@ use crate::key::ClusterKey;
 #[cfg(feature = "grpc")]
 use crate::tls::{Credentials, Identity};
 
-/// What a process was told about strangers: `credentials`, `--cluster-key FILE`, `--insecure`, or nothing.
+/// The authentication mode, selected by `credentials`, `--cluster-key FILE` or `--insecure`.
 #[derive(Clone, Debug, Default)]
 pub enum Access {
-    /// It has a certificate. While the cluster moves to certificates, it also accepts and uses a key.
+    /// A TLS certificate. While a cluster migrates to certificates, the cluster key is also
+    /// accepted and used.
     #[cfg(feature = "grpc")]
     Certified(Identity, Option<ClusterKey>),
-    /// Peers prove that they know the cluster key, and so does this process.
+    /// Mutual proof of the shared cluster key.
     Keyed(ClusterKey),
-    /// Everyone is let in; someone said so.
+    /// No authentication, by explicit request.
     Insecure,
-    /// Nothing was said: only this machine is let in.
+    /// The default: no authentication, and listeners on loopback only.
     #[default]
     Loopback,
 }
 
 impl Access {
-    /// Reads the key, if one is named. A key counts more than `insecure`.
+    /// Reads the cluster key, if given. A key takes precedence over `insecure`.
     ///
     /// # Errors
-    /// If the file is no good as a key, with what to do about it.
+    /// If the key file is unusable.
     pub fn open(cluster_key: Option<&Path>, insecure: bool) -> Result<Self, KeyFileError> {
         Ok(match (cluster_key, insecure) {
             (Some(path), _) => Self::Keyed(ClusterKey::read(path)?),
@@ -38,17 +39,17 @@ impl Access {
         })
     }
 
-    /// Whether a listener on `address` is safe, or meant to be as it is. Every listener asks this first.
+    /// Checks that listening on `address` is allowed. Every listener calls this first.
     ///
     /// # Errors
-    /// If it is not, with what to do about it.
+    /// If the address is not loopback and the mode is `Loopback`.
     pub fn check_listen(&self, address: IpAddr) -> Result<(), ExposedListenerError> {
-        self.guard().check(address)
+        self.listen_policy().check(address)
     }
 
-    /// How strangers are kept out.
+    /// Where this mode allows listening.
     #[must_use]
-    pub fn guard(&self) -> ListenPolicy {
+    pub fn listen_policy(&self) -> ListenPolicy {
         match self {
             #[cfg(feature = "grpc")]
             Self::Certified(..) => ListenPolicy::Credentials,
@@ -72,7 +73,7 @@ impl Access {
 
 #[cfg(feature = "grpc")]
 impl Access {
-    /// The same with a certificate, if there is one.
+    /// Switches to `Certified` if `identity` is given, keeping any key.
     #[must_use]
     pub fn with_identity(self, identity: Option<Identity>) -> Self {
         match identity {
@@ -90,7 +91,7 @@ impl Access {
         }
     }
 
-    /// What this process shows to those that it calls.
+    /// The credentials for outgoing calls.
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         let credentials = Credentials::default().with_key(self.key().cloned());

@@ -1,10 +1,11 @@
-//! Tokens of a cluster with a certificate authority.
+//! Bearer tokens for a cluster with a certificate authority (CA).
 //!
 //! ```text
 //! convoy2.KIND.FINGERPRINT.SECRET      KIND is user, node, coordinator or signed
 //! ```
 //!
-//! The holder checks the server by the fingerprint before it sends the token, as in Docker Swarm.
+//! A client verifies the server against the CA fingerprint before sending the token, as in Docker
+//! Swarm.
 
 use std::fmt;
 use std::io;
@@ -19,16 +20,16 @@ use crate::proof::Nonce;
 
 const VERSION: &str = "convoy2";
 
-/// Holds the token of a worker, and of `convoy` where nobody has logged in.
+/// Environment variable with the token of a worker, or of a CLI that has not logged in.
 pub const TOKEN_VARIABLE: &str = "CONVOY_TOKEN";
 
-/// 128 bits can't be guessed.
+/// 128 bits in hexadecimal, too many to guess.
 const SECRET_DIGITS: usize = 32;
 
-/// A signed token with the longest names has less than half of it.
+/// More than twice the size of the largest signed token.
 const MAX_TOKEN_BYTES: usize = 2_048;
 
-/// The SHA-256 of an authority's certificate.
+/// The SHA-256 of a CA certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint(pub(crate) Digest);
 
@@ -41,9 +42,9 @@ impl fmt::Display for Fingerprint {
 /// What a token is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenKind {
-    /// Of `convoy user add`; its hash is stored.
+    /// Issued by `convoy user add`. The cluster stores its hash.
     User,
-    /// Of `convoy cluster token`; its hash is stored.
+    /// Issued by `convoy cluster token`. The cluster stores its hash.
     Join(HostRole),
     /// For a browser, a script or a worker; nothing is stored.
     Signed,
@@ -57,7 +58,7 @@ impl TokenKind {
         Self::Signed,
     ];
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::User => "user",
             Self::Join(HostRole::Node) => "node",
@@ -67,7 +68,7 @@ impl TokenKind {
     }
 }
 
-/// A token. Only [`Token::expose`] shows its secret.
+/// A bearer token. Only [`Token::expose`] reveals its secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     kind: TokenKind,
@@ -75,7 +76,7 @@ pub struct Token {
     text: Arc<Zeroizing<String>>,
 }
 
-/// The text is not repeated, since it may be most of a secret.
+/// A malformed token. The message omits the input, which may contain a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the token is malformed: copy all of it, from \"{VERSION}.\" to the end of the word")]
 pub struct InvalidToken;
@@ -84,14 +85,14 @@ impl Token {
     /// A new token with a random secret.
     ///
     /// # Errors
-    /// If the system has no randomness to give.
+    /// If the OS random number generator fails.
     pub fn generate(kind: TokenKind, fingerprint: Fingerprint) -> io::Result<Self> {
         let digits = Zeroizing::new(Digest(Nonce::fresh()?.0).to_string());
         Ok(Self::new(kind, fingerprint, &digits[..SECRET_DIGITS]))
     }
 
     pub(crate) fn new(kind: TokenKind, fingerprint: Fingerprint, secret: &str) -> Self {
-        let text = format!("{VERSION}.{}.{fingerprint}.{secret}", kind.word());
+        let text = format!("{VERSION}.{}.{fingerprint}.{secret}", kind.as_str());
         let text = Arc::new(Zeroizing::new(text));
         Self {
             kind,
@@ -100,25 +101,24 @@ impl Token {
         }
     }
 
-    /// What it is for.
     #[must_use]
     pub fn kind(&self) -> TokenKind {
         self.kind
     }
 
-    /// Of the authority of its cluster.
+    /// The fingerprint of the cluster's CA.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 
-    /// What the cluster stores in its place.
+    /// The hash that the cluster stores instead of the token.
     #[must_use]
     pub fn hash(&self) -> Digest {
         Digest(blake3::hash(self.text.as_bytes()).into())
     }
 
-    /// The whole token; never for a log.
+    /// The full token, including its secret. Never log it.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.text
@@ -129,24 +129,26 @@ impl Token {
     }
 }
 
-/// White space, quotes and a byte order mark around it are ignored.
+/// Ignores surrounding whitespace, quotes and a byte-order mark.
 impl FromStr for Token {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
-        let text = text
-            .trim_matches(|letter: char| letter.is_whitespace() || "\u{feff}\"'".contains(letter));
-        let words: Vec<&str> = text.splitn(4, '.').collect();
-        let [VERSION, kind, fingerprint, secret] = words[..] else {
+        let text = text.trim_matches(|character: char| {
+            character.is_whitespace() || "\u{feff}\"'".contains(character)
+        });
+        let parts: Vec<&str> = text.splitn(4, '.').collect();
+        let [VERSION, kind, fingerprint, secret] = parts[..] else {
             return Err(InvalidToken);
         };
         let kind = TokenKind::ALL
             .into_iter()
-            .find(|known| known.word() == kind);
+            .find(|known| known.as_str() == kind);
         let kind = kind.ok_or(InvalidToken)?;
-        let is_plain = |letter: u8| letter.is_ascii_alphanumeric() || b"-_.".contains(&letter);
-        let is_whole = kind == TokenKind::Signed || secret.len() == SECRET_DIGITS;
-        if !is_whole || text.len() > MAX_TOKEN_BYTES || !secret.bytes().all(is_plain) {
+        let is_allowed =
+            |character: u8| character.is_ascii_alphanumeric() || b"-_.".contains(&character);
+        let has_valid_length = kind == TokenKind::Signed || secret.len() == SECRET_DIGITS;
+        if !has_valid_length || text.len() > MAX_TOKEN_BYTES || !secret.bytes().all(is_allowed) {
             return Err(InvalidToken);
         }
         let fingerprint = fingerprint.parse().map_err(|_| InvalidToken)?;
@@ -165,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_survives_copying_and_is_in_no_message() {
+    fn pasted_token_parses_and_debug_hides_the_secret() {
         let token = Token::generate(TokenKind::User, Fingerprint(Digest([7; 32]))).unwrap();
         let text = token.expose();
         for copied in [format!("\u{feff}{text}\r\n"), format!(" \"{text}\"")] {

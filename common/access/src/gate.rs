@@ -1,6 +1,8 @@
-//! Who a request comes from, and what they may do.
+//! Authenticates HTTP and gRPC requests: resolves a token or client certificate to a [`Principal`],
+//! checking expiry and revocation. Per-method authorization is in `gate/rules.rs`.
 //!
-//! **Invariant:** a token is accepted over TLS alone, and counts before the connection's certificate.
+//! **Invariant:** a [`Token`] is accepted only over TLS, and takes precedence over the connection's
+//! certificate.
 
 mod denied;
 mod principal;
@@ -13,16 +15,17 @@ use convoy_common::accounts::{Accounts, Actor, Role};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-pub use denied::Denied;
+pub use denied::AccessDenied;
 pub use principal::{Audience, Claims, Principal};
-pub use rules::{Method, Route, Rule, method};
+pub use rules::{MethodPolicy, Route, Rule, method_policy};
 
 use crate::bearer::{Token, TokenKind};
 use crate::tls::{Identity, Peer};
-use crate::tokens::{Scope, Tokens, bearer};
+use crate::tokens::{KeyTokens, Scope, bearer};
 use crate::{Access, unix_seconds};
 
-/// A follower learns of a new token a heartbeat after the leader has acknowledged it.
+/// How long to wait for an unknown token: a follower learns of a new one a heartbeat after the
+/// leader acknowledges it.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Authenticates the requests of one server.
@@ -34,7 +37,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// `accounts` are those of a coordinator's state, or the revocations that an agent was sent.
+    /// On a coordinator, `accounts` is replicated state; on an agent, it holds only revocations.
     #[must_use]
     pub fn new(access: Access, accounts: watch::Receiver<Accounts>) -> Self {
         let access = Arc::new(access);
@@ -47,38 +50,37 @@ impl Gate {
         &self.access
     }
 
-    /// As they are now, and whenever they change.
+    /// Watches the current accounts.
     #[must_use]
     pub fn accounts(&self) -> &watch::Receiver<Accounts> {
         &self.accounts
     }
 
-    /// Whether requests need credentials at all.
     #[must_use]
-    pub fn is_closed(&self) -> bool {
+    pub fn requires_credentials(&self) -> bool {
         self.access.key().is_some() || self.access.identity().is_some()
     }
 
-    /// Who sent an HTTP request with this header `Authorization`.
+    /// Authenticates an HTTP request by its `Authorization` header.
     ///
     /// # Errors
-    /// Why they are not let in.
-    pub async fn http_caller(
+    /// If the credentials are missing or invalid.
+    pub async fn authenticate_http(
         &self,
         authorization: Option<&str>,
         peer: &Peer,
-    ) -> Result<Principal, Denied> {
-        let shown = authorization.and_then(bearer);
-        let is_of_key = shown.is_some_and(Tokens::is_of_a_key);
+    ) -> Result<Principal, AccessDenied> {
+        let presented = authorization.and_then(bearer);
+        let is_key_token = presented.is_some_and(KeyTokens::is_key_token);
         match (self.access.identity(), self.access.key()) {
             (None, None) => Ok(Principal::Unrestricted),
-            (Some(_), None) if is_of_key => Err(Denied::KeyNotAccepted),
-            (Some(identity), _) if !is_of_key => {
-                self.token_holder(identity, authorization, peer).await
+            (Some(_), None) if is_key_token => Err(AccessDenied::KeyNotAccepted),
+            (Some(identity), _) if !is_key_token => {
+                self.authenticate_token(identity, authorization, peer).await
             }
-            (Some(_), None) => Err(Denied::Missing),
+            (Some(_), None) => Err(AccessDenied::Missing),
             (_, Some(key)) => Ok(
-                match Tokens::of(key).check(authorization, unix_seconds())? {
+                match KeyTokens::new(key).check(authorization, unix_seconds())? {
                     Scope::Read => Principal::Anonymous(Role::Viewer),
                     Scope::Write => Principal::Anonymous(Role::Admin),
                 },
@@ -86,35 +88,38 @@ impl Gate {
         }
     }
 
-    /// Who made a gRPC call without a proof of the cluster key.
-    pub(crate) async fn grpc_caller(
+    /// Authenticates a gRPC call that carries no proof of the cluster key.
+    pub(crate) async fn authenticate_grpc(
         &self,
         identity: &Identity,
         authorization: Option<&str>,
         peer: &Peer,
-    ) -> Result<Principal, Denied> {
+    ) -> Result<Principal, AccessDenied> {
         match (authorization, &peer.certificate) {
-            (None, Some(certified)) => {
-                let principal = certified.clone()?;
-                principal.check_current(self.accounts.borrow().revocations())?;
+            (None, Some(certificate)) => {
+                let principal = certificate.clone()?;
+                principal.check_not_revoked(self.accounts.borrow().revocations())?;
                 Ok(principal)
             }
-            (Some(_), _) | (None, None) => self.token_holder(identity, authorization, peer).await,
+            (Some(_), _) | (None, None) => {
+                self.authenticate_token(identity, authorization, peer).await
+            }
         }
     }
 
-    /// Ends when the principal is revoked; none for those that can't be.
+    /// A future that resolves when `principal` is revoked; `None` if it is not revocable.
     pub(crate) fn revocation(
         &self,
         principal: &Principal,
-    ) -> Option<impl Future<Output = Denied> + Send + use<>> {
+    ) -> Option<impl Future<Output = AccessDenied> + Send + use<>> {
         let (principal, mut accounts) = principal
             .is_revocable()
             .then(|| (principal.clone(), self.accounts.clone()))?;
         Some(async move {
             loop {
-                let current = principal.check_current(accounts.borrow_and_update().revocations());
-                if let Err(denied) = current {
+                let validity =
+                    principal.check_not_revoked(accounts.borrow_and_update().revocations());
+                if let Err(denied) = validity {
                     return denied;
                 }
                 if accounts.changed().await.is_err() {
@@ -124,56 +129,60 @@ impl Gate {
         })
     }
 
-    async fn token_holder(
+    async fn authenticate_token(
         &self,
         identity: &Identity,
         authorization: Option<&str>,
         peer: &Peer,
-    ) -> Result<Principal, Denied> {
-        let shown = bearer(authorization.ok_or(Denied::Missing)?);
-        let token: Token = shown.unwrap_or_default().parse()?;
+    ) -> Result<Principal, AccessDenied> {
+        let presented = bearer(authorization.ok_or(AccessDenied::Missing)?);
+        let token: Token = presented.unwrap_or_default().parse()?;
         if !peer.is_tls {
-            return Err(Denied::Plaintext);
+            return Err(AccessDenied::Plaintext);
         }
         if token.fingerprint() != identity.fingerprint() {
-            return Err(Denied::ForeignToken);
+            return Err(AccessDenied::ForeignToken);
         }
         let is_coordinator = identity.authority().is_some();
         let claims = match token.kind() {
-            TokenKind::Signed => identity.root.claims(&token).ok_or(Denied::ForeignToken)?,
+            TokenKind::Signed => identity
+                .root
+                .claims(&token)
+                .ok_or(AccessDenied::ForeignToken)?,
             TokenKind::User | TokenKind::Join(_) if is_coordinator => {
-                self.await_stored(&token).await?
+                self.await_stored_claims(&token).await?
             }
-            TokenKind::User | TokenKind::Join(_) => return Err(Denied::WrongAudience),
+            TokenKind::User | TokenKind::Join(_) => return Err(AccessDenied::WrongAudience),
         };
         claims.check(is_coordinator, token.kind(), unix_seconds())?;
         claims
             .principal
-            .check_current(self.accounts.borrow().revocations())?;
+            .check_not_revoked(self.accounts.borrow().revocations())?;
         Ok(claims.principal)
     }
 
-    async fn await_stored(&self, token: &Token) -> Result<Claims, Denied> {
+    async fn await_stored_claims(&self, token: &Token) -> Result<Claims, AccessDenied> {
         let mut accounts = self.accounts.clone();
         loop {
-            if let Some(found) = stored(&accounts.borrow_and_update(), token) {
-                return found;
+            if let Some(result) = find_stored_claims(&accounts.borrow_and_update(), token) {
+                return result;
             }
             if !matches!(
                 timeout(REPLICATION_TIMEOUT, accounts.changed()).await,
                 Ok(Ok(()))
             ) {
                 return Err(match accounts.borrow().is_untouched() {
-                    true => Denied::NotCaughtUp,
-                    false => Denied::UnknownToken(token.kind()),
+                    true => AccessDenied::NotCaughtUp,
+                    false => AccessDenied::UnknownToken(token.kind()),
                 });
             }
         }
     }
 }
 
-/// Hashes are compared, so the time that it takes says nothing about a secret.
-fn stored(accounts: &Accounts, token: &Token) -> Option<Result<Claims, Denied>> {
+/// Looks up a user or join token. Only hashes are compared, so timing reveals nothing about a
+/// secret.
+fn find_stored_claims(accounts: &Accounts, token: &Token) -> Option<Result<Claims, AccessDenied>> {
     let hash = token.hash();
     let claims = |principal, expires_unix_s| Claims {
         principal,
@@ -182,7 +191,7 @@ fn stored(accounts: &Accounts, token: &Token) -> Option<Result<Claims, Denied>> 
     };
     if let Some((name, user)) = accounts.users().find(|(_, user)| user.token_hash == hash) {
         if user.is_revoked {
-            return Some(Err(Denied::RevokedUser(name.clone())));
+            return Some(Err(AccessDenied::RevokedUser(name.clone())));
         }
         let principal = Principal::User {
             actor: Actor {
@@ -194,12 +203,12 @@ fn stored(accounts: &Accounts, token: &Token) -> Option<Result<Claims, Denied>> 
         };
         return Some(Ok(claims(principal, user.expires_unix_s)));
     }
-    let joining = accounts
+    let join_token = accounts
         .join_tokens()
         .iter()
-        .find(|known| known.token_hash == hash)?;
+        .find(|candidate| candidate.token_hash == hash)?;
     Some(Ok(claims(
-        Principal::Joining(joining.role),
-        Some(joining.expires_unix_s),
+        Principal::Joining(join_token.role),
+        Some(join_token.expires_unix_s),
     )))
 }

@@ -1,41 +1,42 @@
-//! Credentials on gRPC calls: tokens, and proofs of the cluster key both ways.
+//! gRPC authentication middleware: bearer tokens, and mutual proof of the shared cluster key.
+//! [`AuthenticatedChannel`] wraps a client's channel, and [`AccessLayer`] wraps a server's
+//! services.
 //!
-//! A client with the key sends `convoy-auth: v1:<unix seconds>:<nonce>:<proof>` with every call, the proof being over the method, the
-//! time and the nonce. A server answers a good one with `convoy-proof: v1:<proof>` over that proof, so that the client knows
-//! that it speaks with its own cluster, whose directives it obeys. [`Authenticated`] is the client's side around a channel,
-//! [`AccessLayer`] the server's side around all its services.
+//! A client with the key sends `convoy-auth: v1:<unix seconds>:<nonce>:<proof>` with every call;
+//! the proof is a MAC of the method, time and nonce. The server responds with
+//! `convoy-proof: v1:<proof>`, a MAC of the client's proof, so the client knows that directives
+//! come from its own cluster.
 //!
-//! Whoever could read a call on the way could send another one of the same method while the time in it is fresh; see
+//! An eavesdropper can replay a proof for the same method until its timestamp expires; see
 //! `deploy/decisions/0004-cluster-key.md`.
 
 mod client;
-mod interrupted;
+mod interruptible;
 mod server;
 mod token;
 
 #[cfg(test)]
 mod tests;
 
-pub use client::Authenticated;
-pub use interrupted::{Ending, interrupted};
-pub use server::{AccessLayer, Guarded};
-pub(crate) use token::for_now;
-pub use token::is_for_now;
+pub use client::AuthenticatedChannel;
+pub use interruptible::{InterruptMode, interruptible};
+pub use server::{AccessLayer, AccessService};
+pub(crate) use token::clock_skew_status;
+pub use token::is_clock_skew;
 
 use std::time::Duration;
 
-/// Of the request.
-const AUTH: &str = "convoy-auth";
+/// Carries the client's proof.
+const AUTH_HEADER: &str = "convoy-auth";
 
-/// Of a request that a follower should pass on to the leader.
-pub const FORWARD: &str = "convoy-forward";
+/// Marks a request that a follower should forward to the leader.
+pub const FORWARD_HEADER: &str = "convoy-forward";
 
-/// Of the response.
-const PROOF: &str = "convoy-proof";
+/// Carries the server's proof.
+const PROOF_HEADER: &str = "convoy-proof";
 
-/// Of a refusal that is due to the clocks alone: the key is right, and will do once they agree.
-const CLOCKS_DIFFER: &str = "convoy-clocks-differ";
+/// Marks a rejection caused only by clock skew: the credentials will work once the clocks agree.
+const CLOCK_SKEW_HEADER: &str = "convoy-clocks-differ";
 
-/// Clocks of one cluster may differ by so much, and so long a call that was overheard can be repeated. Kerberos has the
-/// same bound for the same reason.
-const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(300);
+/// Also the window in which a captured call can be replayed. Kerberos uses the same bound.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);

@@ -1,4 +1,4 @@
-//! The key that all processes of a cluster share.
+//! The secret key shared by all processes of a cluster, and the subkeys derived from it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,44 +10,40 @@ use crate::proof::Nonce;
 /// Shorter secrets can be guessed.
 pub(crate) const MIN_SECRET_BYTES: usize = 32;
 
-/// 32 random bytes have fewer different values than this once in 10^15 keys; zeroes and a word repeated have always.
-const MIN_DIFFERENT_BYTES: usize = 16;
+/// Only one in 10^15 random keys has fewer distinct bytes, but zeroes or a repeated word always do.
+const MIN_DISTINCT_BYTES: usize = 16;
 
-/// BLAKE3 asks for contexts that are hard-coded, unique in the world, and say what the derived key is for.
+/// BLAKE3 key-derivation contexts must be hard-coded, globally unique and specific to their
+/// purpose.
 #[cfg(feature = "grpc")]
-const CALLS: &str = "convoy 2026-11-24 cluster key: gRPC calls v1";
-const CONNECTIONS: &str = "convoy 2026-11-24 cluster key: connections v1";
-const TOKENS: &str = "convoy 2026-12-18 cluster key: tokens v1";
+const CALLS_CONTEXT: &str = "convoy 2026-11-24 cluster key: gRPC calls v1";
+const CONNECTIONS_CONTEXT: &str = "convoy 2026-11-24 cluster key: connections v1";
+const TOKENS_CONTEXT: &str = "convoy 2026-12-18 cluster key: tokens v1";
 
-/// The key that all processes of a cluster share. Clones are handles to one copy in memory, which is wiped with the last.
+/// The key shared by all processes of a cluster. Clones share one copy, which is zeroed when the
+/// last is dropped.
 #[derive(Clone)]
 pub struct ClusterKey {
-    keys: Arc<Keys>,
+    keys: Arc<Subkeys>,
 }
 
-/// One key per use, so that nothing said in one place means anything in another.
-pub(crate) struct Keys {
+/// One subkey per purpose, so that a proof can't be reused in another context.
+pub(crate) struct Subkeys {
     #[cfg(feature = "grpc")]
     pub(crate) calls: Zeroizing<[u8; 32]>,
     pub(crate) connections: Zeroizing<[u8; 32]>,
     pub(crate) tokens: Zeroizing<[u8; 32]>,
 }
 
-/// The secret is no good.
+/// Why a secret is too weak for a cluster key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WeakKey {
-    /// It can be guessed.
     #[error("it holds {bytes} bytes, at least {MIN_SECRET_BYTES} random ones are needed")]
-    Short {
-        /// Its length.
-        bytes: usize,
-    },
-    /// Nobody drew it at random.
-    #[error("it is not random: only {different} different values among {bytes} bytes")]
+    Short { bytes: usize },
+    #[error("it is not random: only {distinct} different values among {bytes} bytes")]
     NotRandom {
-        /// Different values of bytes.
-        different: usize,
-        /// Its length.
+        /// The number of distinct byte values.
+        distinct: usize,
         bytes: usize,
     },
 }
@@ -56,7 +52,7 @@ impl ClusterKey {
     /// A key from at least 32 random bytes.
     ///
     /// # Errors
-    /// If they are too few, or plainly not random.
+    /// If the secret is too short or obviously not random.
     pub fn new(secret: &[u8]) -> Result<Self, WeakKey> {
         let bytes = secret.len();
         if bytes < MIN_SECRET_BYTES {
@@ -66,14 +62,14 @@ impl ClusterKey {
         secret
             .iter()
             .for_each(|byte| seen[usize::from(*byte)] = true);
-        let different = seen.iter().filter(|seen| **seen).count();
-        if different < MIN_DIFFERENT_BYTES {
-            return Err(WeakKey::NotRandom { different, bytes });
+        let distinct = seen.iter().filter(|seen| **seen).count();
+        if distinct < MIN_DISTINCT_BYTES {
+            return Err(WeakKey::NotRandom { distinct, bytes });
         }
         Ok(Self::derive(secret))
     }
 
-    /// A key that no other process has.
+    /// Generates a random key.
     ///
     /// # Errors
     /// As [`Nonce::fresh`].
@@ -81,20 +77,20 @@ impl ClusterKey {
         Ok(Self::derive(&Nonce::fresh()?.0))
     }
 
-    /// A key from bytes that a program has drawn or derived.
+    /// Creates a key from a machine-generated secret, without strength checks.
     #[must_use]
     pub fn derive(secret: &[u8]) -> Self {
         Self {
-            keys: Arc::new(Keys {
+            keys: Arc::new(Subkeys {
                 #[cfg(feature = "grpc")]
-                calls: Zeroizing::new(blake3::derive_key(CALLS, secret)),
-                connections: Zeroizing::new(blake3::derive_key(CONNECTIONS, secret)),
-                tokens: Zeroizing::new(blake3::derive_key(TOKENS, secret)),
+                calls: Zeroizing::new(blake3::derive_key(CALLS_CONTEXT, secret)),
+                connections: Zeroizing::new(blake3::derive_key(CONNECTIONS_CONTEXT, secret)),
+                tokens: Zeroizing::new(blake3::derive_key(TOKENS_CONTEXT, secret)),
             }),
         }
     }
 
-    pub(crate) fn keys(&self) -> &Keys {
+    pub(crate) fn keys(&self) -> &Subkeys {
         &self.keys
     }
 }
@@ -111,20 +107,20 @@ mod tests {
 
     #[test]
     fn secrets_that_can_be_guessed_are_refused() {
-        let refused = |secret: &[u8]| ClusterKey::new(secret).unwrap_err();
-        assert_eq!(refused(&[7; 31]), WeakKey::Short { bytes: 31 });
+        let error_for = |secret: &[u8]| ClusterKey::new(secret).unwrap_err();
+        assert_eq!(error_for(&[7; 31]), WeakKey::Short { bytes: 31 });
         let zeroes = WeakKey::NotRandom {
-            different: 1,
+            distinct: 1,
             bytes: 64,
         };
-        assert_eq!(refused(&[0; 64]), zeroes);
+        assert_eq!(error_for(&[0; 64]), zeroes);
         let repeated = b"password".repeat(8);
-        assert!(matches!(refused(&repeated), WeakKey::NotRandom { .. }));
+        assert!(matches!(error_for(&repeated), WeakKey::NotRandom { .. }));
     }
 
     #[test]
-    fn a_key_is_never_shown() {
-        let key = ClusterKey::new(&std::array::from_fn::<u8, 32, _>(|at| at as u8)).unwrap();
+    fn debug_hides_the_key() {
+        let key = ClusterKey::new(&std::array::from_fn::<u8, 32, _>(|index| index as u8)).unwrap();
         assert_eq!(format!("{key:?} {key:#?}"), "ClusterKey(..) ClusterKey(..)");
     }
 }

@@ -1,11 +1,13 @@
-//! Who is let in: certificates, tokens and the cluster key, and where a process may listen without them.
+//! Authentication and authorization: certificates, tokens and the cluster key, and where a process
+//! may listen without them.
 //!
-//! [`Access`] is what a process was given. With the feature `grpc`, `tls` sets connections up, `gate` finds out who
-//! calls and whether they may, and `grpc` applies both to calls. A [`ClusterKey`] is the older way, without encryption;
-//! it also authenticates the ring of a job. `deploy/decisions/0012-certificates-and-users.md` has the design.
+//! [`Access`] holds a process's credentials. With the feature `grpc`, `tls` sets up connections,
+//! `gate` authenticates and authorizes callers, and `grpc` applies both to calls. A [`ClusterKey`]
+//! is the older mechanism, without encryption; it also authenticates a job's all-reduce ring. The
+//! design is in `deploy/decisions/0012-certificates-and-users.md`.
 //!
-//! **Invariant:** no secret is in a log or in `Debug`. The cluster key never leaves its process, and proofs are compared
-//! in constant time.
+//! **Invariant:** no secret is in a log or in `Debug`. The cluster key never leaves its process,
+//! and proofs are compared in constant time.
 //!
 //! **Absent:** cryptography of our own; rustls, rcgen, ring and BLAKE3 do it.
 
@@ -32,7 +34,8 @@ pub use file::KeyFileError;
 pub use key::{ClusterKey, WeakKey};
 pub use proof::{NONCE_BYTES, Nonce, PROOF_BYTES, Proof, Role};
 
-/// Seconds since 1970 in UTC, as tokens and proofs name them. A clock before that is wrong by so much that the other end will say so.
+/// Unix time in seconds, for tokens and proofs. A clock before 1970 yields 0, which peers report as
+/// clock skew.
 #[must_use]
 pub fn unix_seconds() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -16,18 +16,19 @@ use std::sync::{Arc, LazyLock};
 use rustls::crypto::CryptoProvider;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub use accept::{Accepted, Acceptor, Peer, Protocols};
+pub use accept::{AcceptedConnection, Acceptor, Peer, Protocols};
 pub use authority::{Authority, generate_key};
 pub use connect::{ConnectError, Credentials, Opener, Target};
 pub use files::{AUTHORITY_FILE, CredentialsError, fingerprint_in};
 pub use identity::Identity;
 
-/// In every certificate of that role. `.invalid` never resolves (RFC 6761).
+/// The DNS name in every certificate of the respective role. `.invalid` never resolves (RFC 6761).
 const COORDINATOR_NAME: &str = "coordinator.convoy.invalid";
 const NODE_NAME: &str = "node.convoy.invalid";
 
-/// Offered beside `h2` and never selected. The first marks a program of Convoy, which gets the
-/// cluster's certificate and may show one; the second marks Raft, whose handshakes are not queued.
+/// ALPN markers, offered alongside `h2` but never selected. The first identifies a Convoy client,
+/// which gets the cluster's certificate and may present its own. The second identifies Raft, whose
+/// handshakes skip the queue.
 const CONVOY_ALPN: &[u8] = b"convoy";
 const RAFT_ALPN: &[u8] = b"convoy-raft";
 
@@ -37,7 +38,7 @@ const RAFT_ALPN: &[u8] = b"convoy-raft";
 )]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     use rustls::crypto::ring::{cipher_suite, default_provider, kx_group};
-    // No key exchange on P-384: a server picks it if it can, and it takes most of a handshake's time.
+    // P-384 is omitted: servers prefer it, and it dominates the handshake time.
     Arc::new(CryptoProvider {
         kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
         cipher_suites: vec![
@@ -49,7 +50,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     })
 });
 
-/// A connection of any kind.
+/// Any byte stream, with or without TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Transport for T {}

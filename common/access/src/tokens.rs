@@ -1,27 +1,27 @@
-//! Tokens of a cluster key: what browsers, Prometheus and scripts show instead of a proof of the cluster key, which they can't compute.
+//! Bearer tokens derived from the cluster key, for browsers, Prometheus and scripts, which can't
+//! compute a proof of the key.
 //!
-//! ```text
-//! convoy1.read.1800000000.<64 hexadecimal digits>      what it allows, until when in Unix seconds, and a keyed hash of both
-//! ```
+//! A token has the form `convoy1.read.1800000000.<64 hex digits>`: version, scope, expiry in Unix
+//! seconds, and a keyed hash of scope and expiry.
 //!
-//! Nobody keeps a list of them: a coordinator computes the hash again. So a single one can't be taken back before its time; a new
-//! cluster key ends all.
+//! Tokens are not stored: a coordinator recomputes the hash. A single token therefore can't be
+//! revoked, but a new cluster key invalidates all of them.
 
 use std::fmt;
 
 use crate::key::ClusterKey;
-use crate::proof::keyed;
+use crate::proof::keyed_hash;
 
-/// The first word; another one comes with another way to make them.
+/// The first part of a token. A new token format needs a new version.
 const VERSION: &str = "convoy1";
 
-/// How a token stands in the header `Authorization` (RFC 6750).
+/// The scheme prefix in the `Authorization` header (RFC 6750).
 const BEARER: &str = "bearer ";
 
-/// What who shows a token may do.
+/// What the bearer of a token may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// Look at everything.
+    /// Read everything.
     Read,
     /// Submit, cancel and drain as well.
     Write,
@@ -30,7 +30,7 @@ pub enum Scope {
 impl Scope {
     const ALL: [Self; 2] = [Self::Read, Self::Write];
 
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Write => "write",
@@ -40,101 +40,94 @@ impl Scope {
 
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
-/// Why somebody is not let in.
+/// Why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TokenRefusal {
-    /// None came.
+pub enum KeyTokenError {
     #[error(
         "a token is needed: `convoy token` prints one, `convoy dashboard` a link for a browser"
     )]
     Missing,
-    /// It is no token.
     #[error("the token is malformed: copy the whole of what `convoy token` printed")]
     Malformed,
-    /// It was made with another key.
     #[error(
         "the token was made with another cluster key: make one with the --cluster-key FILE of this cluster"
     )]
-    OtherKey,
-    /// Its time is over.
+    WrongKey,
     #[error("the token expired {ago_s} s ago: `convoy token` prints a new one")]
-    Expired {
-        /// Since then.
-        ago_s: u64,
-    },
-    /// It is for looking only.
+    Expired { ago_s: u64 },
     #[error(
         "the token is for looking only: `convoy token` without --read-only prints one that may change things"
     )]
     ReadOnly,
 }
 
-/// Makes tokens and checks them.
+/// Issues and verifies the tokens of one cluster key.
 #[derive(Clone, Debug)]
-pub struct Tokens(ClusterKey);
+pub struct KeyTokens(ClusterKey);
 
-impl Tokens {
-    /// Those of a cluster.
+impl KeyTokens {
     #[must_use]
-    pub fn of(key: &ClusterKey) -> Self {
+    pub fn new(key: &ClusterKey) -> Self {
         Self(key.clone())
     }
 
-    /// A token that allows so much, until this second of Unix time.
+    /// Issues a token for `scope` that is valid up to and including `expiry_unix_s`.
     #[must_use]
-    pub fn issue(&self, scope: Scope, until_unix_s: u64) -> String {
-        let hash = self.hash(scope, until_unix_s).to_hex();
-        format!("{VERSION}.{scope}.{until_unix_s}.{hash}")
+    pub fn issue(&self, scope: Scope, expiry_unix_s: u64) -> String {
+        let hash = self.hash(scope, expiry_unix_s).to_hex();
+        format!("{VERSION}.{scope}.{expiry_unix_s}.{hash}")
     }
 
-    /// What the value of a header `Authorization` allows.
+    /// Verifies the value of an `Authorization` header and returns the token's scope.
     ///
     /// # Errors
-    /// Why it allows nothing.
+    /// If the token is missing, invalid or expired.
     pub fn check(
         &self,
         authorization: Option<&str>,
         now_unix_s: u64,
-    ) -> Result<Scope, TokenRefusal> {
-        let value = authorization.ok_or(TokenRefusal::Missing)?;
-        self.check_token(bearer(value).ok_or(TokenRefusal::Malformed)?, now_unix_s)
+    ) -> Result<Scope, KeyTokenError> {
+        let value = authorization.ok_or(KeyTokenError::Missing)?;
+        self.check_token(bearer(value).ok_or(KeyTokenError::Malformed)?, now_unix_s)
     }
 
-    /// Whether it looks like one of these, and not like one of a certificate authority.
+    /// Whether `token` has this module's format, rather than that of the certificate authority's
+    /// tokens.
     #[must_use]
-    pub fn is_of_a_key(token: &str) -> bool {
+    pub fn is_key_token(token: &str) -> bool {
         token.starts_with(VERSION)
     }
 
-    /// What a token allows.
+    /// Verifies a token and returns its scope.
     ///
     /// # Errors
-    /// Why it allows nothing. Its time is only looked at, and told, once it is known to be ours.
-    pub fn check_token(&self, token: &str, now_unix_s: u64) -> Result<Scope, TokenRefusal> {
-        let (scope, until, given) = parse(token).ok_or(TokenRefusal::Malformed)?;
-        // In constant time.
-        if self.hash(scope, until) != given {
-            return Err(TokenRefusal::OtherKey);
+    /// If the token is invalid or expired. Expiry is only checked and reported for authentic
+    /// tokens.
+    pub fn check_token(&self, token: &str, now_unix_s: u64) -> Result<Scope, KeyTokenError> {
+        let (scope, expiry, hash) = parse(token).ok_or(KeyTokenError::Malformed)?;
+        // `blake3::Hash` compares in constant time.
+        if self.hash(scope, expiry) != hash {
+            return Err(KeyTokenError::WrongKey);
         }
-        if now_unix_s > until {
-            let ago_s = now_unix_s - until;
-            return Err(TokenRefusal::Expired { ago_s });
+        if now_unix_s > expiry {
+            let ago_s = now_unix_s - expiry;
+            return Err(KeyTokenError::Expired { ago_s });
         }
         Ok(scope)
     }
 
-    fn hash(&self, scope: Scope, until_unix_s: u64) -> blake3::Hash {
-        let until = until_unix_s.to_le_bytes();
-        let parts: [&[u8]; 2] = [scope.word().as_bytes(), &until];
-        keyed(&self.0.keys().tokens, parts.into_iter())
+    fn hash(&self, scope: Scope, expiry_unix_s: u64) -> blake3::Hash {
+        let expiry = expiry_unix_s.to_le_bytes();
+        let parts: [&[u8]; 2] = [scope.as_str().as_bytes(), &expiry];
+        keyed_hash(&self.0.keys().tokens, parts.into_iter())
     }
 }
 
-/// The token in the value of a header `Authorization`.
+/// Extracts the token from the value of an `Authorization` header.
 #[must_use]
 pub fn bearer(value: &str) -> Option<&str> {
     let (scheme, token) = value.split_at_checked(BEARER.len())?;
@@ -142,15 +135,17 @@ pub fn bearer(value: &str) -> Option<&str> {
 }
 
 fn parse(token: &str) -> Option<(Scope, u64, blake3::Hash)> {
-    let mut words = token.split('.');
-    let (version, scope, until, hash) =
-        (words.next()?, words.next()?, words.next()?, words.next()?);
-    if version != VERSION || words.next().is_some() {
+    let mut parts = token.split('.');
+    let (version, scope, expiry, hash) =
+        (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+    if version != VERSION || parts.next().is_some() {
         return None;
     }
-    let scope = Scope::ALL.into_iter().find(|known| known.word() == scope)?;
+    let scope = Scope::ALL
+        .into_iter()
+        .find(|candidate| candidate.as_str() == scope)?;
     let hash = blake3::Hash::from_hex(hash).ok()?;
-    Some((scope, until.parse().ok()?, hash))
+    Some((scope, expiry.parse().ok()?, hash))
 }
 
 #[cfg(test)]
@@ -159,25 +154,25 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000;
 
-    fn tokens(first: u8) -> Tokens {
-        let secret: [u8; 32] = std::array::from_fn(|at| first.wrapping_add(at as u8));
-        Tokens::of(&ClusterKey::new(&secret).unwrap())
+    fn tokens(first: u8) -> KeyTokens {
+        let secret: [u8; 32] = std::array::from_fn(|index| first.wrapping_add(index as u8));
+        KeyTokens::new(&ClusterKey::new(&secret).unwrap())
     }
 
     #[test]
-    fn token_allows_what_it_was_made_for_until_its_time_is_over() {
+    fn token_grants_its_scope_until_it_expires() {
         for scope in Scope::ALL {
             let token = tokens(1).issue(scope, NOW);
             assert_eq!(tokens(1).check_token(&token, NOW), Ok(scope));
             assert_eq!(
                 tokens(1).check_token(&token, NOW + 60),
-                Err(TokenRefusal::Expired { ago_s: 60 })
+                Err(KeyTokenError::Expired { ago_s: 60 })
             );
         }
     }
 
     #[test]
-    fn token_that_was_changed_or_made_elsewhere_is_refused() {
+    fn tampered_or_foreign_token_is_rejected() {
         let token = tokens(1).issue(Scope::Read, NOW);
         for changed in [
             tokens(2).issue(Scope::Read, NOW),
@@ -186,20 +181,20 @@ mod tests {
         ] {
             assert_eq!(
                 tokens(1).check_token(&changed, NOW),
-                Err(TokenRefusal::OtherKey),
+                Err(KeyTokenError::WrongKey),
                 "{changed}"
             );
         }
     }
 
     #[test]
-    fn header_has_a_bearer_token() {
+    fn authorization_header_must_hold_a_bearer_token() {
         let token = tokens(1).issue(Scope::Write, NOW);
         let check = |value: Option<&str>| tokens(1).check(value, NOW);
         for scheme in ["Bearer", "bearer", "BEARER"] {
             assert_eq!(check(Some(&format!("{scheme} {token}"))), Ok(Scope::Write));
         }
-        assert_eq!(check(None), Err(TokenRefusal::Missing));
+        assert_eq!(check(None), Err(KeyTokenError::Missing));
         for malformed in [
             "",
             "Bearer",
@@ -210,7 +205,7 @@ mod tests {
         ] {
             assert_eq!(
                 check(Some(malformed)),
-                Err(TokenRefusal::Malformed),
+                Err(KeyTokenError::Malformed),
                 "{malformed}"
             );
         }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use convoy_access::grpc::Authenticated;
+use convoy_access::grpc::AuthenticatedChannel;
 use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::probes_client::ProbesClient;
@@ -26,7 +26,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 pub async fn connect(
     address: &str,
     credentials: &Credentials,
-) -> Result<Authenticated<Channel>, String> {
+) -> Result<AuthenticatedChannel<Channel>, String> {
     let parsed: SocketAddr = address.parse().map_err(|_| {
         format!(
             "{address:?} is no address of an agent: is its copy_port in use, or its version older?"

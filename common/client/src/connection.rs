@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use convoy_access::grpc::Authenticated;
+use convoy_access::grpc::AuthenticatedChannel;
 use convoy_access::tls::{ConnectError, Opener, Target};
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::VANISHED_COORDINATOR_MS;
@@ -31,7 +31,7 @@ const PING_PERIOD: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2)
 const PING_TIMEOUT: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 
 /// A connection whose calls carry the credentials, if there are any. Clones share it.
-pub type Connection = Authenticated<Channel>;
+pub type Connection = AuthenticatedChannel<Channel>;
 
 /// One try to open a connection to a coordinator, with the credentials of `endpoints` and as these are reached.
 pub(crate) async fn dial(
@@ -46,7 +46,7 @@ pub(crate) async fn dial(
         .keep_alive_while_idle(true);
     let target = Target::Coordinator(address);
     let connect = |opener: Opener| {
-        (endpoints.credentials()).connect(&endpoint, target, opener.within(CONNECT_TIMEOUT))
+        (endpoints.credentials()).connect(&endpoint, target, opener.with_timeout(CONNECT_TIMEOUT))
     };
     let connected = match endpoints.relay() {
         None => match connect(Opener::tcp()).await {
@@ -55,7 +55,7 @@ pub(crate) async fn dial(
                 others if others.is_empty() => Err(error),
                 others => {
                     let elsewhere =
-                        connect(Opener::with(move |_| own_host::connect(others.clone())));
+                        connect(Opener::from_fn(move |_| own_host::connect(others.clone())));
                     // What its name led to says more than what was guessed.
                     elsewhere.await.map_err(|_| error)
                 }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 /// To whom `opening` names. Where the relay can't reach them, it hangs up.
 pub(crate) fn opener(relay: SocketAddr, opening: RelayRequest) -> Opener {
-    Opener::with(move |_| connect(relay, opening.to_string()))
+    Opener::from_fn(move |_| connect(relay, opening.to_string()))
 }
 
 async fn connect(relay: SocketAddr, opening: String) -> io::Result<TcpStream> {

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::Stream;
 use tonic::{Code, Response, Status, Streaming};
 
-use convoy_access::grpc::is_for_now;
+use convoy_access::grpc::is_clock_skew;
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::MAX_LOG_READS;
 use convoy_wire::redirect::Redirect;
@@ -98,7 +98,7 @@ impl<S: Side> Session<S> {
         check_epoch(endpoints, &answer)?;
         // Neither wrong clocks nor a hello that a busy host sent late should need a restart.
         let may_pass =
-            |status: &Status| is_for_now(status) || status.code() == Code::DeadlineExceeded;
+            |status: &Status| is_clock_skew(status) || status.code() == Code::DeadlineExceeded;
         let directives = answer
             .map_err(|status| match may_pass(&status) {
                 true => Failure::Lost {

@@ -1,7 +1,7 @@
 //! What a handler knows of its caller, whom the gate has let in.
 
 use axum::http::Extensions;
-use convoy_access::gate::{Denied, Principal};
+use convoy_access::gate::{AccessDenied, Principal};
 use convoy_common::accounts::Role;
 use convoy_common::confinement::check_member_spec;
 use convoy_common::ids::{JobId, UserName};
@@ -21,8 +21,8 @@ impl Api {
         match extensions.get::<Principal>() {
             Some(principal) => Ok(principal.clone()),
             // Simulations call handlers directly.
-            None if !self.gate.is_closed() => Ok(Principal::Unrestricted),
-            None => Err(Denied::Missing.into()),
+            None if !self.gate.requires_credentials() => Ok(Principal::Unrestricted),
+            None => Err(AccessDenied::Missing.into()),
         }
     }
 

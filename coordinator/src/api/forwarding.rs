@@ -10,8 +10,8 @@ use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use convoy_access::Token;
-use convoy_access::gate::{Gate, Route, method};
-use convoy_access::grpc::{Ending, FORWARD, interrupted};
+use convoy_access::gate::{Gate, Route, method_policy};
+use convoy_access::grpc::{FORWARD_HEADER, InterruptMode, interruptible};
 use convoy_access::tls::{Credentials, Opener, Peer, Target};
 use convoy_access::tokens::bearer;
 use convoy_common::address::CoordinatorAddress;
@@ -94,7 +94,7 @@ fn has_token(request: &Request) -> bool {
 /// A token that came in plaintext is refused here: the leader could not know that.
 fn may_be_passed_on(request: &Request) -> bool {
     let is_tls = request.extensions().get().is_some_and(Peer::is_tls);
-    method(request.uri().path()).is_some_and(|method| method.route == Route::Leader)
+    method_policy(request.uri().path()).is_some_and(|method| method.route == Route::Leader)
         && (is_tls || !has_token(request))
 }
 
@@ -105,7 +105,7 @@ pub(super) async fn calls(
     next: Next,
 ) -> Response {
     let (forwarder, gate) = &*shared;
-    let is_asked = request.headers_mut().remove(FORWARD).is_some();
+    let is_asked = request.headers_mut().remove(FORWARD_HEADER).is_some();
     let leader = (is_asked && may_be_passed_on(&request)).then(|| forwarder.leader());
     let Some((leader, address)) = leader.flatten() else {
         return next.run(request).await;
@@ -132,7 +132,7 @@ pub(super) async fn calls(
                 lost()
             };
             answer
-                .map(|body| interrupted(body, end, Ending::Trailers))
+                .map(|body| interruptible(body, end, InterruptMode::Trailers))
                 .into_response()
         }
         Err(reason) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use convoy_access::grpc::Authenticated;
+use convoy_access::grpc::AuthenticatedChannel;
 use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_common::address::CoordinatorAddress;
 use convoy_proto::raft::v1::raft_client::RaftClient;
@@ -20,7 +20,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes on their way without an answer of the other end: a few messages full of entries.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 
-pub(super) type Client = RaftClient<Authenticated<Channel>>;
+pub(super) type Client = RaftClient<AuthenticatedChannel<Channel>>;
 
 pub(super) async fn dial(
     address: &CoordinatorAddress,

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use convoy_access::Access;
-use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_coordinator::Coordinator;
 use convoy_proto::v1;
 use prost::Message as _;
@@ -296,7 +296,7 @@ async fn with_a_cluster_key_a_token_is_needed_and_a_link_signs_a_browser_in() {
     assert_eq!(stranger.status, 401);
     assert!(stranger.text.contains("convoy token"), "{}", stranger.text);
     assert_eq!(get(to, "/metrics").await.status, 401);
-    let tokens = Tokens::of(&cluster_key());
+    let tokens = KeyTokens::new(&cluster_key());
     let reader = format!("Bearer {}", tokens.issue(Scope::Read, FAR));
     let reader = [
         ("authorization", reader.as_str()),

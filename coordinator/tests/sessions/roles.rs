@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use convoy_access::Access;
-use convoy_access::gate::{Gate, Route, method};
+use convoy_access::gate::{Gate, Route, method_policy};
 use convoy_access::grpc::AccessLayer;
 use convoy_access::tls::{Acceptor, Credentials, Protocols, Target};
 use convoy_client::{AccountsClient, Connection, CoordinatorAddress};
@@ -147,7 +147,7 @@ async fn each_method_lets_in_exactly_the_callers_of_its_rule() {
         connections.push((name, cluster.connect(&credentials).await, to_agent));
     }
     for path in convoy_proto::METHODS {
-        let route = method(path)
+        let route = method_policy(path)
             .unwrap_or_else(|| panic!("{path} has no rule"))
             .route;
         let mut let_in = BTreeSet::new();

@@ -6,9 +6,9 @@ use std::future::{Ready, ready};
 use std::os::unix::fs::PermissionsExt;
 use std::task::{Context, Poll};
 
-use convoy_access::grpc::{AccessLayer, Authenticated};
+use convoy_access::grpc::{AccessLayer, AuthenticatedChannel};
 use convoy_access::tls::Authority;
-use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::tokens::{KeyTokens, Scope};
 use convoy_access::{ClusterKey, Proof, Role, Token};
 use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, Request, Response, Version};
@@ -128,7 +128,7 @@ pub(crate) fn call_proof(bytes: &[u8]) {
 
     let mut answer = HeaderMap::new();
     answer.insert("convoy-proof", value);
-    let mut client = Authenticated::new(Answering(answer), Some(key));
+    let mut client = AuthenticatedChannel::new(Answering(answer), Some(key));
     is_refused(client.call(Request::new(Body::empty())).now_or_never());
 }
 
@@ -163,8 +163,8 @@ pub(crate) fn token(bytes: &[u8]) {
     assert!(late.iter().all(Result::is_err), "{late:?}");
 }
 
-fn tokens(secret: &[u8]) -> Tokens {
-    Tokens::of(&ClusterKey::new(secret).expect("it is random enough"))
+fn tokens(secret: &[u8]) -> KeyTokens {
+    KeyTokens::new(&ClusterKey::new(secret).expect("it is random enough"))
 }
 
 /// The last one is of another cluster.

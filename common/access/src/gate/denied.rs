@@ -1,19 +1,18 @@
-//! Why a request is not let in.
+//! Authentication and authorization errors, and their gRPC status codes.
 
 use convoy_common::ids::{NodeId, UserName};
 use tonic::{Code, Status};
 
 use super::{Principal, Rule};
 use crate::bearer::{InvalidToken, TokenKind};
-use crate::grpc::for_now;
-use crate::tokens::TokenRefusal;
+use crate::grpc::clock_skew_status;
+use crate::tokens::KeyTokenError;
 
 const JOIN_AGAIN: &str = "run `convoy join` again, with a token from `convoy cluster token node`";
 
-/// Why a request is not let in, with the cure.
+/// Why a request was denied. Most messages include a hint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the message of each case says what it is")]
-pub enum Denied {
+pub enum AccessDenied {
     #[error(
         "this cluster needs a token: run `convoy login ADDRESS` with one from your admin; then `convoy dashboard` prints a link for a browser, and `convoy token` a token for scripts"
     )]
@@ -23,7 +22,7 @@ pub enum Denied {
     )]
     KeyNotAccepted,
     #[error(transparent)]
-    KeyToken(#[from] TokenRefusal),
+    KeyToken(#[from] KeyTokenError),
     #[error(transparent)]
     Malformed(#[from] InvalidToken),
     #[error("the token came without TLS, so others may have read it: use https://")]
@@ -36,9 +35,9 @@ pub enum Denied {
         "the token is not meant for this server: `convoy token` prints one that coordinators and agents accept"
     )]
     WrongAudience,
-    #[error("the token is unknown or was revoked: {}", new_token(*.0))]
+    #[error("the token is unknown or was revoked: {}", new_token_hint(*.0))]
     UnknownToken(TokenKind),
-    #[error("the token expired {ago_s} s ago: {}", new_token(*kind))]
+    #[error("the token expired {ago_s} s ago: {}", new_token_hint(*kind))]
     ExpiredToken { kind: TokenKind, ago_s: u64 },
     #[error("this coordinator has not caught up and knows no users yet; try again")]
     NotCaughtUp,
@@ -51,7 +50,7 @@ pub enum Denied {
     #[error("the certificate expired {ago_s} s ago: {JOIN_AGAIN}")]
     ExpiredCertificate { ago_s: u64 },
     #[error("the certificate is not valid yet: set the clocks of the coordinators (NTP)")]
-    EarlyCertificate,
+    CertificateNotYetValid,
     #[error("{principal} may not do this: it needs {rule}")]
     Forbidden {
         principal: Box<Principal>,
@@ -59,7 +58,7 @@ pub enum Denied {
     },
 }
 
-fn new_token(kind: TokenKind) -> String {
+fn new_token_hint(kind: TokenKind) -> String {
     match kind {
         TokenKind::User => "ask an admin for a new one".to_owned(),
         TokenKind::Join(role) => format!("`convoy cluster token {role}` prints a new one"),
@@ -67,26 +66,26 @@ fn new_token(kind: TokenKind) -> String {
     }
 }
 
-impl From<Denied> for Status {
-    fn from(denied: Denied) -> Self {
+impl From<AccessDenied> for Status {
+    fn from(denied: AccessDenied) -> Self {
         let code = match denied {
-            Denied::NotCaughtUp => Code::Unavailable,
-            // Agents that have had a session keep trying after any other error.
-            Denied::Forbidden { .. } | Denied::RevokedNode(_) => Code::PermissionDenied,
-            Denied::EarlyCertificate => return for_now(denied.to_string()),
+            AccessDenied::NotCaughtUp => Code::Unavailable,
+            // An agent that has had a session retries after any code but this one.
+            AccessDenied::Forbidden { .. } | AccessDenied::RevokedNode(_) => Code::PermissionDenied,
+            AccessDenied::CertificateNotYetValid => return clock_skew_status(denied.to_string()),
 
-            Denied::Missing
-            | Denied::KeyNotAccepted
-            | Denied::KeyToken(_)
-            | Denied::Malformed(_)
-            | Denied::Plaintext
-            | Denied::ForeignToken
-            | Denied::WrongAudience
-            | Denied::UnknownToken(_)
-            | Denied::ExpiredToken { .. }
-            | Denied::RevokedUser(_)
-            | Denied::ForeignCertificate
-            | Denied::ExpiredCertificate { .. } => Code::Unauthenticated,
+            AccessDenied::Missing
+            | AccessDenied::KeyNotAccepted
+            | AccessDenied::KeyToken(_)
+            | AccessDenied::Malformed(_)
+            | AccessDenied::Plaintext
+            | AccessDenied::ForeignToken
+            | AccessDenied::WrongAudience
+            | AccessDenied::UnknownToken(_)
+            | AccessDenied::ExpiredToken { .. }
+            | AccessDenied::RevokedUser(_)
+            | AccessDenied::ForeignCertificate
+            | AccessDenied::ExpiredCertificate { .. } => Code::Unauthenticated,
         };
         Self::new(code, denied.to_string())
     }

@@ -1,4 +1,4 @@
-//! Who makes a request.
+//! The authenticated identity behind a request, and the claims of a signed token.
 
 use std::fmt;
 
@@ -6,19 +6,18 @@ use convoy_common::accounts::{Actor, HostRole, Revocations, Role};
 use convoy_common::ids::{JobId, NodeId, UserName};
 use serde::{Deserialize, Serialize};
 
-use super::Denied;
+use super::AccessDenied;
 use crate::bearer::TokenKind;
 
-/// Who makes a request; in the extensions of each one that was let in. `epoch` is explained at
-/// [`Revocations`].
+/// An authenticated caller, stored in the extensions of each accepted request. See [`Revocations`]
+/// for `epoch`.
 ///
-/// **Boundary:** names of fields and variants are in signed tokens.
+/// **Boundary:** field and variant names are serialized in signed tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each field is what its name says")]
 pub enum Principal {
-    /// Holds the cluster key, or the cluster asks for no credentials.
+    /// Holds the cluster key, or the cluster requires no credentials.
     Unrestricted,
-    /// Holds the authority.
+    /// Holds the cluster's certificate authority.
     Coordinator,
     /// An agent with a certificate.
     Node { node: NodeId, epoch: u32 },
@@ -28,21 +27,20 @@ pub enum Principal {
         node: NodeId,
         epoch: u32,
     },
-    /// Tokens that are issued to a user expire no later than the user's own.
+    /// Tokens issued to a user expire no later than the user's own token.
     User {
         actor: Actor,
         epoch: u32,
         expires_unix_s: Option<u64>,
     },
-    /// Holds a token that was made with the cluster key.
+    /// Holds a token derived from the cluster key.
     Anonymous(Role),
     /// Holds a join token.
     Joining(HostRole),
 }
 
-/// What a signed token says.
+/// The payload of a signed token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub struct Claims {
     pub principal: Principal,
     pub expires_unix_s: Option<u64>,
@@ -51,14 +49,13 @@ pub struct Claims {
 
 /// Which servers accept a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub enum Audience {
     All,
     Agents,
 }
 
 impl Principal {
-    /// None for hosts and workers, which are no users.
+    /// `None` for nodes, workers and joining hosts.
     #[must_use]
     pub fn role(&self) -> Option<Role> {
         match self {
@@ -69,7 +66,7 @@ impl Principal {
         }
     }
 
-    /// The user that jobs and events name.
+    /// The user to record in jobs and events, if any.
     #[must_use]
     pub fn actor(&self) -> Option<&Actor> {
         if let Self::User { actor, .. } = self {
@@ -79,7 +76,7 @@ impl Principal {
         }
     }
 
-    /// Whether they may change a job of this owner and see its secrets.
+    /// Whether this principal may change a job of `owner` and see its secrets.
     #[must_use]
     pub fn manages(&self, owner: Option<&UserName>) -> bool {
         self.role() == Some(Role::Admin) || self.actor().is_some_and(|actor| actor.manages(owner))
@@ -92,15 +89,15 @@ impl Principal {
         )
     }
 
-    pub(super) fn check_current(&self, revocations: &Revocations) -> Result<(), Denied> {
+    pub(super) fn check_not_revoked(&self, revocations: &Revocations) -> Result<(), AccessDenied> {
         match self {
             Self::User { actor, epoch, .. } if *epoch < revocations.user_epoch(&actor.name) => {
-                Err(Denied::RevokedUser(actor.name.clone()))
+                Err(AccessDenied::RevokedUser(actor.name.clone()))
             }
             Self::Node { node, epoch } | Self::Worker { node, epoch, .. }
                 if *epoch < revocations.node_epoch(node) =>
             {
-                Err(Denied::RevokedNode(node.clone()))
+                Err(AccessDenied::RevokedNode(node.clone()))
             }
             Self::Unrestricted
             | Self::Coordinator
@@ -119,14 +116,14 @@ impl Claims {
         is_coordinator: bool,
         kind: TokenKind,
         now_unix_s: u64,
-    ) -> Result<(), Denied> {
+    ) -> Result<(), AccessDenied> {
         if is_coordinator && self.audience == Audience::Agents {
-            return Err(Denied::WrongAudience);
+            return Err(AccessDenied::WrongAudience);
         }
         match self.expires_unix_s {
-            Some(end) if now_unix_s > end => Err(Denied::ExpiredToken {
+            Some(expiry) if now_unix_s > expiry => Err(AccessDenied::ExpiredToken {
                 kind,
-                ago_s: now_unix_s - end,
+                ago_s: now_unix_s - expiry,
             }),
             Some(_) | None => Ok(()),
         }

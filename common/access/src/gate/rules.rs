@@ -1,22 +1,21 @@
-//! Who may call which gRPC method, of coordinators and of agents. A method without a rule is
-//! refused. Handlers check what depends on the request, such as the owner of a job.
+//! The authorization and routing table for all gRPC methods of coordinators and agents. A method
+//! without a rule is rejected. Handlers do request-specific checks, such as job ownership.
 
 use std::fmt;
 
 use convoy_common::accounts::Role;
 
-use super::{Denied, Principal};
+use super::{AccessDenied, Principal};
 
-/// Who may make a request. The holder of the cluster key may make all that existed with it.
+/// Who may call a method. The cluster key satisfies every rule except `Joining`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     /// This role or a higher one.
     User(Role),
-    /// The same, or a node.
+    /// Like `User`, or any node.
     UserOrNode(Role),
     /// An agent.
     Node,
-    /// A worker.
     Worker,
     /// Another coordinator.
     Coordinator,
@@ -24,10 +23,10 @@ pub enum Rule {
     Joining,
 }
 
-/// Which server answers a method.
+/// Which server handles a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// A follower passes it on for clients that can't reach the leader.
+    /// The leader. Followers forward the call for clients that can't reach it.
     Leader,
     /// The coordinator that is called.
     Coordinator,
@@ -35,10 +34,9 @@ pub enum Route {
     Agent,
 }
 
-/// How a method is served.
+/// Who may call a gRPC method, and which server handles it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is what its name says")]
-pub struct Method {
+pub struct MethodPolicy {
     pub rule: Rule,
     pub route: Route,
 }
@@ -47,9 +45,9 @@ const VIEWER: Rule = Rule::User(Role::Viewer);
 const MEMBER: Rule = Rule::User(Role::Member);
 const ADMIN: Rule = Rule::User(Role::Admin);
 
-/// The method with this path.
+/// Looks up a method by its gRPC path.
 #[must_use]
-pub fn method(path: &str) -> Option<Method> {
+pub fn method_policy(path: &str) -> Option<MethodPolicy> {
     let name = path
         .strip_prefix("/convoy.v1.")
         .or_else(|| path.strip_prefix("/convoy.raft.v1."))?;
@@ -87,13 +85,13 @@ pub fn method(path: &str) -> Option<Method> {
         }
         _ => return None,
     };
-    Some(Method { rule, route })
+    Some(MethodPolicy { rule, route })
 }
 
 impl Rule {
     /// # Errors
     /// If the rule does not allow this principal.
-    pub fn check(self, principal: &Principal) -> Result<(), Denied> {
+    pub fn check(self, principal: &Principal) -> Result<(), AccessDenied> {
         let has_key = *principal == Principal::Unrestricted;
         let is_node = matches!(principal, Principal::Node { .. });
         let is_allowed = match self {
@@ -112,8 +110,8 @@ impl Rule {
 
     /// The error for a principal that a handler does not accept.
     #[must_use]
-    pub fn denied(self, principal: &Principal) -> Denied {
-        Denied::Forbidden {
+    pub fn denied(self, principal: &Principal) -> AccessDenied {
+        AccessDenied::Forbidden {
             principal: Box::new(principal.clone()),
             rule: self,
         }

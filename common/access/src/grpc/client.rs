@@ -1,4 +1,5 @@
-//! The calling side.
+//! Client-side gRPC middleware that attaches credentials to calls and verifies the server's proof
+//! of the cluster key.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,26 +13,27 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::token::{self, CallProof};
-use super::{AUTH, FORWARD, PROOF};
+use super::{AUTH_HEADER, FORWARD_HEADER, PROOF_HEADER};
 use crate::bearer::Token;
 use crate::key::ClusterKey;
 use crate::proof::Nonce;
 use crate::unix_seconds;
 
-/// A channel whose calls carry a token or prove the cluster key; with a key, its answers must prove it too.
+/// A channel whose calls carry a token or a proof of the cluster key. With a key, responses must
+/// carry a proof too.
 #[derive(Clone, Debug)]
-pub struct Authenticated<S> {
+pub struct AuthenticatedChannel<S> {
     inner: S,
     key: Option<ClusterKey>,
     is_tls: bool,
     authorization: Option<HeaderValue>,
     /// The path under which a reverse proxy serves the cluster.
     prefix: Arc<str>,
-    asks_to_forward: Option<Arc<AtomicBool>>,
+    forward_flag: Option<Arc<AtomicBool>>,
 }
 
-impl<S> Authenticated<S> {
-    /// Around `inner`, a `tonic::transport::Channel` as a rule.
+impl<S> AuthenticatedChannel<S> {
+    /// Wraps `inner`, usually a `tonic::transport::Channel`.
     #[must_use]
     pub fn new(inner: S, key: Option<ClusterKey>) -> Self {
         Self {
@@ -40,12 +42,12 @@ impl<S> Authenticated<S> {
             is_tls: false,
             authorization: None,
             prefix: Arc::default(),
-            asks_to_forward: None,
+            forward_flag: None,
         }
     }
 
     pub(crate) fn over_tls(self, token: Option<&Token>, prefix: &str) -> Self {
-        // The letters of a token are a header's value.
+        // Never fails: all characters of a token are valid in a header.
         let value =
             |token: &Token| HeaderValue::try_from(format!("Bearer {}", token.expose())).ok();
         let mut authorization = token.and_then(value);
@@ -60,12 +62,13 @@ impl<S> Authenticated<S> {
         }
     }
 
-    /// While `flag` is set, a follower is asked to pass calls on instead of naming the leader.
+    /// While `flag` is set, followers are asked to forward calls instead of redirecting to the
+    /// leader.
     #[must_use]
     pub fn forwarding_while(self, flag: Arc<AtomicBool>) -> Self {
-        let asks_to_forward = Some(flag);
+        let forward_flag = Some(flag);
         Self {
-            asks_to_forward,
+            forward_flag,
             ..self
         }
     }
@@ -75,18 +78,18 @@ impl<S> Authenticated<S> {
         (self.inner, self.is_tls)
     }
 
-    fn decorate<B>(&self, mut request: Request<B>) -> Request<B> {
+    fn prepare_request<B>(&self, mut request: Request<B>) -> Request<B> {
         if let Some(value) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
         if self
-            .asks_to_forward
+            .forward_flag
             .as_ref()
             .is_some_and(|flag| flag.load(Ordering::Relaxed))
         {
             request
                 .headers_mut()
-                .insert(FORWARD, HeaderValue::from_static("1"));
+                .insert(FORWARD_HEADER, HeaderValue::from_static("1"));
         }
         if !self.prefix.is_empty()
             && let Ok(uri) = format!("{}{}", self.prefix, request.uri().path()).parse()
@@ -97,7 +100,7 @@ impl<S> Authenticated<S> {
     }
 }
 
-impl<S, B, R> Service<Request<B>> for Authenticated<S>
+impl<S, B, R> Service<Request<B>> for AuthenticatedChannel<S>
 where
     S: Service<Request<B>, Response = Response<R>>,
     S::Future: Send + 'static,
@@ -113,44 +116,48 @@ where
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
         let Some(key) = self.key.clone() else {
-            return Box::pin(self.inner.call(self.decorate(request)));
+            return Box::pin(self.inner.call(self.prepare_request(request)));
         };
-        let proof = match attach(&key, &mut request) {
+        let proof = match attach_proof(&key, &mut request) {
             Ok(proof) => proof,
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
-        let answer = self.inner.call(self.decorate(request));
-        Box::pin(async move { Ok(believed(&key, proof, answer.await?)) })
+        let response = self.inner.call(self.prepare_request(request));
+        Box::pin(async move { Ok(verify_response(&key, proof, response.await?)) })
     }
 }
 
-fn attach<B>(key: &ClusterKey, request: &mut Request<B>) -> Result<CallProof, Status> {
-    let failed = |what: &dyn std::fmt::Display| {
-        Status::internal(format!("cannot prove the cluster key: {what}"))
+fn attach_proof<B>(key: &ClusterKey, request: &mut Request<B>) -> Result<CallProof, Status> {
+    let internal_error = |cause: &dyn std::fmt::Display| {
+        Status::internal(format!("cannot prove the cluster key: {cause}"))
     };
-    let nonce = Nonce::fresh().map_err(|error| failed(&error))?;
-    let (token, proof) = token::call(key, request.uri().path(), unix_seconds(), nonce);
-    let mut value = HeaderValue::try_from(token).map_err(|error| failed(&error))?;
+    let nonce = Nonce::fresh().map_err(|error| internal_error(&error))?;
+    let (token, proof) = token::sign_call(key, request.uri().path(), unix_seconds(), nonce);
+    let mut value = HeaderValue::try_from(token).map_err(|error| internal_error(&error))?;
     // Kept out of the transport's own logs.
     value.set_sensitive(true);
-    request.headers_mut().insert(AUTH, value);
+    request.headers_mut().insert(AUTH_HEADER, value);
     Ok(proof)
 }
 
-/// The answer, or an error in its place if it does not come from the cluster. That a server refuses our key is believed:
-/// it can't prove what it does not know, and nothing follows from its words but an error.
-fn believed<R: Default>(key: &ClusterKey, call: CallProof, answer: Response<R>) -> Response<R> {
-    let proof = answer
+/// Replaces a response that lacks a valid proof with an error. `Unauthenticated` passes unverified:
+/// a server with another key can't prove ours, and the result is an error anyway.
+fn verify_response<R: Default>(
+    key: &ClusterKey,
+    call: CallProof,
+    response: Response<R>,
+) -> Response<R> {
+    let proof = response
         .headers()
-        .get(PROOF)
+        .get(PROOF_HEADER)
         .and_then(|value| value.to_str().ok());
-    if token::is_answer(key, call, proof) {
-        return answer;
+    if token::verify_response(key, call, proof) {
+        return response;
     }
-    let refused = Status::from_header_map(answer.headers())
+    let is_unauthenticated = Status::from_header_map(response.headers())
         .is_some_and(|status| status.code() == Code::Unauthenticated);
-    if refused {
-        return answer;
+    if is_unauthenticated {
+        return response;
     }
     Status::unauthenticated(
         "the other end answered without a proof of the cluster key: it runs without --cluster-key, \

@@ -1,4 +1,4 @@
-//! The answering side.
+//! Server-side gRPC middleware that authenticates and authorizes every call.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -16,24 +16,24 @@ use tonic::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::interrupted::{Ending, interrupted};
-use super::token::{self, Refusal};
-use super::{AUTH, PROOF};
-use crate::gate::{Denied, Gate, Principal, method};
+use super::interruptible::{InterruptMode, interruptible};
+use super::token::{self, KeyProofError};
+use super::{AUTH_HEADER, PROOF_HEADER};
+use crate::gate::{AccessDenied, Gate, Principal, method_policy};
 use crate::key::ClusterKey;
 use crate::tls::Peer;
 use crate::{Access, unix_seconds};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Authenticates gRPC calls, checks them against the rules, and ends those of a revoked caller.
-/// Without credentials it lets in every program, but no page that a browser shows: pages may post
-/// bytes to any address, and would be understood.
+/// Authenticates and authorizes gRPC calls, and aborts them if the caller is revoked. Even without
+/// credentials it rejects browser requests, since a web page can POST a valid gRPC body to any
+/// address.
 #[derive(Clone, Debug)]
 pub struct AccessLayer(Gate);
 
 impl AccessLayer {
-    /// For a server that has at most a cluster key.
+    /// For a server without a certificate.
     #[must_use]
     pub fn new(key: Option<ClusterKey>) -> Self {
         let access = key.map_or(Access::Loopback, Access::Keyed);
@@ -48,22 +48,22 @@ impl From<Gate> for AccessLayer {
 }
 
 impl<S> Layer<S> for AccessLayer {
-    type Service = Guarded<S>;
+    type Service = AccessService<S>;
 
-    fn layer(&self, inner: S) -> Guarded<S> {
+    fn layer(&self, inner: S) -> AccessService<S> {
         let gate = self.0.clone();
-        Guarded { inner, gate }
+        AccessService { inner, gate }
     }
 }
 
 /// A service behind an [`AccessLayer`].
 #[derive(Clone, Debug)]
-pub struct Guarded<S> {
+pub struct AccessService<S> {
     inner: S,
     gate: Gate,
 }
 
-impl<S, B, R> Service<Request<B>> for Guarded<S>
+impl<S, B, R> Service<Request<B>> for AccessService<S>
 where
     S: Service<Request<Body>, Response = Response<R>> + Clone + Send + 'static,
     S::Future: Send,
@@ -79,9 +79,9 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        // The one that was found ready goes with the call.
-        let spare = self.clone();
-        let Self { mut inner, gate } = std::mem::replace(self, spare);
+        // Move the instance that passed `poll_ready` into the future, and leave a clone behind.
+        let replacement = self.clone();
+        let Self { mut inner, gate } = std::mem::replace(self, replacement);
         let (mut parts, body) = request.map(Body::new).into_parts();
         Box::pin(async move {
             let (principal, proof) = match admit(&gate, &mut parts).await {
@@ -92,41 +92,41 @@ where
                 parts.extensions.insert(Confined);
             }
             parts.extensions.insert(principal.clone());
-            let body = gate.until_revoked(&principal, body, Ending::Error);
-            let mut answer = inner.call(Request::from_parts(parts, body)).await?;
+            let body = gate.until_revoked(&principal, body, InterruptMode::Error);
+            let mut response = inner.call(Request::from_parts(parts, body)).await?;
             if let Some(proof) = proof {
-                answer.headers_mut().insert(PROOF, proof);
+                response.headers_mut().insert(PROOF_HEADER, proof);
             }
-            Ok(
-                answer
-                    .map(|body| gate.until_revoked(&principal, Body::new(body), Ending::Trailers)),
-            )
+            Ok(response.map(|body| {
+                gate.until_revoked(&principal, Body::new(body), InterruptMode::Trailers)
+            }))
         })
     }
 }
 
 impl Gate {
-    /// Checks a call that is passed on with its credentials. Returns the headers with which an
-    /// answer of this server's own proves the cluster key.
+    /// Checks a call that will be forwarded with its credentials. Returns the headers that prove
+    /// the cluster key if this server responds itself.
     ///
     /// # Errors
-    /// Why the call is not let in.
+    /// If the call is denied.
     pub async fn check_call(&self, request: &Parts) -> Result<HeaderMap, Status> {
         let (_, proof) = admit(self, &mut request.clone()).await?;
-        let name = HeaderName::from_static(PROOF);
+        let name = HeaderName::from_static(PROOF_HEADER);
         Ok(HeaderMap::from_iter(proof.map(|proof| (name, proof))))
     }
 
-    /// `body` for as long as the principal is not revoked.
-    pub fn until_revoked(&self, principal: &Principal, body: Body, ending: Ending) -> Body {
+    /// Wraps `body` so that it ends when `principal` is revoked.
+    pub fn until_revoked(&self, principal: &Principal, body: Body, mode: InterruptMode) -> Body {
         match self.revocation(principal) {
-            Some(revoked) => interrupted(body, async move { revoked.await.into() }, ending),
+            Some(revoked) => interruptible(body, async move { revoked.await.into() }, mode),
             None => body,
         }
     }
 }
 
-/// The caller, and the answer to their proof of the cluster key.
+/// Authenticates and authorizes a call. Returns the caller and, with a cluster key, the proof for
+/// the response.
 async fn admit(
     gate: &Gate,
     request: &mut Parts,
@@ -134,15 +134,15 @@ async fn admit(
     if !is_grpc(request) {
         return Err(Status::invalid_argument("this is no gRPC call"));
     }
-    // Nothing behind this needs them.
+    // Strip the credentials, which inner services don't need.
     let (proof, authorization) = (
-        request.headers.remove(AUTH),
+        request.headers.remove(AUTH_HEADER),
         request.headers.remove(AUTHORIZATION),
     );
     let [proof, authorization] =
         [&proof, &authorization].map(|value| Some(value.as_ref()?.to_str().unwrap_or("")));
     let path = request.uri.path();
-    let (principal, answer) = match (gate.access().identity(), gate.access().key()) {
+    let (principal, response_proof) = match (gate.access().identity(), gate.access().key()) {
         (None, None) => (Principal::Unrestricted, None),
         (Some(identity), _) if proof.is_none() => {
             let peer = request
@@ -151,48 +151,51 @@ async fn admit(
                 .cloned()
                 .unwrap_or_default();
             (
-                gate.grpc_caller(identity, authorization, &peer).await?,
+                gate.authenticate_grpc(identity, authorization, &peer)
+                    .await?,
                 None,
             )
         }
-        (Some(_), None) => return Err(Denied::KeyNotAccepted.into()),
+        (Some(_), None) => return Err(AccessDenied::KeyNotAccepted.into()),
         (_, Some(key)) => {
-            let checked = token::check_call(key, path, proof, unix_seconds());
-            let proof = checked
-                .inspect_err(|refusal| log(path, refusal))
-                .map_err(|refusal| refusal.status())?;
-            // Hexadecimal digits are a header's value.
+            let result = token::check_call(key, path, proof, unix_seconds());
+            let proof = result
+                .inspect_err(|error| log_rejection(path, error))
+                .map_err(|error| error.status())?;
+            // Never fails: hexadecimal digits are valid in a header.
             (
                 Principal::Unrestricted,
-                HeaderValue::try_from(token::answer(key, proof)).ok(),
+                HeaderValue::try_from(token::sign_response(key, proof)).ok(),
             )
         }
     };
-    match method(path) {
+    match method_policy(path) {
         Some(method) => method.rule.check(&principal)?,
-        // The service answers that it has no such call.
+        // Let the service report the unknown method.
         None if principal == Principal::Unrestricted => {}
         None => return Err(Status::unimplemented(format!("no call {path}"))),
     }
-    Ok((principal, answer))
+    Ok((principal, response_proof))
 }
 
-/// Browsers speak HTTP/1 where there is no TLS, and ask before they send this type to another site (Fetch standard, "CORS-safelisted
-/// request-header").
+/// Excludes browsers: they use HTTP/1 without TLS, and this content type needs a CORS preflight
+/// (Fetch standard, "CORS-safelisted request-header").
 fn is_grpc(request: &Parts) -> bool {
-    let kind = request.headers.get(CONTENT_TYPE);
-    let is_kind = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    is_kind && request.version == Version::HTTP_2
+    let content_type = request.headers.get(CONTENT_TYPE);
+    let is_grpc_type = content_type
+        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
+    is_grpc_type && request.version == Version::HTTP_2
 }
 
-/// Strangers are many and could fill the log; who has a key of some cluster was set up wrong, and someone looks for it.
-fn log(method: &str, refusal: &Refusal) {
-    match refusal {
-        Refusal::Missing | Refusal::Malformed => {
-            tracing::debug!(method, %refusal, "refused a call");
+/// Callers without a well-formed proof could flood the log, so they get debug level. A wrong key or
+/// clock is a misconfiguration that an operator needs to see.
+fn log_rejection(method: &str, error: &KeyProofError) {
+    match error {
+        KeyProofError::Missing | KeyProofError::Malformed => {
+            tracing::debug!(method, refusal = %error, "refused a call");
         }
-        Refusal::WrongKey | Refusal::Clock { .. } => {
-            tracing::warn!(method, %refusal, "refused a call");
+        KeyProofError::WrongKey | KeyProofError::ClockSkew { .. } => {
+            tracing::warn!(method, refusal = %error, "refused a call");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Over real connections: who is let in, and whom a client believes.
+//! Tests mutual cluster-key authentication over real gRPC connections.
 
 use std::net::SocketAddr;
 
@@ -10,14 +10,14 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{AccessLayer, Authenticated};
+use super::{AccessLayer, AuthenticatedChannel};
 use crate::key::ClusterKey;
 
-/// Says two things to the node "n1" and refuses all others.
-struct OneNode;
+/// Sends two directives to node "n1" and rejects all other nodes.
+struct FakeAgents;
 
 #[tonic::async_trait]
-impl Agents for OneNode {
+impl Agents for FakeAgents {
     type SessionStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::AgentDirective, Status>>>;
 
     async fn session(
@@ -31,8 +31,8 @@ impl Agents for OneNode {
         let first = request.into_inner().message().await?;
         match first.and_then(|message| message.report) {
             Some(v1::agent_report::Report::Hello(hello)) if hello.node_id == "n1" => {
-                let said = vec![Ok(v1::AgentDirective::default()); 2];
-                Ok(Response::new(tokio_stream::iter(said)))
+                let directives = vec![Ok(v1::AgentDirective::default()); 2];
+                Ok(Response::new(tokio_stream::iter(directives)))
             }
             other => Err(Status::not_found(format!("not n1 but {other:?}"))),
         }
@@ -40,7 +40,7 @@ impl Agents for OneNode {
 }
 
 fn key(first: u8) -> ClusterKey {
-    let secret: [u8; 32] = std::array::from_fn(|at| first.wrapping_add(at as u8));
+    let secret: [u8; 32] = std::array::from_fn(|index| first.wrapping_add(index as u8));
     ClusterKey::new(&secret).unwrap()
 }
 
@@ -49,13 +49,13 @@ async fn server(key: Option<ClusterKey>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     let server = Server::builder()
         .layer(AccessLayer::new(key))
-        .add_service(AgentsServer::new(OneNode))
+        .add_service(AgentsServer::new(FakeAgents))
         .serve_with_incoming(TcpListenerStream::new(listener));
     tokio::spawn(server);
     address
 }
 
-type Client = AgentsClient<Authenticated<Channel>>;
+type Client = AgentsClient<AuthenticatedChannel<Channel>>;
 
 async fn client(address: SocketAddr, key: Option<ClusterKey>) -> Client {
     let channel = Endpoint::from_shared(format!("http://{address}"))
@@ -63,11 +63,11 @@ async fn client(address: SocketAddr, key: Option<ClusterKey>) -> Client {
         .connect()
         .await
         .unwrap();
-    AgentsClient::new(Authenticated::new(channel, key))
+    AgentsClient::new(AuthenticatedChannel::new(channel, key))
 }
 
-/// How many things a node is told.
-async fn told(client: &mut Client, node: &str) -> Result<usize, Status> {
+/// Opens a session as `node` and counts the directives received.
+async fn count_directives(client: &mut Client, node: &str) -> Result<usize, Status> {
     let hello = v1::AgentHello {
         node_id: node.to_owned(),
         ..Default::default()
@@ -79,27 +79,27 @@ async fn told(client: &mut Client, node: &str) -> Result<usize, Status> {
         .session(tokio_stream::once(report))
         .await?
         .into_inner();
-    let mut told = 0;
+    let mut count = 0;
     while session.message().await?.is_some() {
-        told += 1;
+        count += 1;
     }
-    Ok(told)
+    Ok(count)
 }
 
-async fn outcome(server_key: Option<u8>, client_key: Option<u8>) -> Result<usize, Status> {
+async fn call_with_keys(server_key: Option<u8>, client_key: Option<u8>) -> Result<usize, Status> {
     let address = server(server_key.map(key)).await;
     let mut client = client(address, client_key.map(key)).await;
-    told(&mut client, "n1").await
+    count_directives(&mut client, "n1").await
 }
 
 #[tokio::test]
-async fn calls_pass_where_both_ends_have_the_key() {
+async fn calls_succeed_when_both_ends_have_the_key() {
     let address = server(Some(key(1))).await;
     let mut client = client(address, Some(key(1))).await;
     for _ in 0..3 {
-        assert_eq!(told(&mut client, "n1").await.unwrap(), 2);
+        assert_eq!(count_directives(&mut client, "n1").await.unwrap(), 2);
     }
-    let status = told(&mut client, "n2").await.unwrap_err();
+    let status = count_directives(&mut client, "n2").await.unwrap_err();
     assert_eq!(
         status.code(),
         Code::NotFound,
@@ -109,13 +109,13 @@ async fn calls_pass_where_both_ends_have_the_key() {
 }
 
 #[tokio::test]
-async fn without_keys_nothing_is_asked() {
-    assert_eq!(outcome(None, None).await.unwrap(), 2);
+async fn calls_succeed_when_neither_end_has_a_key() {
+    assert_eq!(call_with_keys(None, None).await.unwrap(), 2);
 }
 
 #[tokio::test]
-async fn caller_without_the_key_is_refused_and_told_what_to_do() {
-    let status = outcome(Some(1), None).await.unwrap_err();
+async fn caller_without_the_key_is_rejected_with_a_hint() {
+    let status = call_with_keys(Some(1), None).await.unwrap_err();
     assert_eq!(status.code(), Code::Unauthenticated);
     assert!(
         status.message().contains("--cluster-key FILE"),
@@ -126,7 +126,7 @@ async fn caller_without_the_key_is_refused_and_told_what_to_do() {
 
 #[tokio::test]
 async fn caller_with_another_key_is_refused() {
-    let status = outcome(Some(1), Some(2)).await.unwrap_err();
+    let status = call_with_keys(Some(1), Some(2)).await.unwrap_err();
     assert_eq!(status.code(), Code::Unauthenticated);
     assert!(
         status.message().contains("not the one of this cluster"),
@@ -136,8 +136,8 @@ async fn caller_with_another_key_is_refused() {
 }
 
 #[tokio::test]
-async fn server_without_the_key_is_not_believed() {
-    let status = outcome(None, Some(1)).await.unwrap_err();
+async fn client_rejects_a_server_without_the_key() {
+    let status = call_with_keys(None, Some(1)).await.unwrap_err();
     assert_eq!(status.code(), Code::Unauthenticated);
     assert!(
         status
@@ -149,9 +149,9 @@ async fn server_without_the_key_is_not_believed() {
 }
 
 #[tokio::test]
-async fn refusal_by_a_server_without_the_key_is_not_believed_either() {
+async fn client_distrusts_errors_from_a_server_without_the_key() {
     let address = server(None).await;
     let mut client = client(address, Some(key(1))).await;
-    let status = told(&mut client, "n2").await.unwrap_err();
+    let status = count_directives(&mut client, "n2").await.unwrap_err();
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");
 }

@@ -1,21 +1,22 @@
-//! What stands in the metadata of a call and its answer.
+//! Creates and verifies the header values with which a gRPC request and its response prove
+//! knowledge of the cluster key. The parent module describes the format.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 use crate::key::ClusterKey;
-use crate::proof::{NONCE_BYTES, Nonce, keyed};
+use crate::proof::{NONCE_BYTES, Nonce, keyed_hash};
 
-use super::{CLOCKS_DIFFER, MAX_CLOCK_DIFFERENCE};
+use super::{CLOCK_SKEW_HEADER, MAX_CLOCK_SKEW};
 
-/// The first word of either; another one comes with another way of proving.
+/// Prefix of both header values. A new proof scheme needs a new version.
 const VERSION: &str = "v1";
 
 const PROOF_BYTES: usize = 32;
 
-/// Why a call is not let in.
+/// Why a call's proof was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum KeyProofError {
     #[error(
         "no proof of the cluster key came with the call: start what makes it with the --cluster-key FILE of this cluster"
     )]
@@ -29,42 +30,47 @@ pub(super) enum Refusal {
     )]
     WrongKey,
     #[error(
-        "the caller's clock is {apart} s {direction} this one's, at most {} s are allowed: set the clocks of both hosts (NTP)",
-        MAX_CLOCK_DIFFERENCE.as_secs()
+        "the caller's clock is {skew_s} s {direction} this one's, at most {} s are allowed: set the clocks of both hosts (NTP)",
+        MAX_CLOCK_SKEW.as_secs()
     )]
-    Clock { apart: u64, direction: &'static str },
+    ClockSkew {
+        skew_s: u64,
+        direction: &'static str,
+    },
 }
 
-impl Refusal {
+impl KeyProofError {
     pub(super) fn status(&self) -> Status {
         match self {
             Self::Missing | Self::Malformed | Self::WrongKey => {
                 Status::unauthenticated(self.to_string())
             }
-            Self::Clock { .. } => for_now(self.to_string()),
+            Self::ClockSkew { .. } => clock_skew_status(self.to_string()),
         }
     }
 }
 
-/// The error for a call that is refused only because clocks differ.
-pub(crate) fn for_now(message: String) -> Status {
+/// The status for a call that is rejected only because of clock skew.
+pub(crate) fn clock_skew_status(message: String) -> Status {
     let mut metadata = MetadataMap::new();
-    metadata.insert(CLOCKS_DIFFER, MetadataValue::from_static("1"));
+    metadata.insert(CLOCK_SKEW_HEADER, MetadataValue::from_static("1"));
     Status::with_metadata(Code::Unauthenticated, message, metadata)
 }
 
-/// Whether a call was refused only because the clocks of both ends differ, so that it will be let in once they agree.
+/// Whether a call was rejected only because of clock skew, so that it will succeed once the clocks
+/// agree.
 #[must_use]
-pub fn is_for_now(status: &Status) -> bool {
-    status.metadata().contains_key(CLOCKS_DIFFER)
+pub fn is_clock_skew(status: &Status) -> bool {
+    status.metadata().contains_key(CLOCK_SKEW_HEADER)
 }
 
-/// A call's proof, of which the answer's is made.
+/// A call's proof, from which the response's proof is derived.
 #[derive(Clone, Copy)]
 pub(super) struct CallProof(blake3::Hash);
 
-/// What goes with a call of `method`, the path of its URI, and what its answer must prove.
-pub(super) fn call(
+/// Returns the header value for a call of `method` (its URI path), and the proof needed to verify
+/// the response.
+pub(super) fn sign_call(
     key: &ClusterKey,
     method: &str,
     seconds: u64,
@@ -72,77 +78,81 @@ pub(super) fn call(
 ) -> (String, CallProof) {
     let proof = call_proof(key, method, seconds, &nonce);
     let mut token = format!("{VERSION}:{seconds}:");
-    put_hex(&mut token, &nonce.0);
+    encode_hex(&mut token, &nonce.0);
     token.push(':');
     token.push_str(proof.0.to_hex().as_str());
     (token, proof)
 }
 
-/// Checks what came with a call of `method`.
+/// Verifies the header value of a call of `method`.
 ///
 /// # Errors
-/// Why it is not let in. The clocks are only compared, and told of, once the key is known to be right.
+/// If it is missing, invalid or stale. Clock skew is revealed only to callers with the right key.
 pub(super) fn check_call(
     key: &ClusterKey,
     method: &str,
     token: Option<&str>,
     now: u64,
-) -> Result<CallProof, Refusal> {
-    let token = token.ok_or(Refusal::Missing)?;
-    let (seconds, nonce, given) = parse_call(token).ok_or(Refusal::Malformed)?;
+) -> Result<CallProof, KeyProofError> {
+    let token = token.ok_or(KeyProofError::Missing)?;
+    let (seconds, nonce, presented) = parse_call(token).ok_or(KeyProofError::Malformed)?;
     let proof = call_proof(key, method, seconds, &nonce);
-    // In constant time.
-    if proof.0 != given {
-        return Err(Refusal::WrongKey);
+    // `blake3::Hash` compares in constant time.
+    if proof.0 != presented {
+        return Err(KeyProofError::WrongKey);
     }
-    let apart = now.abs_diff(seconds);
-    if apart > MAX_CLOCK_DIFFERENCE.as_secs() {
+    let skew_s = now.abs_diff(seconds);
+    if skew_s > MAX_CLOCK_SKEW.as_secs() {
         let direction = if seconds > now { "ahead of" } else { "behind" };
-        return Err(Refusal::Clock { apart, direction });
+        return Err(KeyProofError::ClockSkew { skew_s, direction });
     }
     Ok(proof)
 }
 
-/// What goes with the answer to a call.
-pub(super) fn answer(key: &ClusterKey, call: CallProof) -> String {
-    format!("{VERSION}:{}", answer_proof(key, call).to_hex())
+/// Returns the header value for the response to `call`.
+pub(super) fn sign_response(key: &ClusterKey, call: CallProof) -> String {
+    format!("{VERSION}:{}", response_proof(key, call).to_hex())
 }
 
-/// Whether an answer comes from someone who knows the key.
-pub(super) fn is_answer(key: &ClusterKey, call: CallProof, token: Option<&str>) -> bool {
-    let given = token
+/// Whether the response's header value proves the key for `call`.
+pub(super) fn verify_response(key: &ClusterKey, call: CallProof, token: Option<&str>) -> bool {
+    let presented = token
         .and_then(|token| token.split_once(':'))
         .filter(|(version, _)| *version == VERSION)
         .and_then(|(_, proof)| blake3::Hash::from_hex(proof).ok());
-    // In constant time.
-    given.is_some_and(|given| given == answer_proof(key, call))
+    // `blake3::Hash` compares in constant time.
+    presented.is_some_and(|presented| presented == response_proof(key, call))
 }
 
 fn call_proof(key: &ClusterKey, method: &str, seconds: u64, nonce: &Nonce) -> CallProof {
     let seconds = seconds.to_le_bytes();
     let parts: [&[u8]; 4] = [b"call", method.as_bytes(), &seconds, &nonce.0];
-    CallProof(keyed(&key.keys().calls, parts.into_iter()))
+    CallProof(keyed_hash(&key.keys().calls, parts.into_iter()))
 }
 
-fn answer_proof(key: &ClusterKey, call: CallProof) -> blake3::Hash {
+fn response_proof(key: &ClusterKey, call: CallProof) -> blake3::Hash {
     let parts: [&[u8]; 2] = [b"answer", call.0.as_bytes()];
-    keyed(&key.keys().calls, parts.into_iter())
+    keyed_hash(&key.keys().calls, parts.into_iter())
 }
 
 fn parse_call(token: &str) -> Option<(u64, Nonce, blake3::Hash)> {
-    let mut words = token.split(':');
-    let (version, seconds, nonce, proof) =
-        (words.next()?, words.next()?, words.next()?, words.next()?);
-    if version != VERSION || words.next().is_some() {
+    let mut fields = token.split(':');
+    let (version, seconds, nonce, proof) = (
+        fields.next()?,
+        fields.next()?,
+        fields.next()?,
+        fields.next()?,
+    );
+    if version != VERSION || fields.next().is_some() {
         return None;
     }
     let mut bytes = [0; NONCE_BYTES];
-    take_hex(&mut bytes, nonce)?;
+    decode_hex(&mut bytes, nonce)?;
     let proof = blake3::Hash::from_hex(proof).ok()?;
     Some((seconds.parse().ok()?, Nonce(bytes), proof))
 }
 
-fn put_hex(text: &mut String, bytes: &[u8]) {
+fn encode_hex(text: &mut String, bytes: &[u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     for byte in bytes {
         text.push(char::from(DIGITS[usize::from(byte >> 4)]));
@@ -150,7 +160,7 @@ fn put_hex(text: &mut String, bytes: &[u8]) {
     }
 }
 
-fn take_hex(bytes: &mut [u8; PROOF_BYTES], text: &str) -> Option<()> {
+fn decode_hex(bytes: &mut [u8; PROOF_BYTES], text: &str) -> Option<()> {
     let digits = text.as_bytes();
     if digits.len() != 2 * bytes.len() {
         return None;
@@ -170,20 +180,20 @@ mod tests {
     const NOW: u64 = 1_800_000_000;
 
     fn key(first: u8) -> ClusterKey {
-        let secret: [u8; 32] = std::array::from_fn(|at| first.wrapping_add(at as u8));
+        let secret: [u8; 32] = std::array::from_fn(|index| first.wrapping_add(index as u8));
         ClusterKey::new(&secret).unwrap()
     }
 
     fn token() -> String {
-        call(&key(1), METHOD, NOW, Nonce([7; NONCE_BYTES])).0
+        sign_call(&key(1), METHOD, NOW, Nonce([7; NONCE_BYTES])).0
     }
 
-    fn check(token: &str, now: u64) -> Result<(), Refusal> {
+    fn check(token: &str, now: u64) -> Result<(), KeyProofError> {
         check_call(&key(1), METHOD, Some(token), now).map(drop)
     }
 
     #[test]
-    fn fresh_proof_is_let_in_and_a_stale_one_is_told_the_time() {
+    fn fresh_proof_is_accepted_and_a_stale_one_reports_the_skew() {
         assert_eq!(check(&token(), NOW), Ok(()));
         assert_eq!(check(&token(), NOW + 300), Ok(()));
         assert_eq!(check(&token(), NOW - 300), Ok(()));
@@ -195,46 +205,50 @@ mod tests {
 
     #[test]
     fn proof_of_another_key_method_time_or_nonce_is_refused() {
-        let other_key = call(&key(2), METHOD, NOW, Nonce([7; NONCE_BYTES])).0;
-        assert_eq!(check(&other_key, NOW), Err(Refusal::WrongKey));
-        let other_method = call(
+        let other_key = sign_call(&key(2), METHOD, NOW, Nonce([7; NONCE_BYTES])).0;
+        assert_eq!(check(&other_key, NOW), Err(KeyProofError::WrongKey));
+        let other_method = sign_call(
             &key(1),
             "/convoy.v1.Jobs/Cancel",
             NOW,
             Nonce([7; NONCE_BYTES]),
         )
         .0;
-        assert_eq!(check(&other_method, NOW), Err(Refusal::WrongKey));
+        assert_eq!(check(&other_method, NOW), Err(KeyProofError::WrongKey));
         let later = token().replace("1800000000", "1800000100");
-        assert_eq!(check(&later, NOW), Err(Refusal::WrongKey));
+        assert_eq!(check(&later, NOW), Err(KeyProofError::WrongKey));
         let other_nonce = token().replace("0707", "0807");
-        assert_eq!(check(&other_nonce, NOW), Err(Refusal::WrongKey));
+        assert_eq!(check(&other_nonce, NOW), Err(KeyProofError::WrongKey));
     }
 
     #[test]
-    fn only_clocks_that_differ_are_a_matter_of_time() {
+    fn only_clock_skew_errors_are_marked_temporary() {
         let late = check(&token(), NOW + 301).unwrap_err().status();
         assert_eq!(late.code(), Code::Unauthenticated);
-        // As it arrives.
-        let answer = late.into_http::<()>();
-        let heard = Status::from_header_map(answer.headers()).unwrap();
-        assert!(is_for_now(&heard), "{heard:?}");
-        for good in [Refusal::Missing, Refusal::Malformed, Refusal::WrongKey] {
-            assert!(!is_for_now(&good.status()), "{good}");
+        // Round-trip the status through HTTP headers.
+        let response = late.into_http::<()>();
+        let received = Status::from_header_map(response.headers()).unwrap();
+        assert!(is_clock_skew(&received), "{received:?}");
+        for permanent in [
+            KeyProofError::Missing,
+            KeyProofError::Malformed,
+            KeyProofError::WrongKey,
+        ] {
+            assert!(!is_clock_skew(&permanent.status()), "{permanent}");
         }
     }
 
     #[test]
-    fn strangers_with_a_wrong_clock_learn_nothing_of_ours() {
-        let stranger = call(&key(2), METHOD, 0, Nonce([7; NONCE_BYTES])).0;
-        assert_eq!(check(&stranger, NOW), Err(Refusal::WrongKey));
+    fn caller_with_the_wrong_key_does_not_learn_our_clock() {
+        let wrong_key = sign_call(&key(2), METHOD, 0, Nonce([7; NONCE_BYTES])).0;
+        assert_eq!(check(&wrong_key, NOW), Err(KeyProofError::WrongKey));
     }
 
     #[test]
-    fn what_is_no_proof_is_refused_without_a_panic() {
+    fn missing_or_malformed_proof_is_rejected_without_a_panic() {
         assert_eq!(
             check_call(&key(1), METHOD, None, NOW).err(),
-            Some(Refusal::Missing)
+            Some(KeyProofError::Missing)
         );
         let good = token();
         let others = [
@@ -253,25 +267,25 @@ mod tests {
         for malformed in others {
             assert_eq!(
                 check(malformed, NOW),
-                Err(Refusal::Malformed),
+                Err(KeyProofError::Malformed),
                 "{malformed}"
             );
         }
     }
 
     #[test]
-    fn answer_proves_the_key_for_this_call_alone() {
+    fn response_proof_is_valid_for_one_call_only() {
         let nonce = |byte| Nonce([byte; NONCE_BYTES]);
-        let (_, first) = call(&key(1), METHOD, NOW, nonce(1));
-        let (_, second) = call(&key(1), METHOD, NOW, nonce(2));
-        let given = answer(&key(1), first);
-        assert!(is_answer(&key(1), first, Some(&given)));
-        assert!(!is_answer(&key(1), second, Some(&given)));
-        assert!(!is_answer(&key(2), first, Some(&given)));
-        for none in [None, Some(""), Some("v1:"), Some("v1:00")] {
-            assert!(!is_answer(&key(1), first, none));
+        let (_, first) = sign_call(&key(1), METHOD, NOW, nonce(1));
+        let (_, second) = sign_call(&key(1), METHOD, NOW, nonce(2));
+        let presented = sign_response(&key(1), first);
+        assert!(verify_response(&key(1), first, Some(&presented)));
+        assert!(!verify_response(&key(1), second, Some(&presented)));
+        assert!(!verify_response(&key(2), first, Some(&presented)));
+        for invalid in [None, Some(""), Some("v1:"), Some("v1:00")] {
+            assert!(!verify_response(&key(1), first, invalid));
         }
         let echoed = format!("v1:{}", first.0.to_hex());
-        assert!(!is_answer(&key(1), first, Some(&echoed)), "an echo");
+        assert!(!verify_response(&key(1), first, Some(&echoed)), "an echo");
     }
 }

@@ -1,5 +1,5 @@
-//! The server's side of a connection. One port takes TLS and plaintext; the gate decides what
-//! plaintext may do.
+//! Accepts incoming connections. One port serves both TLS and plaintext; the [`gate`](crate::gate)
+//! module decides what plaintext callers may do.
 //!
 //! **Invariant:** handshakes run on a thread of their own, so that thousands of agents that
 //! reconnect don't delay Raft's heartbeats.
@@ -21,40 +21,41 @@ use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use tonic::transport::server::{Connected, TcpIncoming};
 
-use super::identity::ForBrowsers;
+use super::identity::BrowserCertResolver;
 use super::root::Root;
-use super::verify::KeyPossession;
+use super::verify::KeyPossessionVerifier;
 use super::{CONVOY_ALPN, Identity, PROVIDER, RAFT_ALPN, Transport};
 use crate::Access;
-use crate::gate::{Denied, Principal};
+use crate::gate::{AccessDenied, Principal};
 
-/// From the connection to the end of its handshake.
+/// Measured from accepting the connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections in their handshake; more wait in the listener's queue.
+/// Concurrent handshakes. Further connections wait in the listen backlog.
 const MAX_HANDSHAKES: usize = 16_384;
 
-/// Of these, those that claim to be Raft's and skip the queue. Anyone can claim that.
+/// Concurrent handshakes that may skip the queue by claiming to be Raft. Limited because the claim
+/// is unauthenticated.
 const MAX_RAFT_HANDSHAKES: usize = 8;
 
-/// The first byte of TLS (RFC 8446, section 5.1), and of no HTTP request.
+/// The first byte of a TLS connection (RFC 8446, section 5.1). No HTTP request starts with it.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// What a server speaks inside TLS.
+/// The HTTP versions that a server offers over TLS.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub enum Protocols {
     Http1,
     Http1And2,
 }
 
-/// The other end of a connection; in the extensions of each request.
+/// The remote end of a connection, stored in each request's extensions.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
-    /// None if the system did not say.
+    /// `None` if the OS did not report it.
     pub address: Option<SocketAddr>,
     pub(crate) is_tls: bool,
-    pub(crate) certificate: Option<Result<Principal, Denied>>,
+    /// The result of verifying the client certificate, if one was presented.
+    pub(crate) certificate: Option<Result<Principal, AccessDenied>>,
 }
 
 impl Peer {
@@ -66,45 +67,45 @@ impl Peer {
 }
 
 /// A connection that is ready for HTTP.
-pub struct Accepted {
+pub struct AcceptedConnection {
     transport: Box<dyn Transport>,
     peer: Peer,
 }
 
-/// Sets connections up as an [`Access`] says.
+/// Performs server handshakes. Plaintext only if the process's [`Access`] has no certificate.
 #[derive(Clone, Debug)]
-pub struct Acceptor(Option<Arc<Tls>>);
+pub struct Acceptor(Option<Arc<TlsServer>>);
 
 #[derive(Debug)]
-struct Tls {
+struct TlsServer {
     root: Root,
-    for_convoy: Arc<ServerConfig>,
-    for_browsers: Arc<ServerConfig>,
+    convoy_config: Arc<ServerConfig>,
+    browser_config: Arc<ServerConfig>,
     raft_handshakes: Semaphore,
-    thread: Handle,
-    /// Ends the thread when it is dropped.
-    _alive: oneshot::Sender<()>,
+    handshake_runtime: Handle,
+    /// Dropping this stops the handshake thread.
+    _shutdown: oneshot::Sender<()>,
 }
 
 impl Acceptor {
     /// Starts the thread for handshakes, if `access` has a certificate.
     ///
     /// # Errors
-    /// If the system has no thread left.
+    /// If the thread can't be started.
     pub fn new(access: &Access, protocols: Protocols) -> io::Result<Self> {
         let tls = access
             .identity()
-            .map(|identity| Tls::new(identity, protocols));
+            .map(|identity| TlsServer::new(identity, protocols));
         Ok(Self(tls.transpose()?.map(Arc::new)))
     }
 
-    /// The connections to a listener, without those whose handshake fails.
+    /// Streams a listener's connections, dropping those whose handshake fails.
     pub fn incoming(
         self,
         listener: TcpListener,
-    ) -> impl Stream<Item = io::Result<Accepted>> + Send {
-        // Here and not at the server, which discards it: small answers must not wait for the
-        // acknowledgement of earlier ones.
+    ) -> impl Stream<Item = io::Result<AcceptedConnection>> + Send {
+        // Disable Nagle's algorithm so that small responses are not delayed. It must be set here,
+        // because the server ignores its own setting.
         let sockets = TcpIncoming::from(listener).with_nodelay(Some(true));
         let accepted = sockets.map(move |socket| {
             let acceptor = self.clone();
@@ -121,10 +122,10 @@ impl Acceptor {
     }
 
     /// None if the handshake fails or takes too long.
-    pub async fn accept(&self, socket: TcpStream) -> Option<Accepted> {
+    pub async fn accept(&self, socket: TcpStream) -> Option<AcceptedConnection> {
         let address = socket.peer_addr().ok();
         let accepted = match &self.0 {
-            None => Ok(Accepted::plaintext(socket)),
+            None => Ok(AcceptedConnection::plaintext(socket)),
             Some(tls) => within_timeout(Arc::clone(tls).accept(socket)).await,
         };
         let mut accepted = accepted
@@ -135,7 +136,7 @@ impl Acceptor {
     }
 }
 
-impl Tls {
+impl TlsServer {
     fn new(identity: &Identity, protocols: Protocols) -> io::Result<Self> {
         let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -149,33 +150,35 @@ impl Tls {
             config.send_tls13_tickets = 0;
             Arc::new(config)
         };
-        let for_convoy = builder
+        let convoy_config = builder
             .clone()
-            .with_client_cert_verifier(Arc::new(KeyPossession));
-        let for_browsers = builder.with_no_client_auth();
+            .with_client_cert_verifier(Arc::new(KeyPossessionVerifier));
+        let browser_config = builder.with_no_client_auth();
         let runtime = Builder::new_current_thread().enable_time().build()?;
-        let (thread, (alive, dropped)) = (runtime.handle().clone(), oneshot::channel());
+        let (handshake_runtime, (shutdown, dropped)) =
+            (runtime.handle().clone(), oneshot::channel());
         std::thread::Builder::new()
             .name("handshakes".to_owned())
             .spawn(move || runtime.block_on(dropped))?;
         Ok(Self {
             root: identity.root.clone(),
-            for_convoy: finish(for_convoy.with_cert_resolver(Arc::new(identity.clone()))),
-            for_browsers: finish(
-                for_browsers.with_cert_resolver(Arc::new(ForBrowsers(identity.clone()))),
+            convoy_config: finish(convoy_config.with_cert_resolver(Arc::new(identity.clone()))),
+            browser_config: finish(
+                browser_config.with_cert_resolver(Arc::new(BrowserCertResolver(identity.clone()))),
             ),
             raft_handshakes: Semaphore::new(MAX_RAFT_HANDSHAKES),
-            thread,
-            _alive: alive,
+            handshake_runtime,
+            _shutdown: shutdown,
         })
     }
 
-    /// The socket stays with the reactor of the calling runtime, which gets it back.
-    async fn accept(self: Arc<Self>, socket: TcpStream) -> io::Result<Accepted> {
-        let mut first = [0];
-        socket.peek(&mut first).await?;
-        if first != [HANDSHAKE_RECORD] {
-            return Ok(Accepted::plaintext(socket));
+    /// The socket stays registered with the caller's reactor, even while the handshake runs on the
+    /// other thread.
+    async fn accept(self: Arc<Self>, socket: TcpStream) -> io::Result<AcceptedConnection> {
+        let mut first_byte = [0];
+        socket.peek(&mut first_byte).await?;
+        if first_byte != [HANDSHAKE_RECORD] {
+            return Ok(AcceptedConnection::plaintext(socket));
         }
         let start = LazyConfigAcceptor::new(Default::default(), socket).await?;
         if offers(&start, RAFT_ALPN)
@@ -183,19 +186,19 @@ impl Tls {
         {
             return self.handshake(start).await;
         }
-        let thread = self.thread.clone();
-        thread
+        let handshake_runtime = self.handshake_runtime.clone();
+        handshake_runtime
             .spawn(async move { within_timeout(self.handshake(start)).await })
             .await?
     }
 
-    async fn handshake(&self, start: StartHandshake<TcpStream>) -> io::Result<Accepted> {
+    async fn handshake(&self, start: StartHandshake<TcpStream>) -> io::Result<AcceptedConnection> {
         let config = match offers(&start, CONVOY_ALPN) {
-            true => &self.for_convoy,
-            false => &self.for_browsers,
+            true => &self.convoy_config,
+            false => &self.browser_config,
         };
         let stream = start.into_stream(Arc::clone(config)).await?;
-        let shown = stream
+        let presented = stream
             .get_ref()
             .1
             .peer_certificates()
@@ -203,10 +206,10 @@ impl Tls {
         let peer = Peer {
             address: None,
             is_tls: true,
-            certificate: shown.map(|leaf| self.root.principal(leaf)),
+            certificate: presented.map(|leaf| self.root.principal(leaf)),
         };
         let transport = Box::new(stream);
-        Ok(Accepted { transport, peer })
+        Ok(AcceptedConnection { transport, peer })
     }
 }
 
@@ -214,14 +217,16 @@ fn offers(start: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
     let hello = start.client_hello();
     hello
         .alpn()
-        .is_some_and(|mut offered| offered.any(|one| one == protocol))
+        .is_some_and(|mut offered| offered.any(|candidate| candidate == protocol))
 }
 
-async fn within_timeout(step: impl Future<Output = io::Result<Accepted>>) -> io::Result<Accepted> {
+async fn within_timeout(
+    step: impl Future<Output = io::Result<AcceptedConnection>>,
+) -> io::Result<AcceptedConnection> {
     timeout(HANDSHAKE_TIMEOUT, step).await?
 }
 
-impl Accepted {
+impl AcceptedConnection {
     fn plaintext(socket: TcpStream) -> Self {
         Self {
             transport: Box::new(socket),
@@ -230,7 +235,7 @@ impl Accepted {
     }
 }
 
-impl Connected for Accepted {
+impl Connected for AcceptedConnection {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
@@ -238,7 +243,7 @@ impl Connected for Accepted {
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -248,7 +253,7 @@ impl AsyncRead for Accepted {
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -290,7 +295,7 @@ mod tests {
 
     const SITE: &str = "site.example";
 
-    /// Whether a browser that asks for `name` trusts the server by the root of `chain`.
+    /// Whether a browser that trusts only the root of `chain` accepts the server as `name`.
     async fn is_trusted(acceptor: &Acceptor, name: &'static str, chain: &str) -> bool {
         let mut roots = RootCertStore::empty();
         let root = CertificateDer::pem_slice_iter(chain.as_bytes()).last();
@@ -309,15 +314,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn site_certificate_is_shown_unless_the_clusters_is_asked_for() {
+    async fn site_certificate_is_served_unless_the_cluster_name_is_requested() {
         let (key, folder) = (generate_key().unwrap(), tempfile::tempdir().unwrap());
-        let [own, other] = [(); 2].map(|()| Authority::generate().unwrap());
-        let [own_chain, site_chain] =
-            [&own, &other].map(|one| one.certify_coordinator(SITE, &key, 60).unwrap());
+        let [cluster_ca, site_ca] = [(); 2].map(|()| Authority::generate().unwrap());
+        let [cluster_chain, site_chain] = [&cluster_ca, &site_ca]
+            .map(|authority| authority.certify_coordinator(SITE, &key, 60).unwrap());
         let [chain_file, key_file] = ["chain", "key"].map(|name| folder.path().join(name));
         std::fs::write(&chain_file, &site_chain).unwrap();
         std::fs::write(&key_file, key.serialize_pem()).unwrap();
-        let identity = Identity::coordinator(own, "localhost", 60).unwrap();
+        let identity = Identity::coordinator(cluster_ca, "localhost", 60).unwrap();
         identity
             .load_site_certificate(&chain_file, &key_file)
             .unwrap();
@@ -325,7 +330,7 @@ mod tests {
         let acceptor = Acceptor::new(&access, Protocols::Http1And2).unwrap();
 
         assert!(is_trusted(&acceptor, SITE, &site_chain).await);
-        assert!(!is_trusted(&acceptor, SITE, &own_chain).await);
-        assert!(is_trusted(&acceptor, COORDINATOR_NAME, &own_chain).await);
+        assert!(!is_trusted(&acceptor, SITE, &cluster_chain).await);
+        assert!(is_trusted(&acceptor, COORDINATOR_NAME, &cluster_chain).await);
     }
 }

@@ -27,13 +27,13 @@ use crate::unix_seconds;
 /// Twenty years, as in Docker Swarm.
 const LIFETIME_S: u64 = 7_300 * 86_400;
 
-/// Certificates begin so much before their issue, for hosts whose clocks are behind.
+/// Certificates are backdated by this much, for hosts whose clocks are behind.
 const BACKDATE_S: u64 = 3_600;
 
-/// Of an uncompressed point of P-256.
+/// Length of an uncompressed P-256 point.
 const PUBLIC_KEY_BYTES: usize = 65;
 
-const RING_KEYS: &str = "convoy 2026-12-26 authority: ring keys v1";
+const RING_KEY_CONTEXT: &str = "convoy 2026-12-26 authority: ring keys v1";
 
 /// The key and the certificate of an authority. Clones share them.
 #[derive(Clone)]
@@ -43,10 +43,10 @@ pub struct Authority {
     pub(super) certificate_pem: String,
 }
 
-/// A key for a certificate. All are of P-256, whose handshakes are fast and which every browser knows.
+/// Generates a certificate key. P-256 gives fast handshakes and works in every browser.
 ///
 /// # Errors
-/// If the system has no randomness to give.
+/// If the system's random number generator fails.
 pub fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
@@ -65,20 +65,20 @@ impl PublicKeyData for PublicKey<'_> {
 }
 
 impl Authority {
-    /// A new authority.
+    /// Generates a new key and a self-signed certificate.
     ///
     /// # Errors
-    /// If the system has no randomness to give.
+    /// If the system's random number generator fails.
     pub fn generate() -> Result<Self, rcgen::Error> {
         let key = generate_key()?;
-        let certificate = own_parameters(&key).self_signed(&key)?;
+        let certificate = ca_parameters(&key).self_signed(&key)?;
         Self::from_parts(&key.serialize_pem(), &certificate.pem())
     }
 
     /// Reads what [`Authority::to_pem`] wrote.
     ///
     /// # Errors
-    /// If it lacks the key or the certificate, or they don't belong together.
+    /// If the key or the certificate is missing, or they don't match.
     pub fn from_pem(pem: &str) -> Result<Self, rcgen::Error> {
         let start = pem.find("-----BEGIN CERTIFICATE");
         let (key, certificate) = pem.split_at(start.ok_or(rcgen::Error::CouldNotParseCertificate)?);
@@ -94,7 +94,7 @@ impl Authority {
             return Err(rcgen::Error::CouldNotParseCertificate);
         }
         Ok(Self {
-            issuer: Arc::new(Issuer::new(own_parameters(&key), key)),
+            issuer: Arc::new(Issuer::new(ca_parameters(&key), key)),
             root: Root::new(der),
             certificate_pem: certificate.to_owned(),
         })
@@ -110,16 +110,17 @@ impl Authority {
         Zeroizing::new(self.issuer.key().serialize_pem())
     }
 
-    /// What tokens pin.
+    /// The hash of the authority's certificate, which tokens pin.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.root.fingerprint
     }
 
-    /// The chain of a node, in PEM. `epoch` is that of [`convoy_common::accounts::Revocations`].
+    /// Issues a node's certificate chain, in PEM. `epoch` is the node's epoch in
+    /// [`convoy_common::accounts::Revocations`].
     ///
     /// # Errors
-    /// If `public_key` is no point of P-256.
+    /// If `public_key` is not a P-256 point.
     pub fn certify_node(
         &self,
         node: &NodeId,
@@ -142,7 +143,8 @@ impl Authority {
         )
     }
 
-    /// `host` and the names of loopback are for browsers and scripts that trust this authority.
+    /// The certificate also covers `host` and loopback, for browsers and scripts that trust this
+    /// authority.
     pub(super) fn certify_coordinator(
         &self,
         host: &str,
@@ -189,10 +191,10 @@ impl Authority {
         Ok(certificate.pem() + &self.certificate_pem)
     }
 
-    /// A token that coordinators and agents can check without having stored it.
+    /// Issues a signed token, which coordinators and agents can verify without storing it.
     ///
     /// # Errors
-    /// If the system has no randomness to give.
+    /// If the system's random number generator fails.
     pub fn sign(&self, claims: &Claims) -> Result<Token, rcgen::Error> {
         let claims = serde_json::to_vec(claims).map_err(|_| rcgen::Error::RingUnspecified)?;
         let signature = self
@@ -207,11 +209,12 @@ impl Authority {
         ))
     }
 
-    /// The secret that the workers of a job prove to each other; the same on every coordinator.
+    /// The secret with which a job's workers authenticate each other. Every coordinator derives the
+    /// same value.
     #[must_use]
     pub fn ring_key(&self, job: &JobId) -> [u8; 32] {
         let key = Zeroizing::new(blake3::derive_key(
-            RING_KEYS,
+            RING_KEY_CONTEXT,
             self.issuer.key().serialized_der(),
         ));
         blake3::keyed_hash(&key, job.as_str().as_bytes()).into()
@@ -224,8 +227,9 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// The name follows from the key alone and must never change: issued certificates repeat it.
-fn own_parameters(key: &KeyPair) -> CertificateParams {
+/// The CA's name is derived from the key alone and must never change: certificates name it as their
+/// issuer.
+fn ca_parameters(key: &KeyPair) -> CertificateParams {
     let id = Digest(blake3::hash(key.public_key_raw()).into()).short();
     let mut parameters = CertificateParams::default();
     parameters

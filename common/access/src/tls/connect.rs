@@ -1,4 +1,4 @@
-//! The client's side of a connection.
+//! Opens authenticated gRPC connections to coordinators and agents, over TLS or in plaintext.
 
 use std::error::Error;
 use std::io;
@@ -17,17 +17,17 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower::{ServiceExt, service_fn};
 
-use super::verify::ServerTrust;
+use super::verify::ServerVerifier;
 use super::{CONVOY_ALPN, COORDINATOR_NAME, Identity, NODE_NAME, PROVIDER, RAFT_ALPN, Transport};
 use crate::bearer::{Fingerprint, Token};
-use crate::grpc::Authenticated;
+use crate::grpc::AuthenticatedChannel;
 use crate::key::ClusterKey;
 
 type BoxError = Box<dyn Error + Send + Sync>;
-type Opening = BoxFuture<'static, Result<Box<dyn Transport>, BoxError>>;
+type OpenFuture = BoxFuture<'static, Result<Box<dyn Transport>, BoxError>>;
 
-/// What a process shows to servers. A token or a certificate means TLS. With a key beside it, a
-/// server that has no TLS yet is called in plaintext with the key.
+/// The credentials that a process presents to servers. A token or a certificate implies TLS. If
+/// there is also a cluster key, it is used to fall back to plaintext for servers without TLS.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
     key: Option<ClusterKey>,
@@ -36,12 +36,12 @@ pub struct Credentials {
     identity: Option<Identity>,
 }
 
-/// Who is called.
+/// The kind of server to connect to.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
-    /// By a client, an agent or a worker.
+    /// A coordinator, called by a client, an agent or a worker.
     Coordinator(&'a CoordinatorAddress),
-    /// By another coordinator.
+    /// A coordinator, called by another coordinator.
     Raft,
     /// An agent.
     Node,
@@ -49,15 +49,13 @@ pub enum Target<'a> {
 
 /// Opens the byte stream below TLS.
 #[derive(Clone)]
-pub struct Opener(Arc<dyn Fn(Uri) -> Opening + Send + Sync>);
+pub struct Opener(Arc<dyn Fn(Uri) -> OpenFuture + Send + Sync>);
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The server is not who it should be; trying again does not help.
+    /// The server's certificate was rejected; retrying does not help.
     #[error("{0}")]
     Untrusted(String),
-    /// Anything else.
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
 }
@@ -71,17 +69,16 @@ enum HandshakeError {
     )]
     Plaintext,
     #[error("the TLS handshake failed: {0}")]
-    Broken(io::Error),
+    Io(io::Error),
 }
 
 impl Credentials {
-    /// The same with this key.
     #[must_use]
     pub fn with_key(self, key: Option<ClusterKey>) -> Self {
         Self { key, ..self }
     }
 
-    /// The same with this token in the place of any other token or certificate.
+    /// Authenticates with `token`, replacing any other token or certificate.
     #[must_use]
     pub fn with_token(self, token: Token) -> Self {
         Self {
@@ -92,7 +89,7 @@ impl Credentials {
         }
     }
 
-    /// The same with this certificate in the place of any other token or certificate.
+    /// Authenticates with this certificate, replacing any other token or certificate.
     #[must_use]
     pub fn with_identity(self, identity: Identity) -> Self {
         Self {
@@ -103,7 +100,7 @@ impl Credentials {
         }
     }
 
-    /// Checks servers in the same way and shows them nothing: for requests that are passed on.
+    /// Drops the token and certificate but still verifies servers. Used for forwarded requests.
     #[must_use]
     pub fn anonymous(self) -> Self {
         Self {
@@ -113,19 +110,17 @@ impl Credentials {
         }
     }
 
-    /// The cluster key, if there is one.
     #[must_use]
     pub fn key(&self) -> Option<&ClusterKey> {
         self.key.as_ref()
     }
 
-    /// The token, if there is one.
     #[must_use]
     pub fn token(&self) -> Option<&Token> {
         self.token.as_ref()
     }
 
-    /// Of the cluster's authority; none without a token or a certificate.
+    /// The fingerprint of the cluster's authority; `None` without a token or a certificate.
     #[must_use]
     pub fn fingerprint(&self) -> Option<Fingerprint> {
         self.fingerprint
@@ -140,51 +135,50 @@ impl Credentials {
         endpoint: &Endpoint,
         target: Target<'_>,
         opener: Opener,
-    ) -> Result<Authenticated<Channel>, ConnectError> {
+    ) -> Result<AuthenticatedChannel<Channel>, ConnectError> {
         let proxy = match target {
             Target::Coordinator(address) => Some(address).filter(|address| address.is_https()),
             Target::Raft | Target::Node => None,
         };
         if self.fingerprint.is_some() || proxy.is_some() {
-            let secured = self.secure(opener.clone(), target, proxy)?;
+            let secured = self.tls_opener(opener.clone(), target, proxy)?;
             match secured.channel(endpoint).await {
                 Ok(channel) => {
                     let key = self.key.clone().filter(|_| self.fingerprint.is_none());
                     let prefix = proxy.map_or("", CoordinatorAddress::path);
-                    return Ok(
-                        Authenticated::new(channel, key).over_tls(self.token.as_ref(), prefix)
-                    );
+                    return Ok(AuthenticatedChannel::new(channel, key)
+                        .over_tls(self.token.as_ref(), prefix));
                 }
                 Err(error) => match handshake_error(&error) {
-                    Some(HandshakeError::Untrusted(why)) => {
-                        return Err(ConnectError::Untrusted(why.clone()));
+                    Some(HandshakeError::Untrusted(reason)) => {
+                        return Err(ConnectError::Untrusted(reason.clone()));
                     }
                     Some(HandshakeError::Plaintext) if self.key.is_some() => {}
-                    Some(HandshakeError::Plaintext | HandshakeError::Broken(_)) | None => {
+                    Some(HandshakeError::Plaintext | HandshakeError::Io(_)) | None => {
                         return Err(error.into());
                     }
                 },
             }
         }
-        Ok(Authenticated::new(
+        Ok(AuthenticatedChannel::new(
             opener.channel(endpoint).await?,
             self.key.clone(),
         ))
     }
 
-    fn secure(
+    fn tls_opener(
         &self,
-        below: Opener,
+        inner: Opener,
         target: Target<'_>,
         proxy: Option<&CoordinatorAddress>,
     ) -> Result<Opener, ConnectError> {
         let untrusted = |error: &dyn Error| ConnectError::Untrusted(error.to_string());
-        let (role_name, marks) = match target {
+        let (role_name, extra_protocols) = match target {
             Target::Coordinator(_) => (COORDINATOR_NAME, [CONVOY_ALPN].as_slice()),
             Target::Raft => (COORDINATOR_NAME, [CONVOY_ALPN, RAFT_ALPN].as_slice()),
             Target::Node => (NODE_NAME, [CONVOY_ALPN].as_slice()),
         };
-        let trust = ServerTrust {
+        let trust = ServerVerifier {
             fingerprint: self.fingerprint,
             role_name,
             trusts_system: proxy.is_some(),
@@ -201,14 +195,14 @@ impl Credentials {
         config.resumption = rustls::client::Resumption::disabled();
         config.alpn_protocols = [b"h2".as_slice()]
             .iter()
-            .chain(marks)
+            .chain(extra_protocols)
             .map(|name| name.to_vec())
             .collect();
         let host = proxy.map_or(role_name, |proxy| proxy.host().trim_matches(['[', ']']));
         let name = ServerName::try_from(host.to_owned()).map_err(|error| untrusted(&error))?;
         let connector = TlsConnector::from(Arc::new(config));
-        Ok(Opener::with(move |uri| {
-            let (opening, connector, name) = (below.0(uri), connector.clone(), name.clone());
+        Ok(Opener::from_fn(move |uri| {
+            let (opening, connector, name) = (inner.0(uri), connector.clone(), name.clone());
             async move {
                 let stream = connector.connect(name, opening.await?).await;
                 Ok::<_, BoxError>(stream.map_err(HandshakeError::from)?)
@@ -218,19 +212,19 @@ impl Credentials {
 }
 
 impl Opener {
-    /// To the host and port of the endpoint.
+    /// Connects to the endpoint's host and port.
     #[must_use]
     pub fn tcp() -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
-        Self::with(move |uri| {
+        Self::from_fn(move |uri| {
             let connecting = connector.clone().oneshot(uri);
             async move { connecting.await.map(TokioIo::into_inner) }
         })
     }
 
-    /// By a function, which is called again when a connection broke.
-    pub fn with<T: Transport, E: Into<BoxError>, F>(
+    /// Connects by calling `open`, which is called again on every reconnect.
+    pub fn from_fn<T: Transport, E: Into<BoxError>, F>(
         open: impl Fn(Uri) -> F + Send + Sync + 'static,
     ) -> Self
     where
@@ -244,9 +238,9 @@ impl Opener {
         }))
     }
 
-    /// The same with a time limit, which leaves the TLS handshake out.
+    /// Adds a connect timeout, which does not cover the TLS handshake.
     #[must_use]
-    pub fn within(self, limit: Duration) -> Self {
+    pub fn with_timeout(self, limit: Duration) -> Self {
         Self(Arc::new(move |uri| {
             let opening = timeout(limit, self.0(uri));
             Box::pin(async move { opening.await.map_err(io::Error::from)? })
@@ -263,12 +257,12 @@ impl Opener {
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-        if let Some(rustls::Error::General(why)) = cause {
-            return Self::Untrusted(why.clone());
+        if let Some(rustls::Error::General(reason)) = cause {
+            return Self::Untrusted(reason.clone());
         }
         match cause {
             Some(rustls::Error::InvalidMessage(_)) => Self::Plaintext,
-            Some(_) | None => Self::Broken(error),
+            Some(_) | None => Self::Io(error),
         }
     }
 }

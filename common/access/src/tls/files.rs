@@ -1,4 +1,4 @@
-//! The folder `credentials` of a host.
+//! Reads and writes a host's `credentials` folder.
 //!
 //! | file | on | holds |
 //! |---|---|---|
@@ -21,15 +21,11 @@ pub const AUTHORITY_FILE: &str = "authority.pem";
 const AUTHORITY_KEY_FILE: &str = "authority.key";
 pub(super) const NODE_FILE: &str = "node.pem";
 
-/// A chain of ten large certificates has less.
+/// Enough for a chain of ten large certificates.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 
-/// Why credentials can't be read, made or stored.
+/// Credentials could not be read, created or stored.
 #[derive(Debug, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "the message of each case says what its fields are"
-)]
 pub enum CredentialsError {
     #[error("cannot read {}: {reason}", path.display())]
     Read { path: PathBuf, reason: io::Error },
@@ -51,25 +47,25 @@ impl Authority {
     /// # Errors
     /// If a file is missing or damaged.
     pub fn read(folder: &Path) -> Result<Self, CredentialsError> {
-        let key = read_own(&folder.join(AUTHORITY_KEY_FILE))?;
-        let certificate = read_own(&folder.join(AUTHORITY_FILE))?;
+        let key = read_required(&folder.join(AUTHORITY_KEY_FILE))?;
+        let certificate = read_required(&folder.join(AUTHORITY_FILE))?;
         Self::from_parts(&key, &certificate).map_err(|error| CredentialsError::Invalid {
             path: folder.to_owned(),
             reason: format!("{error}; remove the folder and run `convoy join` again"),
         })
     }
 
-    /// Writes them, and creates the folder.
+    /// Writes the key and the certificate, creating the folder if needed.
     ///
     /// # Errors
-    /// If the disk refuses.
+    /// If writing fails.
     pub fn write(&self, folder: &Path) -> Result<(), CredentialsError> {
         write(folder, AUTHORITY_FILE, &self.certificate_pem)?;
         write(folder, AUTHORITY_KEY_FILE, &self.key_pem())
     }
 }
 
-/// The authority that a coordinator or node with this folder belongs to, if any.
+/// The fingerprint of the authority behind the coordinator or node credentials in `folder`, if any.
 #[must_use]
 pub fn fingerprint_in(folder: &Path) -> Option<Fingerprint> {
     let coordinator = Authority::read(folder).map(|authority| authority.fingerprint());
@@ -88,8 +84,8 @@ pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
     Ok(text)
 }
 
-/// A file that `convoy join` writes.
-pub(super) fn read_own(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
+/// Reads a file written by `convoy join`. If it is missing, the error suggests that command.
+pub(super) fn read_required(path: &Path) -> Result<Zeroizing<String>, CredentialsError> {
     match path.try_exists() {
         Ok(false) => Err(CredentialsError::Missing {
             path: path.to_owned(),

@@ -18,10 +18,11 @@ use super::{Authority, COORDINATOR_NAME, PROVIDER, generate_key};
 use crate::bearer::Fingerprint;
 use crate::unix_seconds;
 
-/// The first line of a node's file, followed by seconds of Unix time. PEM readers skip it.
-const RENEWAL_LINE: &str = "Renew after: ";
+/// Starts the first line of `node.pem` and is followed by a Unix time in seconds. PEM readers skip
+/// the line.
+const RENEWAL_PREFIX: &str = "Renew after: ";
 
-/// A coordinator or a node. Clones share its certificates.
+/// The TLS identity of a coordinator or a node. Clones share the certificates.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub(crate) root: Root,
@@ -31,20 +32,23 @@ pub struct Identity {
 
 #[derive(Debug)]
 struct Certificates {
-    own: Arc<CertifiedKey>,
+    /// Issued by the cluster's authority.
+    cluster: Arc<CertifiedKey>,
     renew_after_unix_s: u64,
+    /// Supplied by the operator, for browsers and scripts.
     site: Option<Arc<CertifiedKey>>,
 }
 
-/// Shows the site's certificate where there is one, unless the cluster's is asked for by its name.
+/// Presents the site certificate, if any, unless the client requests the cluster certificate by
+/// SNI.
 #[derive(Debug)]
-pub(super) struct ForBrowsers(pub(super) Identity);
+pub(super) struct BrowserCertResolver(pub(super) Identity);
 
 impl Identity {
-    /// A coordinator signs its own certificate, and stores none.
+    /// Creates a coordinator's identity. It issues its own certificate and keeps it only in memory.
     ///
     /// # Errors
-    /// If `host` is no name or address.
+    /// If `host` is not a valid host name or address.
     pub fn coordinator(
         authority: Authority,
         host: &str,
@@ -52,7 +56,7 @@ impl Identity {
     ) -> Result<Self, CredentialsError> {
         let key = generate_key()?;
         let chain = authority.certify_coordinator(host, &key, lifetime_s)?;
-        let pem = with_renewal(&key, &chain, lifetime_s);
+        let pem = pem_with_renewal_time(&key, &chain, lifetime_s);
         let identity = Self::parse(&pem, Path::new("the coordinator's certificate"))?;
         let authority = Some(authority);
         Ok(Self {
@@ -67,39 +71,39 @@ impl Identity {
     /// If the file is missing or damaged.
     pub fn read_node(folder: &Path) -> Result<Self, CredentialsError> {
         let path = folder.join(NODE_FILE);
-        Self::parse(&files::read_own(&path)?, &path)
+        Self::parse(&files::read_required(&path)?, &path)
     }
 
     /// Stores a chain that a coordinator has signed for `key`, in one atomic write.
     ///
     /// # Errors
-    /// If they don't belong together, or the disk refuses.
+    /// If the key and the chain don't match, or writing fails.
     pub fn write_node(
         folder: &Path,
         key: &KeyPair,
         chain: &str,
         lifetime_s: u64,
     ) -> Result<Self, CredentialsError> {
-        let pem = with_renewal(key, chain, lifetime_s);
+        let pem = pem_with_renewal_time(key, chain, lifetime_s);
         let identity = Self::parse(&pem, Path::new("the certificate that was sent"))?;
         files::write(folder, NODE_FILE, &pem)?;
         Ok(identity)
     }
 
-    /// The same in memory alone.
+    /// Like [`Identity::write_node`], but stores nothing.
     ///
     /// # Errors
-    /// If they don't belong together.
+    /// If the key and the chain don't match.
     pub fn node(key: &KeyPair, chain: &str, lifetime_s: u64) -> Result<Self, CredentialsError> {
         Self::parse(
-            &with_renewal(key, chain, lifetime_s),
+            &pem_with_renewal_time(key, chain, lifetime_s),
             Path::new("the node's certificate"),
         )
     }
 
     fn parse(pem: &str, path: &Path) -> Result<Self, CredentialsError> {
-        let own = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
-        let [_, root] = &own.cert[..] else {
+        let cluster = certified_key(pem, pem).map_err(|reason| invalid(path, reason))?;
+        let [_, root] = &cluster.cert[..] else {
             return Err(invalid(
                 path,
                 "it lacks the authority's certificate".to_owned(),
@@ -107,50 +111,50 @@ impl Identity {
         };
         let renewal = pem
             .lines()
-            .find_map(|line| line.strip_prefix(RENEWAL_LINE)?.parse().ok());
+            .find_map(|line| line.strip_prefix(RENEWAL_PREFIX)?.parse().ok());
         Ok(Self {
             root: Root::new(root.clone()),
             authority: None,
             certificates: Arc::new(RwLock::new(Certificates {
-                own,
+                cluster,
                 renew_after_unix_s: renewal.unwrap_or_default(),
                 site: None,
             })),
         })
     }
 
-    /// Of its authority.
+    /// The fingerprint of the issuing authority.
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.root.fingerprint
     }
 
-    /// Only coordinators have it.
+    /// `None` on nodes: only coordinators hold the authority's key.
     #[must_use]
     pub fn authority(&self) -> Option<&Authority> {
         self.authority.as_ref()
     }
 
-    /// Whether it is time for a new certificate.
     #[must_use]
     pub fn needs_renewal(&self) -> bool {
         unix_seconds() >= self.read(|certificates| certificates.renew_after_unix_s)
     }
 
-    /// New connections show the certificate of `newer`.
+    /// Uses the certificate of `newer` for all new connections.
     pub fn renew(&self, newer: &Self) {
-        let renewed = newer.read(|newer| (Arc::clone(&newer.own), newer.renew_after_unix_s));
+        let renewed = newer.read(|newer| (Arc::clone(&newer.cluster), newer.renew_after_unix_s));
         let mut certificates = self
             .certificates
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        (certificates.own, certificates.renew_after_unix_s) = renewed;
+        (certificates.cluster, certificates.renew_after_unix_s) = renewed;
     }
 
-    /// Browsers and scripts are shown this chain from now on.
+    /// Loads the chain that is presented to browsers and scripts from now on.
     ///
     /// # Errors
-    /// If a file can't be read, or they don't belong together; the chain before stays then.
+    /// If a file can't be read or the key and the chain don't match. The previous chain then stays
+    /// in use.
     pub fn load_site_certificate(&self, chain: &Path, key: &Path) -> Result<(), CredentialsError> {
         let site = certified_key(&files::read(chain)?, &files::read(key)?);
         let site = site.map_err(|reason| {
@@ -166,8 +170,8 @@ impl Identity {
         Ok(())
     }
 
-    fn read<T>(&self, take: impl FnOnce(&Certificates) -> T) -> T {
-        take(
+    fn read<T>(&self, accessor: impl FnOnce(&Certificates) -> T) -> T {
+        accessor(
             &self
                 .certificates
                 .read()
@@ -176,14 +180,14 @@ impl Identity {
     }
 }
 
-/// Renewal is due between 50 and 80 % of the lifetime, so that hosts that joined together spread
-/// out. The public key serves as the random number.
-fn with_renewal(key: &KeyPair, chain: &str, lifetime_s: u64) -> Zeroizing<String> {
+/// Renewal is due after 50 to 80 % of the lifetime, so that hosts that joined together don't renew
+/// together. The jitter comes from the public key.
+fn pem_with_renewal_time(key: &KeyPair, chain: &str, lifetime_s: u64) -> Zeroizing<String> {
     let random = key.public_key_raw().last().copied().unwrap_or_default();
     let percent = 50 + u64::from(random) % 31;
     let due = unix_seconds().saturating_add(lifetime_s.saturating_mul(percent) / 100);
     Zeroizing::new(format!(
-        "{RENEWAL_LINE}{due}\n{}{chain}",
+        "{RENEWAL_PREFIX}{due}\n{}{chain}",
         key.serialize_pem()
     ))
 }
@@ -214,23 +218,26 @@ fn invalid(path: impl Into<PathBuf>, reason: String) -> CredentialsError {
 
 impl ResolvesServerCert for Identity {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.read(|certificates| Arc::clone(&certificates.own)))
+        Some(self.read(|certificates| Arc::clone(&certificates.cluster)))
     }
 }
 
-impl ResolvesServerCert for ForBrowsers {
+impl ResolvesServerCert for BrowserCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let wants_own = hello.server_name() == Some(COORDINATOR_NAME);
-        Some(self.0.read(|all| {
-            let site = all.site.as_ref().filter(|_| !wants_own);
-            Arc::clone(site.unwrap_or(&all.own))
+        let wants_cluster_certificate = hello.server_name() == Some(COORDINATOR_NAME);
+        Some(self.0.read(|certificates| {
+            let site = certificates
+                .site
+                .as_ref()
+                .filter(|_| !wants_cluster_certificate);
+            Arc::clone(site.unwrap_or(&certificates.cluster))
         }))
     }
 }
 
 impl ResolvesClientCert for Identity {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.read(|certificates| Arc::clone(&certificates.own)))
+        Some(self.read(|certificates| Arc::clone(&certificates.cluster)))
     }
 
     fn has_certs(&self) -> bool {

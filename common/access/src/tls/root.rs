@@ -1,4 +1,5 @@
-//! The public half of an authority: what checks certificates and signed tokens.
+//! The public half of the cluster's certificate authority, which verifies certificates and signed
+//! tokens.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,9 +10,10 @@ use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyUsage};
 
 use super::PROVIDER;
 use crate::bearer::{Fingerprint, Token};
-use crate::gate::{Claims, Denied, Principal};
+use crate::gate::{AccessDenied, Claims, Principal};
 
-/// Stands before the claims when they are signed. No certificate begins so.
+/// Prefixed to claims before signing, for domain separation: no certificate starts with these
+/// bytes.
 pub(super) const CLAIMS_CONTEXT: &[u8] = b"convoy signed token v1\0";
 
 pub(super) const COORDINATOR_URI: &str = "convoy://coordinator";
@@ -37,7 +39,7 @@ impl Root {
         }
     }
 
-    /// Whether this authority signed `leaf` itself, and it is valid now.
+    /// Checks that this authority signed `leaf` directly and that `leaf` is valid at `now`.
     pub(super) fn verify(
         &self,
         leaf: &EndEntityCert<'_>,
@@ -50,23 +52,25 @@ impl Root {
             .map(drop)
     }
 
-    /// Whose certificate a client showed.
-    pub(super) fn principal(&self, leaf: &CertificateDer<'_>) -> Result<Principal, Denied> {
-        let leaf = EndEntityCert::try_from(leaf).map_err(|_| Denied::ForeignCertificate)?;
+    /// Verifies a client certificate and returns its owner.
+    pub(super) fn principal(&self, leaf: &CertificateDer<'_>) -> Result<Principal, AccessDenied> {
+        let leaf = EndEntityCert::try_from(leaf).map_err(|_| AccessDenied::ForeignCertificate)?;
         match self.verify(&leaf, KeyUsage::client_auth(), UnixTime::now()) {
             Ok(()) => {}
             Err(webpki::Error::CertExpired { time, not_after }) => {
                 let ago_s = time.as_secs().saturating_sub(not_after.as_secs());
-                return Err(Denied::ExpiredCertificate { ago_s });
+                return Err(AccessDenied::ExpiredCertificate { ago_s });
             }
-            Err(webpki::Error::CertNotValidYet { .. }) => return Err(Denied::EarlyCertificate),
-            Err(_) => return Err(Denied::ForeignCertificate),
+            Err(webpki::Error::CertNotValidYet { .. }) => {
+                return Err(AccessDenied::CertificateNotYetValid);
+            }
+            Err(_) => return Err(AccessDenied::ForeignCertificate),
         }
-        let named = leaf.valid_uri_names().find_map(parse_uri);
-        named.ok_or(Denied::ForeignCertificate)
+        let principal = leaf.valid_uri_names().find_map(parse_uri);
+        principal.ok_or(AccessDenied::ForeignCertificate)
     }
 
-    /// What a signed token says, if this authority signed it.
+    /// The claims of a signed token, if this authority signed it.
     pub(crate) fn claims(&self, token: &Token) -> Option<Claims> {
         let (claims, signature) = token.secret().split_once('.')?;
         let claims = URL_SAFE_NO_PAD.decode(claims).ok()?;

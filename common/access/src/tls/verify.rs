@@ -1,4 +1,4 @@
-//! Which certificates a handshake accepts.
+//! The rustls verifiers for server and client certificates.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,25 +17,27 @@ use super::PROVIDER;
 use super::root::Root;
 use crate::bearer::Fingerprint;
 
-/// None where the system has no certificate authorities.
-static SYSTEM: LazyLock<Option<Arc<WebPkiServerVerifier>>> = LazyLock::new(|| {
+/// `None` if the system has no root certificates.
+static SYSTEM_VERIFIER: LazyLock<Option<Arc<WebPkiServerVerifier>>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let builder = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&PROVIDER));
     builder.build().ok()
 });
 
-/// What a client expects of a server. Its refusals are [`Error::General`], worded for people.
+/// Verifies a server against the pinned authority. Failures are [`Error::General`] with a
+/// user-facing message.
 #[derive(Debug)]
-pub(super) struct ServerTrust {
+pub(super) struct ServerVerifier {
     pub(super) fingerprint: Option<Fingerprint>,
     /// The name of the role that the server must have.
     pub(super) role_name: &'static str,
-    /// Whether a reverse proxy with a certificate for its host name will do.
+    /// Whether to also accept a reverse proxy whose certificate the system trusts for its host
+    /// name.
     pub(super) trusts_system: bool,
 }
 
-impl ServerTrust {
+impl ServerVerifier {
     fn verify_pinned(
         &self,
         root: &Root,
@@ -59,46 +61,51 @@ impl ServerTrust {
         format!("its certificate is not one for {}: {error}", self.role_name)
     }
 
-    fn explain_unknown(&self, by_system: Option<Error>) -> String {
-        let ours = match self.fingerprint {
+    fn explain_unknown(&self, system_error: Option<Error>) -> String {
+        let message = match self.fingerprint {
             Some(Fingerprint(digest)) => format!(
                 "it belongs to another cluster than these credentials (authority {}): check the address, or ask its admin for a token",
                 digest.short()
             ),
             None => "its certificate is not trusted: run `convoy login ADDRESS`".to_owned(),
         };
-        match by_system {
+        match system_error {
             Some(error) => {
-                format!("{ours}. If it is a proxy: {error}; SSL_CERT_FILE names other authorities")
+                format!(
+                    "{message}. If it is a proxy: {error}; SSL_CERT_FILE names other authorities"
+                )
             }
-            None => ours,
+            None => message,
         }
     }
 }
 
-impl ServerCertVerifier for ServerTrust {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut roots = others
+        let mut roots = intermediates
             .iter()
-            .map(|other| Root::new(other.clone().into_owned()));
+            .map(|certificate| Root::new(certificate.clone().into_owned()));
         if let Some(root) = roots.find(|root| Some(root.fingerprint) == self.fingerprint) {
             return match self.verify_pinned(&root, leaf, now) {
                 Ok(()) => Ok(ServerCertVerified::assertion()),
                 Err(error) => Err(Error::General(self.explain_pinned(&error))),
             };
         }
-        let system = self.trusts_system.then(|| SYSTEM.as_ref()).flatten();
-        match system.map(|system| system.verify_server_cert(leaf, others, name, ocsp, now)) {
+        let system = self
+            .trusts_system
+            .then(|| SYSTEM_VERIFIER.as_ref())
+            .flatten();
+        match system.map(|system| system.verify_server_cert(leaf, intermediates, name, ocsp, now)) {
             Some(Ok(verified)) => Ok(verified),
-            refused => Err(Error::General(
-                self.explain_unknown(refused.and_then(Result::err)),
+            failure => Err(Error::General(
+                self.explain_unknown(failure.and_then(Result::err)),
             )),
         }
     }
@@ -136,9 +143,9 @@ impl ServerCertVerifier for ServerTrust {
 /// Checks only that a client has the key of its certificate. [`Root::principal`] checks the
 /// certificate after the handshake, so that the client gets a reason instead of an alert.
 #[derive(Debug)]
-pub(super) struct KeyPossession;
+pub(super) struct KeyPossessionVerifier;
 
-impl ClientCertVerifier for KeyPossession {
+impl ClientCertVerifier for KeyPossessionVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

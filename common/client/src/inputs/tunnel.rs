@@ -20,7 +20,7 @@ pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn opener(node: &NodeId, caller: &Caller) -> Opener {
     let (node, caller) = (node.to_string(), caller.clone());
-    Opener::with(move |_| {
+    Opener::from_fn(move |_| {
         let (node, caller) = (node.clone(), caller.clone());
         async move {
             let call = move |connection| pipe(connection, node.clone());

@@ -16,9 +16,9 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use convoy_access::Access;
 use convoy_access::gate::{Gate, Principal};
-use convoy_access::grpc::Ending;
+use convoy_access::grpc::InterruptMode;
 use convoy_access::tls::Peer;
-use convoy_access::tokens::TokenRefusal;
+use convoy_access::tokens::KeyTokenError;
 use convoy_common::accounts::Role;
 use tonic::Status;
 
@@ -69,7 +69,7 @@ impl Door {
         match rule(&request.method, request.uri.path()).check(&caller) {
             Ok(()) => Ok(caller),
             Err(_) if caller == Principal::Anonymous(Role::Viewer) => {
-                Err(Refusal::forbidden(TokenRefusal::ReadOnly.to_string()))
+                Err(Refusal::forbidden(KeyTokenError::ReadOnly.to_string()))
             }
             Err(denied) => Err(Refusal::forbidden(denied.to_string())),
         }
@@ -87,7 +87,7 @@ impl Door {
             .unwrap_or_default();
         Ok(self
             .gate
-            .http_caller(authorization, &peer)
+            .authenticate_http(authorization, &peer)
             .await
             .map_err(Status::from)?)
     }
@@ -97,7 +97,7 @@ impl Door {
     /// # Errors
     /// If the token does not count, or none is needed.
     pub(super) async fn sign_in(&self, token: &str, request: &Parts) -> Result<String, Refusal> {
-        if !self.gate.is_closed() {
+        if !self.gate.requires_credentials() {
             return Err(Refusal::invalid(
                 "this cluster has no key and needs no token",
             ));
@@ -152,10 +152,11 @@ pub(super) async fn guard(State(door): State<Door>, request: Request, next: Next
     parts.extensions.insert(caller.clone());
     let answer = next.run(Request::from_parts(parts, body)).await;
     answer.map(|body| {
-        Body::new(
-            door.gate
-                .until_revoked(&caller, tonic::body::Body::new(body), Ending::Error),
-        )
+        Body::new(door.gate.until_revoked(
+            &caller,
+            tonic::body::Body::new(body),
+            InterruptMode::Error,
+        ))
     })
 }
 
@@ -215,7 +216,7 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use convoy_access::ClusterKey;
-    use convoy_access::tokens::{Scope, Tokens};
+    use convoy_access::tokens::{KeyTokens, Scope};
     use futures::FutureExt;
 
     use super::*;
@@ -294,7 +295,7 @@ mod tests {
     #[test]
     fn with_a_key_a_token_opens_by_header_or_cookie() {
         let access = Access::Keyed(key());
-        let token = |scope| Tokens::of(&key()).issue(scope, FAR);
+        let token = |scope| KeyTokens::new(&key()).issue(scope, FAR);
         let (read, write) = (token(Scope::Read), token(Scope::Write));
         let host = ("host", "c1:7700");
         let header = format!("Bearer {read}");
@@ -322,7 +323,7 @@ mod tests {
     #[test]
     fn link_with_a_token_gives_a_cookie_that_no_script_reads() {
         let door = door(&Access::Keyed(key()));
-        let token = Tokens::of(&key()).issue(Scope::Write, FAR);
+        let token = KeyTokens::new(&key()).issue(Scope::Write, FAR);
         let headers = request("GET", &[("host", "c1:7700")]);
         let cookie = door
             .sign_in(&token, &headers)

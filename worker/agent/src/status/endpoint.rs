@@ -12,7 +12,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use convoy_access::gate::{Denied, Gate, Rule};
+use convoy_access::gate::{AccessDenied, Gate, Rule};
 use convoy_access::tls::{Acceptor, Peer, Protocols};
 use convoy_common::accounts::Role;
 use hyper::server::conn::http1;
@@ -166,8 +166,8 @@ async fn let_in(
     }
 }
 
-async fn check(gate: &Gate, shown: Option<&str>, peer: &Peer) -> Result<(), Denied> {
-    Rule::User(Role::Viewer).check(&gate.http_caller(shown, peer).await?)
+async fn check(gate: &Gate, shown: Option<&str>, peer: &Peer) -> Result<(), AccessDenied> {
+    Rule::User(Role::Viewer).check(&gate.authenticate_http(shown, peer).await?)
 }
 
 /// None where it is not there, or no text.

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use convoy_access::ClusterKey;
-use convoy_access::tokens::{Scope, Tokens};
+use convoy_access::tokens::{KeyTokens, Scope};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -81,7 +81,7 @@ async fn metrics_need_a_token_of_the_cluster_key_where_other_hosts_can_ask() {
     assert!(refused.starts_with("401 "), "{refused}");
     assert!(refused.contains("www-authenticate: Bearer"), "{refused}");
     assert!(get(&address, "/livez", "").await.starts_with("200 "));
-    let token = Tokens::of(&key).issue(Scope::Read, u64::MAX);
+    let token = KeyTokens::new(&key).issue(Scope::Read, u64::MAX);
     let shown = format!("Authorization: Bearer {token}\r\n");
     let page = get(&address, "/metrics", &shown).await;
     assert!(

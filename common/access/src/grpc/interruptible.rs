@@ -1,4 +1,5 @@
-//! Bodies that end early, such as those of a caller who is revoked.
+//! An HTTP body wrapper that ends the stream when a future resolves, for example when the caller is
+//! revoked.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,42 +10,42 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
-/// A message and its trailers. Most bodies have no more and never wait, so they skip the cost of
-/// listening for the interruption.
+/// A message and its trailers. Most bodies have only these and never block, so they skip the cost
+/// of polling the interruption.
 const UNARY_FRAMES: u8 = 2;
 
 /// How a body ends when it is interrupted.
 #[derive(Clone, Copy, Debug)]
-pub enum Ending {
-    /// With an error: a request, or a response of the status API.
+pub enum InterruptMode {
+    /// With a body error; for requests and for status API responses.
     Error,
-    /// With the status in its trailers: a gRPC response.
+    /// With the status in the trailers; for gRPC responses.
     Trailers,
 }
 
-struct Interrupted {
-    /// Dropped at the interruption, which ends whatever fills it.
-    open: Option<(tonic::body::Body, BoxFuture<'static, Status>)>,
-    ending: Ending,
-    /// Frames that may still pass unchecked, if they are ready at once.
-    unchecked: u8,
+struct InterruptibleBody {
+    /// The body and the interruption. Dropped when interrupted, which stops the body's producer.
+    active: Option<(tonic::body::Body, BoxFuture<'static, Status>)>,
+    mode: InterruptMode,
+    /// How many more immediately ready frames may pass without polling the interruption.
+    unchecked_frames: u8,
 }
 
-/// `body` until `interruption` ends.
-pub fn interrupted(
+/// Streams `body` until `interruption` resolves.
+pub fn interruptible(
     body: tonic::body::Body,
     interruption: impl Future<Output = Status> + Send + 'static,
-    ending: Ending,
+    mode: InterruptMode,
 ) -> tonic::body::Body {
-    let open = Some((body, Box::pin(interruption) as BoxFuture<'static, Status>));
-    tonic::body::Body::new(Interrupted {
-        open,
-        ending,
-        unchecked: UNARY_FRAMES,
+    let active = Some((body, Box::pin(interruption) as BoxFuture<'static, Status>));
+    tonic::body::Body::new(InterruptibleBody {
+        active,
+        mode,
+        unchecked_frames: UNARY_FRAMES,
     })
 }
 
-impl Body for Interrupted {
+impl Body for InterruptibleBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -53,26 +54,28 @@ impl Body for Interrupted {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Self {
-            open, unchecked, ..
+            active,
+            unchecked_frames,
+            ..
         } = &mut *self;
-        let Some((body, interruption)) = open else {
+        let Some((body, interruption)) = active else {
             return Poll::Ready(None);
         };
-        if *unchecked > 0 {
+        if *unchecked_frames > 0 {
             let frame = Pin::new(&mut *body).poll_frame(context);
             if frame.is_ready() {
-                *unchecked -= 1;
+                *unchecked_frames -= 1;
                 return frame;
             }
-            *unchecked = 0;
+            *unchecked_frames = 0;
         }
         let Poll::Ready(status) = interruption.as_mut().poll(context) else {
             return Pin::new(body).poll_frame(context);
         };
-        self.open = None;
-        Poll::Ready(Some(match self.ending {
-            Ending::Error => Err(status),
-            Ending::Trailers => {
+        self.active = None;
+        Poll::Ready(Some(match self.mode {
+            InterruptMode::Error => Err(status),
+            InterruptMode::Trailers => {
                 let mut trailers = HeaderMap::new();
                 status
                     .add_header(&mut trailers)
@@ -82,13 +85,13 @@ impl Body for Interrupted {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.open
+        self.active
             .as_ref()
             .is_none_or(|(body, _)| body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.open
+        self.active
             .as_ref()
             .map_or_else(SizeHint::default, |(body, _)| body.size_hint())
     }
