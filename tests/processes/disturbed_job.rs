@@ -246,7 +246,7 @@ impl Training {
             reasons.push(view.reason.clone());
             reasons.dedup();
             assert!(
-                found.is_some() || !JobState::from(view.state()).is_over(),
+                found.is_some() || !JobState::from(view.state()).has_ended(),
                 "the end before {what}: {reasons:#?}"
             );
             found
@@ -342,7 +342,7 @@ impl Training {
     /// Waits for the end of the job: these lives have seen all of it. Returns what its time was worth.
     pub(crate) fn finish(self, survivors: &[Life]) -> v1::Goodput {
         let view = self.cluster.eventually("the end of the job", || {
-            Some(self.view()).filter(|view| JobState::from(view.state()).is_over())
+            Some(self.view()).filter(|view| JobState::from(view.state()).has_ended())
         });
         assert_eq!(view.state(), v1::JobState::Finished, "{}", view.reason);
         let last = lives(&view);

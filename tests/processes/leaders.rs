@@ -70,7 +70,7 @@ impl Training {
             let view = self.view();
             let state = view.state();
             assert!(
-                !JobState::from(state).is_over(),
+                !JobState::from(state).has_ended(),
                 "{state:?} after {past} steps: {view:#?}"
             );
             Some(step(&view)).filter(|step| *step > past)
@@ -109,7 +109,7 @@ impl Training {
         let cancelled = self.jobs.cancel(&self.job, "the test has seen all of it");
         self.cluster.wait_on(cancelled).unwrap();
         let view = self.cluster.eventually("the end of the job", || {
-            Some(self.view()).filter(|view| JobState::from(view.state()).is_over())
+            Some(self.view()).filter(|view| JobState::from(view.state()).has_ended())
         });
         assert_eq!(view.state(), v1::JobState::Cancelled, "{}", view.reason);
         self.assert_same_workers(&view);

@@ -101,7 +101,7 @@ impl Nodes {
             let view = self.cluster.wait_on(self.jobs.describe(job)).unwrap();
             let found = look(&view);
             assert!(
-                found.is_some() || !JobState::from(view.state()).is_over(),
+                found.is_some() || !JobState::from(view.state()).has_ended(),
                 "the end before {what}: {}",
                 view.reason
             );
@@ -120,7 +120,9 @@ impl Nodes {
 
     fn end_of(&self, job: &JobId) -> v1::JobView {
         self.until(job, "the end", |view| {
-            JobState::from(view.state()).is_over().then(|| view.clone())
+            JobState::from(view.state())
+                .has_ended()
+                .then(|| view.clone())
         })
     }
 }

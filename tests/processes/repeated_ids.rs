@@ -34,7 +34,7 @@ pub(crate) fn finished(cluster: &Cluster, job: &JobId) -> v1::JobView {
     let jobs = cluster.client();
     let view = cluster.eventually("the end of the job", || {
         let view = cluster.wait_on(jobs.describe(job)).unwrap();
-        JobState::from(view.state()).is_over().then_some(view)
+        JobState::from(view.state()).has_ended().then_some(view)
     });
     assert_eq!(view.state(), v1::JobState::Finished, "{}", view.reason);
     view

@@ -53,7 +53,7 @@ fn jobs_train_where_workers_can_start_and_the_other_node_says_what_it_lacks() {
     let job = cluster.wait_on(jobs.submit(spec(&bench, 1), 2)).unwrap();
     let view = cluster.eventually("the end of the job", || {
         let view = cluster.wait_on(jobs.describe(&job)).unwrap();
-        let is_over = convoy_status::JobState::from(view.state()).is_over();
+        let is_over = convoy_status::JobState::from(view.state()).has_ended();
         is_over.then_some(view)
     });
     assert_eq!(view.state(), v1::JobState::Finished, "{}", view.reason);

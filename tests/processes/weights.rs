@@ -107,7 +107,7 @@ fn nodes_get_a_network_of_the_users_own_from_coordinators_that_are_left() {
     let jobs = cluster.client();
     let view = cluster.eventually("the end of the job", || {
         let view = cluster.wait_on(jobs.describe(&job)).ok()?;
-        JobState::from(view.state()).is_over().then_some(view)
+        JobState::from(view.state()).has_ended().then_some(view)
     });
     assert_eq!(view.state(), v1::JobState::Finished, "{}", view.reason);
     let job = convoy_status::Job::from(view.clone());

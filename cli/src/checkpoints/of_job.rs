@@ -101,7 +101,7 @@ fn chosen(
     let (job, checkpoints) = (&view.job_id, view.checkpoints.iter());
     check_not_lost(view, step, wants_best)?;
     let Some(newest) = view.checkpoints.last() else {
-        let is_over = convoy_status::JobState::from(view.state()).is_over();
+        let is_over = convoy_status::JobState::from(view.state()).has_ended();
         let yet = if is_over { "" } else { " yet" };
         bail!("job {job} has no checkpoint{yet}: {}", view.reason);
     };

@@ -132,7 +132,7 @@ impl<'a> Reading<'a> {
         let (mut looked, mut waits_for) = (Instant::now(), String::new());
         let mut printer: Option<Printer<Stdout>> = None;
         loop {
-            let is_over = JobState::from(view.state()).is_over();
+            let is_over = JobState::from(view.state()).has_ended();
             match self.add(&view) {
                 Ok(()) => {}
                 Err(nobody) if is_over => anyhow::bail!(nobody),

@@ -101,7 +101,7 @@ fn job_line(top: &Top) -> String {
         return " no job is looked at".to_owned();
     };
     let (id, state) = (&job.job, job.state);
-    let text = match job.progress.as_ref().filter(|_| !state.is_over()) {
+    let text = match job.progress.as_ref().filter(|_| !state.has_ended()) {
         Some(known) => progress(known),
         None => one_line(&job.reason),
     };

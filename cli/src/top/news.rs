@@ -176,5 +176,5 @@ async fn watch(jobs: JobsClient, job: JobId, desk: mpsc::Sender<News>) {
 }
 
 fn is_over(view: &v1::JobView) -> bool {
-    convoy_status::JobState::from(view.state()).is_over()
+    convoy_status::JobState::from(view.state()).has_ended()
 }

@@ -1,67 +1,67 @@
-//! The coordinators of a cluster.
+//! Status API types for the coordinators' Raft group and its health.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// How the coordinators are doing, as one of them knows it.
+/// The state of the Raft group, as seen by one coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cluster {
-    /// The coordinator that says so.
+    /// The id of the responding coordinator.
     pub answered_by: u64,
-    /// What it is itself.
+    /// The responding coordinator's role.
     pub role: Role,
-    /// Who leads; null while none is known.
+    /// The leader's id; null if unknown.
     pub leader: Option<u64>,
-    /// Counts elections.
+    /// The current Raft term.
     pub term: u64,
-    /// Entries of the log that are known to be committed.
+    /// The index of the last log entry known to be committed.
     pub commit: u64,
-    /// Entries that its state contains.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// The newest entry that it holds.
+    /// The index of the last entry in the log.
     pub last_index: u64,
-    /// The newest entry that its newest snapshot contains.
+    /// The last index covered by the latest snapshot.
     pub snapshot_index: u64,
-    /// Its log on disk.
+    /// The size of the log on disk.
     pub log_bytes: u64,
     /// The committed cluster version: which commands all coordinators know.
     pub cluster_version: u32,
-    /// One sentence: whether a majority is there, and what would end it.
+    /// A one-sentence summary: whether there is a quorum, and how many failures it tolerates.
     pub health: String,
-    /// By their ids.
+    /// All coordinators, sorted by id.
     pub coordinators: Vec<Coordinator>,
 }
 
-/// What a coordinator is at the moment.
+/// A coordinator's current Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// A newer coordinator says something that this build does not know.
+    /// A value from a newer version.
     Unknown,
-    /// It decides.
+    /// Makes the decisions.
     Leader,
-    /// It holds a copy of what the leader decides.
+    /// Replicates the leader's log.
     Follower,
-    /// It asks to be elected.
+    /// Is running for election.
     Candidate,
 }
 
 /// One of the coordinators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Coordinator {
-    /// Its id.
+    /// The coordinator's id.
     pub id: u64,
     /// Whether it votes.
     pub standing: Standing,
-    /// Where it is reached; empty while that is unknown.
+    /// The coordinator's URL; empty if unknown.
     #[schema(example = "http://10.0.0.1:7700")]
     pub address: String,
-    /// How its build names itself; empty until that was heard.
+    /// The build version; empty if unknown.
     pub build: String,
-    /// How far its log is the leader's; null where only the leader could say.
+    /// The last log index known to match the leader's; may be null unless the leader responds.
     pub matched: Option<u64>,
-    /// leads, follows, silent or gets a snapshot; null where only the leader could say.
+    /// `leads`, `follows`, `silent` or `gets a snapshot`; may be null unless the leader responds.
     #[schema(example = "follows")]
     pub state: Option<String>,
 }
@@ -70,13 +70,13 @@ pub struct Coordinator {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
-    /// A newer coordinator says something that this build does not know.
+    /// A value from a newer version.
     Unknown,
-    /// It votes.
+    /// A voting member.
     Voter,
-    /// It gets everything, and does not vote yet.
+    /// Replicates the log but does not vote yet.
     Learner,
-    /// It votes until a change that is under way has ended.
+    /// Votes until the current membership change completes.
     Leaving,
 }
 
@@ -116,7 +116,7 @@ fn coordinator(member: &v1::CoordinatorMember, status: &v1::StatusReply) -> Coor
         v1::CoordinatorStanding::Leaving => Standing::Leaving,
     };
     let progress = member.progress.as_ref();
-    let leads = status.leader == Some(member.id);
+    let is_leader = status.leader == Some(member.id);
     let state = progress.map(|progress| match progress {
         v1::MemberProgress {
             needs_snapshot: true,
@@ -134,8 +134,8 @@ fn coordinator(member: &v1::CoordinatorMember, status: &v1::StatusReply) -> Coor
         build: member.build.clone(),
         matched: progress
             .map(|progress| progress.matched)
-            .or(leads.then_some(status.last_index)),
-        state: state.or(leads.then_some("leads")).map(str::to_owned),
+            .or(is_leader.then_some(status.last_index)),
+        state: state.or(is_leader.then_some("leads")).map(str::to_owned),
     }
 }
 
@@ -144,31 +144,31 @@ const SILENT: &str = "silent";
 fn health(status: &v1::StatusReply, coordinators: &[Coordinator]) -> String {
     let voters = coordinators
         .iter()
-        .filter(|one| matches!(one.standing, Standing::Voter | Standing::Leaving));
-    let (mut all, mut silent) = (0_usize, 0);
+        .filter(|entry| matches!(entry.standing, Standing::Voter | Standing::Leaving));
+    let (mut total, mut silent) = (0_usize, 0);
     for voter in voters {
-        all += 1;
+        total += 1;
         silent += usize::from(voter.state.as_deref() == Some(SILENT));
     }
-    let (up, needed) = (all - silent, all / 2 + 1);
+    let (up, quorum) = (total - silent, total / 2 + 1);
     match status.leader {
         None => format!(
-            "coordinator {} knows no leader: an election is running, or fewer than {needed} of {all} coordinators are up",
+            "coordinator {} knows no leader: an election is running, or fewer than {quorum} of {total} coordinators are up",
             status.id
         ),
         Some(leader) if leader != status.id => {
             format!("coordinator {leader} is the leader and knows how the others are doing")
         }
-        Some(_) if up < needed => {
-            format!("{up} of {all} coordinators respond, {needed} are needed: there is no quorum")
+        Some(_) if up < quorum => {
+            format!("{up} of {total} coordinators respond, {quorum} are needed: there is no quorum")
         }
         Some(_) => {
-            let failures = match up - needed {
+            let failures = match up - quorum {
                 0 => "no failure".to_owned(),
                 1 => "one failure".to_owned(),
                 spare => format!("{spare} failures"),
             };
-            format!("{up} of {all} coordinators respond: the cluster tolerates {failures}")
+            format!("{up} of {total} coordinators respond: the cluster tolerates {failures}")
         }
     }
 }
@@ -188,7 +188,7 @@ mod tests {
         }
     }
 
-    fn heard(is_active: bool) -> Option<v1::MemberProgress> {
+    fn progress(is_active: bool) -> Option<v1::MemberProgress> {
         Some(v1::MemberProgress {
             matched: 1_200,
             is_active,
@@ -197,25 +197,25 @@ mod tests {
     }
 
     #[test]
-    fn leader_says_who_is_silent_and_how_many_failures_the_cluster_tolerates() {
-        let led = |others: [bool; 2]| {
-            let [first, third] = others;
+    fn leader_reports_silent_members_and_failure_tolerance() {
+        let leader_view = |followers_active: [bool; 2]| {
+            let [first, third] = followers_active;
             Cluster::from(v1::StatusReply {
                 id: 2,
                 leader: Some(2),
                 last_index: 1_234,
                 members: vec![
-                    member(1, heard(first)),
+                    member(1, progress(first)),
                     member(2, None),
-                    member(3, heard(third)),
+                    member(3, progress(third)),
                 ],
                 ..Default::default()
             })
         };
-        let cluster = led([false, true]);
+        let cluster = leader_view([false, true]);
         let states = cluster.coordinators.iter();
         let states: Vec<_> = states
-            .map(|one| (one.state.as_deref(), one.matched))
+            .map(|entry| (entry.state.as_deref(), entry.matched))
             .collect();
         assert_eq!(
             states,
@@ -225,7 +225,8 @@ mod tests {
                 (Some("follows"), Some(1_200))
             ]
         );
-        let health = [[true, true], [false, true], [false, false]].map(|others| led(others).health);
+        let health = [[true, true], [false, true], [false, false]]
+            .map(|followers_active| leader_view(followers_active).health);
         assert_eq!(
             health,
             [
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn follower_says_what_it_knows() {
+    fn follower_without_a_leader_reports_no_member_states() {
         let status = v1::StatusReply {
             id: 1,
             members: vec![member(1, None), member(2, None)],
@@ -245,6 +246,11 @@ mod tests {
         };
         let cluster = Cluster::from(status);
         assert!(cluster.health.starts_with("coordinator 1 knows no leader"));
-        assert!(cluster.coordinators.iter().all(|one| one.state.is_none()));
+        assert!(
+            cluster
+                .coordinators
+                .iter()
+                .all(|entry| entry.state.is_none())
+        );
     }
 }

@@ -1,37 +1,38 @@
-//! How a job's loss, accuracy and speed went.
+//! Status API types for a job's training curve: loss, accuracy and throughput over time.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// How a job's training went, as far apart as some hundred points allow. Its evaluations stand in the job itself.
+/// A job's training curve, downsampled to a few hundred points. Evaluations are listed in the job
+/// itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Curve {
-    /// By step.
+    /// Sorted by step.
     pub points: Vec<CurvePoint>,
 }
 
-/// A moment of a job's training.
+/// The measurements of one training step.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CurvePoint {
-    /// Completed steps.
+    /// The number of completed steps.
     pub step: u64,
-    /// When.
+    /// The time of the step.
     pub unix_ms: u64,
-    /// Of this step, over all workers; null where it is not finite.
+    /// The step's loss over all workers; null if not finite.
     pub loss: Option<f32>,
-    /// Share of right answers in this step, from 0 to 1; null for a network that declares inputs or targets.
+    /// The step's accuracy, from 0 to 1; null for a network that declares inputs or targets.
     pub accuracy: Option<f32>,
-    /// Over all workers, without evaluations and checkpoints.
+    /// Total throughput, excluding evaluations and checkpoints.
     pub images_per_second: f32,
-    /// Of this step, by the job's schedule; null where a coordinator of an older build leads.
+    /// The step's scheduled learning rate; null if the leader runs an older version.
     #[serde(default)]
     pub learning_rate: Option<f64>,
 }
 
 impl From<v1::CurveReply> for Curve {
     fn from(curve: v1::CurveReply) -> Self {
-        // Without a rate, the worker had measured no step yet.
+        // A rate of 0 means that the worker had not measured a step yet.
         let points = curve
             .points
             .into_iter()

@@ -1,4 +1,4 @@
-//! What an evaluation measured.
+//! Status API types for the metrics of a job's evaluations.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,59 +12,61 @@ use utoipa::ToSchema;
 /// One evaluation over the whole test split.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Evaluation {
-    /// Completed steps before it.
+    /// The number of steps completed before the evaluation.
     pub step: u64,
-    /// Samples looked at.
+    /// The number of samples evaluated.
     pub samples: u64,
-    /// All that it measured, accuracy and loss included; the metric that ranks it comes first.
+    /// All metrics, including accuracy and loss. The one that selects the best model comes first.
     #[serde(default)]
     pub results: Vec<Metric>,
-    /// The name of that metric; null where an older worker or cluster did not record it.
+    /// The metric that selects the best model; null if an older worker or cluster did not record
+    /// it.
     pub best_by: Option<String>,
-    /// Which of its values are the best: `highest` or `lowest`.
+    /// Whether the `highest` or the `lowest` value of `best_by` is best.
     pub best_is: Option<String>,
-    /// Right answers; null for a network that declares inputs or targets.
+    /// The number of correct predictions; null for a network that declares inputs or targets.
     pub correct: Option<u64>,
-    /// Mean per sample: cross-entropy, or the loss of such a network.
+    /// The mean loss per sample: cross-entropy, or the network's own loss if it declares inputs or
+    /// targets.
     pub loss: f64,
-    /// Share of right answers over the validation split, from 0 to 1; null without one.
+    /// Accuracy on the validation split, from 0 to 1; null without that split.
     pub validation_accuracy: Option<f64>,
     /// Mean cross-entropy per sample of the validation split; null without one.
     pub validation_loss: Option<f64>,
-    /// Metrics that the network has of its own, by name; null where one is no number.
+    /// The network's custom metrics by name; a value is null if not finite.
     pub metrics: BTreeMap<String, Option<f64>>,
-    /// The same of the validation split; empty without one.
+    /// The custom metrics on the validation split; empty without that split.
     pub validation_metrics: BTreeMap<String, Option<f64>>,
 }
 
 /// One metric of an evaluation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Metric {
-    /// As `training.best_by` names it.
+    /// The name, as used in `training.best_by`.
     pub name: String,
-    /// On the test split; null where it is no number.
+    /// The value on the test split; null if not finite.
     pub test: Option<f64>,
-    /// On the validation split; null also without one.
+    /// The value on the validation split; null if not finite or without that split.
     pub validation: Option<f64>,
 }
 
 impl Evaluation {
-    /// Share of right answers, from 0 to 1.
+    /// Test accuracy, from 0 to 1.
     #[must_use]
     pub fn accuracy(&self) -> Option<f64> {
         Some(self.correct? as f64 / self.samples.max(1) as f64)
     }
 
-    /// Its first `count` metrics on the test split: `accuracy 87.31 %, loss 0.3491`.
+    /// Formats the first `count` test metrics: `accuracy 87.31 %, loss 0.3491`.
     #[must_use]
     pub fn test_text(&self, count: usize) -> String {
-        self.text(count, |one| one.test)
+        self.text(count, |metric| metric.test)
     }
 
     fn text(&self, count: usize, value: fn(&Metric) -> Option<f64>) -> String {
         let first = self.results.iter().take(count);
         metrics::format_metrics(
-            first.map(|one| (one.name.as_str(), value(one).unwrap_or(f64::NAN))),
+            first.map(|metric| (metric.name.as_str(), value(metric).unwrap_or(f64::NAN))),
         )
     }
 }
@@ -77,7 +79,7 @@ impl fmt::Display for Evaluation {
             write!(
                 f,
                 "; validation {}",
-                self.text(usize::MAX, |one| one.validation)
+                self.text(usize::MAX, |metric| metric.validation)
             )?;
         }
         Ok(())
@@ -87,32 +89,32 @@ impl fmt::Display for Evaluation {
 impl From<v1::Evaluation> for Evaluation {
     fn from(wire: v1::Evaluation) -> Self {
         let (step, samples, correct, loss) = (wire.step, wire.samples, wire.correct, wire.loss);
-        let measured = Metrics::from(convoy_wire::metrics::parse_evaluation(wire));
-        let (all, ranking) = (measured.all.iter(), measured.ranking.as_ref());
+        let parsed = Metrics::from(convoy_wire::metrics::parse_evaluation(wire));
+        let (all, ranking) = (parsed.all.iter(), parsed.ranking.as_ref());
         let finite = |value: f64| Some(value).filter(|value| value.is_finite());
-        let validated = |name| all.clone().find(|one| one.name == name)?.validation;
-        let custom = all.clone().filter(|one| !is_reserved(&one.name));
-        let results = all.clone().map(|one| Metric {
-            name: one.name.clone(),
-            test: finite(one.value),
-            validation: one.validation.and_then(finite),
+        let validation_value = |name| all.clone().find(|metric| metric.name == name)?.validation;
+        let custom = all.clone().filter(|metric| !is_reserved(&metric.name));
+        let results = all.clone().map(|metric| Metric {
+            name: metric.name.clone(),
+            test: finite(metric.value),
+            validation: metric.validation.and_then(finite),
         });
         Self {
             step,
             samples,
             results: results.collect(),
-            best_by: ranking.map(|best| best.metric.clone()),
-            best_is: ranking.map(|best| best.direction.name().to_owned()),
-            correct: measured.get(ACCURACY).map(|_| correct),
+            best_by: ranking.map(|ranking_metric| ranking_metric.metric.clone()),
+            best_is: ranking.map(|ranking_metric| ranking_metric.direction.name().to_owned()),
+            correct: parsed.get(ACCURACY).map(|_| correct),
             loss,
-            validation_accuracy: validated(ACCURACY),
-            validation_loss: validated(LOSS),
+            validation_accuracy: validation_value(ACCURACY),
+            validation_loss: validation_value(LOSS),
             metrics: custom
                 .clone()
-                .map(|one| (one.name.clone(), finite(one.value)))
+                .map(|metric| (metric.name.clone(), finite(metric.value)))
                 .collect(),
             validation_metrics: custom
-                .filter_map(|one| Some((one.name.clone(), finite(one.validation?))))
+                .filter_map(|metric| Some((metric.name.clone(), finite(metric.validation?))))
                 .collect(),
         }
     }

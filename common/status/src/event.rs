@@ -1,48 +1,48 @@
-//! What happened in a cluster.
+//! Status API types for the cluster's event log.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::unless_default;
+use crate::non_default;
 
-/// Some events, oldest first.
+/// A page of the event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventPage {
-    /// The events.
+    /// The events, oldest first.
     pub events: Vec<Event>,
-    /// What to give as `after` for those that follow.
+    /// Pass this as `after` to get the next page.
     pub next: u64,
-    /// Whether some follow already.
+    /// Whether more events are already available.
     pub more: bool,
-    /// The oldest event that is kept. Who asks for what came before it has missed some.
+    /// The number of the oldest retained event. Earlier events can no longer be read.
     pub oldest: u64,
 }
 
 /// Something that changed in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    /// Names it at every coordinator, and counts up.
+    /// An increasing sequence number, the same on every coordinator.
     pub number: u64,
-    /// When, by the clock of the coordinator that led.
+    /// The time of the event, by the leader's clock.
     pub unix_ms: u64,
-    /// In one word.
+    /// The type of event.
     #[schema(example = "worker-lost")]
     pub kind: String,
-    /// One sentence with subject and numbers.
+    /// A one-sentence description.
     #[schema(example = "worker 2 on node gpu-01 ended: killed by signal 9 (SIGKILL)")]
     pub text: String,
-    /// The user who asked for it; null if none did.
+    /// The user who caused the event, if any.
     pub actor: Option<String>,
-    /// The job that it is about; null if it is about none.
+    /// The affected job, if any.
     pub job: Option<String>,
-    /// The node that it is about.
+    /// The affected node, if any.
     pub node: Option<String>,
-    /// The worker of the job that it is about.
+    /// The affected worker of the job, if any.
     pub worker: Option<u32>,
-    /// The generation that it is about.
+    /// The affected generation of the job, if any.
     pub generation: Option<u64>,
-    /// Completed steps at that time, where that matters.
+    /// The job's completed steps at that time, if relevant.
     pub step: Option<u64>,
 }
 
@@ -64,9 +64,9 @@ impl From<v1::Event> for Event {
             unix_ms: event.unix_ms,
             kind: event.kind,
             text: event.text,
-            actor: unless_default(event.actor),
-            job: unless_default(event.job_id),
-            node: unless_default(event.node_id),
+            actor: non_default(event.actor),
+            job: non_default(event.job_id),
+            node: non_default(event.node_id),
             worker: event.worker_id,
             generation: event.generation,
             step: event.step,

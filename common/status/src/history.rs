@@ -1,4 +1,5 @@
-//! A job's history: its generations, and what each epoch took.
+//! Status API types for a job's history: its generations (successive sets of workers) and the
+//! samples of each epoch.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -6,46 +7,47 @@ use utoipa::ToSchema;
 
 use crate::state::JobState;
 
-/// Which generation contributed which steps, and what each epoch took: what `convoy audit` looks at.
+/// The steps that each generation contributed and the samples that each epoch consumed.
+/// `convoy audit` checks this.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct History {
-    /// Where the job stands.
+    /// The job's current state.
     pub state: JobState,
-    /// Samples of the training split; 0 until a generation fixed the dataset.
+    /// The size of the training split; 0 until a generation has fixed the dataset.
     pub train_samples: u64,
-    /// Completed steps, as far as is known.
+    /// The number of steps known to be complete.
     pub reached_step: u64,
-    /// Oldest first.
+    /// The generations, oldest first.
     pub generations: Vec<Generation>,
-    /// Oldest first.
+    /// The epochs, oldest first.
     pub epochs: Vec<Epoch>,
-    /// So many complete epochs came before the oldest of `epochs`.
+    /// The number of earlier epochs that are no longer listed in `epochs`.
     pub forgotten_epochs: u32,
 }
 
-/// A membership of a job.
+/// A fixed set of workers that trained together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Generation {
-    /// Counts up.
+    /// Increases with each generation of the job.
     pub number: u64,
-    /// The generation that it continued; 0 for the job's beginning.
+    /// The generation that this one continued; 0 if it started from scratch.
     pub parent: u64,
-    /// Completed steps at its beginning.
+    /// The number of steps completed at its start.
     pub start_step: u64,
-    /// Why the job went back to this point; null if it did not.
+    /// Why the job was rolled back to this point; null if it was not.
     pub restored: Option<String>,
-    /// Steps that were known to be complete when it did.
+    /// The number of steps known to be complete before the rollback.
     pub reached_step: Option<u64>,
 }
 
-/// What an epoch took.
+/// The totals of one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Epoch {
-    /// From 0.
+    /// The zero-based epoch index.
     pub epoch: u32,
     /// Completed steps at its end.
     pub step: u64,
-    /// Samples that its steps took.
+    /// The number of samples consumed.
     pub samples: u64,
 }
 

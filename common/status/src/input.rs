@@ -1,15 +1,16 @@
-//! What a job reads.
+//! Status API types for a job's inputs, and for the progress of staging them (making them available
+//! on a node).
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A network, starting weights or data that a job is bound to by content.
+/// A job's network, starting weights or data, pinned by content hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Input {
     /// `network`, `weights` or `data`.
     pub kind: String,
-    /// The BLAKE3 of its list of files, which has the BLAKE3 of each.
+    /// The BLAKE3 hash of the file list, which contains the hash of each file.
     pub id: String,
     /// Up to 16 of the nodes that hold it.
     pub nodes: Vec<String>,
@@ -26,23 +27,23 @@ impl From<v1::InputView> for Input {
     }
 }
 
-/// How far a node is with staging a job's inputs.
+/// The progress of staging a job's inputs on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Staging {
-    /// The first of the nodes that stage them.
+    /// The node shown here: the first of those that are staging.
     pub node: String,
-    /// How many do.
+    /// The number of nodes that are staging.
     pub nodes: u32,
-    /// The stage, as a participle.
+    /// A description of the current stage.
     #[schema(example = "fetching the data from node gpu-01")]
     pub stage: String,
-    /// The node that the bytes come from; null if they come from elsewhere.
+    /// The node being downloaded from; null for other sources.
     pub source: Option<String>,
-    /// Within the stage.
+    /// The bytes processed in this stage.
     pub done_bytes: u64,
-    /// Of the stage; null where that is not known.
+    /// The total bytes of this stage; null if unknown.
     pub total_bytes: Option<u64>,
-    /// At the mean rate of the stage; null until that is known.
+    /// The estimated time left in this stage, at its mean rate; null if unknown.
     pub left_ms: Option<u64>,
 }
 
@@ -55,7 +56,7 @@ impl From<v1::StagingView> for Staging {
             stage: status.stage,
             source: status.source_node_id,
             done_bytes: status.done_bytes,
-            total_bytes: crate::unless_default(status.total_bytes),
+            total_bytes: crate::non_default(status.total_bytes),
             left_ms: status.left_ms,
         }
     }

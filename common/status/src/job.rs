@@ -1,4 +1,4 @@
-//! All that is known about one job.
+//! Status API types for the details of one job, and their conversion from protobuf.
 
 use std::collections::BTreeMap;
 
@@ -13,101 +13,105 @@ use crate::skipped::SkippedSamples;
 use crate::state::JobState;
 use crate::worker::{Straggler, Worker, straggler, workers};
 
-/// A job.
+/// The detailed status of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
-    /// Its id.
+    /// The job's id.
     #[schema(example = "fashion-mnist-12")]
     pub job: String,
     /// The name in its spec.
     pub name: String,
     /// The user who submitted it; null if no user did.
     pub owner: Option<String>,
-    /// Where it stands.
+    /// The job's current state.
     pub state: JobState,
-    /// One sentence with subject and numbers, in every state; of a job that failed, the last lines of a log may follow.
+    /// A one-sentence explanation of the state. For a failed job, the last lines of a log may
+    /// follow.
     pub reason: String,
-    /// The current generation; 0 before the first.
+    /// The current generation (set of workers); 0 before the first.
     pub generation: u64,
-    /// The most workers that it may have.
+    /// The maximum number of workers.
     pub workers_wanted: u32,
-    /// Null where a coordinator of an older build leads.
+    /// Scheduling options and queue position; null if the leader runs an older version.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
-    /// Workers that train: 0 while it recovers.
+    /// The number of workers that are training; 0 during recovery.
     pub workers_training: u32,
-    /// Parts of the data of which each contributes a micro-batch to every step; workers own them.
+    /// The number of data shards. Each is assigned to a worker and contributes one micro-batch per
+    /// step.
     pub data_shards: u32,
-    /// Its workers, also those that ended.
+    /// All workers, including those that have exited.
     pub workers: Vec<Worker>,
-    /// Who is so slow that all others wait; null if nobody is.
+    /// The slow worker that all others wait for, if any.
     pub straggler: Option<Straggler>,
-    /// How far it is; null until that is known.
+    /// Training progress; null until known.
     pub progress: Option<Progress>,
-    /// What its time was worth; null until it trains.
+    /// A breakdown of the wall time; null until training starts.
     pub goodput: Option<Goodput>,
-    /// Share of right answers in the newest evaluation, from 0 to 1; null before the first.
+    /// The accuracy of the latest evaluation, from 0 to 1; null before the first.
     pub test_accuracy: Option<f64>,
-    /// Newest last.
+    /// The evaluations, newest last.
     pub evaluations: Vec<Evaluation>,
-    /// The step of the best of them, by `training.best_by` of the job's spec.
+    /// The step of the best evaluation, according to `training.best_by`.
     pub best_step: Option<u64>,
-    /// One sentence with the cure, where no checkpoint of that step is kept; null otherwise.
+    /// An explanation with a hint if `best_step` has no retained checkpoint; otherwise null.
     pub best_not_kept: Option<String>,
-    /// What the newest evaluation made of single classes: the 100 with the lowest accuracy, the lowest first.
+    /// The 100 classes with the lowest accuracy in the latest evaluation, worst first.
     pub classes: Vec<ClassResult>,
-    /// Null if none was skipped, and before the first evaluation.
+    /// Broken samples that were skipped; null if there are none, or before the first evaluation.
     #[serde(default)]
     pub skipped_samples: Option<SkippedSamples>,
-    /// Newest last.
+    /// The checkpoints, newest last.
     pub checkpoints: Vec<Checkpoint>,
-    /// What somebody should do something about while the job goes on, each in one sentence: checkpoints that can't be written.
+    /// Problems that need attention while the job continues, such as checkpoints that can't be
+    /// written.
     pub warnings: Vec<String>,
-    /// Whether a worker can't write a checkpoint; `warnings` says why.
+    /// Whether a worker can't write a checkpoint; `warnings` has the reason.
     #[serde(default)]
     pub cannot_save: bool,
-    /// What it is bound to, once that is pinned.
+    /// The inputs that have been pinned so far.
     #[serde(default)]
     pub inputs: Vec<Input>,
-    /// Null unless a node stages its inputs.
+    /// Progress of staging the inputs; null unless a node is doing so.
     pub staging: Option<Staging>,
-    /// Nodes that the job does without, oldest first.
+    /// Nodes excluded from this job, oldest first.
     pub barred_nodes: Vec<BarredNode>,
-    /// Completed steps when it moved to other hardware: its bits are comparable only up to there. Null if it did not.
+    /// The step at which the job moved to different hardware, if it did. Results are bitwise
+    /// comparable only up to this step.
     #[serde(default)]
     pub comparable_until_step: Option<u64>,
-    /// What people and tools noted about it.
+    /// Annotations from users and tools.
     pub notes: BTreeMap<String, String>,
     /// When it was submitted.
     pub submitted_unix_ms: Option<u64>,
     /// When its first generation was formed.
     pub started_unix_ms: Option<u64>,
-    /// When it was over.
+    /// When it ended.
     pub ended_unix_ms: Option<u64>,
-    /// When its current pause began; null for a job that had no generation yet.
+    /// When its current pause started; null if the job has not had a generation yet.
     #[serde(default)]
     pub paused_unix_ms: Option<u64>,
-    /// Total of its earlier pauses, and of the times between an end and a resume.
+    /// The total time spent in earlier pauses, and between ending and being resumed.
     #[serde(default)]
     pub idle_ms: u64,
 }
 
-/// How far a job is.
+/// A job's training progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Progress {
-    /// Completed steps.
+    /// The number of completed steps.
     pub step: u64,
-    /// Steps of the whole job.
+    /// The total number of steps.
     pub steps: u64,
-    /// The one that it is in, from 0; as many as `epochs` once it is finished.
+    /// The current epoch, from 0; equals `epochs` once the job is finished.
     pub epoch: u32,
-    /// Epochs of the whole job.
+    /// The total number of epochs.
     pub epochs: u32,
-    /// Of the newest step that is known, over all workers; null where it is not finite or was not measured.
+    /// The latest step's loss over all workers; null if not finite or not measured.
     pub loss: Option<f64>,
-    /// Share of right answers in that step, from 0 to 1; null for a network that declares inputs or targets.
+    /// The latest step's accuracy, from 0 to 1; null for a network that declares inputs or targets.
     pub accuracy: Option<f64>,
-    /// Over all workers, without evaluations and checkpoints.
+    /// Total throughput, excluding evaluations and checkpoints.
     pub images_per_second: f64,
     /// Samples of all completed steps.
     pub samples: u64,
@@ -115,73 +119,74 @@ pub struct Progress {
     pub step_seconds: f64,
     /// Wall time spent in evaluations and checkpoints.
     pub other_seconds: f64,
-    /// Steps whose gradients were not finite, and which changed nothing.
+    /// The number of steps skipped because their gradients were not finite.
     pub skipped: u64,
-    /// The first hundred of them.
+    /// The first 100 skipped steps.
     pub skipped_steps: Vec<u64>,
     /// How often training waited for a coordinator.
     pub coordinator_waits: u64,
 }
 
-/// What a job's wall time was worth.
+/// How much of a job's wall time was productive.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Goodput {
-    /// Share of the wall time that the steps of its history take at full speed; null before the first step.
+    /// The time that the retained steps need at full speed, as a fraction of the wall time; null
+    /// before the first step.
     pub share: Option<f64>,
-    /// Since its first generation, without pauses. All others are parts of it.
+    /// Time since the first generation, excluding pauses. The other durations are parts of it.
     pub wall_seconds: f64,
-    /// In steps that count.
+    /// Time in steps that were retained.
     pub steps_seconds: f64,
-    /// In evaluations.
+    /// Time in evaluations.
     pub evaluation_seconds: f64,
-    /// Training stood still for checkpoints.
+    /// Time that training was blocked by checkpoints.
     pub checkpoints_seconds: f64,
-    /// From losses to the next generation.
+    /// Time between losing a worker and starting the next generation.
     pub recovery_seconds: f64,
-    /// Workers were missing.
+    /// Time waiting for missing workers.
     pub waiting_seconds: f64,
-    /// In steps that were done again.
+    /// Time in steps that were repeated.
     pub rework_seconds: f64,
 }
 
-/// A checkpoint.
+/// A checkpoint of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Checkpoint {
-    /// Completed steps.
+    /// The number of completed steps.
     pub step: u64,
-    /// Completed epochs.
+    /// The number of completed epochs.
     pub epoch: u32,
-    /// The generation that made it.
+    /// The generation that wrote it.
     pub generation: u64,
     /// Its size on disk.
     pub bytes: u64,
-    /// Share of right answers in the evaluation of the same step, from 0 to 1; null if there is none.
+    /// The accuracy of the evaluation at the same step, from 0 to 1; null if there is none.
     pub test_accuracy: Option<f64>,
     /// SHA-256 of its weights, hexadecimal.
     pub weights_sha256: String,
-    /// Where its writer put it.
+    /// The folder that it was written to.
     pub folder: String,
-    /// The nodes that each keep all of it in a folder of their own; empty where `folder` is one for all nodes.
+    /// The complete copies in node-local folders; empty if `folder` is shared by all nodes.
     pub copies: Vec<Copy>,
-    /// Whether the job ends with it.
+    /// Whether this is the job's final checkpoint.
     pub is_final: bool,
-    /// Whether it is the best of all that are kept, by `training.best_by` of the job's spec. The
-    /// job's `best_not_kept` says if there was a better one.
+    /// Whether this is the best retained checkpoint by `training.best_by`. The job's
+    /// `best_not_kept` reports if there was a better model.
     pub is_best: bool,
 }
 
-/// What an evaluation made of a class.
+/// The evaluation result for one class.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClassResult {
-    /// Its name.
+    /// The class name.
     pub name: String,
-    /// Samples of it.
+    /// The number of samples of this class.
     pub samples: u64,
-    /// Right answers.
+    /// The number of correct predictions.
     pub correct: u64,
     /// The class that its samples were most often mistaken for; null if none was.
     pub confused_with: Option<String>,
-    /// How often.
+    /// The number of samples mistaken for `confused_with`.
     pub confused: u64,
 }
 
@@ -190,16 +195,16 @@ pub struct ClassResult {
 pub struct Copy {
     /// The node that keeps it.
     pub node: String,
-    /// Where it lies there.
+    /// The folder on that node.
     pub folder: String,
 }
 
-/// A node that a job does without.
+/// A node that is excluded from a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BarredNode {
-    /// Which.
+    /// The node's id.
     pub node: String,
-    /// One sentence.
+    /// Why it is excluded.
     pub reason: String,
 }
 
@@ -223,11 +228,11 @@ impl From<v1::JobView> for Job {
         let checkpoints: Vec<Checkpoint> = checkpoints.collect();
         let best = evaluations
             .iter()
-            .find(|one| Some(one.step) == view.best_step);
+            .find(|candidate| Some(candidate.step) == view.best_step);
         Self {
             job: view.job_id,
             name: view.name,
-            owner: crate::unless_default(view.owner),
+            owner: crate::non_default(view.owner),
             state,
             reason: view.reason,
             generation: view.generation,
@@ -243,7 +248,7 @@ impl From<v1::JobView> for Job {
             best_step: view.best_step,
             best_not_kept: best
                 .filter(|best| !view.lost_checkpoints.contains_key(&best.step))
-                .and_then(|best| not_kept(best, &checkpoints, state)),
+                .and_then(|best| missing_best_note(best, &checkpoints, state)),
             staging: view.staging.map(Staging::from),
             evaluations,
             classes: view.classes.into_iter().map(ClassResult::from).collect(),
@@ -268,19 +273,23 @@ impl From<v1::JobView> for Job {
     }
 }
 
-/// Says so if the best evaluation has no checkpoint among those that there are.
-fn not_kept(best: &Evaluation, checkpoints: &[Checkpoint], state: JobState) -> Option<String> {
+/// A note for the user if the job has checkpoints, but none for its best evaluation.
+fn missing_best_note(
+    best: &Evaluation,
+    checkpoints: &[Checkpoint],
+    state: JobState,
+) -> Option<String> {
     let (step, newest) = (best.step, checkpoints.last()?.step);
-    if checkpoints.iter().any(|one| one.step == step) {
+    if checkpoints.iter().any(|checkpoint| checkpoint.step == step) {
         return None;
     }
-    let why = match step > newest && !state.is_over() {
+    let reason = match step > newest && !state.has_ended() {
         true => "has no checkpoint yet",
         false => "was not kept; checkpoints.keep_best = 1 with every_epochs = 1 keeps it",
     };
     let results = best.test_text(1);
     Some(format!(
-        "the best model, after step {step} (test {results}), {why}"
+        "the best model, after step {step} (test {results}), {reason}"
     ))
 }
 
@@ -357,10 +366,10 @@ impl From<v1::Manifest> for Checkpoint {
 }
 
 impl From<v1::BarredNode> for BarredNode {
-    fn from(barred: v1::BarredNode) -> Self {
+    fn from(excluded: v1::BarredNode) -> Self {
         Self {
-            node: barred.node_id,
-            reason: barred.reason,
+            node: excluded.node_id,
+            reason: excluded.reason,
         }
     }
 }
@@ -370,28 +379,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_null_and_states_are_words() {
+    fn unknown_values_are_null_and_states_are_strings() {
         let view = v1::JobView {
             job_id: "tiny-1".to_owned(),
             state: v1::JobState::Waiting.into(),
             workers_wanted: 2,
             ..Default::default()
         };
-        let shown = serde_json::to_value(Job::from(view)).unwrap();
-        assert_eq!(shown["state"], "waiting");
-        for unknown in [
+        let json = serde_json::to_value(Job::from(view)).unwrap();
+        assert_eq!(json["state"], "waiting");
+        for field in [
             "progress",
             "goodput",
             "straggler",
             "test_accuracy",
             "submitted_unix_ms",
         ] {
-            assert!(shown[unknown].is_null(), "{unknown}");
+            assert!(json[field].is_null(), "{field}");
         }
     }
 
     #[test]
-    fn checkpoint_tells_how_well_its_weights_do_where_they_were_evaluated() {
+    fn checkpoint_has_the_accuracy_of_the_evaluation_at_its_step() {
         let checkpoint = |step| v1::Manifest {
             step,
             ..Default::default()
@@ -406,13 +415,13 @@ mod tests {
             checkpoints: vec![checkpoint(15), checkpoint(20)],
             ..Default::default()
         });
-        let known = job.checkpoints.iter().map(|one| one.test_accuracy);
-        assert!(known.eq([None, Some(0.75)]));
+        let accuracies = job.checkpoints.iter().map(|entry| entry.test_accuracy);
+        assert!(accuracies.eq([None, Some(0.75)]));
         assert_eq!(job.test_accuracy, Some(0.75));
     }
 
     #[test]
-    fn checkpoint_has_the_size_of_all_its_slices_and_its_weights_in_hexadecimal() {
+    fn checkpoint_sums_slice_sizes_and_has_a_hex_hash() {
         let slice = |bytes| v1::Slice {
             bytes,
             ..Default::default()
@@ -427,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn detector_has_named_metrics_and_says_when_its_best_model_was_not_kept() {
+    fn detection_job_has_named_metrics_and_notes_a_missing_best_checkpoint() {
         let evaluation = |step, value| v1::Evaluation {
             step,
             loss: 0.5,

@@ -1,4 +1,4 @@
-//! Jobs, one line each.
+//! Status API types for the paginated list of jobs.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -9,80 +9,80 @@ use crate::input::Staging;
 use crate::scheduling::Scheduling;
 use crate::state::JobState;
 
-/// Some jobs, in the order of their submission.
+/// A page of the job list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobPage {
-    /// The jobs.
+    /// The jobs, in submission order.
     pub jobs: Vec<JobSummary>,
-    /// What to give as `after` for the next page; null on the last.
+    /// Pass this as `after` to get the next page; null on the last page.
     pub next: Option<u64>,
 }
 
 /// A job in a list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct JobSummary {
-    /// Its id.
+    /// The job's id.
     #[schema(example = "fashion-mnist-12")]
     pub job: String,
-    /// Counts the jobs of the cluster, from 1.
+    /// The job's sequence number in the cluster, from 1.
     pub number: u64,
     /// The name in its spec.
     pub name: String,
     /// The user who submitted it; null if no user did.
     pub owner: Option<String>,
-    /// Where it stands.
+    /// The job's current state.
     pub state: JobState,
-    /// One sentence with subject and numbers, in every state.
+    /// A one-sentence explanation of the state.
     #[schema(example = "generation 3 trains with 4 workers: step 120 of 5000, epoch 1 of 40")]
     pub reason: String,
     /// The first few warnings of the job.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// The most workers that it may have.
+    /// The maximum number of workers.
     pub workers_wanted: u32,
-    /// Null where a coordinator of an older build leads.
+    /// Scheduling options and queue position; null if the leader runs an older version.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
     /// Workers that hold a slot.
     pub workers_live: u32,
-    /// Workers that train: 0 while the job recovers. Null where a coordinator of an older build leads.
+    /// Workers that are training; 0 during recovery, and null if the leader runs an older version.
     pub workers_training: Option<u32>,
-    /// 0 before the first.
+    /// The current generation (set of workers); 0 before the first.
     pub generation: u64,
-    /// Completed steps.
+    /// The number of completed steps.
     pub step: Option<u64>,
-    /// Steps of the whole job.
+    /// The total number of steps.
     pub steps: Option<u64>,
-    /// The epoch that it is in, from 0; as many as `epochs` once it is finished.
+    /// The current epoch, from 0; equals `epochs` once the job is finished.
     pub epoch: Option<u32>,
-    /// Epochs of the whole job.
+    /// The total number of epochs.
     pub epochs: Option<u32>,
-    /// Over all workers, without evaluations and checkpoints.
+    /// Total throughput, excluding evaluations and checkpoints.
     pub images_per_second: Option<f64>,
-    /// Of the newest step that is known.
+    /// The latest step's loss.
     pub loss: Option<f64>,
-    /// Share of right answers in the newest evaluation, from 0 to 1.
+    /// The accuracy of the latest evaluation, from 0 to 1.
     pub test_accuracy: Option<f64>,
-    /// The newest one; null also where a coordinator of an older build leads.
+    /// The latest evaluation; null if there is none or the leader runs an older version.
     pub evaluation: Option<Evaluation>,
-    /// Null unless a node stages its inputs.
+    /// Progress of staging the inputs; null unless a node is doing so.
     pub staging: Option<Staging>,
     /// When it was submitted.
     pub submitted_unix_ms: Option<u64>,
     /// When its first generation was formed.
     pub started_unix_ms: Option<u64>,
-    /// When it was over.
+    /// When it ended.
     pub ended_unix_ms: Option<u64>,
-    /// When its current pause began; null for a job that had no generation yet.
+    /// When its current pause started; null if the job has not had a generation yet.
     #[serde(default)]
     pub paused_unix_ms: Option<u64>,
-    /// Total of its earlier pauses, and of the times between an end and a resume.
+    /// The total time spent in earlier pauses, and between ending and being resumed.
     #[serde(default)]
     pub idle_ms: u64,
 }
 
 impl JobSummary {
-    /// For a table, in which a job has one line. Warnings come first, as its end may be cut off.
+    /// One line for a table. Warnings come first, because the line may be truncated.
     #[must_use]
     pub fn reason_with_warnings(&self) -> String {
         let warnings = self
@@ -111,7 +111,7 @@ impl From<v1::JobSummary> for JobSummary {
             job: job.job_id,
             number: job.number,
             name: job.name,
-            owner: crate::unless_default(job.owner),
+            owner: crate::non_default(job.owner),
             state,
             reason: job.reason,
             warnings: job.warnings,

@@ -1,9 +1,10 @@
-//! What programs are told about a cluster, as JSON: the status API of the coordinators and `-o json` of the command line show the same.
+//! The JSON types shared by the coordinators' status API and the CLI's `-o json`.
 //!
-//! Each type is made of what the wire protocol says. Moments are milliseconds since 1970 in UTC, units stand last in names, and what
-//! is not known is null. Fields are added and never change their meaning within one version of the API.
+//! Each type is converted from a protobuf message. Timestamps are Unix milliseconds, names end with
+//! their unit, and unknown values are null. Within an API version, fields may be added but never
+//! change their meaning.
 //!
-//! **Absent:** networks, clocks, decisions.
+//! **Absent:** networking, clocks, decisions.
 
 mod coordinators;
 mod curve;
@@ -37,12 +38,11 @@ pub use skipped::SkippedSamples;
 pub use state::JobState;
 pub use worker::{StepTimes, Straggler, Worker};
 
-/// Microseconds as milliseconds.
-fn ms(us: u64) -> f64 {
+fn us_to_ms(us: u64) -> f64 {
     us as f64 / 1e3
 }
 
-/// The wire form of "none" for texts and numbers.
-fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
+/// Maps protobuf's default values (empty string, 0) to `None`.
+fn non_default<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }

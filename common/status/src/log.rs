@@ -1,4 +1,4 @@
-//! Logs of workers.
+//! The status API type for a chunk of a worker's log.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -7,15 +7,15 @@ use utoipa::ToSchema;
 /// Part of a worker's log, at most 64 KiB.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogPart {
-    /// What stands there. Bytes that are no UTF-8 are replaced.
+    /// The log text. Invalid UTF-8 is replaced.
     pub text: String,
-    /// Where it begins, in bytes after the log's beginning.
+    /// The byte offset of this part in the log.
     pub offset: u64,
-    /// What to give as `offset` for what follows.
+    /// Pass this as `offset` to read the next part.
     pub next: u64,
-    /// Bytes of the whole log when this was read.
+    /// The size of the whole log in bytes, at the time of reading.
     pub length: u64,
-    /// Whether the worker had ended before, so that the log grows no longer.
+    /// Whether the worker has exited, so that the log no longer grows.
     pub is_complete: bool,
 }
 

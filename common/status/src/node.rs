@@ -1,4 +1,4 @@
-//! Nodes, their devices, and what runs there.
+//! Status API types for nodes: their state, worker slots, load and devices.
 
 use std::collections::BTreeMap;
 
@@ -6,143 +6,143 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Some nodes, by their ids.
+/// A page of the node list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodePage {
-    /// The nodes.
+    /// The nodes, sorted by id.
     pub nodes: Vec<Node>,
-    /// What to give as `after` for the next page; null on the last.
+    /// Pass this as `after` to get the next page; null on the last page.
     pub next: Option<String>,
 }
 
-/// A machine with workers.
+/// A machine that runs an agent and its workers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Node {
-    /// Its id.
+    /// The node's id.
     #[schema(example = "gpu-01")]
     pub node: String,
-    /// Whether it takes workers.
+    /// Whether the node accepts workers.
     pub state: NodeState,
-    /// Why it is lost, drains or can't be used, what runs there, and its warnings.
+    /// A summary of why the node is unavailable or what it runs, with its warnings.
     pub reason: String,
-    /// Checkpoints that it holds and that lack a copy, and slow workers.
+    /// Warnings about under-replicated checkpoints and slow workers on this node.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Workers that it can run at the same time.
+    /// The number of workers that it can run at once.
     pub slots: u32,
-    /// Slots that are held.
+    /// The occupied slots.
     pub used: Vec<Slot>,
     /// Slots that can't be used now; null if all can.
     pub withheld: Option<Withheld>,
     /// Where other nodes reach its workers.
     pub address: String,
-    /// What its owner says about it.
+    /// Labels set by the node's operator.
     pub labels: BTreeMap<String, String>,
-    /// How the build of its agent names itself.
+    /// The agent's build version.
     pub build: String,
-    /// What its agent speaks.
+    /// The agent's protocol version.
     pub protocol_version: u32,
     /// Memory that each worker may use; null without a limit.
     pub worker_memory_bytes: Option<u64>,
-    /// Since its agent was heard last; null without a session.
+    /// Time since the agent's last message; null without a session.
     pub silent_ms: Option<u64>,
-    /// How busy it is; null without a session.
+    /// Resource usage; null without a session.
     pub load: Option<NodeLoad>,
 }
 
 /// Slots in which no worker can be started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Withheld {
-    /// So many, whichever.
+    /// The number of unusable slots.
     pub slots: u32,
-    /// One sentence.
+    /// Why they are unusable.
     #[schema(example = "libtorch 2.11.0 was not found")]
     pub reason: String,
 }
 
-/// Whether a node takes workers.
+/// Whether a node accepts workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It does.
+    /// The node accepts workers.
     Alive,
-    /// Its agent is there, and can start no worker.
+    /// The agent is connected but can't start workers.
     Unusable,
-    /// Its workers leave it, and no others come.
+    /// Draining: workers are leaving, and no new ones are started.
     Drains,
-    /// They left, and nothing is there that is needed elsewhere: it and its disk can go.
+    /// The node has no workers and no needed data; it and its disk can be removed.
     Drained,
-    /// Nothing is heard of its agent.
+    /// The agent is not responding.
     Lost,
     /// Its certificate was revoked, and it has not joined again.
     Revoked,
 }
 
-/// A slot that is held.
+/// An occupied slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Slot {
-    /// Which.
+    /// The slot's index.
     pub slot: u32,
-    /// By a worker of this job.
+    /// The job of the occupying worker.
     pub job: String,
-    /// Its number there.
+    /// The worker's id within the job.
     pub worker: u32,
-    /// Which life of it.
+    /// Identifies the worker's process; changes with each restart.
     pub incarnation: u64,
 }
 
-/// How busy a node is.
+/// A node's resource usage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeLoad {
-    /// Logical processors.
+    /// The number of logical CPUs.
     pub processors: u32,
-    /// So many of them were busy lately, by whatever program.
+    /// The number of CPUs recently in use, by any program.
     pub busy_processors: f32,
-    /// Its memory.
+    /// The total memory.
     pub memory_bytes: u64,
-    /// Memory that programs can't give back.
+    /// Memory in use that can't be reclaimed.
     pub memory_used_bytes: u64,
     /// Free space on the fullest disk of its agent's folders; null from an older agent.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// Its accelerators; none where there is no driver.
+    /// The accelerators; empty without a driver.
     pub devices: Vec<Device>,
-    /// What its workers take.
+    /// The usage of each worker.
     pub workers: Vec<WorkerLoad>,
 }
 
-/// An accelerator. Null is what its driver does not tell.
+/// An accelerator. Values that its driver does not report are null.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Device {
-    /// As the driver numbers it.
+    /// The driver's device index.
     pub index: u32,
-    /// What the driver calls it.
+    /// The model name.
     #[schema(example = "NVIDIA H100 80GB HBM3")]
     pub name: String,
-    /// How much of the time lately something ran on it, from 0 to 1.
+    /// Recent utilization, from 0 to 1.
     pub utilization: Option<f32>,
-    /// Its memory.
+    /// The total memory.
     pub memory_bytes: Option<u64>,
     /// Memory in use.
     pub memory_used_bytes: Option<u64>,
-    /// Its temperature.
+    /// The current temperature.
     pub temperature_celsius: Option<f32>,
-    /// What it draws.
+    /// The current power draw.
     pub power_watts: Option<f32>,
     /// Why it can't be used; null if it can.
     pub fault: Option<String>,
 }
 
-/// What a worker's process takes of its node.
+/// The resource usage of one worker process.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct WorkerLoad {
-    /// Of this job.
+    /// The worker's job.
     pub job: String,
-    /// Its number there.
+    /// The worker's id within the job.
     pub worker: u32,
-    /// So many processors lately.
+    /// The number of CPUs recently in use.
     pub busy_processors: f32,
-    /// Memory that only it can give back.
+    /// The process's memory that can't be reclaimed.
     pub memory_bytes: u64,
 }
 
@@ -214,14 +214,14 @@ fn reason_with_warnings(node: &v1::NodeView) -> String {
     parts.join("; ")
 }
 
-/// Why the node is lost, drains or can't be used, and what holds its slots.
+/// Describes why the node is lost, draining or unusable, and which jobs occupy its slots.
 fn reason(node: &v1::NodeView) -> String {
     if let Some(lost) = &node.lost {
         return lost.clone();
     }
-    let mut workers_of: BTreeMap<&str, u32> = BTreeMap::new();
+    let mut workers_by_job: BTreeMap<&str, u32> = BTreeMap::new();
     for worker in node.used.iter().filter_map(|used| used.worker.as_ref()) {
-        *workers_of.entry(&worker.job_id).or_default() += 1;
+        *workers_by_job.entry(&worker.job_id).or_default() += 1;
     }
     let withheld = node.withheld.as_ref().filter(|withheld| withheld.slots > 0);
     let usable = withheld.map_or(node.slots, |withheld| {
@@ -229,7 +229,7 @@ fn reason(node: &v1::NodeView) -> String {
     });
     let free = u64::from(usable).saturating_sub(node.used.len() as u64);
     let mut parts: Vec<String> = Vec::from_iter(node.drains.clone());
-    for (job, workers) in workers_of {
+    for (job, workers) in workers_by_job {
         let noun = if workers == 1 { "worker" } else { "workers" };
         parts.push(format!("runs {workers} {noun} of {job}"));
     }
@@ -287,7 +287,7 @@ impl From<v1::Device> for Device {
 mod tests {
     use super::*;
 
-    fn held(slot: u32, job: &str) -> v1::SlotUse {
+    fn used_slot(slot: u32, job: &str) -> v1::SlotUse {
         v1::SlotUse {
             slot,
             worker: Some(v1::WorkerRef {
@@ -297,25 +297,29 @@ mod tests {
         }
     }
 
-    fn busy() -> v1::NodeView {
+    fn busy_node() -> v1::NodeView {
         v1::NodeView {
             slots: 4,
-            used: vec![held(0, "a-1"), held(1, "b-2"), held(2, "b-2")],
+            used: vec![
+                used_slot(0, "a-1"),
+                used_slot(1, "b-2"),
+                used_slot(2, "b-2"),
+            ],
             ..Default::default()
         }
     }
 
     fn check(node: v1::NodeView, state: NodeState, reason: &str) {
-        let shown = Node::from(node);
-        assert_eq!((shown.state, shown.reason.as_str()), (state, reason));
+        let status = Node::from(node);
+        assert_eq!((status.state, status.reason.as_str()), (state, reason));
     }
 
     #[test]
-    fn reason_says_why_a_node_is_away_or_what_runs_there() {
+    fn reason_explains_unavailability_or_lists_running_workers() {
         let drains = v1::NodeView {
             drains: Some("new disks".to_owned()),
-            used: vec![held(0, "a-1")],
-            ..busy()
+            used: vec![used_slot(0, "a-1")],
+            ..busy_node()
         };
         let drained = v1::NodeView {
             used: Vec::new(),
@@ -324,28 +328,28 @@ mod tests {
         };
         let lost = v1::NodeView {
             lost: Some("no heartbeat from its agent for 3.1 s".to_owned()),
-            ..busy()
+            ..busy_node()
         };
-        let runs = "runs 1 worker of a-1, runs 2 workers of b-2, 1 of 4 slots free";
-        check(busy(), NodeState::Alive, runs);
-        let leaves = "new disks, runs 1 worker of a-1";
-        check(drains, NodeState::Drains, leaves);
+        let busy_reason = "runs 1 worker of a-1, runs 2 workers of b-2, 1 of 4 slots free";
+        check(busy_node(), NodeState::Alive, busy_reason);
+        let drain_reason = "new disks, runs 1 worker of a-1";
+        check(drains, NodeState::Drains, drain_reason);
         check(drained, NodeState::Drained, "new disks");
-        let silent = "no heartbeat from its agent for 3.1 s";
-        check(lost, NodeState::Lost, silent);
+        let lost_reason = "no heartbeat from its agent for 3.1 s";
+        check(lost, NodeState::Lost, lost_reason);
     }
 
     #[test]
-    fn reason_says_which_slots_cannot_be_used() {
+    fn reason_reports_unusable_slots() {
         let withheld = |slots, reason: &str, used| v1::NodeView {
             withheld: Some(v1::Withheld {
                 slots,
                 reason: reason.to_owned(),
             }),
             used,
-            ..busy()
+            ..busy_node()
         };
-        let impaired = withheld(1, "GPU 2 is lost", busy().used);
+        let impaired = withheld(1, "GPU 2 is lost", busy_node().used);
         let reason = "runs 1 worker of a-1, runs 2 workers of b-2, 1 can't be used: GPU 2 is lost";
         check(impaired, NodeState::Alive, reason);
         let unusable = withheld(4, "there is no libtorch", Vec::new());

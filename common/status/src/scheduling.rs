@@ -1,4 +1,4 @@
-//! The queue: where a job stands in it, and what each user holds.
+//! Status API types for the scheduler: a job's queue position and each user's slot usage.
 
 use std::collections::BTreeMap;
 
@@ -6,46 +6,46 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What a job asks of the scheduler, and where it stands in the queue.
+/// A job's scheduling options and queue position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Scheduling {
-    /// The fewest workers of a job that may be resized; null if it has exactly `workers_wanted`.
+    /// The minimum size of a resizable job; null if it needs exactly `workers_wanted`.
     pub min_workers: Option<u32>,
     /// `high`, `normal` or `low`.
     pub priority: String,
     /// Labels that each of its nodes must have.
     pub required_labels: BTreeMap<String, String>,
-    /// Workers that the scheduler gave it; 0 while it is queued.
+    /// The number of workers granted by the scheduler; 0 while queued.
     pub size: u32,
-    /// Its place in the queue, from 1; null unless it waits for slots that it can get.
+    /// The position in the queue, from 1; null unless the job is waiting for slots that it can get.
     pub position: Option<u32>,
-    /// An estimate; null unless the jobs before it have measured rates.
+    /// The estimated start time; null unless the jobs ahead have measured rates.
     pub expected_start_unix_ms: Option<u64>,
-    /// It waits for more slots than the nodes have that it may use.
+    /// Whether the job needs more slots than its eligible nodes have.
     pub never_fits: bool,
 }
 
-/// What each user holds and waits for.
+/// The slot usage of all users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Usage {
-    /// By name: the users with an open job or a quota.
+    /// The users with an active job or a quota, sorted by name.
     pub users: Vec<UserUsage>,
 }
 
-/// What one user holds and waits for.
+/// The slots that one user holds and is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UserUsage {
     /// Null for the jobs that no user submitted.
     pub user: Option<String>,
     /// Slots that are guaranteed; null without a quota.
     pub quota: Option<u32>,
-    /// Slots that their workers hold.
+    /// Slots held by the user's workers.
     pub slots: u32,
     /// Jobs that were given slots.
     pub running_jobs: u32,
     /// Jobs in the queue.
     pub queued_jobs: u32,
-    /// Slots that those need to start.
+    /// Slots that the queued jobs need to start.
     pub queued_slots: u32,
 }
 
@@ -67,8 +67,8 @@ impl From<v1::Scheduling> for Scheduling {
 impl From<v1::UsageReply> for Usage {
     fn from(reply: v1::UsageReply) -> Self {
         let users = reply.users.into_iter().map(|user| UserUsage {
-            user: crate::unless_default(user.user),
-            quota: crate::unless_default(user.quota),
+            user: crate::non_default(user.user),
+            quota: crate::non_default(user.quota),
             slots: user.slots,
             running_jobs: user.running_jobs,
             queued_jobs: user.queued_jobs,

@@ -1,4 +1,4 @@
-//! Samples that a job left out.
+//! The status API type for the counts of broken samples that a job skipped.
 
 use convoy_common::skipped;
 use convoy_proto::v1;
@@ -6,7 +6,7 @@ use convoy_wire::metrics::parse_skipped_samples;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Broken samples that each epoch leaves out, with `data.on_broken = "skip"`.
+/// Broken samples skipped per epoch, with `data.on_broken = "skip"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SkippedSamples {
     /// Skipped training samples.
@@ -21,13 +21,15 @@ pub struct SkippedSamples {
     pub validation: u64,
     /// All validation samples; 0 without that split.
     pub validation_samples: u64,
-    /// Whether `train` lacks a part of the epoch, as after a return to a checkpoint within it.
+    /// Whether `train` covers only part of an epoch, as after restoring a mid-epoch checkpoint.
     pub is_lower_bound: bool,
 }
 
 impl SkippedSamples {
     pub(crate) fn from_evaluations(evaluations: &[v1::Evaluation]) -> Option<Self> {
-        let epochs = evaluations.iter().filter_map(|one| one.skipped_samples);
+        let epochs = evaluations
+            .iter()
+            .filter_map(|evaluation| evaluation.skipped_samples);
         let job = skipped::SkippedSamples::from_epochs(epochs.map(parse_skipped_samples))?;
         Some(Self {
             train: job.train,
@@ -42,15 +44,15 @@ impl SkippedSamples {
 }
 
 impl From<SkippedSamples> for skipped::SkippedSamples {
-    fn from(shown: SkippedSamples) -> Self {
+    fn from(counts: SkippedSamples) -> Self {
         Self {
-            train: shown.train,
-            train_samples: shown.train_samples,
-            test: shown.test,
-            test_samples: shown.test_samples,
-            validation: shown.validation,
-            validation_samples: shown.validation_samples,
-            is_lower_bound: shown.is_lower_bound,
+            train: counts.train,
+            train_samples: counts.train_samples,
+            test: counts.test,
+            test_samples: counts.test_samples,
+            validation: counts.validation,
+            validation_samples: counts.validation_samples,
+            is_lower_bound: counts.is_lower_bound,
         }
     }
 }

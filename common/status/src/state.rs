@@ -1,4 +1,4 @@
-//! Where a job stands, in one word.
+//! The lifecycle state of a job, as shown in the status API.
 
 use std::fmt;
 
@@ -6,32 +6,31 @@ use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Where a job stands.
+/// The lifecycle state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum JobState {
-    /// A newer coordinator says something that this build does not know.
+    /// A value from a newer version.
     Unknown,
-    /// It has no slots yet, or too few workers to go on.
+    /// The job has no slots yet, or too few workers to continue.
     Waiting,
-    /// Its workers start, and come together for the first time.
+    /// The workers are starting and forming their first group.
     Forming,
-    /// It has a generation; also while that is replaced by the next.
+    /// The job is training, or switching to a new set of workers.
     Training,
-    /// All of it is done.
+    /// The job completed successfully.
     Finished,
-    /// It could not go on.
+    /// The job could not continue.
     Failed,
-    /// Somebody ended it.
+    /// The job was cancelled.
     Cancelled,
-    /// Its workers saved its state and left, until it is resumed.
+    /// The workers saved the job's state and exited; the job can be resumed.
     Paused,
 }
 
 impl JobState {
-    /// Whether nothing about the job changes any more.
     #[must_use]
-    pub fn is_over(self) -> bool {
+    pub fn has_ended(self) -> bool {
         match self {
             Self::Unknown | Self::Waiting | Self::Forming | Self::Training | Self::Paused => false,
             Self::Finished | Self::Failed | Self::Cancelled => true,

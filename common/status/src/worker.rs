@@ -1,89 +1,90 @@
-//! A job's workers, and who of them the others wait for.
+//! Status API types for a job's workers, their step timings, and the straggler among them.
 
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{ms, unless_default};
+use crate::{non_default, us_to_ms};
 
 /// A worker of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Worker {
-    /// Its number in the job, which its next lives keep.
+    /// The worker's id within the job, which is kept across restarts.
     pub worker: u32,
-    /// Which life of it.
+    /// Identifies the worker's process; changes with each restart.
     pub incarnation: u64,
-    /// Its place in the group; null before the first generation.
+    /// Its rank in the training group; null before the first generation.
     pub rank: Option<u32>,
-    /// assigned, started, attached, ready, training or exited
+    /// `assigned`, `started`, `attached`, `ready`, `training` or `exited`.
     #[schema(example = "training")]
     pub state: String,
-    /// Where it runs.
+    /// The node that runs it.
     pub node: String,
-    /// In which slot.
+    /// Its slot on that node.
     pub slot: u32,
     /// The data shards that it owns, ascending.
     pub shards: Vec<u32>,
-    /// Its own computing time for a data shard, without waiting for others; null while it does not train.
+    /// Compute time per data shard, excluding waits for other workers; null unless training.
     pub shard_ms: Option<f64>,
-    /// Where the time of its newest steps went; null while it does not train.
+    /// A breakdown of recent step times; null unless training.
     pub step_times: Option<StepTimes>,
-    /// Null until it was started.
+    /// The process id; null until started.
     pub pid: Option<u32>,
-    /// Its log on its node; null until it was started.
+    /// The path of its log on the node; null until started.
     pub log: Option<String>,
-    /// Why it works no longer; null while it may.
+    /// Why the worker is no longer active; null while it is.
     pub gone: Option<String>,
-    /// Whether it ended otherwise than it should: it crashed, or was evicted.
+    /// Whether it crashed or was evicted.
     pub lost: bool,
 }
 
-/// Where the time of a worker's newest steps went, as means.
+/// The mean duration of each phase in a worker's recent steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StepTimes {
     /// Waiting for batches that were not prepared in time.
     pub data_ms: f64,
-    /// Forward.
+    /// The forward pass.
     pub forward_ms: f64,
-    /// Backward, with the communication that it hides.
+    /// The backward pass, including overlapped communication.
     pub backward_ms: f64,
-    /// Communication after backward: as long as the member takes that nobody had to wait for.
+    /// Communication after the backward pass, estimated as the shortest reduction time of any
+    /// worker.
     pub communication_ms: f64,
-    /// Waiting for members that are slower.
+    /// Waiting for slower workers.
     pub waiting_ms: f64,
-    /// The optimizer.
+    /// The optimizer update.
     pub update_ms: f64,
 }
 
 /// The worker that all others wait for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Straggler {
-    /// Its number in the job.
+    /// The worker's id within the job.
     pub worker: u32,
-    /// Where it runs.
+    /// The node that runs it.
     pub node: String,
-    /// It takes so many times as long for a data shard as the others.
+    /// Its time per data shard, relative to the other workers.
     pub times_slower: f64,
 }
 
-/// The workers of a job, and where the time of each went.
+/// Converts a job's workers, splitting each reduction time into communication and waiting.
 pub(crate) fn workers(generation: u64, workers: Vec<v1::WorkerView>) -> Vec<Worker> {
     let reductions = workers.iter().filter_map(|worker| worker.step_times);
     let communication_us = reductions.map(|times| times.reduction_us).min();
-    let shown = |worker| shown(generation, communication_us.unwrap_or_default(), worker);
-    workers.into_iter().map(shown).collect()
+    let convert = |worker| convert_worker(generation, communication_us.unwrap_or_default(), worker);
+    workers.into_iter().map(convert).collect()
 }
 
-fn shown(generation: u64, communication_us: u64, worker: v1::WorkerView) -> Worker {
-    // Ranks mean something from the first generation on.
+fn convert_worker(generation: u64, communication_us: u64, worker: v1::WorkerView) -> Worker {
+    // Ranks are only assigned once the first generation has formed.
     let is_member = ["training", "exited"].contains(&worker.state.as_str());
     let times = worker.step_times.map(|times| StepTimes {
-        data_ms: ms(times.data_us),
-        forward_ms: ms(times.forward_us),
-        backward_ms: ms(times.backward_us),
-        communication_ms: ms(communication_us),
-        waiting_ms: ms(times.reduction_us.saturating_sub(communication_us)),
-        update_ms: ms(times.update_us),
+        data_ms: us_to_ms(times.data_us),
+        forward_ms: us_to_ms(times.forward_us),
+        backward_ms: us_to_ms(times.backward_us),
+        communication_ms: us_to_ms(communication_us),
+        waiting_ms: us_to_ms(times.reduction_us.saturating_sub(communication_us)),
+        update_ms: us_to_ms(times.update_us),
     });
     Worker {
         worker: worker.worker_id,
@@ -93,10 +94,10 @@ fn shown(generation: u64, communication_us: u64, worker: v1::WorkerView) -> Work
         node: worker.node_id,
         slot: worker.slot,
         shards: worker.shards,
-        shard_ms: unless_default(worker.shard_us).map(ms),
+        shard_ms: non_default(worker.shard_us).map(us_to_ms),
         step_times: times,
-        pid: unless_default(worker.pid),
-        log: unless_default(worker.log_path),
+        pid: non_default(worker.pid),
+        log: non_default(worker.log_path),
         gone: worker.gone,
         lost: worker.is_lost,
     }
@@ -133,29 +134,32 @@ mod tests {
     }
 
     #[test]
-    fn worker_that_is_much_slower_than_the_others_is_named() {
-        let named = |times: &[u64]| {
+    fn much_slower_worker_is_the_straggler() {
+        let find_straggler = |times: &[u64]| {
             let views = (0..).zip(times).map(|(id, us)| view(id, *us, 0)).collect();
             straggler(&workers(1, views))
         };
-        let found = named(&[1_000, 2_100, 1_000, 0]).unwrap();
-        assert_eq!((found.worker, found.node.as_str()), (1, "n1"));
-        assert!((found.times_slower - 2.1).abs() < 1e-9);
-        assert_eq!(named(&[1_000, 1_400, 1_000]), None);
-        assert_eq!(named(&[1_000]), None, "nobody waits for it");
+        let slowest = find_straggler(&[1_000, 2_100, 1_000, 0]).unwrap();
+        assert_eq!((slowest.worker, slowest.node.as_str()), (1, "n1"));
+        assert!((slowest.times_slower - 2.1).abs() < 1e-9);
+        assert_eq!(find_straggler(&[1_000, 1_400, 1_000]), None);
+        assert_eq!(find_straggler(&[1_000]), None, "nobody waits for it");
     }
 
     #[test]
-    fn waiting_is_what_a_member_spends_beyond_the_one_that_nobody_waits_for() {
-        let shown = workers(1, vec![view(0, 1_000, 9_000), view(1, 8_000, 2_000)]);
-        let times: Vec<_> = shown.iter().filter_map(|one| one.step_times).collect();
+    fn waiting_is_reduction_time_above_the_minimum() {
+        let converted = workers(1, vec![view(0, 1_000, 9_000), view(1, 8_000, 2_000)]);
+        let times: Vec<_> = converted
+            .iter()
+            .filter_map(|worker| worker.step_times)
+            .collect();
         let parts = |times: &StepTimes| (times.communication_ms, times.waiting_ms);
         assert_eq!(parts(&times[0]), (2.0, 7.0));
         assert_eq!(parts(&times[1]), (2.0, 0.0));
     }
 
     #[test]
-    fn rank_means_nothing_before_the_first_generation() {
+    fn rank_is_null_before_the_first_generation() {
         let rank = |generation| workers(generation, vec![view(0, 0, 0)])[0].rank;
         assert_eq!((rank(0), rank(1)), (None, Some(0)));
     }

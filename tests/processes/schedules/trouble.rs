@@ -171,7 +171,7 @@ impl Training {
             let view = self.view();
             match look(&view) {
                 Some(found) => Some(Some(found)),
-                None => JobState::from(view.state()).is_over().then_some(None),
+                None => JobState::from(view.state()).has_ended().then_some(None),
             }
         })
     }
@@ -181,7 +181,7 @@ impl Training {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        JobState::from(self.view().state()).is_over()
+        JobState::from(self.view().state()).has_ended()
     }
 
     /// Waits until so many more steps are done, and two workers are there that can be lost.

@@ -133,7 +133,7 @@ fn check_named(named: &[JobId], known: &Known, forgotten: bool) -> anyhow::Resul
             .map(|job| JobState::from(job.state()))
         {
             Some(state) => ensure!(
-                state.is_over(),
+                state.has_ended(),
                 "job {job} is {state}, so nothing was removed: wait for its end, or end it with `convoy cancel {job}`"
             ),
             None if forgotten => {}
@@ -159,7 +159,7 @@ fn older_than(age: Duration, known: &Known, now_unix_ms: u64) -> Vec<String> {
     let is_old = |job: &&v1::JobSummary| {
         let ended = job.times.and_then(|times| times.ended_unix_ms);
         let since = ended.map(|ended| Duration::from_millis(now_unix_ms.saturating_sub(ended)));
-        JobState::from(job.state()).is_over() && since.is_some_and(|since| since >= age)
+        JobState::from(job.state()).has_ended() && since.is_some_and(|since| since >= age)
     };
     known
         .values()

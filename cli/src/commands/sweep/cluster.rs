@@ -114,7 +114,7 @@ impl Queue {
             followed = self.follow(&id, trial) => followed?,
             _ = stop.changed() => return Ok(()),
         }
-        if !state(trial).is_over() && state(trial) != JobState::Paused {
+        if !state(trial).has_ended() && state(trial) != JobState::Paused {
             let paused = self.jobs.pause(&id, PAUSE_REASON).await;
             self.unless_ended(paused, &id, trial).await?;
         }
@@ -129,7 +129,11 @@ impl Queue {
         trial: &mut Trial,
     ) -> anyhow::Result<()> {
         let job = trial.job.insert(self.jobs.describe(id).await?.into());
-        Ok(if job.state.is_over() { Ok(()) } else { answer }?)
+        Ok(if job.state.has_ended() {
+            Ok(())
+        } else {
+            answer
+        }?)
     }
 
     async fn job_of(&self, trial: &Trial) -> anyhow::Result<JobId> {
@@ -159,7 +163,7 @@ impl Queue {
             let mut watch = self.jobs.watch(id).await?;
             while let Some(view) = watch.next().await? {
                 let job = Job::from(view);
-                let failure = job.state.is_over().then(|| job.reason.clone());
+                let failure = job.state.has_ended().then(|| job.reason.clone());
                 let was_paused = trial
                     .job
                     .as_ref()

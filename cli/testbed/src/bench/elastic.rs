@@ -151,7 +151,7 @@ impl Watched for ElasticJob {
         // A leader may just have been killed; the client library finds the next.
         let view = self.view().await?;
         ensure!(
-            !JobState::from(view.state()).is_over(),
+            !JobState::from(view.state()).has_ended(),
             "the job ended: {}",
             view.reason
         );

@@ -155,7 +155,7 @@ impl Conductor {
         let mut ticks = interval(LOOK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut view = v1::JobView::default();
-        while !JobState::from(view.state()).is_over() {
+        while !JobState::from(view.state()).has_ended() {
             tokio::select! {
                 seen = watch.next() => {
                     view = seen?.context("the coordinators no longer answer")?;

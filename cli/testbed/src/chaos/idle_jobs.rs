@@ -170,7 +170,7 @@ async fn pause(jobs: &JobsClient, id: &JobId) -> anyhow::Result<SavedJob> {
         if state == JobState::Paused {
             return SavedJob::from_view(&view);
         }
-        if state.is_over() {
+        if state.has_ended() {
             bail!(
                 "job {id} ended before it was paused: {}; job.epochs makes it longer",
                 view.reason

@@ -76,7 +76,7 @@ impl UrgentJobs {
                 self.starts_s.pop();
                 self.starts_s
                     .push(Some(open.submitted.elapsed().as_secs_f64()));
-            } else if JobState::from(view.state()).is_over() {
+            } else if JobState::from(view.state()).has_ended() {
                 open.end = Some(Instant::now());
             }
         }
