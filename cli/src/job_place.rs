@@ -66,7 +66,7 @@ impl JobPlace {
         if let Some(work_dir) = &self.work_dir {
             return with_run(work_dir, id, ask).await;
         }
-        let jobs = JobsClient::of(self.coordinators.caller()?);
+        let jobs = JobsClient::new(self.coordinators.caller()?);
         let local = self.runs().filter(|work_dir| archive::has(work_dir, id));
         let is_absent = |error: &ClientError| error.is_not_found() || is_unreachable(error);
         match (jobs.describe(id).await, local) {

@@ -68,7 +68,7 @@ impl Cluster {
 
     /// A client of its own, with connections of its own.
     pub(crate) fn client(&self) -> JobsClient {
-        JobsClient::of(self.caller())
+        JobsClient::new(self.caller())
     }
 
     pub(crate) fn caller(&self) -> Caller {
@@ -94,7 +94,7 @@ impl Cluster {
                 };
                 JobsStub::new(connection).list_jobs(request).await
             };
-            let page = self.wait_on(caller.ask("list the jobs", PATIENCE, list));
+            let page = self.wait_on(caller.query("list the jobs", PATIENCE, list));
             let page = page.unwrap_or_else(|error| panic!("{error}"));
             jobs.extend(page.jobs);
             if !page.more {
@@ -112,7 +112,7 @@ impl Cluster {
             let request = v1::StatusRequest { any: true };
             CoordinatorsStub::new(connection).status(request).await
         };
-        let asked = caller.ask("tell how it is doing", ASK_LIMIT, ask);
+        let asked = caller.query("tell how it is doing", ASK_LIMIT, ask);
         self.wait_on(asked).ok()
     }
 
@@ -129,7 +129,7 @@ impl Cluster {
 
     /// Makes this one lead.
     pub(crate) fn lead(&self, id: u64) {
-        let client = CoordinatorsClient::of(self.caller());
+        let client = CoordinatorsClient::new(self.caller());
         self.eventually(&format!("coordinator {id} to lead"), || {
             // A transfer may come to nothing, as any election.
             let _ = self.wait_on(client.transfer_leader(Some(id)));

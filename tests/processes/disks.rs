@@ -192,7 +192,7 @@ fn coordinator_that_lost_its_folder_is_sent_away_and_comes_back_under_a_new_id()
     let new = 4;
     cluster.coordinators.join(new);
     let address = cluster.coordinators.endpoint(new).parse().unwrap();
-    let client = CoordinatorsClient::of(cluster.caller());
+    let client = CoordinatorsClient::new(cluster.caller());
     cluster.eventually("the replacement", || {
         let step = cluster.wait_on(client.replace(old, new, &address));
         step.is_ok_and(|waits_for| waits_for.is_none())
@@ -272,10 +272,10 @@ fn coordinator_on_a_full_disk_refuses_writes_with_the_numbers_and_serves_reads()
     let submit = || cluster.wait_on(jobs.submit(spec("more"), 1));
     let message = cluster.eventually("a refusal", || match submit() {
         Ok(_) => None,
-        Err(ClientError::Refused { message, .. }) => Some(message),
+        Err(ClientError::Rejected { message, .. }) => Some(message),
         Err(
             error @ (ClientError::Unreachable(_)
-            | ClientError::Lost { .. }
+            | ClientError::ConnectionLost { .. }
             | ClientError::Untrusted { .. }
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),

@@ -26,12 +26,12 @@ const OUTAGE_MS: u64 = 7_000;
 
 impl Cluster {
     fn chaos(&self) -> ChaosClient {
-        ChaosClient::of(self.caller())
+        ChaosClient::new(self.caller())
     }
 
     fn disturb(&self, id: u64, fault: CoordinatorFault) -> String {
         let address = self.coordinators.endpoint(id).parse().unwrap();
-        let disturbed = self.wait_on(self.chaos().disturb_coordinator(&address, fault));
+        let disturbed = self.wait_on(self.chaos().inject_coordinator_fault(&address, fault));
         disturbed.unwrap_or_else(|error| panic!("{error}"))
     }
 
@@ -55,7 +55,9 @@ impl Training {
     fn disturb(&self, node: &str, fault: Fault) -> String {
         let node = NodeId::try_from(node.to_owned()).unwrap();
         let disturbed = self.cluster.chaos();
-        let disturbed = self.cluster.wait_on(disturbed.disturb_node(&node, fault));
+        let disturbed = self
+            .cluster
+            .wait_on(disturbed.inject_node_fault(&node, fault));
         disturbed.unwrap_or_else(|error| panic!("{error}"))
     }
 

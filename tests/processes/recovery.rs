@@ -189,7 +189,7 @@ fn old_coordinators_reach_neither_the_recovered_ones_nor_their_agents_and_worker
     let aside = lose_all(&mut cluster, 1);
     cluster.coordinators.recover(1, &aside);
     let agent = start_agent(&cluster, &bench, 1);
-    let new = JobsClient::of(caller_of(&cluster, &[1]));
+    let new = JobsClient::new(caller_of(&cluster, &[1]));
     let trains = |cluster: &Cluster, past: u64| {
         cluster.eventually("steps on the new cluster", || {
             let view = cluster.wait_on(new.describe(&job)).unwrap();
@@ -201,7 +201,7 @@ fn old_coordinators_reach_neither_the_recovered_ones_nor_their_agents_and_worker
     // A majority of the old cluster returns. It has the same job, and takes 1 for its member.
     cluster.coordinators.restart(2);
     cluster.coordinators.restart(3);
-    let old = JobsClient::of(caller_of(&cluster, &[2, 3]));
+    let old = JobsClient::new(caller_of(&cluster, &[2, 3]));
     let term = cluster.status(1).unwrap().term;
     let old_says = |cluster: &Cluster, words: &str| {
         let logs = [2, 3].map(|id| cluster.coordinators.log(id));
@@ -253,7 +253,7 @@ fn recovered_cluster_grows_to_three_and_outlives_the_one_that_it_began_with() {
     cluster.coordinators.recover(1, &file);
 
     let caller = caller_of(&cluster, &[1, 2, 4]);
-    let members = CoordinatorsClient::of(caller.clone());
+    let members = CoordinatorsClient::new(caller.clone());
     // An id of the old cluster is free in the new one.
     fs::remove_dir_all(cluster.coordinators.data(2)).unwrap();
     for id in [2, 4] {
@@ -268,7 +268,7 @@ fn recovered_cluster_grows_to_three_and_outlives_the_one_that_it_began_with() {
         let voters = members.filter(|one| one.standing() == v1::CoordinatorStanding::Voter);
         (voters.count() == 3).then_some(())
     });
-    let jobs = JobsClient::of(caller);
+    let jobs = JobsClient::new(caller);
     let submit = |cluster: &Cluster| cluster.wait_on(jobs.submit(crate::cluster::spec("new"), 1));
     submit(&cluster).unwrap();
     cluster.coordinators.kill(&[1]);

@@ -19,8 +19,8 @@ fn running_and_new_workers_and_restarted_agents_find_coordinators_that_no_file_n
     let all = (1..=6).map(|id| cluster.coordinators.endpoint(id).parse().unwrap());
     let caller = Caller::new(Endpoints::new(all).unwrap());
     let (jobs, members) = (
-        JobsClient::of(caller.clone()),
-        CoordinatorsClient::of(caller),
+        JobsClient::new(caller.clone()),
+        CoordinatorsClient::new(caller),
     );
     let agent = start_agent(&cluster, &bench, 1);
     let job = cluster.wait_on(jobs.submit(spec(&bench, ENDLESS), 1));

@@ -163,7 +163,7 @@ impl Arguments {
         coordinators.raise_epoch(ClusterEpoch(self.cluster_epoch));
         let mut listen_host = self.listen_host.unwrap_or(self.advertised_host);
         if let Some(relay) = self.relay {
-            coordinators = coordinators.through(relay);
+            coordinators = coordinators.with_relay(relay);
             // Others come by the relay alone.
             listen_host = relay.ip();
         }

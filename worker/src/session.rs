@@ -138,7 +138,7 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
             tracing::info!(%coordinator, "session opened");
             Ok(reporter)
         }
-        LinkEvent::Lost { reason } | LinkEvent::Gone { reason } => bail!(reason),
+        LinkEvent::Lost { reason } | LinkEvent::Failed { reason } => bail!(reason),
         LinkEvent::Directive(_) => bail!("a directive came before the session was open"),
     }
 }
@@ -238,7 +238,7 @@ impl Worker<'_> {
                 }
             }
             LinkEvent::Lost { reason } => tracing::warn!(reason, "session lost, trying again"),
-            LinkEvent::Gone { reason } => {
+            LinkEvent::Failed { reason } => {
                 return Ok(ControlFlow::Break(End::SessionLost { reason }));
             }
         }

@@ -56,7 +56,7 @@ impl Coordinators {
     /// # Errors
     /// As [`Coordinators::endpoints`].
     pub fn caller(&self) -> anyhow::Result<Caller> {
-        Ok(Caller::new(self.endpoints()?.that_should_run()))
+        Ok(Caller::new(self.endpoints()?.with_fail_fast()))
     }
 
     /// The file of `--cluster-key`.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use convoy_client::inputs::{RemoteStore, on_thread};
-use convoy_client::{Caller, keep_network};
+use convoy_client::inputs::{RemoteStore, run_on_thread};
+use convoy_client::{Caller, upload_network};
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::spec::{HubAddress, JobSpec, ModelSpec, WeightsSource};
 use convoy_common::task::Task;
@@ -112,7 +112,7 @@ impl Shipping<'_> {
 impl Shipment<'_> {
     async fn network(&mut self, path: &Path, sha256: &str) -> anyhow::Result<()> {
         if !self.nodes.all_take_uploads() {
-            let kept = keep_network(self.how.caller, path, sha256).await;
+            let kept = upload_network(self.how.caller, path, sha256).await;
             return kept.context("model.file could not be sent to the coordinators");
         }
         let name = ModelSpec::content_address(sha256);
@@ -175,7 +175,7 @@ impl Shipment<'_> {
                 return Ok(());
             }
             if !self.nodes.all_take_uploads() {
-                let pinned = on_thread(move || hub.pin(&address).unwrap_or(address)).await;
+                let pinned = run_on_thread(move || hub.pin(&address).unwrap_or(address)).await;
                 self.say(&format!("weights: a node downloads {pinned}"));
                 self.spec.model.init = Some(WeightsSource::Hub(pinned));
                 return Ok(());
@@ -183,7 +183,7 @@ impl Shipment<'_> {
         }
         let bar = TransferBar::start(self.how.plain);
         let progress = Arc::clone(bar.progress());
-        let found = on_thread(move || convoy_hub::pinned_file(&hub, &address, &progress)).await;
+        let found = run_on_thread(move || convoy_hub::pinned_file(&hub, &address, &progress)).await;
         drop(bar);
         match found {
             Ok((pinned, path)) => {
@@ -305,7 +305,7 @@ impl Shipment<'_> {
             stamps.finish();
             Ok(listed)
         };
-        on_thread(list).await
+        run_on_thread(list).await
     }
 
     async fn upload_file(
@@ -327,7 +327,7 @@ impl Shipment<'_> {
         let bar = TransferBar::start(self.how.plain);
         let (path, progress) = (path.to_path_buf(), Arc::clone(bar.progress()));
         let what = format!("reading the {kind}");
-        Ok(on_thread(move || Store::for_user().content_of(&path, &what, &progress)).await?)
+        Ok(run_on_thread(move || Store::for_user().content_of(&path, &what, &progress)).await?)
     }
 
     async fn upload(

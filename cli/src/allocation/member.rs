@@ -76,7 +76,7 @@ impl Member {
         if coordinator.is_some() {
             replicas.lock()?;
         }
-        let jobs = JobsClient::of(caller.clone());
+        let jobs = JobsClient::new(caller.clone());
         if met.is_late {
             met.seat.node = wait_for_room(&jobs, &launch, &met).await?;
         }
@@ -132,7 +132,7 @@ impl Member {
     }
 
     pub(crate) fn jobs(&self) -> JobsClient {
-        JobsClient::of(self.caller.clone())
+        JobsClient::new(self.caller.clone())
     }
 
     /// For the choice of the next founder.
@@ -202,7 +202,9 @@ impl Member {
         self.jobs().drain_node(self.node(), Some(reason)).await?;
         let mut staying = self.jobs().list_nodes().await?;
         staying.retain(|node| node.lost.is_none() && node.drains.is_none());
-        let status = CoordinatorsClient::of(self.caller.clone()).status().await?;
+        let status = CoordinatorsClient::new(self.caller.clone())
+            .status()
+            .await?;
         let coordinators = (1..).zip(&self.roster().coordinators);
         let votes = coordinators.filter(|(id, (name, _))| {
             let member = status.members.iter().find(|member| member.id == *id);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use convoy_checkpoint::{Manifest, SliceRecord, Spool, check_slice};
-use convoy_client::{ClientError, JobsClient, SliceAt};
+use convoy_client::{ClientError, JobsClient, SliceLocation};
 use convoy_common::ids::NodeId;
 use convoy_common::limits::MAX_LOG_PART_BYTES;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -71,7 +71,7 @@ async fn from(
     node: &NodeId,
     bar: &ProgressBar,
 ) -> Result<Result<Spool, String>, ClientError> {
-    let at = SliceAt {
+    let at = SliceLocation {
         job: manifest.job.clone(),
         step: manifest.step,
         rank: slice.rank,
@@ -93,10 +93,10 @@ async fn from(
                 filled += part.len();
             }
             Ok(None) => break,
-            Err(ClientError::Refused { message, .. }) => return Ok(Err(message)),
+            Err(ClientError::Rejected { message, .. }) => return Ok(Err(message)),
             Err(
                 error @ (ClientError::Unreachable(_)
-                | ClientError::Lost { .. }
+                | ClientError::ConnectionLost { .. }
                 | ClientError::Untrusted { .. }
                 | ClientError::Malformed { .. }),
             ) => return Err(error),

@@ -54,10 +54,10 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     let is_watched = !arguments.print && stdout().is_terminal();
     let mut endpoints = place.coordinators.endpoints()?;
     if runs.is_some() {
-        endpoints = endpoints.that_should_run();
+        endpoints = endpoints.with_fail_fast();
     }
     // Every coordinator serves it. The one that leads is there, which is known only by asking.
-    let coordinators = CoordinatorsClient::of(Caller::new(endpoints.clone()));
+    let coordinators = CoordinatorsClient::new(Caller::new(endpoints.clone()));
     match (block_on(async { Ok(coordinators.status().await) })?, runs) {
         (Err(error), Some(work_dir)) if is_unreachable(&error) => {
             if is_watched {

@@ -17,7 +17,7 @@ use crate::arguments::CancelArguments;
 
 /// Cancels jobs; one that is over stays as it is, which is said.
 pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         let cancel = async |job: &JobId| match cancelled(&jobs, job, &arguments.reason).await {
             Ok(view) => Ok(outcome(&view)),

@@ -35,7 +35,7 @@ pub(crate) fn cluster(arguments: &ClusterArguments) -> anyhow::Result<ExitCode> 
 }
 
 async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()> {
-    let client = &CoordinatorsClient::of(caller.clone());
+    let client = &CoordinatorsClient::new(caller.clone());
     let accounts = AccountsClient::new(caller.clone());
     match command {
         ClusterRequest::Token { role, hours } => print_join_token(caller, *role, *hours).await?,
@@ -150,7 +150,7 @@ async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
     answer(format_args!(
         "node {node} is revoked, and so are all join tokens"
     ));
-    let nodes = JobsClient::of(caller.clone()).list_nodes().await?;
+    let nodes = JobsClient::new(caller.clone()).list_nodes().await?;
     if !nodes.iter().any(|known| known.node_id == node.as_str()) {
         notice(format_args!(
             "warning: `convoy nodes` lists no node {node}; check the spelling"

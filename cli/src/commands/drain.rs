@@ -27,7 +27,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
         ..
     } = arguments;
     let caller = arguments.coordinators.caller()?;
-    let jobs = JobsClient::of(caller.clone());
+    let jobs = JobsClient::new(caller.clone());
     let reason = (!undo).then_some(reason.as_str());
     block_on(async {
         if let Err(error) = jobs.drain_node(node, reason).await {
@@ -50,7 +50,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
 
 /// Says what is waited for whenever that is something else.
 async fn until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
-    let nodes = NodesClient::of(caller);
+    let nodes = NodesClient::new(caller);
     let mut waits_for = String::new();
     loop {
         let mut view = nodes.describe(id).await?;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use convoy_cli::moment::utc;
 use convoy_cli::words::{count, one_line};
-use convoy_client::{EventReader, EventsFrom, JobsClient, SomeEvents};
+use convoy_client::{EventBatch, EventReader, EventsFrom, JobsClient};
 use convoy_output::notice;
 use convoy_status::Event;
 
@@ -15,7 +15,7 @@ use crate::arguments::{EventsArguments, OutputForm};
 
 /// Shows what happened, and with `--follow` what happens, until somebody ends it.
 pub(crate) fn events(arguments: &EventsArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     match block_on(show(&jobs, arguments)) {
         // `convoy events ... | head` is no error.
         Err(error) if is_reader_gone(&error) => Ok(ExitCode::SUCCESS),
@@ -53,7 +53,7 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
     }
 }
 
-fn print(read: SomeEvents, form: OutputForm) -> anyhow::Result<()> {
+fn print(read: EventBatch, form: OutputForm) -> anyhow::Result<()> {
     let events: Vec<Event> = read.events.into_iter().map(Event::from).collect();
     if read.missed > 0 {
         notice(format_args!(

@@ -13,12 +13,12 @@ use crate::arguments::ForgetArguments;
 pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
     let node = &arguments.node;
-    let nodes = NodesClient::of(caller.clone());
+    let nodes = NodesClient::new(caller.clone());
     let warnings = block_on(async {
         let view = nodes.describe(node).await;
         match nodes.remove(node, arguments.force).await {
             Ok(()) => Ok(view.map(|view| view.warnings).unwrap_or_default()),
-            Err(error) => Err(explained_node(&JobsClient::of(caller), node, error).await),
+            Err(error) => Err(explained_node(&JobsClient::new(caller), node, error).await),
         }
     })?;
     super::warn(&warnings);

@@ -28,7 +28,7 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
     let credentials = Credentials::default().with_token(token.clone());
     let endpoints = Endpoints::from(address.clone())
         .with_credentials(credentials)
-        .that_should_run();
+        .with_fail_fast();
     let me = block_on(async {
         Ok(AccountsClient::new(Caller::new(endpoints))
             .identify()

@@ -29,7 +29,7 @@ const VIEW_PERIOD: Duration = Duration::from_secs(2);
 
 /// Shows logs, and with `--follow` what comes to them until the job is over.
 pub(crate) fn logs(arguments: &LogsArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let ended = block_on(Reading::of(&jobs, arguments).read(arguments.follow));
     match ended {
         Ok(true) => Ok(ExitCode::SUCCESS),
@@ -226,13 +226,13 @@ impl OneLog {
                 self.progress = Progress::Open;
                 Ok(Some(part))
             }
-            Err(ClientError::Refused { message, .. }) => {
+            Err(ClientError::Rejected { message, .. }) => {
                 self.fail(message);
                 Ok(None)
             }
             Err(
                 error @ (ClientError::Unreachable(_)
-                | ClientError::Lost { .. }
+                | ClientError::ConnectionLost { .. }
                 | ClientError::Untrusted { .. }
                 | ClientError::Malformed { .. }),
             ) => Err(error.into()),

@@ -51,7 +51,7 @@ const COLUMNS: [Column<Node>; 13] = [
 
 /// Lists nodes by their ids.
 pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let nodes = block_on(async { Ok(jobs.list_nodes().await?) })?;
     let nodes: Vec<Node> = nodes.into_iter().map(Node::from).collect();
     match arguments.output {

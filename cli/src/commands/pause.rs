@@ -13,7 +13,7 @@ use crate::arguments::{PauseArguments, ResumeArguments};
 
 /// Pauses jobs. Returns at once: `convoy ps` shows when their workers are gone.
 pub(crate) fn pause(arguments: &PauseArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let pause = async |job: &JobId| match jobs.pause(job, &arguments.reason).await {
         Ok(()) => Ok(format!(
             "job {job} pauses: its workers save its state and leave; `convoy resume {job}` continues it"
@@ -28,7 +28,7 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     let ResumeArguments {
         job, from_start, ..
     } = arguments;
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let view = block_on(async {
         match jobs.resume(job, *from_start).await {
             Ok(()) => Ok(jobs.describe(job).await.unwrap_or_default()),

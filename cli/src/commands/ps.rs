@@ -63,7 +63,7 @@ const COLUMNS: [Column<Line>; 12] = [
 
 /// Lists jobs in the order of their submission.
 pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     let mut jobs = block_on(async { Ok(jobs.list_jobs(!arguments.all).await?) })?;
     if let Some(owner) = &arguments.owner {
         jobs.retain(|job| job.owner == owner.as_str());

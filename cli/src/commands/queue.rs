@@ -30,7 +30,7 @@ const COLUMNS: [Column<UserUsage>; 6] = [
 /// Changes the size of a job. Returns at once: `convoy ps` shows when it has that size.
 pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
     let ScaleArguments { job, workers, .. } = arguments;
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         let submitted = match jobs.spec(job).await {
             Ok(submitted) => submitted,
@@ -59,7 +59,7 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
 /// Changes the priority of a job.
 pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode> {
     let PriorityArguments { job, priority, .. } = arguments;
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         match jobs.change(job, None, Some(*priority)).await {
             Ok(()) => Ok(()),
@@ -72,7 +72,7 @@ pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode
 
 /// Runs one of the commands.
 pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
-    let jobs = JobsClient::of(arguments.coordinators.caller()?);
+    let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         match &arguments.command {
             QuotaCommand::Set { user, slots } => {

@@ -22,7 +22,7 @@ use crate::arguments::ResubmitArguments;
 /// Submits what was submitted, as a new job; the old one stays as it is.
 pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode> {
     let caller = arguments.coordinators.caller()?;
-    let jobs = JobsClient::of(caller.clone());
+    let jobs = JobsClient::new(caller.clone());
     let old = &arguments.job;
     block_on(async {
         let v1::JobSpecReply {

@@ -38,7 +38,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
     crate::starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
     let caller = arguments.coordinators.caller()?;
-    let jobs = JobsClient::of(caller.clone());
+    let jobs = JobsClient::new(caller.clone());
     block_on(async {
         let shipping = Shipping {
             caller: &caller,

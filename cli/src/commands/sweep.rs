@@ -106,7 +106,7 @@ impl<'a> Sweep<'a> {
             ),
         }
         if arguments.submit {
-            let jobs = JobsClient::of(arguments.coordinators.caller()?);
+            let jobs = JobsClient::new(arguments.coordinators.caller()?);
             sweep.queue = Some(Queue::connect(jobs, arguments.workers).await?);
         }
         Ok(sweep)

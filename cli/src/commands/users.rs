@@ -74,7 +74,7 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
 
 /// The revocation has succeeded, so a failure here is only a warning.
 async fn print_open_jobs(caller: &Caller, owner: &UserName) {
-    match open_jobs(&JobsClient::of(caller.clone()), owner).await {
+    match open_jobs(&JobsClient::new(caller.clone()), owner).await {
         Ok(jobs) if jobs.is_empty() => answer("they have no open jobs"),
         Ok(jobs) => {
             answer("their jobs continue:");

@@ -12,7 +12,7 @@ use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
 use convoy_cli::spec_file::{self, NetworkToSend};
 use convoy_cli::words::path_from;
-use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient, keep_network};
+use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient, upload_network};
 use convoy_common::ids::JobId;
 use convoy_common::summary::Outcome;
 use convoy_coordinator::{Coordinator, CoordinatorSettings};
@@ -137,7 +137,7 @@ async fn with_coordinator(
         (checked.job().clone(), view)
     } else {
         if let Some(NetworkToSend { path, sha256 }) = &checked.setup.network {
-            keep_network(&Caller::new(endpoints.clone()), path, sha256).await?;
+            upload_network(&Caller::new(endpoints.clone()), path, sha256).await?;
         }
         let spec_json = checked.setup.spec_json.clone();
         let job = jobs.submit(spec_json, checked.workers).await?;

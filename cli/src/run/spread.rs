@@ -10,7 +10,7 @@ use convoy_cli::Interrupts;
 use convoy_cli::display::Screen;
 use convoy_cli::spec_file::{self, NetworkToSend};
 use convoy_cli::words::{count, path_from};
-use convoy_client::keep_network;
+use convoy_client::upload_network;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::WorkerBounds;
 use convoy_common::summary::Outcome;
@@ -236,7 +236,7 @@ async fn submit(checked: &Checked, member: &mut Member, screen: &Screen) -> anyh
     }
     member.assemble().await?;
     if let Some(NetworkToSend { path, sha256 }) = &setup.network {
-        keep_network(&member.caller, path, sha256).await?;
+        upload_network(&member.caller, path, sha256).await?;
     }
     if member.is_continued {
         check_same_spec(&jobs, checked).await?;
@@ -275,7 +275,7 @@ async fn wait_for_submission(checked: &Checked, member: &Member) -> anyhow::Resu
             Ok(view) if view.annotations.get(LAUNCH_NOTE) == Some(&member.launch_id()) => {
                 return Ok(());
             }
-            Ok(_) | Err(convoy_client::ClientError::Refused { .. }) => {}
+            Ok(_) | Err(convoy_client::ClientError::Rejected { .. }) => {}
             Err(error) => return Err(error).with_context(failed),
         }
         let waited = began.elapsed();

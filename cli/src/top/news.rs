@@ -4,7 +4,7 @@ use std::any::Any;
 use std::time::Duration;
 
 use convoy_cli::words::one_line;
-use convoy_client::{Caller, CoordinatorsClient, EventReader, EventsFrom, JobsClient, SomeEvents};
+use convoy_client::{Caller, CoordinatorsClient, EventBatch, EventReader, EventsFrom, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_status::{Cluster, Event, Job, JobSummary, Node};
@@ -84,7 +84,7 @@ impl Newsroom {
         if let Some(before) = self.watcher.take() {
             before.abort();
         }
-        let (jobs, desk) = (JobsClient::of(self.caller.clone()), self.desk.clone());
+        let (jobs, desk) = (JobsClient::new(self.caller.clone()), self.desk.clone());
         if let Ok(job) = JobId::try_from(job.to_owned()) {
             self.watcher = Some(self.reporters.spawn(watch(jobs, job, desk)));
         }
@@ -92,7 +92,10 @@ impl Newsroom {
 
     /// Cancels a job, and tells what came of it.
     pub(super) fn cancel(&mut self, job: &str) {
-        let (jobs, desk) = (JobsClient::of(self.caller.another()), self.desk.clone());
+        let (jobs, desk) = (
+            JobsClient::new(self.caller.with_new_client_id()),
+            self.desk.clone(),
+        );
         let Ok(job) = JobId::try_from(job.to_owned()) else {
             return;
         };
@@ -112,7 +115,7 @@ async fn tell(desk: &mpsc::Sender<News>, news: News) {
 }
 
 async fn coordinators(caller: Caller, desk: mpsc::Sender<News>) {
-    let coordinators = CoordinatorsClient::of(caller);
+    let coordinators = CoordinatorsClient::new(caller);
     loop {
         // Whoever asks for the lists tells why nobody answers.
         if let Ok(status) = coordinators.status().await {
@@ -123,7 +126,7 @@ async fn coordinators(caller: Caller, desk: mpsc::Sender<News>) {
 }
 
 async fn lists(caller: Caller, desk: mpsc::Sender<News>) {
-    let jobs = JobsClient::of(caller);
+    let jobs = JobsClient::new(caller);
     loop {
         let looked = async {
             let (nodes, jobs) = (jobs.list_nodes().await?, jobs.list_jobs(true).await?);
@@ -140,11 +143,11 @@ async fn lists(caller: Caller, desk: mpsc::Sender<News>) {
 }
 
 async fn events(caller: Caller, desk: mpsc::Sender<News>) {
-    let jobs = JobsClient::of(caller);
+    let jobs = JobsClient::new(caller);
     let mut reader = EventReader::new(jobs, None, EventsFrom::Newest(FIRST_EVENTS));
     loop {
         match reader.next().await {
-            Ok(SomeEvents { events, .. }) => {
+            Ok(EventBatch { events, .. }) => {
                 let events = events.into_iter().map(Event::from).collect();
                 tell(&desk, News::Events(events)).await;
             }

@@ -130,7 +130,7 @@ impl Coordinators {
 
     /// The place of whoever leads, as it says itself.
     pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
-        let coordinators = CoordinatorsClient::of(self.caller());
+        let coordinators = CoordinatorsClient::new(self.caller());
         let found = eventually("a coordinator to lead", START_LIMIT, async || {
             self.check()?;
             let status = coordinators.status().await.ok();
@@ -177,7 +177,7 @@ impl Coordinators {
     /// Starts one that was killed and waits until it holds what the leader holds.
     pub(crate) async fn restart(&mut self, spawner: &Spawner, place: usize) -> anyhow::Result<()> {
         self.start_again(spawner, place)?;
-        let coordinators = CoordinatorsClient::of(self.caller());
+        let coordinators = CoordinatorsClient::new(self.caller());
         eventually("a coordinator to catch up", START_LIMIT, async || {
             self.check()?;
             let Ok(status) = coordinators.status().await else {

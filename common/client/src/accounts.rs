@@ -1,4 +1,4 @@
-//! Users, tokens, joining and certificates.
+//! Client for the coordinators' `Accounts` service: users, tokens, joining hosts and certificates.
 
 use std::time::Duration;
 
@@ -15,33 +15,32 @@ use crate::caller::{Caller, Origin};
 use crate::connection::Connection;
 use crate::error::ClientError;
 
-/// An election and some retries.
+/// Allows for an election and some retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longer than any upload. A revocation ends it earlier.
+/// Longer than any upload. A revocation invalidates the token earlier.
 const NODE_TOKEN_LIFETIME_S: u64 = 86_400;
 
-/// A caller as the cluster knows them.
+/// The caller's identity, as reported by the cluster.
 #[derive(Clone, Debug)]
 pub struct Whoami {
-    /// Empty for whoever is no user.
+    /// Empty if the caller is not a user.
     pub user: String,
     /// None for hosts and workers.
     pub role: Option<Role>,
     /// The name of the cluster.
     pub cluster: String,
-    /// As they advertise themselves.
+    /// The coordinators' advertised addresses.
     pub coordinators: Vec<CoordinatorAddress>,
 }
 
-/// Calls the service `Accounts`. Each method fails if the coordinator refuses or can't be found.
+/// Each method fails if the coordinator rejects the request or can't be reached.
 #[derive(Clone, Debug)]
 pub struct AccountsClient {
     caller: Caller,
 }
 
 impl AccountsClient {
-    /// With the credentials of `caller`.
     #[must_use]
     pub fn new(caller: Caller) -> Self {
         Self { caller }
@@ -50,7 +49,7 @@ impl AccountsClient {
     /// Who the caller is, and where the coordinators are.
     pub async fn identify(&self) -> Result<Whoami, ClientError> {
         let reply = self
-            .ask("check the token", |mut stub| async move {
+            .query("check the token", |mut stub| async move {
                 stub.identify(v1::IdentifyRequest {}).await
             })
             .await?;
@@ -66,16 +65,16 @@ impl AccountsClient {
         })
     }
 
-    /// By name, revoked ones too.
+    /// Lists all users by name, including revoked ones.
     pub async fn users(&self) -> Result<Vec<v1::UserView>, ClientError> {
         let list = |mut stub: Stub<Connection>| async move {
             stub.list_users(v1::ListUsersRequest {}).await
         };
-        Ok(self.ask("list the users", list).await?.users)
+        Ok(self.query("list the users", list).await?.users)
     }
 
-    /// `what` names the change in errors, after "to".
-    pub async fn change(&self, what: &'static str, change: Change) -> Result<(), ClientError> {
+    /// Applies an account change. `operation` completes "refused to ..." in error messages.
+    pub async fn change(&self, operation: &'static str, change: Change) -> Result<(), ClientError> {
         let call = |connection,
                     Origin {
                         client_id,
@@ -89,40 +88,41 @@ impl AccountsClient {
             async move { Stub::new(connection).change(request).await }
         };
         self.caller
-            .command(what, CALL_TIMEOUT, call)
+            .command(operation, CALL_TIMEOUT, call)
             .await
             .map(drop)
     }
 
-    /// An id that no coordinator has had.
+    /// Reserves a coordinator id that has never been used.
     pub async fn reserve_coordinator(&self) -> Result<u64, ClientError> {
         let reserve = |mut stub: Stub<Connection>| async move {
             stub.reserve_coordinator(v1::ReserveCoordinatorRequest {})
                 .await
         };
-        Ok(self.ask("give out an id", reserve).await?.id)
+        Ok(self.query("give out an id", reserve).await?.id)
     }
 
-    /// A signed token with at most the rights of the caller.
+    /// Requests a signed token with at most the caller's rights.
     pub async fn issue_token(&self, request: v1::IssueTokenRequest) -> Result<Token, ClientError> {
-        let operation = crate::find::Operation::reading("issue a token");
+        let operation = crate::find::Operation::query("issue a token");
         let issue = |connection| async move { Stub::new(connection).issue_token(request).await };
         let (address, reply) = self.caller.call(operation, CALL_TIMEOUT, issue).await?;
-        let what = "a malformed token".to_owned();
-        reply
-            .token
-            .parse()
-            .map_err(|_| ClientError::Malformed { address, what })
+        let description = "a malformed token".to_owned();
+        reply.token.parse().map_err(|_| ClientError::Malformed {
+            address,
+            description,
+        })
     }
 
-    /// What to show to agents: never a user's own token, with which a node could act as that user.
+    /// The credentials to present to agents. They never contain a user's own token, which would let
+    /// a node impersonate that user.
     pub async fn node_credentials(&self) -> Result<Credentials, ClientError> {
-        let own = self.caller.endpoints().credentials().clone();
+        let credentials = self.caller.endpoints().credentials().clone();
         if !matches!(
-            own.token().map(Token::kind),
+            credentials.token().map(Token::kind),
             Some(TokenKind::User | TokenKind::Signed)
         ) {
-            return Ok(own);
+            return Ok(credentials);
         }
         let request = v1::IssueTokenRequest {
             lifetime_s: NODE_TOKEN_LIFETIME_S,
@@ -130,10 +130,10 @@ impl AccountsClient {
             for_nodes: true,
         };
         match self.issue_token(request).await {
-            Ok(token) => Ok(own.with_token(token)),
-            // The coordinator was called with the key, since it has no certificate yet.
-            Err(_) if own.key().is_some() => {
-                Ok(Credentials::default().with_key(own.key().cloned()))
+            Ok(token) => Ok(credentials.with_token(token)),
+            // The coordinator has no certificate yet and was called with the cluster key.
+            Err(_) if credentials.key().is_some() => {
+                Ok(Credentials::default().with_key(credentials.key().cloned()))
             }
             Err(error) => Err(error),
         }
@@ -141,13 +141,13 @@ impl AccountsClient {
 
     /// Exchanges the caller's join token for credentials.
     pub async fn join(&self, request: &v1::JoinRequest) -> Result<v1::JoinReply, ClientError> {
-        self.ask("let this host join", |mut stub| async move {
+        self.query("let this host join", |mut stub| async move {
             stub.join(request.clone()).await
         })
         .await
     }
 
-    /// A new certificate for the calling node.
+    /// Requests a new certificate for the calling node.
     pub async fn renew(&self, public_key: &[u8]) -> Result<v1::NodeCertificate, ClientError> {
         let renew = |mut stub: Stub<Connection>| async move {
             stub.renew(v1::RenewRequest {
@@ -155,19 +155,21 @@ impl AccountsClient {
             })
             .await
         };
-        self.ask("renew the certificate", renew).await
+        self.query("renew the certificate", renew).await
     }
 
-    async fn ask<T, Answer>(
+    async fn query<T, Answer>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         call: impl Fn(Stub<Connection>) -> Answer,
     ) -> Result<T, ClientError>
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
         self.caller
-            .ask(what, CALL_TIMEOUT, |connection| call(Stub::new(connection)))
+            .query(operation, CALL_TIMEOUT, |connection| {
+                call(Stub::new(connection))
+            })
             .await
     }
 }

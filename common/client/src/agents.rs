@@ -1,4 +1,4 @@
-//! Calls to agents themselves, at the address where they offer checkpoints.
+//! Direct gRPC calls to an agent, at the address where it serves checkpoints.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,17 +12,16 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
-/// Both ends ask so often whether the other is still there, and wait as long for the answer.
+/// The keep-alive ping interval, and the ping timeout, on both ends.
 pub const PING_PERIOD: Duration = Duration::from_secs(5);
-/// A node that does not answer within this is taken for one that can't be reached.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// For a measurement, with the agent's own try to connect.
-const ANSWER_LIMIT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Allows for a bandwidth measurement, including the agent's own connection attempt.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A connection to an agent of this cluster.
+/// Connects to an agent of this cluster.
 ///
 /// # Errors
-/// Why there is none.
+/// If the address is invalid or the connection fails.
 pub async fn connect(
     address: &str,
     credentials: &Credentials,
@@ -35,7 +34,7 @@ pub async fn connect(
     let endpoint =
         Endpoint::from_shared(format!("http://{parsed}")).map_err(|error| error.to_string())?;
     let endpoint = endpoint
-        .connect_timeout(CONNECT_LIMIT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(PING_PERIOD)
         .keep_alive_timeout(PING_PERIOD);
     let connected = credentials
@@ -44,35 +43,43 @@ pub async fn connect(
     connected.map_err(|error| format!("{address} can't be reached: {}", with_sources(&error)))
 }
 
-/// An agent's time, in milliseconds of Unix time.
+/// Returns an agent's current time in Unix milliseconds.
 ///
 /// # Errors
-/// Why it did not say.
-pub async fn clock(address: &str, credentials: &Credentials) -> Result<u64, String> {
+/// If the call fails.
+pub async fn read_clock(address: &str, credentials: &Credentials) -> Result<u64, String> {
     let mut agent = ProbesClient::new(connect(address, credentials).await?);
-    Ok(answer(agent.clock(v1::ClockRequest {})).await?.unix_ms)
+    Ok(await_response(agent.clock(v1::ClockRequest {}))
+        .await?
+        .unix_ms)
 }
 
-/// Bytes a second from one agent to another, as the second measures them.
+/// Returns the bytes per second from agent `from` to agent `to`, as measured by `to`.
 ///
 /// # Errors
-/// Why they could not be measured.
-pub async fn rate(from: &str, to: &str, credentials: &Credentials) -> Result<f64, String> {
+/// If the measurement fails.
+pub async fn measure_bandwidth(
+    from: &str,
+    to: &str,
+    credentials: &Credentials,
+) -> Result<f64, String> {
     let mut agent = ProbesClient::new(connect(to, credentials).await?);
-    Ok(answer(agent.measure(v1::MeasureRequest {
+    Ok(await_response(agent.measure(v1::MeasureRequest {
         from: from.to_owned(),
     }))
     .await?
     .bytes_per_second)
 }
 
-async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
-    match timeout(ANSWER_LIMIT, call).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+async fn await_response<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, String> {
+    match timeout(RESPONSE_TIMEOUT, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) if status.code() == Code::Unimplemented => {
             Err("its agent is too old to measure links: upgrade it".to_owned())
         }
         Ok(Err(status)) => Err(status.message().to_owned()),
-        Err(_) => Err(format!("no answer within {} s", ANSWER_LIMIT.as_secs())),
+        Err(_) => Err(format!("no answer within {} s", RESPONSE_TIMEOUT.as_secs())),
     }
 }

@@ -1,36 +1,37 @@
-//! How long to wait before trying again.
+//! Exponential backoff with jitter for retrying coordinators.
 
 use std::time::Duration;
 
-/// A coordinator on the same machine is there within milliseconds of its start.
-const FIRST_MS: u64 = 20;
+/// A local coordinator is reachable within milliseconds of starting.
+const INITIAL_DELAY_MS: u64 = 20;
 
-/// A longer wait than this would be felt once a coordinator is back.
-const LONGEST_MS: u64 = 1_000;
+/// A longer delay would be noticeable once a coordinator is back.
+const MAX_DELAY_MS: u64 = 1_000;
 
-/// An election takes half a second as a rule; what is waited beyond it delays everyone.
-const LONGEST_ELECTING_MS: u64 = 250;
+/// An election usually takes half a second; waiting past its end delays everyone.
+const MAX_ELECTION_DELAY_MS: u64 = 250;
 
-/// For each thousand nodes beyond the first.
+/// Added to the reconnection window for every thousand nodes after the first thousand.
 const STAGGER_MS: u64 = 2_000;
 
-/// The wait before try number `failed` + 1: doubles each time, and is cut to between half and all of that by `random`, so
-/// that a thousand workers whose leader died don't all come back in the same millisecond. Shorter while coordinators are
-/// there and elect a leader.
-pub(crate) fn wait_after(failed: u32, electing: bool, random: u64) -> Duration {
-    let doublings = failed.saturating_sub(1).min(16);
-    let longest = if electing {
-        LONGEST_ELECTING_MS
+/// The delay after `failures` failed attempts. It doubles each time and is jittered to 50-100 %, so
+/// that a thousand workers don't all reconnect at once when their leader dies. The cap is lower
+/// during an election.
+pub(crate) fn retry_delay(failures: u32, electing: bool, random: u64) -> Duration {
+    let doublings = failures.saturating_sub(1).min(16);
+    let max_delay = if electing {
+        MAX_ELECTION_DELAY_MS
     } else {
-        LONGEST_MS
+        MAX_DELAY_MS
     };
-    let full = (FIRST_MS << doublings).min(longest);
+    let full = (INITIAL_DELAY_MS << doublings).min(max_delay);
     let half = full / 2;
     Duration::from_millis(half + random % (half + 1))
 }
 
-/// The extra wait of an agent whose session broke. A thousand TLS handshakes take a coordinator a
-/// fraction of a second; ten thousand at once would all time out and start again.
+/// The extra delay before an agent reopens a broken session; `slowdown` grows with the cluster's
+/// size. A coordinator handles a thousand TLS handshakes in under a second, but ten thousand at
+/// once would all time out and restart.
 pub(crate) fn stagger(slowdown: u32, random: u64) -> Duration {
     let window_ms = u64::from(slowdown.saturating_sub(1)) * STAGGER_MS;
     Duration::from_millis(random % (window_ms + 1))
@@ -42,21 +43,21 @@ mod tests {
 
     #[test]
     fn only_agents_of_large_clusters_stagger_their_reconnection() {
-        let longest = |slowdown| (0..20_000).map(|random| stagger(slowdown, random)).max();
-        assert_eq!(longest(1), Some(Duration::ZERO));
-        assert_eq!(longest(10), Some(Duration::from_secs(18)));
+        let max_delay = |slowdown| (0..20_000).map(|random| stagger(slowdown, random)).max();
+        assert_eq!(max_delay(1), Some(Duration::ZERO));
+        assert_eq!(max_delay(10), Some(Duration::from_secs(18)));
     }
 
     #[test]
     fn wait_doubles_up_to_a_bound() {
-        for (electing, longest) in [(false, 1000), (true, 250)] {
-            for failed in 1..100 {
-                let full = (20u128 << (failed - 1).min(16)).min(longest);
+        for (electing, max_delay) in [(false, 1000), (true, 250)] {
+            for failures in 1..100 {
+                let full = (20u128 << (failures - 1).min(16)).min(max_delay);
                 for random in [0, 1, 7, 499, 500, 501, u64::MAX] {
-                    let wait = wait_after(failed, electing, random).as_millis();
+                    let wait = retry_delay(failures, electing, random).as_millis();
                     assert!(
                         (full / 2..=full).contains(&wait),
-                        "{failed} {random} {wait}"
+                        "{failures} {random} {wait}"
                     );
                 }
             }

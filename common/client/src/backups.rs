@@ -15,12 +15,12 @@ use crate::find::Operation;
 const OPERATION: &str = "take a backup";
 
 /// Leaves time for an election.
-const CALL_LIMIT: Duration = Duration::from_secs(15);
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Before the first part a coordinator encodes its whole state.
-const PART_LIMIT: Duration = Duration::from_secs(120);
+/// Long, because a coordinator encodes its whole state before it sends the first part.
+const PART_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The bytes of a backup file on their way from one coordinator. The caller verifies them.
+/// A backup file being streamed from one coordinator. The caller verifies the content.
 #[derive(Debug)]
 pub struct BackupDownload {
     address: CoordinatorAddress,
@@ -28,28 +28,29 @@ pub struct BackupDownload {
 }
 
 impl BackupDownload {
-    /// Asks the leader; with `stale`, the first coordinator that answers.
+    /// Requests a backup from the leader or, with `stale`, from the first coordinator that
+    /// responds.
     ///
     /// # Errors
-    /// If it refuses, or nobody is found.
+    /// If the request is rejected or no coordinator is found.
     pub async fn start(caller: &Caller, stale: bool) -> Result<Self, ClientError> {
         let save = |connection| async move {
             let request = v1::SaveBackupRequest { stale };
             BackupsClient::new(connection).save(request).await
         };
-        let called = caller.call(Operation::reading(OPERATION), CALL_LIMIT, save);
-        let (address, parts) = called.await?;
+        let call = caller.call(Operation::query(OPERATION), CALL_TIMEOUT, save);
+        let (address, parts) = call.await?;
         Ok(Self { address, parts })
     }
 
-    /// The next bytes; none after the last.
+    /// The next chunk, or `None` at the end.
     ///
     /// # Errors
     /// If the coordinator fails, or sends nothing for two minutes.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
-        let part = timeout(PART_LIMIT, self.parts.message()).await;
-        let silent = || Status::unavailable(format!("nothing came for {PART_LIMIT:?}"));
-        match part.unwrap_or_else(|_| Err(silent())) {
+        let part = timeout(PART_TIMEOUT, self.parts.message()).await;
+        let timeout_error = || Status::unavailable(format!("nothing came for {PART_TIMEOUT:?}"));
+        match part.unwrap_or_else(|_| Err(timeout_error())) {
             Ok(part) => Ok(part.map(|part| part.bytes)),
             Err(status) => Err(ClientError::from_status(&self.address, OPERATION, &status)),
         }

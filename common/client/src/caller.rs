@@ -1,4 +1,4 @@
-//! Calls to whoever leads.
+//! Sends gRPC calls to the current leader, with retries and deduplication of commands.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,123 +10,130 @@ use tonic::{Response, Status};
 use crate::connection::{Connection, dial};
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::find::{Failure, Operation, find};
+use crate::find::{AttemptError, Operation, try_until_leader};
 use crate::random::random_u64;
 
-/// Which command of which client. A command that is tried again carries the same two and so runs once.
+/// The idempotency key of a command. A retry carries the same key, so the command runs only once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The client, a random number.
+    /// Randomly generated.
     pub client_id: String,
     /// Counts the commands of this client, from 1.
     pub sequence: u64,
 }
 
-/// Calls the leader, whichever coordinator that is: follows the hints of followers, tries others when one is down, and
-/// tries again while there is no leader. Clones share one connection and are one client.
+/// Calls the current leader: follows redirects from followers, fails over when a coordinator is
+/// down, and retries while there is no leader. Clones share one connection and one client id.
 #[derive(Clone, Debug)]
 pub struct Caller {
     endpoints: Endpoints,
-    line: Line,
-    client: Arc<Client>,
+    cache: ConnectionCache,
+    client: Arc<ClientState>,
 }
 
-/// A client as the state machine knows it.
+/// The id and counter by which the state machine deduplicates a client's commands.
 #[derive(Debug)]
-struct Client {
+struct ClientState {
     id: String,
-    /// The number of the last command. Held while a command runs: only the newest answer of a client is kept, so it must
-    /// not begin another before it has that.
+    /// The number of the last command, locked while a command is in flight. Coordinators cache only
+    /// a client's latest response, so its commands must not overlap.
     sequence: tokio::sync::Mutex<u64>,
 }
 
-/// The connection in use.
+/// The most recently opened connection, with its address.
 #[derive(Clone, Debug, Default)]
-struct Line(Arc<Mutex<Option<(CoordinatorAddress, Connection)>>>);
+struct ConnectionCache(Arc<Mutex<Option<(CoordinatorAddress, Connection)>>>);
 
 impl Caller {
-    /// Connects to any of the coordinators; tries again while nobody answers.
+    /// Connects to any coordinator, retrying until one responds.
     ///
     /// # Errors
-    /// If nobody answers within `limit`.
-    pub async fn connect(endpoints: &Endpoints, limit: Duration) -> Result<Self, ClientError> {
+    /// If none responds within `timeout`.
+    pub async fn connect(endpoints: &Endpoints, timeout: Duration) -> Result<Self, ClientError> {
         let caller = Self::new(endpoints.clone());
-        let line = &caller.line;
+        let cache = &caller.cache;
         let connect = |address: CoordinatorAddress| async move {
             let connection = dial(&address, endpoints).await?;
-            line.keep(&address, connection);
+            cache.insert(&address, connection);
             Ok(())
         };
-        let (address, ()) = find(endpoints, Operation::reading("connect"), limit, connect).await?;
-        // It may well be a follower.
-        endpoints.forget(&address);
+        let (address, ()) =
+            try_until_leader(endpoints, Operation::query("connect"), timeout, connect).await?;
+        // The search recorded this coordinator as the leader, but it may be a follower.
+        endpoints.clear_leader(&address);
         Ok(caller)
     }
 
-    /// A client that connects with its first call.
+    /// Creates a caller that connects on its first call.
     #[must_use]
     pub fn new(endpoints: Endpoints) -> Self {
         Self {
             endpoints,
-            line: Line::default(),
-            client: Client::new(),
+            cache: ConnectionCache::default(),
+            client: ClientState::new(),
         }
     }
 
-    /// Another client on the same connection, whose commands need not wait for those of this one.
+    /// A separate client on the same connection. Its commands can run concurrently with this
+    /// client's.
     #[must_use]
-    pub fn another(&self) -> Self {
+    pub fn with_new_client_id(&self) -> Self {
         Self {
-            client: Client::new(),
+            client: ClientState::new(),
             ..self.clone()
         }
     }
 
-    /// The coordinators that it calls.
     #[must_use]
     pub fn endpoints(&self) -> &Endpoints {
         &self.endpoints
     }
 
-    /// Asks something that changes nothing; `what` says it after "to". Tries for at most `limit`.
+    /// Sends a request that is safe to repeat, retrying for up to `timeout`. `description`
+    /// completes "refused to ..." in error messages.
     ///
     /// # Errors
-    /// If the leader refuses, with its reason, or can't be found, with what every coordinator answered.
-    pub async fn ask<T, Answer>(
+    /// If the leader rejects the request or can't be found.
+    pub async fn query<T, Answer>(
         &self,
-        what: &'static str,
-        limit: Duration,
+        description: &'static str,
+        timeout: Duration,
         request: impl Fn(Connection) -> Answer,
     ) -> Result<T, ClientError>
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
-        let asked = self.call(Operation::reading(what), limit, request).await;
-        asked.map(|(_, answer)| answer)
+        let result = self
+            .call(Operation::query(description), timeout, request)
+            .await;
+        result.map(|(_, response)| response)
     }
 
-    /// Has something done, once, however often it is tried. Commands of one client are done one after the other.
+    /// Sends a command that runs only once, however often it is retried. A client's commands run
+    /// sequentially.
     ///
     /// # Errors
-    /// As [`Caller::ask`]; if the leader can't be found, or refuses for a reason that has nothing to do with the command, an
-    /// earlier try may have been carried out all the same, and the error says so.
+    /// As [`Caller::query`]. If the leader can't be found, or rejects the command for an unrelated
+    /// reason, an earlier attempt may still have been applied; the error mentions this.
     pub async fn command<T, Answer>(
         &self,
-        what: &'static str,
-        limit: Duration,
+        description: &'static str,
+        timeout: Duration,
         request: impl Fn(Connection, Origin) -> Answer,
     ) -> Result<T, ClientError>
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
-        let done = self.command_at(what, limit, request).await;
-        done.map(|(_, answer)| answer)
+        let result = self
+            .command_with_address(description, timeout, request)
+            .await;
+        result.map(|(_, response)| response)
     }
 
-    pub(crate) async fn command_at<T, Answer>(
+    pub(crate) async fn command_with_address<T, Answer>(
         &self,
-        what: &'static str,
-        limit: Duration,
+        description: &'static str,
+        timeout: Duration,
         request: impl Fn(Connection, Origin) -> Answer,
     ) -> Result<(CoordinatorAddress, T), ClientError>
     where
@@ -139,45 +146,47 @@ impl Caller {
             sequence: *sequence,
         };
         let request = |connection| request(connection, origin.clone());
-        self.call(Operation::changing(what), limit, request).await
+        self.call(Operation::command(description), timeout, request)
+            .await
     }
 
     pub(crate) async fn call<T, Answer>(
         &self,
         operation: Operation,
-        limit: Duration,
+        timeout: Duration,
         request: impl Fn(Connection) -> Answer,
     ) -> Result<(CoordinatorAddress, T), ClientError>
     where
         Answer: Future<Output = Result<Response<T>, Status>>,
     {
         let request = &request;
-        find(&self.endpoints, operation, limit, |address| async move {
-            let connection = match self.line.to(&address) {
+        try_until_leader(&self.endpoints, operation, timeout, |address| async move {
+            let connection = match self.cache.get(&address) {
                 Some(connection) => connection,
                 None => {
                     let connection = dial(&address, &self.endpoints).await?;
-                    self.line.keep(&address, connection.clone());
+                    self.cache.insert(&address, connection.clone());
                     connection
                 }
             };
-            // Given up half-way, a call leaves a connection on which nothing may come any more.
-            let mut in_use = UseOfLine {
-                line: &self.line,
+            // If this call is cancelled halfway, the connection may be dead and must not be reused.
+            let mut guard = ConnectionGuard {
+                cache: &self.cache,
                 address: &address,
-                went_well: false,
+                is_healthy: false,
             };
-            let answered = request(connection).await.map(Response::into_inner);
-            let answered =
-                answered.map_err(|status| Failure::of(&address, operation.what, &status));
-            in_use.went_well = !matches!(answered, Err(Failure::Lost { .. }));
-            answered
+            let result = request(connection).await.map(Response::into_inner);
+            let result = result.map_err(|status| {
+                AttemptError::from_status(&address, operation.description, &status)
+            });
+            guard.is_healthy = !matches!(result, Err(AttemptError::ConnectionLost { .. }));
+            result
         })
         .await
     }
 }
 
-impl Client {
+impl ClientState {
     fn new() -> Arc<Self> {
         Arc::new(Self {
             id: format!("{:016x}", random_u64()),
@@ -186,37 +195,38 @@ impl Client {
     }
 }
 
-impl Line {
-    fn to(&self, address: &CoordinatorAddress) -> Option<Connection> {
-        let held = self.held();
-        let (held_to, connection) = held.as_ref()?;
-        (held_to == address).then(|| connection.clone())
+impl ConnectionCache {
+    fn get(&self, address: &CoordinatorAddress) -> Option<Connection> {
+        let cached = self.lock();
+        let (cached_address, connection) = cached.as_ref()?;
+        (cached_address == address).then(|| connection.clone())
     }
 
-    fn keep(&self, address: &CoordinatorAddress, connection: Connection) {
-        *self.held() = Some((address.clone(), connection));
+    fn insert(&self, address: &CoordinatorAddress, connection: Connection) {
+        *self.lock() = Some((address.clone(), connection));
     }
 
-    fn drop_to(&self, address: &CoordinatorAddress) {
-        self.held().take_if(|(held_to, _)| held_to == address);
+    fn remove(&self, address: &CoordinatorAddress) {
+        self.lock()
+            .take_if(|(cached_address, _)| cached_address == address);
     }
 
-    fn held(&self) -> MutexGuard<'_, Option<(CoordinatorAddress, Connection)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(CoordinatorAddress, Connection)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Drops the connection unless the call on it went well.
-struct UseOfLine<'a> {
-    line: &'a Line,
+/// Removes the connection from the cache on drop, unless it was marked healthy.
+struct ConnectionGuard<'a> {
+    cache: &'a ConnectionCache,
     address: &'a CoordinatorAddress,
-    went_well: bool,
+    is_healthy: bool,
 }
 
-impl Drop for UseOfLine<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
-        if !self.went_well {
-            self.line.drop_to(self.address);
+        if !self.is_healthy {
+            self.cache.remove(self.address);
         }
     }
 }

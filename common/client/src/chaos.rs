@@ -1,4 +1,4 @@
-//! Faults that are caused on purpose.
+//! Client for injecting faults into nodes and coordinators.
 
 use std::time::Duration;
 
@@ -13,33 +13,32 @@ use tokio::time::timeout;
 use crate::caller::Caller;
 use crate::connection::dial;
 use crate::error::ClientError;
-use crate::find::{Failure, Operation};
+use crate::find::{AttemptError, Operation};
 use crate::random::random_u64;
 
-/// A node answers within milliseconds, except where a disk has to be filled first; this leaves time for a leader change.
-const CALL_LIMIT: Duration = Duration::from_secs(15);
+/// Allows for a leader change. A node responds within milliseconds, unless it has to fill a disk.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-const DISTURB_COORDINATOR: &str = "disturb itself";
+const COORDINATOR_OPERATION: &str = "disturb itself";
 
-/// Causes faults where agents and coordinators were started with `allow_chaos`.
+/// Injects faults into agents and coordinators that were started with `allow_chaos`.
 #[derive(Clone, Debug)]
 pub struct ChaosClient {
     caller: Caller,
 }
 
 impl ChaosClient {
-    /// Calls by `caller`.
     #[must_use]
-    pub fn of(caller: Caller) -> Self {
+    pub fn new(caller: Caller) -> Self {
         Self { caller }
     }
 
-    /// Causes a fault on a node, once, however often it takes to ask; what was done, in one sentence. Only an agent that was killed, and whose
-    /// answer was lost, may be killed once more when it is back.
+    /// Injects a fault on a node and returns a description of it. Retries are deduplicated, except
+    /// that a killed agent whose response was lost may be killed again after it restarts.
     ///
     /// # Errors
-    /// If the leader or the node's agent refuses, with its reason, or the leader can't be found.
-    pub async fn disturb_node(
+    /// If the leader or the agent rejects the request, or the leader can't be found.
+    pub async fn inject_node_fault(
         &self,
         node: &NodeId,
         fault: NodeFault,
@@ -51,46 +50,48 @@ impl ChaosClient {
                 key: random_u64(),
             }),
         };
-        let disturb = |connection| {
+        let inject = |connection| {
             let request = request.clone();
             async move { Stub::new(connection).disturb_node(request).await }
         };
-        let operation = Operation::changing("disturb the node");
-        let (_, reply) = self.caller.call(operation, CALL_LIMIT, disturb).await?;
+        let operation = Operation::command("disturb the node");
+        let (_, reply) = self.caller.call(operation, CALL_TIMEOUT, inject).await?;
         Ok(reply.done)
     }
 
-    /// Causes a fault in the coordinator at this address, whoever leads; what was done, in one sentence. Asked once only: a
-    /// coordinator that is back must not be killed again.
+    /// Injects a fault into the coordinator at `address`, leader or not, and returns a description
+    /// of it. Never retries, because a restarted coordinator must not be killed again.
     ///
     /// # Errors
-    /// If it refuses, with its reason, or does not answer.
-    pub async fn disturb_coordinator(
+    /// If the coordinator rejects the request or does not respond.
+    pub async fn inject_coordinator_fault(
         &self,
         address: &CoordinatorAddress,
         fault: CoordinatorFault,
     ) -> Result<String, ClientError> {
-        let lost = |message: String| ClientError::Lost {
+        let connection_lost = |message: String| ClientError::ConnectionLost {
             address: address.clone(),
-            operation: DISTURB_COORDINATOR,
+            operation: COORDINATOR_OPERATION,
             message,
         };
         let request = v1::DisturbCoordinatorRequest {
             fault: Some(v1::CoordinatorFault { fault: Some(fault) }),
         };
-        let asked = async {
+        let call = async {
             let dialled = dial(address, self.caller.endpoints()).await;
-            let connection = dialled.map_err(|failure| match failure {
-                Failure::Deserted { message } | Failure::Lost { message, .. } => lost(message),
-                Failure::Final(error) => error,
-                Failure::Follower { .. } => lost("it does not lead".to_owned()),
+            let connection = dialled.map_err(|attempt_error| match attempt_error {
+                AttemptError::NotListening { message }
+                | AttemptError::ConnectionLost { message, .. } => connection_lost(message),
+                AttemptError::Fatal(error) => error,
+                AttemptError::Follower { .. } => connection_lost("it does not lead".to_owned()),
             })?;
-            let answered = Stub::new(connection).disturb_coordinator(request).await;
-            answered
-                .map_err(|status| ClientError::from_status(address, DISTURB_COORDINATOR, &status))
+            let response = Stub::new(connection).disturb_coordinator(request).await;
+            response
+                .map_err(|status| ClientError::from_status(address, COORDINATOR_OPERATION, &status))
         };
-        let answered = timeout(CALL_LIMIT, asked).await;
-        let answered = answered.map_err(|_| lost(format!("no answer within {CALL_LIMIT:?}")))?;
-        Ok(answered?.into_inner().done)
+        let response = timeout(CALL_TIMEOUT, call).await;
+        let response =
+            response.map_err(|_| connection_lost(format!("no answer within {CALL_TIMEOUT:?}")))?;
+        Ok(response?.into_inner().done)
     }
 }

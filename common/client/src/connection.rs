@@ -1,4 +1,4 @@
-//! One connection to one coordinator.
+//! Opens a gRPC connection to one coordinator and classifies connection errors.
 
 use std::error::Error;
 use std::io;
@@ -15,31 +15,32 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::endpoints::Endpoints;
 use crate::error::ClientError;
-use crate::find::Failure;
+use crate::find::AttemptError;
 use crate::{own_host, relay};
 
-/// Opening a connection takes one round trip; a host that doesn't answer within this is tried again from the start.
+/// A TCP connect takes one round trip; after this timeout the attempt starts over.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Thousands of agents that turn to a new leader queue for its handshakes. Giving up early would waste what it has done for them.
+/// Long, because thousands of agents queue for TLS handshakes at a new leader. Giving up early
+/// would waste the leader's work.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A coordinator whose host vanished without a word is noticed after both together. That is less than the time that the next
-/// leader gives agents and workers to come to it, twice its `silence_ms`, which its configuration must see to; with a
-/// coordinator that is merely slow, a session that was given up is opened again.
+/// A vanished coordinator is detected after `PING_PERIOD + PING_TIMEOUT`. The configuration must
+/// keep that sum below the time that a new leader gives agents and workers to reconnect (twice its
+/// `silence_ms`). If the coordinator was merely slow, the session is reopened.
 const PING_PERIOD: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 const PING_TIMEOUT: Duration = Duration::from_millis(VANISHED_COORDINATOR_MS / 2);
 
 /// A connection whose calls carry the credentials, if there are any. Clones share it.
 pub type Connection = AuthenticatedChannel<Channel>;
 
-/// One try to open a connection to a coordinator, with the credentials of `endpoints` and as these are reached.
+/// Makes one connection attempt, using the credentials and the relay (if any) of `endpoints`.
 pub(crate) async fn dial(
     address: &CoordinatorAddress,
     endpoints: &Endpoints,
-) -> Result<Connection, Failure> {
+) -> Result<Connection, AttemptError> {
     let endpoint = Endpoint::from_shared(address.socket_url())
-        .map_err(|error| failure(address, error.into()))?
+        .map_err(|error| classify_error(address, error.into()))?
         .connect_timeout(HANDSHAKE_TIMEOUT)
         .http2_keep_alive_interval(PING_PERIOD * endpoints.slowdown())
         .keep_alive_timeout(PING_TIMEOUT * endpoints.slowdown())
@@ -51,13 +52,14 @@ pub(crate) async fn dial(
     let connected = match endpoints.relay() {
         None => match connect(Opener::tcp()).await {
             Ok(connection) => Ok(connection),
-            Err(error) => match own_host::other_addresses(address).await {
-                others if others.is_empty() => Err(error),
-                others => {
-                    let elsewhere =
-                        connect(Opener::from_fn(move |_| own_host::connect(others.clone())));
-                    // What its name led to says more than what was guessed.
-                    elsewhere.await.map_err(|_| error)
+            Err(error) => match own_host::fallback_addresses(address).await {
+                local_addresses if local_addresses.is_empty() => Err(error),
+                local_addresses => {
+                    let fallback = connect(Opener::from_fn(move |_| {
+                        own_host::connect(local_addresses.clone())
+                    }));
+                    // The error for the configured name is more useful than the fallback's.
+                    fallback.await.map_err(|_| error)
                 }
             },
         },
@@ -69,34 +71,35 @@ pub(crate) async fn dial(
             .await
         }
     };
-    let connection = connected.map_err(|error| failure(address, error))?;
+    let connection = connected.map_err(|error| classify_error(address, error))?;
     Ok(match endpoints.forwarding() {
         Some(flag) => connection.forwarding_while(Arc::clone(flag)),
         None => connection,
     })
 }
 
-fn failure(address: &CoordinatorAddress, error: ConnectError) -> Failure {
+fn classify_error(address: &CoordinatorAddress, error: ConnectError) -> AttemptError {
     let message = with_sources(&error);
     match error {
-        ConnectError::Untrusted(_) => Failure::Final(ClientError::Untrusted {
+        ConnectError::Untrusted(_) => AttemptError::Fatal(ClientError::Untrusted {
             address: address.clone(),
             message,
         }),
-        ConnectError::Transport(error) if is_refused(&error) => Failure::Deserted { message },
-        ConnectError::Transport(_) => Failure::Lost {
+        ConnectError::Transport(error) if is_connection_refused(&error) => {
+            AttemptError::NotListening { message }
+        }
+        ConnectError::Transport(_) => AttemptError::ConnectionLost {
             message,
             sent: false,
         },
     }
 }
 
-/// Whether the host answers that nobody listens there.
-fn is_refused(error: &(dyn Error + 'static)) -> bool {
-    let is_refusal = |cause: &io::Error| cause.kind() == io::ErrorKind::ConnectionRefused;
+fn is_connection_refused(error: &(dyn Error + 'static)) -> bool {
+    let matches_kind = |cause: &io::Error| cause.kind() == io::ErrorKind::ConnectionRefused;
     let mut next = Some(error);
     while let Some(cause) = next {
-        if cause.downcast_ref().is_some_and(is_refusal) {
+        if cause.downcast_ref().is_some_and(matches_kind) {
             return true;
         }
         next = cause.source();

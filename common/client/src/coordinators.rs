@@ -1,4 +1,4 @@
-//! Calls about the coordinators themselves.
+//! Client for managing the coordinators' Raft group: status, membership and leadership.
 
 use std::time::Duration;
 
@@ -9,57 +9,62 @@ use convoy_proto::v1::coordinators_client::CoordinatorsClient as Stub;
 use crate::caller::Caller;
 use crate::error::ClientError;
 
-/// A change is committed within milliseconds; this leaves time for a hand-over and an election before it.
-const CALL_LIMIT: Duration = Duration::from_secs(15);
+/// Allows for a leadership transfer and an election. The commit itself takes milliseconds.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A leader answers at once. Where there is none, whoever answers is asked about itself.
-const LEADER_LIMIT: Duration = Duration::from_secs(3);
+/// How long `status` searches for a leader before it falls back to any coordinator.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Calls about the coordinators themselves. Every one of them may be repeated: what was done already stays as it is.
+/// All calls are idempotent.
 #[derive(Clone, Debug)]
 pub struct CoordinatorsClient {
     caller: Caller,
 }
 
 impl CoordinatorsClient {
-    /// Calls by `caller`.
     #[must_use]
-    pub fn of(caller: Caller) -> Self {
+    pub fn new(caller: Caller) -> Self {
         Self { caller }
     }
 
-    /// How the coordinators are doing, as the leader knows; where none is found, as one of them knows.
+    /// The coordinators' status according to the leader or, without one, to any coordinator.
     ///
     /// # Errors
-    /// If nobody answers.
+    /// If no coordinator responds.
     pub async fn status(&self) -> Result<v1::StatusReply, ClientError> {
-        match self.status_of(false, LEADER_LIMIT).await {
-            Err(ClientError::Unreachable(_)) => self.status_of(true, CALL_LIMIT).await,
-            answered => answered,
+        match self.query_status(false, LEADER_TIMEOUT).await {
+            Err(ClientError::Unreachable(_)) => self.query_status(true, CALL_TIMEOUT).await,
+            result => result,
         }
     }
 
-    /// The same as the first coordinator that answers knows it, which need not lead.
+    /// The status according to the first coordinator that responds, which may be a follower.
     ///
     /// # Errors
-    /// If nobody answers.
+    /// If no coordinator responds.
     pub async fn local_status(&self) -> Result<v1::StatusReply, ClientError> {
-        self.status_of(true, CALL_LIMIT).await
+        self.query_status(true, CALL_TIMEOUT).await
     }
 
-    async fn status_of(&self, any: bool, limit: Duration) -> Result<v1::StatusReply, ClientError> {
-        let ask = |connection| async move {
+    async fn query_status(
+        &self,
+        any: bool,
+        timeout: Duration,
+    ) -> Result<v1::StatusReply, ClientError> {
+        let call = |connection| async move {
             Stub::new(connection)
                 .status(v1::StatusRequest { any })
                 .await
         };
-        self.caller.ask("show the coordinators", limit, ask).await
+        self.caller
+            .query("show the coordinators", timeout, call)
+            .await
     }
 
     /// Adds a coordinator, which votes as soon as it has caught up.
     ///
     /// # Errors
-    /// If the leader refuses, with its reason, or can't be found.
+    /// If the leader rejects the request or can't be found.
     pub async fn add(&self, id: u64, address: &CoordinatorAddress) -> Result<(), ClientError> {
         let request = v1::AddRequest {
             id,
@@ -70,29 +75,30 @@ impl CoordinatorsClient {
             async move { Stub::new(connection).add(request).await }
         };
         self.caller
-            .ask("add a coordinator", CALL_LIMIT, add)
+            .query("add a coordinator", CALL_TIMEOUT, add)
             .await?;
         Ok(())
     }
 
-    /// Removes a coordinator for good.
+    /// Removes a coordinator permanently.
     ///
     /// # Errors
-    /// If the leader refuses, with its reason, or can't be found.
+    /// If the leader rejects the request or can't be found.
     pub async fn remove(&self, id: u64) -> Result<(), ClientError> {
         let remove = |connection| async move {
             Stub::new(connection).remove(v1::RemoveRequest { id }).await
         };
         self.caller
-            .ask("remove a coordinator", CALL_LIMIT, remove)
+            .query("remove a coordinator", CALL_TIMEOUT, remove)
             .await?;
         Ok(())
     }
 
-    /// Does the next step of a replacement; none is left, or what it waits for.
+    /// Performs the next step of replacing a coordinator. Returns what the replacement is waiting
+    /// for, or `None` when it is complete.
     ///
     /// # Errors
-    /// If the leader refuses, with its reason, or can't be found.
+    /// If the leader rejects the request or can't be found.
     pub async fn replace(
         &self,
         old_id: u64,
@@ -110,15 +116,16 @@ impl CoordinatorsClient {
         };
         let reply = self
             .caller
-            .ask("replace a coordinator", CALL_LIMIT, replace)
+            .query("replace a coordinator", CALL_TIMEOUT, replace)
             .await?;
         Ok((!reply.is_done).then_some(reply.waits_for))
     }
 
-    /// Hands leadership over, to whoever has caught up best if nobody is named; who leads now.
+    /// Transfers leadership to `to`, by default to the most up-to-date follower. Returns the new
+    /// leader.
     ///
     /// # Errors
-    /// If the leader refuses, with its reason, or can't be found; if nobody took over.
+    /// If the leader rejects the request or can't be found, or no coordinator takes over.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, ClientError> {
         let transfer = |connection| async move {
             Stub::new(connection)
@@ -127,7 +134,7 @@ impl CoordinatorsClient {
         };
         let reply = self
             .caller
-            .ask("hand leadership over", CALL_LIMIT, transfer)
+            .query("hand leadership over", CALL_TIMEOUT, transfer)
             .await?;
         Ok(reply.leader)
     }

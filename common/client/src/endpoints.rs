@@ -1,4 +1,5 @@
-//! Where the coordinators are, and which of them led last.
+//! A client's list of coordinator addresses, and what it has discovered about the cluster, such as
+//! the last known leader.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,64 +13,59 @@ use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 use convoy_common::ids::ClusterEpoch;
 use convoy_common::limits::MAX_COORDINATORS;
 
-/// A leader sends at most 20, for its 20,000 nodes.
+/// A leader sends a slowdown of at most 20, at the limit of 20,000 nodes.
 const MAX_SLOWDOWN: u32 = 60;
 
-/// The coordinators of one cluster as a client knows them: their addresses, its credentials, and which of
-/// them led last. Clones share what is learnt.
+/// The addresses of a cluster's coordinators and the client's credentials. Clones share the
+/// discovered state.
 #[derive(Clone, Debug)]
 pub struct Endpoints {
     list: Arc<[CoordinatorAddress]>,
     credentials: Credentials,
-    /// Set while followers are asked to pass calls on; none for clients that never ask.
+    /// True while followers are asked to forward calls to the leader; `None` if forwarding is
+    /// disabled.
     forwarding: Option<Arc<AtomicBool>>,
     relay: Option<SocketAddr>,
-    should_run: bool,
-    learnt: Arc<Mutex<Learnt>>,
+    fail_fast: bool,
+    state: Arc<Mutex<DiscoveryState>>,
 }
 
 #[derive(Debug, Default)]
-struct Learnt {
-    /// Some coordinator answered at least once.
-    is_met: bool,
+struct DiscoveryState {
+    /// Some coordinator has responded at least once.
+    has_responded: bool,
     /// A session was opened at least once.
     was_admitted: bool,
-    /// Did last what only a leader does.
+    /// The last coordinator that acted as the leader.
     leader: Option<CoordinatorAddress>,
-    /// Did not answer last time.
-    silent: Option<CoordinatorAddress>,
-    /// All coordinators, as a leader named them last.
+    /// The last coordinator that failed to respond.
+    unresponsive: Option<CoordinatorAddress>,
+    /// The latest membership list from a leader.
     members: Vec<CoordinatorAddress>,
-    /// The highest that was met.
+    /// The highest cluster epoch seen.
     epoch: ClusterEpoch,
-    /// As a leader sent it last; 0 before that.
+    /// The latest timeout multiplier from a leader; initially 0.
     slowdown: u32,
 }
 
-/// Why a text or list names no coordinators.
+/// A list of coordinator addresses is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEndpoints {
-    /// One of them is no address.
     #[error(transparent)]
     Address(#[from] InvalidAddress),
-    /// There are none.
     #[error(
         "no coordinator is named: give one address or several, http://HOST:PORT,http://HOST:PORT"
     )]
     None,
-    /// There are too many.
-    #[error("{given} coordinators are named, at most {MAX_COORDINATORS} are asked")]
-    TooMany {
-        /// How many.
-        given: usize,
-    },
+    #[error("{count} coordinators are named, at most {MAX_COORDINATORS} are asked")]
+    TooMany { count: usize },
 }
 
 impl Endpoints {
-    /// These, in the order in which they are asked; one that is named twice counts once.
+    /// The addresses are tried in the given order. Duplicates are dropped.
     ///
     /// # Errors
-    /// If there are none, or too many.
+    /// If there are no addresses, or too many.
     pub fn new(
         addresses: impl IntoIterator<Item = CoordinatorAddress>,
     ) -> Result<Self, InvalidEndpoints> {
@@ -81,26 +77,24 @@ impl Endpoints {
         }
         match list.len() {
             0 => Err(InvalidEndpoints::None),
-            given if given > MAX_COORDINATORS => Err(InvalidEndpoints::TooMany { given }),
+            count if count > MAX_COORDINATORS => Err(InvalidEndpoints::TooMany { count }),
             _ => Ok(Self {
                 list: list.into(),
                 credentials: Credentials::default(),
                 forwarding: None,
                 relay: None,
-                should_run: false,
-                learnt: Arc::default(),
+                fail_fast: false,
+                state: Arc::default(),
             }),
         }
     }
 
-    /// The same, for a cluster that has this key.
     #[must_use]
     pub fn with_key(self, key: Option<ClusterKey>) -> Self {
         let credentials = self.credentials.clone().with_key(key);
         self.with_credentials(credentials)
     }
 
-    /// The same with these credentials.
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
         Self {
@@ -109,8 +103,8 @@ impl Endpoints {
         }
     }
 
-    /// The same for a client that may reach only the given addresses, through a proxy or a forwarded
-    /// port. Once that shows, a follower is asked to pass calls on to the leader.
+    /// For clients that may only be able to reach the configured addresses, through a proxy or a
+    /// forwarded port. Once that is detected, followers are asked to forward calls to the leader.
     #[must_use]
     pub fn with_forwarding(self) -> Self {
         let is_proxied = self.list.iter().any(CoordinatorAddress::is_https);
@@ -118,67 +112,68 @@ impl Endpoints {
         Self { forwarding, ..self }
     }
 
-    /// The same, reached through the relay of an agent that allows chaos.
+    /// Connects through an agent's fault-injection relay.
     #[must_use]
-    pub fn through(self, relay: SocketAddr) -> Self {
+    pub fn with_relay(self, relay: SocketAddr) -> Self {
         let relay = Some(relay);
         Self { relay, ..self }
     }
 
-    /// The same, for whoever wants something of a cluster that runs: where nobody listens at any of its addresses, nobody is waited for.
-    /// Once a coordinator has answered it may be waited for, as when it is started again.
+    /// For clients that expect a running cluster: fails quickly if all addresses refuse
+    /// connections. Once a coordinator has responded, the client does wait, for example through a
+    /// restart.
     #[must_use]
-    pub fn that_should_run(self) -> Self {
-        let should_run = true;
-        Self { should_run, ..self }
+    pub fn with_fail_fast(self) -> Self {
+        let fail_fast = true;
+        Self { fail_fast, ..self }
     }
 
-    /// The addresses as they were given.
+    /// The configured addresses.
     #[must_use]
     pub fn addresses(&self) -> &[CoordinatorAddress] {
         &self.list
     }
 
-    /// The coordinator that did last what only a leader does; it may lead no longer, and need not be one of those given.
+    /// The last known leader. It may be stale, and need not be a configured address.
     #[must_use]
     pub fn leader(&self) -> Option<CoordinatorAddress> {
-        self.learnt().leader.clone()
+        self.state().leader.clone()
     }
 
-    /// What is shown to coordinators.
     #[must_use]
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// The coordinators as a leader named them last; none before that.
+    /// The latest membership list from a leader; initially empty.
     #[must_use]
     pub fn members(&self) -> Vec<CoordinatorAddress> {
-        self.learnt().members.clone()
+        self.state().members.clone()
     }
 
-    /// From now on these are asked before the addresses that were given. An empty list, as older
-    /// builds send, changes nothing.
+    /// Sets the members, which are tried before other configured addresses. An empty list, as sent
+    /// by older builds, is ignored.
     pub fn set_members(&self, members: impl IntoIterator<Item = CoordinatorAddress>) {
         let members: Vec<_> = members.into_iter().take(MAX_COORDINATORS).collect();
         if !members.is_empty() {
-            self.learnt().members = members;
+            self.state().members = members;
         }
     }
 
     /// Sessions are opened only with coordinators of this epoch or a higher one.
     #[must_use]
     pub fn epoch(&self) -> ClusterEpoch {
-        self.learnt().epoch
+        self.state().epoch
     }
 
-    /// The epoch never falls.
+    /// Ignores an epoch below the current one.
     pub fn raise_epoch(&self, epoch: ClusterEpoch) {
-        let mut learnt = self.learnt();
-        learnt.epoch = learnt.epoch.max(epoch);
+        let mut state = self.state();
+        state.epoch = state.epoch.max(epoch);
     }
 
-    /// The members and the given addresses, for another process; [`Endpoints::from_str`] reads it.
+    /// The members and the configured addresses in the format of [`Endpoints::from_str`], for
+    /// another process.
     #[must_use]
     pub fn current_list(&self) -> String {
         let current = self.current();
@@ -189,13 +184,13 @@ impl Endpoints {
         texts.collect::<Vec<_>>().join(",")
     }
 
-    /// Members first. A given address that is no member's may be another name of one, or be where
-    /// the cluster will be recovered.
+    /// The members, then the other configured addresses. Such an address may be an alias of a
+    /// member, or the site of a future cluster recovery.
     fn current(&self) -> Vec<CoordinatorAddress> {
         let members = self.members();
-        let given = self.list.iter().cloned();
+        let configured = self.list.iter().cloned();
         let (mut current, others): (Vec<_>, Vec<_>) =
-            given.partition(|given| members.contains(given));
+            configured.partition(|configured| members.contains(configured));
         current.extend(
             members
                 .into_iter()
@@ -205,21 +200,22 @@ impl Endpoints {
         current
     }
 
-    /// Multiplies the period of heartbeats and the timeouts of sessions; 1 but in large clusters.
+    /// The multiplier for heartbeat periods and session timeouts; 1 except in large clusters.
     pub(crate) fn slowdown(&self) -> u32 {
-        self.learnt().slowdown.clamp(1, MAX_SLOWDOWN)
+        self.state().slowdown.clamp(1, MAX_SLOWDOWN)
     }
 
     pub(crate) fn set_slowdown(&self, slowdown: u32) {
-        self.learnt().slowdown = slowdown;
+        self.state().slowdown = slowdown;
     }
 
     pub(crate) fn forwarding(&self) -> Option<&Arc<AtomicBool>> {
         self.forwarding.as_ref()
     }
 
-    /// A coordinator that was named by another can't be reached, or is unlikely to be.
-    pub(crate) fn doubt(&self, address: &CoordinatorAddress) {
+    /// Called when `address` is or seems unreachable. Turns forwarding on, if it is allowed and the
+    /// address was discovered rather than configured.
+    pub(crate) fn forward_if_unlisted(&self, address: &CoordinatorAddress) {
         if let Some(forwarding) = self.forwarding().filter(|_| !self.list.contains(address)) {
             forwarding.store(true, Ordering::Relaxed);
         }
@@ -230,63 +226,65 @@ impl Endpoints {
             .is_some_and(|flag| flag.load(Ordering::Relaxed))
     }
 
-    /// Whether a leader has welcomed a session of this process.
+    /// Whether a leader has ever accepted a session of this process.
     pub(crate) fn was_admitted(&self) -> bool {
-        self.learnt().was_admitted
+        self.state().was_admitted
     }
 
-    pub(crate) fn admit(&self) {
-        self.learnt().was_admitted = true;
+    pub(crate) fn mark_admitted(&self) {
+        self.state().was_admitted = true;
     }
 
     pub(crate) fn relay(&self) -> Option<SocketAddr> {
         self.relay
     }
 
-    /// The addresses in the order in which they are asked now: the one that did not answer comes last, since its host may
-    /// have vanished, and whoever connects to it then waits for nothing.
-    pub(crate) fn in_turn(&self) -> Vec<CoordinatorAddress> {
-        let silent = self.learnt().silent.clone();
+    /// The addresses in the order in which to try them. The unresponsive one comes last, because
+    /// its host may be down and cost a full timeout.
+    pub(crate) fn in_try_order(&self) -> Vec<CoordinatorAddress> {
+        let unresponsive = self.state().unresponsive.clone();
         let mut addresses = self.current();
-        // Stable: the others keep their order.
-        addresses.sort_by_key(|address| Some(address) == silent.as_ref());
+        // The sort is stable, so the other addresses keep their order.
+        addresses.sort_by_key(|address| Some(address) == unresponsive.as_ref());
         addresses
     }
 
-    /// Whether a coordinator that nobody listens for may be about to start.
-    pub(crate) fn may_start(&self) -> bool {
-        !self.should_run || self.learnt().is_met
+    /// Whether to keep retrying when connections are refused, because a coordinator may be
+    /// starting.
+    pub(crate) fn should_await_startup(&self) -> bool {
+        !self.fail_fast || self.state().has_responded
     }
 
-    /// A coordinator answered, whatever it said.
-    pub(crate) fn meet(&self) {
-        self.learnt().is_met = true;
+    /// Records that a coordinator responded, even if with an error.
+    pub(crate) fn mark_responded(&self) {
+        self.state().has_responded = true;
     }
 
-    pub(crate) fn remember(&self, leader: &CoordinatorAddress) {
-        let mut learnt = self.learnt();
-        learnt.is_met = true;
-        learnt.silent.take_if(|silent| silent == leader);
-        if learnt.leader.as_ref() != Some(leader) {
+    pub(crate) fn set_leader(&self, leader: &CoordinatorAddress) {
+        let mut state = self.state();
+        state.has_responded = true;
+        state
+            .unresponsive
+            .take_if(|unresponsive| unresponsive == leader);
+        if state.leader.as_ref() != Some(leader) {
             tracing::debug!(%leader, "found the leader");
-            learnt.leader = Some(leader.clone());
+            state.leader = Some(leader.clone());
         }
     }
 
-    /// It does not answer as a leader.
-    pub(crate) fn forget(&self, address: &CoordinatorAddress) {
-        self.learnt().leader.take_if(|leader| leader == address);
+    /// Clears the known leader if it is `address`.
+    pub(crate) fn clear_leader(&self, address: &CoordinatorAddress) {
+        self.state().leader.take_if(|leader| leader == address);
     }
 
-    /// It does not answer, or does not any more.
-    pub(crate) fn lost(&self, address: &CoordinatorAddress) {
-        self.forget(address);
-        self.doubt(address);
-        self.learnt().silent = Some(address.clone());
+    pub(crate) fn mark_unreachable(&self, address: &CoordinatorAddress) {
+        self.clear_leader(address);
+        self.forward_if_unlisted(address);
+        self.state().unresponsive = Some(address.clone());
     }
 
-    fn learnt(&self) -> MutexGuard<'_, Learnt> {
-        self.learnt.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, DiscoveryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -297,8 +295,8 @@ impl From<CoordinatorAddress> for Endpoints {
             credentials: Credentials::default(),
             forwarding: None,
             relay: None,
-            should_run: false,
-            learnt: Arc::default(),
+            fail_fast: false,
+            state: Arc::default(),
         }
     }
 }
@@ -316,11 +314,11 @@ impl FromStr for Endpoints {
     }
 }
 
-/// As they were given; [`Endpoints::from_str`] reads it.
+/// The configured addresses, in the format of [`Endpoints::from_str`].
 impl fmt::Display for Endpoints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, address) in self.list.iter().enumerate() {
-            let comma = if at == 0 { "" } else { "," };
+        for (index, address) in self.list.iter().enumerate() {
+            let comma = if index == 0 { "" } else { "," };
             write!(f, "{comma}{address}")?;
         }
         Ok(())
@@ -331,56 +329,56 @@ impl fmt::Display for Endpoints {
 mod tests {
     use super::*;
 
-    fn refused(text: &str) -> String {
+    fn parse_error(text: &str) -> String {
         text.parse::<Endpoints>().unwrap_err().to_string()
     }
 
     #[test]
     fn one_address_is_a_list_of_one() {
-        let one: Endpoints = "http://127.0.0.1:7700".parse().unwrap();
-        assert_eq!(one.addresses().len(), 1);
-        assert_eq!(one.to_string(), "http://127.0.0.1:7700");
+        let endpoints: Endpoints = "http://127.0.0.1:7700".parse().unwrap();
+        assert_eq!(endpoints.addresses().len(), 1);
+        assert_eq!(endpoints.to_string(), "http://127.0.0.1:7700");
     }
 
     #[test]
-    fn list_is_shown_as_it_is_read_and_doubles_count_once() {
+    fn list_round_trips_and_drops_duplicates() {
         let text = "http://a:7700, http://b:7700,http://a:7700/";
         let list: Endpoints = text.parse().unwrap();
         assert_eq!(list.to_string(), "http://a:7700,http://b:7700");
-        let again: Endpoints = list.to_string().parse().unwrap();
-        assert_eq!(again.addresses(), list.addresses());
+        let reparsed: Endpoints = list.to_string().parse().unwrap();
+        assert_eq!(reparsed.addresses(), list.addresses());
     }
 
     #[test]
-    fn what_is_wrong_with_a_list_is_said() {
-        assert!(refused("").contains("no coordinator is named"));
-        assert!(refused("http://a:7700,").contains("\"\" is no coordinator address"));
-        assert!(refused("http://a:7700,b:7700").contains("\"b:7700\""));
+    fn parse_errors_name_the_problem() {
+        assert!(parse_error("").contains("no coordinator is named"));
+        assert!(parse_error("http://a:7700,").contains("\"\" is no coordinator address"));
+        assert!(parse_error("http://a:7700,b:7700").contains("\"b:7700\""));
         let many: Vec<String> = (1..=17).map(|port| format!("http://a:{port}")).collect();
-        assert!(refused(&many.join(",")).contains("17 coordinators are named, at most 16"));
+        assert!(parse_error(&many.join(",")).contains("17 coordinators are named, at most 16"));
     }
 
     #[test]
-    fn clones_share_the_leader_and_only_the_right_one_is_forgotten() {
+    fn clones_share_the_leader_and_clearing_needs_its_address() {
         let list: Endpoints = "http://a:1,http://b:1".parse().unwrap();
         let [a, b] = [list.addresses()[0].clone(), list.addresses()[1].clone()];
-        list.clone().remember(&b);
+        list.clone().set_leader(&b);
         assert_eq!(list.leader(), Some(b.clone()));
-        list.forget(&a);
+        list.clear_leader(&a);
         assert_eq!(list.leader(), Some(b.clone()));
-        list.clone().forget(&b);
+        list.clone().clear_leader(&b);
         assert_eq!(list.leader(), None);
     }
 
     #[test]
-    fn one_that_did_not_answer_is_asked_last_until_it_leads_again() {
+    fn unreachable_coordinator_is_tried_last_until_it_leads_again() {
         let list: Endpoints = "http://a:1,http://b:1,http://c:1".parse().unwrap();
-        let [a, b, c] = [0, 1, 2].map(|at| list.addresses()[at].clone());
-        list.remember(&a);
-        list.clone().lost(&a);
+        let [a, b, c] = [0, 1, 2].map(|index| list.addresses()[index].clone());
+        list.set_leader(&a);
+        list.clone().mark_unreachable(&a);
         assert_eq!(list.leader(), None);
-        assert_eq!(list.in_turn(), [b.clone(), c.clone(), a.clone()]);
-        list.remember(&a);
-        assert_eq!(list.in_turn(), [a, b, c]);
+        assert_eq!(list.in_try_order(), [b.clone(), c.clone(), a.clone()]);
+        list.set_leader(&a);
+        assert_eq!(list.in_try_order(), [a, b, c]);
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong between a client and the coordinators.
+//! Errors of calls to, and sessions with, the coordinators.
 
 use std::error::Error;
 use std::fmt;
@@ -8,81 +8,74 @@ use convoy_common::address::CoordinatorAddress;
 use convoy_wire::sources::with_sources;
 use tonic::{Code, Status};
 
-use crate::answers::EndpointAnswers;
+use crate::failures::EndpointFailures;
 
-/// A call or session failed; each says which coordinator.
+/// A call or session failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No coordinator answered as the leader in time.
     #[error("{0}")]
-    Unreachable(Box<Unreachable>),
-    /// The coordinator answered, and the answer is no.
-    #[error("the coordinator at {address} refused to {operation}: {message}{}", earlier(*.may_have_run))]
-    Refused {
-        /// Who answered.
+    Unreachable(Box<UnreachableError>),
+    /// The coordinator rejected the request.
+    #[error("the coordinator at {address} refused to {operation}: {message}{}", earlier_attempt_note(*.may_have_run))]
+    Rejected {
         address: CoordinatorAddress,
-        /// What was asked: "submit the job", "open an agent session".
+        /// For example "submit the job" or "open an agent session".
         operation: &'static str,
-        /// The kind of refusal.
         code: Code,
-        /// Its reason in its own words.
         message: String,
-        /// It would have changed something, and an earlier try may have reached a leader whose answer was lost.
+        /// The request changes state, and an earlier attempt may have reached a leader whose
+        /// response was lost.
         may_have_run: bool,
     },
-    /// The connection broke while a call or session was under way.
+    /// The connection broke during a call or session.
     #[error(
         "the connection to the coordinator at {address} broke while it was to {operation}: {message}"
     )]
-    Lost {
-        /// The other end.
+    ConnectionLost {
         address: CoordinatorAddress,
-        /// What was under way.
         operation: &'static str,
-        /// What was noticed.
         message: String,
     },
     /// The server's certificate is not the expected one; nothing was sent to it.
     #[error("the server at {address} is not trusted: {message}")]
     Untrusted {
-        /// Who answered.
         address: CoordinatorAddress,
-        /// Why, with the cure.
+        /// The reason, with a hint on how to fix it.
         message: String,
     },
-    /// The answer makes no sense; the coordinator is of another version.
-    #[error("the coordinator at {address} answered what this version does not understand: {what}")]
+    /// The response can't be parsed, because the coordinator runs another version.
+    #[error(
+        "the coordinator at {address} answered what this version does not understand: {description}"
+    )]
     Malformed {
-        /// Who answered.
         address: CoordinatorAddress,
-        /// What is wrong with the answer.
-        what: String,
+        description: String,
     },
 }
 
-/// A search for the leader that was given up.
+/// The details of a failed leader search.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unreachable {
-    /// The coordinators that were named to this client.
+pub struct UnreachableError {
+    /// The configured addresses, separated by commas.
     pub endpoints: String,
-    /// What was to be done.
     pub operation: &'static str,
-    /// For how long it was tried.
-    pub limit: Duration,
-    /// Some coordinator answered, and waits for a leader itself.
+    /// How long the client tried.
+    pub timeout: Duration,
+    /// At least one coordinator responded as a follower.
     pub is_leaderless: bool,
-    /// Nobody listens at any of these addresses, and it made no sense to wait for somebody.
-    pub is_deserted: bool,
-    /// It would have changed something, and may have reached a leader whose answer was lost.
+    /// All addresses refused the connection, and the client did not wait for a coordinator to
+    /// start.
+    pub none_listening: bool,
+    /// The request changes state, and may have reached a leader whose response was lost.
     pub may_have_run: bool,
-    /// What each coordinator answered.
-    pub answers: Vec<EndpointAnswers>,
+    pub failures: Vec<EndpointFailures>,
 }
 
-impl fmt::Display for Unreachable {
+impl fmt::Display for UnreachableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let endpoints = self.endpoints.replace(',', ", ");
-        if self.is_deserted {
+        if self.none_listening {
             let operation = self.operation;
             return write!(
                 f,
@@ -94,11 +87,11 @@ impl fmt::Display for Unreachable {
         } else {
             write!(f, "no coordinator could be reached at {endpoints}")?;
         }
-        let (limit, operation) = (self.limit.as_millis(), self.operation);
-        write!(f, " to {operation}, tried for {limit} ms")?;
-        for (at, endpoint) in self.answers.iter().enumerate() {
-            let mark = if at == 0 { ": " } else { "; " };
-            write!(f, "{mark}{endpoint}")?;
+        let (timeout, operation) = (self.timeout.as_millis(), self.operation);
+        write!(f, " to {operation}, tried for {timeout} ms")?;
+        for (index, endpoint) in self.failures.iter().enumerate() {
+            let separator = if index == 0 { ": " } else { "; " };
+            write!(f, "{separator}{endpoint}")?;
         }
         if self.may_have_run {
             f.write_str(". It may have been done all the same")?;
@@ -108,7 +101,7 @@ impl fmt::Display for Unreachable {
 }
 
 impl ClientError {
-    /// Sorts a gRPC status.
+    /// Classifies a gRPC status as a lost connection or a rejection.
     pub(crate) fn from_status(
         address: &CoordinatorAddress,
         operation: &'static str,
@@ -121,13 +114,13 @@ impl ClientError {
             (_, Some(source)) => with_sources(source),
         };
         if is_connection_loss(status) {
-            Self::Lost {
+            Self::ConnectionLost {
                 address,
                 operation,
                 message,
             }
         } else {
-            Self::Refused {
+            Self::Rejected {
                 address,
                 operation,
                 code: status.code(),
@@ -137,10 +130,11 @@ impl ClientError {
         }
     }
 
-    /// As the answer to a command of which an earlier try may have arrived. A leader that looks at the command answers as it did
-    /// the first time; one that refuses it for another reason, as a full disk, says nothing of that try.
-    pub(crate) fn after_a_lost_try(mut self) -> Self {
-        if let Self::Refused {
+    /// Sets `may_have_run` for a command whose earlier attempt may have arrived. A leader that
+    /// evaluates the command repeats its first response, but an unrelated rejection, such as a full
+    /// disk, leaves the earlier outcome unknown.
+    pub(crate) fn after_lost_attempt(mut self) -> Self {
+        if let Self::Rejected {
             code, may_have_run, ..
         } = &mut self
         {
@@ -152,24 +146,24 @@ impl ClientError {
         self
     }
 
-    /// Whether a coordinator that leads says that there is no such thing.
+    /// Whether the leader responded with `NotFound`.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         match self {
-            Self::Refused { code, .. } => *code == Code::NotFound,
+            Self::Rejected { code, .. } => *code == Code::NotFound,
             Self::Unreachable(_)
-            | Self::Lost { .. }
+            | Self::ConnectionLost { .. }
             | Self::Untrusted { .. }
             | Self::Malformed { .. } => false,
         }
     }
 
     /// Whether one end does not accept the credentials of the other.
-    pub(crate) fn is_mismatch(&self) -> bool {
+    pub(crate) fn is_auth_failure(&self) -> bool {
         matches!(
             self,
             Self::Untrusted { .. }
-                | Self::Refused {
+                | Self::Rejected {
                     code: Code::Unauthenticated,
                     ..
                 }
@@ -180,19 +174,20 @@ impl ClientError {
     #[must_use]
     pub fn is_connection_loss(&self) -> bool {
         match self {
-            Self::Unreachable(_) | Self::Lost { .. } => true,
-            Self::Refused { .. } | Self::Untrusted { .. } | Self::Malformed { .. } => false,
+            Self::Unreachable(_) | Self::ConnectionLost { .. } => true,
+            Self::Rejected { .. } | Self::Untrusted { .. } | Self::Malformed { .. } => false,
         }
     }
 }
 
-/// Whether a status tells of a broken connection, which trying again may mend. Any other is an answer, and would be the same anywhere.
+/// Whether a status indicates a broken connection, which a retry may fix. Any other status is
+/// final: every coordinator would return it.
 #[must_use]
 pub fn is_connection_loss(status: &Status) -> bool {
     status.source().is_some() || matches!(status.code(), Code::Unavailable | Code::Cancelled)
 }
 
-fn earlier(may_have_run: bool) -> &'static str {
+fn earlier_attempt_note(may_have_run: bool) -> &'static str {
     if may_have_run {
         ". An earlier try may have been carried out all the same"
     } else {

@@ -1,4 +1,4 @@
-//! What happened in the cluster, in order and across leaders.
+//! Reads the cluster's event log in order, across leader changes.
 
 use std::time::Duration;
 
@@ -6,53 +6,52 @@ use convoy_common::ids::JobId;
 use convoy_proto::v1;
 
 use crate::error::ClientError;
-use crate::jobs::{CALL_LIMIT, JobsClient, stub};
+use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
-/// For how long a coordinator is asked to wait for the next event. Less than any of several may take to answer before
-/// another one is asked.
-const WAIT_MS: u32 = 1_000;
+/// How long a coordinator waits for the next event. Must be less than the timeout after which the
+/// client tries another coordinator.
+const LONG_POLL_MS: u32 = 1_000;
 
-/// Without a leader for so long, nobody wants to look on any longer.
-const FOLLOW_LIMIT: Duration = Duration::from_secs(60);
+/// Following fails after this long without a leader.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where to begin.
+/// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventsFrom {
-    /// With the first event of a larger number; 0 for the oldest that is kept.
+    /// After the event with this number; 0 starts at the oldest retained event.
     After(u64),
-    /// With so many of the newest, as far as one answer has room for them.
+    /// With this many of the newest events, limited to what fits in one response.
     Newest(u32),
 }
 
-/// Some events, oldest first.
+/// A page of events, oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SomeEvents {
-    /// Each comes once.
+pub struct EventBatch {
     pub events: Vec<v1::Event>,
-    /// So many came between those that were read before and these, and are no longer kept.
+    /// The number of events since the previous batch that are no longer retained.
     pub missed: u64,
-    /// Whether others follow at once.
+    /// Whether more events are available immediately.
     pub more: bool,
 }
 
-/// Reads events one after the other. An event has the same number at every coordinator, so that a new leader is asked for what comes
-/// after the newest one that was read: none is left out, and none comes twice.
+/// A cursor over the event log. Events have the same numbers on every coordinator, so reading
+/// resumes at a new leader without gaps or duplicates.
 #[derive(Clone, Debug)]
 pub struct EventReader {
     jobs: JobsClient,
-    /// Empty for all.
+    /// Empty for all events.
     job_id: String,
-    /// Begins with so many of the newest.
+    /// The count of [`EventsFrom::Newest`]; cleared by the first read.
     newest: Option<u32>,
-    /// Everything up to this event was looked at.
-    seen: u64,
+    /// The number of the last event that was scanned.
+    cursor: u64,
 }
 
 impl EventReader {
-    /// Events of one job, or all.
+    /// Reads the events of `job`, or all events if it is `None`.
     #[must_use]
     pub fn new(jobs: JobsClient, job: Option<&JobId>, from: EventsFrom) -> Self {
-        let (newest, seen) = match from {
+        let (newest, cursor) = match from {
             EventsFrom::After(number) => (None, number),
             EventsFrom::Newest(count) => (Some(count), 0),
         };
@@ -60,68 +59,69 @@ impl EventReader {
             jobs,
             job_id: job.map(ToString::to_string).unwrap_or_default(),
             newest,
-            seen,
+            cursor,
         }
     }
 
-    /// The next events that are there already; none if there are none. Cancelling the wait loses nothing.
+    /// Returns the events available now, possibly none. Cancel safe.
     ///
     /// # Errors
     /// If the leader refuses, or can't be found.
-    pub async fn read(&mut self) -> Result<SomeEvents, ClientError> {
-        self.ask(0, CALL_LIMIT).await
+    pub async fn read(&mut self) -> Result<EventBatch, ClientError> {
+        self.fetch(0, CALL_TIMEOUT).await
     }
 
-    /// The next events, as soon as there are any. Cancelling the wait loses nothing.
+    /// Waits for the next events. Cancel safe.
     ///
     /// # Errors
     /// If the leader refuses, or none was found for a minute.
-    pub async fn next(&mut self) -> Result<SomeEvents, ClientError> {
+    pub async fn next(&mut self) -> Result<EventBatch, ClientError> {
         loop {
-            let read = self.ask(WAIT_MS, FOLLOW_LIMIT).await?;
-            if !read.events.is_empty() || read.missed > 0 {
-                return Ok(read);
+            let batch = self.fetch(LONG_POLL_MS, FOLLOW_TIMEOUT).await?;
+            if !batch.events.is_empty() || batch.missed > 0 {
+                return Ok(batch);
             }
         }
     }
 
-    async fn ask(&mut self, wait_ms: u32, limit: Duration) -> Result<SomeEvents, ClientError> {
+    async fn fetch(&mut self, wait_ms: u32, timeout: Duration) -> Result<EventBatch, ClientError> {
         let request = v1::EventsRequest {
-            after: self.seen,
+            after: self.cursor,
             job_id: self.job_id.clone(),
             most: self.newest.unwrap_or_default(),
-            // What is there already is not to be waited for.
+            // A request for the newest events does not long-poll.
             wait_ms: self.newest.map_or(wait_ms, |_| 0),
             newest: self.newest.is_some(),
             ..Default::default()
         };
-        let ask = |connection| {
+        let call = |connection| {
             let request = request.clone();
             async move { stub(connection).events(request).await }
         };
         let jobs = &self.jobs;
-        let reply = jobs.caller.ask("list the events", limit, ask).await?;
-        Ok(self.take(reply))
+        let reply = jobs.caller.query("list the events", timeout, call).await?;
+        Ok(self.advance(reply))
     }
 
-    /// Takes what is new. A coordinator that was deposed and does not know it may lag behind what was read elsewhere.
-    fn take(&mut self, reply: v1::EventsReply) -> SomeEvents {
-        let before = self.seen;
-        // Who begins with the newest, or the oldest that is kept, has missed nothing.
-        let begins = self.newest.take().is_some() || before == 0;
-        let missed = match begins {
+    /// Advances the cursor and drops events that were already read: a stale leader may lag behind
+    /// the cursor.
+    fn advance(&mut self, reply: v1::EventsReply) -> EventBatch {
+        let old_cursor = self.cursor;
+        // Starting at the newest or the oldest retained events misses nothing.
+        let is_first_read = self.newest.take().is_some() || old_cursor == 0;
+        let missed = match is_first_read {
             true => 0,
-            false => reply.oldest.saturating_sub(before + 1),
+            false => reply.oldest.saturating_sub(old_cursor + 1),
         };
         let mut events = reply.events;
-        events.retain(|event| event.number > before);
+        events.retain(|event| event.number > old_cursor);
         let newest = events.last().map_or(0, |event| event.number);
-        self.seen = before.max(reply.next).max(newest);
-        SomeEvents {
+        self.cursor = old_cursor.max(reply.next).max(newest);
+        EventBatch {
             events,
             missed,
-            // Who moves on by nothing would be asked the same again without end.
-            more: reply.more && self.seen > before,
+            // Without progress, the caller would repeat the same request forever.
+            more: reply.more && self.cursor > old_cursor,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Asks one coordinator after the other until one answers as the leader, or the time is up.
+//! The retry loop behind every call: tries coordinators in the order chosen by `search` until one
+//! responds as the leader or the deadline passes.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,71 +10,71 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Status;
 
 use crate::endpoints::Endpoints;
-use crate::error::{ClientError, Unreachable};
+use crate::error::{ClientError, UnreachableError};
 use crate::random::random_u64;
-use crate::search::{Answer, Search, Step};
+use crate::search::{LeaderSearch, RetryReason, Step};
 
-/// What is asked for.
+/// Describes a request, for errors and logs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
-    /// In words, after "to": "submit the job".
-    pub(crate) what: &'static str,
-    /// Whether something is different once it was carried out.
-    pub(crate) changes: bool,
-    /// Whether nobody sees the answer: then the log says what is in the way while it is tried for.
-    is_unseen: bool,
+    /// A verb phrase, such as "submit the job".
+    pub(crate) description: &'static str,
+    /// Whether the request changes cluster state.
+    pub(crate) mutates: bool,
+    /// No user is waiting for the result, so failures are logged while retrying.
+    is_background: bool,
 }
 
-/// Between two lines of the log about one search.
-const TELL_PERIOD: Duration = Duration::from_secs(60);
+/// The minimum interval between warnings about one search.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
 
-/// An election that takes longer is worth a line.
-const ELECTION: Duration = Duration::from_secs(2);
+/// Elections shorter than this are not logged.
+const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
 impl Operation {
-    pub(crate) const fn reading(what: &'static str) -> Self {
+    pub(crate) const fn query(description: &'static str) -> Self {
         Self {
-            what,
-            changes: false,
-            is_unseen: false,
+            description,
+            mutates: false,
+            is_background: false,
         }
     }
 
-    /// What a program does that nobody waits for.
-    pub(crate) const fn unseen(what: &'static str) -> Self {
+    pub(crate) const fn background(description: &'static str) -> Self {
         Self {
-            is_unseen: true,
-            ..Self::reading(what)
+            is_background: true,
+            ..Self::query(description)
         }
     }
 
-    pub(crate) const fn changing(what: &'static str) -> Self {
+    pub(crate) const fn command(description: &'static str) -> Self {
         Self {
-            what,
-            changes: true,
-            is_unseen: false,
+            description,
+            mutates: true,
+            is_background: false,
         }
     }
 }
 
-/// Why one try at one coordinator did not do.
+/// Why one attempt at one coordinator failed.
 #[derive(Debug)]
-pub(crate) enum Failure {
-    /// It does not lead; `sent` if it did when the request came, which may be carried out by its successor.
+pub(crate) enum AttemptError {
+    /// The coordinator is not the leader. `sent` is set if it still was when the request arrived,
+    /// so that its successor may apply the request.
     Follower {
         leader: Option<CoordinatorAddress>,
         sent: bool,
     },
-    /// Its host says that nobody listens there.
-    Deserted { message: String },
-    /// The connection could not be made, or broke; `sent` if the request may have arrived before.
-    Lost { message: String, sent: bool },
-    /// The answer is no, and would be the same anywhere.
-    Final(ClientError),
+    /// The host refused the connection.
+    NotListening { message: String },
+    /// The connection failed or broke. `sent` is set if the request may have arrived.
+    ConnectionLost { message: String, sent: bool },
+    /// Retrying would not help, at any coordinator.
+    Fatal(ClientError),
 }
 
-impl Failure {
-    pub(crate) fn of(
+impl AttemptError {
+    pub(crate) fn from_status(
         address: &CoordinatorAddress,
         operation: &'static str,
         status: &Status,
@@ -83,173 +84,191 @@ impl Failure {
             return Self::Follower { leader, sent };
         }
         match ClientError::from_status(address, operation, status) {
-            ClientError::Lost { message, .. } => Self::Lost {
+            ClientError::ConnectionLost { message, .. } => Self::ConnectionLost {
                 message,
                 sent: true,
             },
             error @ (ClientError::Unreachable(_)
-            | ClientError::Refused { .. }
+            | ClientError::Rejected { .. }
             | ClientError::Untrusted { .. }
-            | ClientError::Malformed { .. }) => Self::Final(error),
+            | ClientError::Malformed { .. }) => Self::Fatal(error),
         }
     }
 
-    /// What the search has to know of it, and whether the request may have arrived.
+    /// Returns the reason to retry, and whether the request may have arrived.
     ///
     /// # Errors
-    /// The answer that would be the same anywhere.
-    fn into_answer(self) -> Result<(Answer, bool), ClientError> {
+    /// If the failure is fatal.
+    fn into_retry_reason(self) -> Result<(RetryReason, bool), ClientError> {
         Ok(match self {
-            Self::Final(error) => return Err(error),
-            Self::Follower { leader, sent } => (Answer::Follower { leader }, sent),
-            Self::Deserted { message } => (Answer::Deserted { message }, false),
-            Self::Lost { message, sent } => (Answer::Lost { message }, sent),
+            Self::Fatal(error) => return Err(error),
+            Self::Follower { leader, sent } => (RetryReason::Follower { leader }, sent),
+            Self::NotListening { message } => (RetryReason::NotListening { message }, false),
+            Self::ConnectionLost { message, sent } => {
+                (RetryReason::ConnectionLost { message }, sent)
+            }
         })
     }
 }
 
-/// Runs `attempt` at one coordinator after the other until it succeeds at one, which is then known as the leader, or fails
-/// for good; at most for `limit`.
-pub(crate) async fn find<T, Attempt>(
+/// Runs `attempt` against each coordinator in turn until it succeeds, fails fatally or `timeout`
+/// expires. The coordinator at which it succeeds is recorded as the leader.
+pub(crate) async fn try_until_leader<T, Attempt>(
     endpoints: &Endpoints,
     operation: Operation,
-    limit: Duration,
+    timeout: Duration,
     attempt: impl Fn(CoordinatorAddress) -> Attempt,
 ) -> Result<(CoordinatorAddress, T), ClientError>
 where
-    Attempt: Future<Output = Result<T, Failure>>,
+    Attempt: Future<Output = Result<T, AttemptError>>,
 {
-    let mut telling = Telling::from_now();
-    let deadline = telling.began + limit;
-    let mut search = Search::new(&endpoints.in_turn(), endpoints.leader());
+    let mut logger = RetryLogger::new();
+    let deadline = logger.started + timeout;
+    let mut search = LeaderSearch::new(&endpoints.in_try_order(), endpoints.leader());
     let mut sent_any = false;
     loop {
         match search.next(random_u64()) {
-            Step::Ask { address, patience } => {
-                let patience = patience.map(|time| time * endpoints.slowdown());
-                let until = patience.map_or(deadline, |time| deadline.min(Instant::now() + time));
-                let (answer, sent) = match timeout_at(until, attempt(address.clone())).await {
-                    Ok(Ok(done)) => {
-                        endpoints.remember(&address);
-                        return Ok((address, done));
-                    }
-                    Ok(Err(failure)) => match failure.into_answer() {
-                        Ok(answered) => answered,
-                        Err(error) => {
-                            endpoints.meet();
-                            let is_repeated = operation.changes && sent_any;
-                            return Err(match is_repeated {
-                                true => error.after_a_lost_try(),
-                                false => error,
-                            });
+            Step::Try {
+                address,
+                timeout: attempt_timeout,
+            } => {
+                let attempt_timeout = attempt_timeout.map(|time| time * endpoints.slowdown());
+                let attempt_deadline =
+                    attempt_timeout.map_or(deadline, |time| deadline.min(Instant::now() + time));
+                let (retry_reason, sent) =
+                    match timeout_at(attempt_deadline, attempt(address.clone())).await {
+                        Ok(Ok(response)) => {
+                            endpoints.set_leader(&address);
+                            return Ok((address, response));
                         }
-                    },
-                    Err(_) => (Answer::Silence, true),
-                };
-                let answer = through_forwarded_port(endpoints, &address, answer);
-                tracing::debug!(%address, ?answer, operation = operation.what, "asked in vain");
-                remember(endpoints, &address, &answer);
-                search.answered(&address, answer);
+                        Ok(Err(attempt_error)) => match attempt_error.into_retry_reason() {
+                            Ok(retry) => retry,
+                            Err(error) => {
+                                endpoints.mark_responded();
+                                let may_have_run = operation.mutates && sent_any;
+                                return Err(match may_have_run {
+                                    true => error.after_lost_attempt(),
+                                    false => error,
+                                });
+                            }
+                        },
+                        Err(_) => (RetryReason::TimedOut, true),
+                    };
+                let retry_reason = detect_forwarded_port(endpoints, &address, retry_reason);
+                tracing::debug!(%address, answer = ?retry_reason, operation = operation.description, "asked in vain");
+                record_failure(endpoints, &address, &retry_reason);
+                search.on_failure(&address, retry_reason);
                 sent_any |= sent;
                 if Instant::now() >= deadline {
                     break;
                 }
             }
             Step::Wait(wait) => {
-                if operation.is_unseen {
-                    telling.of_vain_round(&search, endpoints, operation);
+                if operation.is_background {
+                    logger.on_failed_round(&search, endpoints, operation);
                 }
-                let next = Instant::now() + wait;
-                if is_deserted(&search, endpoints) || next >= deadline {
+                let next_round = Instant::now() + wait;
+                if should_fail_fast(&search, endpoints) || next_round >= deadline {
                     break;
                 }
-                sleep_until(next).await;
+                sleep_until(next_round).await;
             }
         }
     }
-    let why = unreachable(search, endpoints, operation, limit, sent_any);
-    Err(ClientError::Unreachable(Box::new(why)))
+    let details = unreachable_error(search, endpoints, operation, timeout, sent_any);
+    Err(ClientError::Unreachable(Box::new(details)))
 }
 
-/// A follower on loopback whose leader is not is probably behind a forwarded port. It is then asked
-/// again at once, to pass the call on, so that nobody waits for an address that drops packets.
-fn through_forwarded_port(
+/// A follower on loopback that redirects to a non-loopback leader is probably behind a forwarded
+/// port. In that case this turns forwarding on and drops the redirect, to avoid waiting on an
+/// address that drops packets.
+fn detect_forwarded_port(
     endpoints: &Endpoints,
     address: &CoordinatorAddress,
-    answer: Answer,
-) -> Answer {
-    if let Answer::Follower {
+    reason: RetryReason,
+) -> RetryReason {
+    if let RetryReason::Follower {
         leader: Some(leader),
-    } = &answer
+    } = &reason
         && address.is_loopback()
         && !leader.is_loopback()
         && !endpoints.is_forwarding()
     {
-        endpoints.doubt(leader);
+        endpoints.forward_if_unlisted(leader);
         if endpoints.is_forwarding() {
-            return Answer::Follower { leader: None };
+            return RetryReason::Follower { leader: None };
         }
     }
-    answer
+    reason
 }
 
-/// Whether no coordinator is there, and none is expected.
-fn is_deserted(search: &Search, endpoints: &Endpoints) -> bool {
-    search.is_deserted() && !endpoints.may_start()
+/// Whether no coordinator is listening and none is expected to start.
+fn should_fail_fast(search: &LeaderSearch, endpoints: &Endpoints) -> bool {
+    search.none_listening() && !endpoints.should_await_startup()
 }
 
-/// What the log says of a search while it goes on: at once, and then now and then.
-struct Telling {
-    began: Instant,
-    next: Instant,
+/// Logs rate-limited warnings while a background search keeps failing.
+struct RetryLogger {
+    started: Instant,
+    next_log_at: Instant,
 }
 
-impl Telling {
-    fn from_now() -> Self {
-        let began = Instant::now();
-        Self { began, next: began }
+impl RetryLogger {
+    fn new() -> Self {
+        let started = Instant::now();
+        Self {
+            started,
+            next_log_at: started,
+        }
     }
 
-    fn of_vain_round(&mut self, search: &Search, endpoints: &Endpoints, operation: Operation) {
+    fn on_failed_round(
+        &mut self,
+        search: &LeaderSearch,
+        endpoints: &Endpoints,
+        operation: Operation,
+    ) {
         let now = Instant::now();
-        let patience = match search.has_follower() {
-            true => ELECTION,
+        let grace = match search.has_follower() {
+            true => ELECTION_GRACE,
             false => Duration::ZERO,
         };
-        if now >= self.next + patience {
-            let tried = now - self.began;
-            let why = unreachable(search.clone(), endpoints, operation, tried, false);
-            tracing::warn!("{why}; goes on trying");
-            self.next = now + TELL_PERIOD;
+        if now >= self.next_log_at + grace {
+            let elapsed = now - self.started;
+            let details = unreachable_error(search.clone(), endpoints, operation, elapsed, false);
+            tracing::warn!("{details}; goes on trying");
+            self.next_log_at = now + LOG_PERIOD;
         }
     }
 }
 
-fn unreachable(
-    search: Search,
+fn unreachable_error(
+    search: LeaderSearch,
     endpoints: &Endpoints,
     operation: Operation,
-    limit: Duration,
+    timeout: Duration,
     sent_any: bool,
-) -> Unreachable {
-    Unreachable {
+) -> UnreachableError {
+    UnreachableError {
         endpoints: endpoints.to_string(),
-        operation: operation.what,
-        limit,
+        operation: operation.description,
+        timeout,
         is_leaderless: search.has_follower(),
-        is_deserted: is_deserted(&search, endpoints),
-        may_have_run: operation.changes && sent_any,
-        answers: search.into_answers(),
+        none_listening: should_fail_fast(&search, endpoints),
+        may_have_run: operation.mutates && sent_any,
+        failures: search.into_failures(),
     }
 }
 
-/// What others who search are spared.
-fn remember(endpoints: &Endpoints, address: &CoordinatorAddress, answer: &Answer) {
-    match answer {
-        Answer::Follower { .. } => {
-            endpoints.meet();
-            endpoints.forget(address);
+/// Updates the shared endpoint state, so that other searches avoid this coordinator.
+fn record_failure(endpoints: &Endpoints, address: &CoordinatorAddress, reason: &RetryReason) {
+    match reason {
+        RetryReason::Follower { .. } => {
+            endpoints.mark_responded();
+            endpoints.clear_leader(address);
         }
-        Answer::Deserted { .. } | Answer::Lost { .. } | Answer::Silence => endpoints.lost(address),
+        RetryReason::NotListening { .. }
+        | RetryReason::ConnectionLost { .. }
+        | RetryReason::TimedOut => endpoints.mark_unreachable(address),
     }
 }

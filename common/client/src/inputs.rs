@@ -1,4 +1,5 @@
-//! Calls to the input store of a node, by other agents and by `convoy submit`.
+//! Client for a node's store of job inputs (networks, starting weights and data). Used by other
+//! agents and by `convoy submit`.
 
 mod error;
 mod streams;
@@ -28,15 +29,18 @@ use crate::endpoints::Endpoints;
 use crate::relay;
 
 pub use error::TransferError;
-pub use streams::{WINDOW_BYTES, batches, collect, on_thread, parts, receive, wanted_files};
+pub use streams::{
+    WINDOW_BYTES, collect_chunks, receive, run_on_thread, stream_batches, stream_chunks,
+    wanted_to_proto,
+};
 
-/// For a connection, and for an answer that needs no work.
+/// For connecting, and for calls that return immediately.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After this, a way through a coordinator is tried beside the direct one.
-const HEAD_START: Duration = Duration::from_millis(300);
+/// After this delay, a tunnel through a coordinator is raced against the direct connection.
+const TUNNEL_DELAY: Duration = Duration::from_millis(300);
 /// Long, because a ping queues behind the data on a slow uplink.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// For a transfer in which nothing moves.
+/// A transfer fails after this long without progress.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node may have to evict a million files first, or wait for another transfer that does.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,10 +53,10 @@ pub struct RemoteStore {
 }
 
 impl RemoteStore {
-    /// Connects to the agent itself, with the credentials of `endpoints` and through their relay, if any.
+    /// Connects directly to the agent, using the credentials and the relay (if any) of `endpoints`.
     ///
     /// # Errors
-    /// If it can't be reached, or is that of another node.
+    /// If the agent can't be reached or belongs to another node.
     pub async fn connect(
         source: &InputSource,
         endpoints: &Endpoints,
@@ -61,7 +65,7 @@ impl RemoteStore {
             None => Opener::tcp(),
             Some((relay, node)) => relay::opener(relay, RelayRequest::Worker(node)),
         };
-        Self::greet(
+        Self::connect_and_verify(
             source,
             endpoint(&source.address)?,
             endpoints.credentials(),
@@ -70,11 +74,11 @@ impl RemoteStore {
         .await
     }
 
-    /// Connects to the agent, or through a coordinator where that fails or takes long.
+    /// Connects directly to the agent, or tunnels through a coordinator if that fails or is slow.
     ///
     /// # Errors
     /// If neither works.
-    pub async fn connect_any_way(
+    pub async fn connect_or_tunnel(
         source: &InputSource,
         caller: &Caller,
         credentials: &Credentials,
@@ -84,20 +88,20 @@ impl RemoteStore {
             let endpoint = endpoint
                 .clone()
                 .connect_timeout(tunnel::OPEN_TIMEOUT + CONNECT_TIMEOUT);
-            Self::greet(
+            Self::connect_and_verify(
                 source,
                 endpoint,
                 credentials,
                 tunnel::opener(&source.node, caller),
             )
         };
-        let mut direct = Box::pin(Self::greet(
+        let mut direct = Box::pin(Self::connect_and_verify(
             source,
             endpoint.clone(),
             credentials,
             Opener::tcp(),
         ));
-        match timeout(HEAD_START, &mut direct).await {
+        match timeout(TUNNEL_DELAY, &mut direct).await {
             Ok(Ok(store)) => Ok(store),
             Ok(Err(_)) => tunnelled().await,
             Err(_) => match select(direct, Box::pin(tunnelled())).await {
@@ -108,8 +112,9 @@ impl RemoteStore {
         }
     }
 
-    /// An address such as 127.0.0.1 may mean another node here than in the cluster.
-    async fn greet(
+    /// Checks the node id, because an address such as 127.0.0.1 may reach a different node from
+    /// here than inside the cluster.
+    async fn connect_and_verify(
         source: &InputSource,
         endpoint: Endpoint,
         credentials: &Credentials,
@@ -119,51 +124,50 @@ impl RemoteStore {
             .connect(&endpoint, Target::Node, opener)
             .await
             .map_err(|error| {
-                let (address, why) = (&source.address, with_sources(&error));
-                TransferError::Unreachable(format!("{address} can't be reached: {why}"))
+                let (address, reason) = (&source.address, with_sources(&error));
+                TransferError::Unreachable(format!("{address} can't be reached: {reason}"))
             })?;
         let store = Self {
             source: source.clone(),
             stub: InputsClient::new(connection),
         };
-        let other = store.look(Digest([0; 32])).await?.node_id;
-        match other == source.node.as_str() {
+        let actual_node = store.lookup(Digest([0; 32])).await?.node_id;
+        match actual_node == source.node.as_str() {
             true => Ok(store),
             false => Err(TransferError::Unreachable(format!(
-                "node {other:?} answers at {}",
+                "node {actual_node:?} answers at {}",
                 source.address
             ))),
         }
     }
 
-    /// Whose store it is.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         &self.source.node
     }
 
-    /// How other nodes reach it.
+    /// The node's id and the address at which other nodes reach it.
     #[must_use]
     pub fn source(&self) -> &InputSource {
         &self.source
     }
 
-    /// How much of an input it has.
+    /// Queries how much of an input the node has.
     ///
     /// # Errors
-    /// If it does not answer.
-    pub async fn look(&self, id: Digest) -> Result<v1::LookReply, TransferError> {
-        within(
+    /// If the node does not respond.
+    pub async fn lookup(&self, id: Digest) -> Result<v1::LookReply, TransferError> {
+        call_with_timeout(
             CONNECT_TIMEOUT * 2,
-            self.stub.clone().look(look_request(id)),
+            self.stub.clone().look(lookup_request(id)),
         )
         .await
     }
 
-    /// Whether the node has what a spec names.
+    /// Queries whether the node has the files that a spec refers to.
     ///
     /// # Errors
-    /// If it does not answer within `limit`.
+    /// If the node does not respond within `limit`.
     pub async fn find(
         &self,
         spec_json: &str,
@@ -171,18 +175,19 @@ impl RemoteStore {
         limit: Duration,
     ) -> Result<v1::FindReply, TransferError> {
         let (spec_json, kind) = (spec_json.to_owned(), wire::kind(kind));
-        within(
+        call_with_timeout(
             limit,
             self.stub.clone().find(v1::FindRequest { spec_json, kind }),
         )
         .await
     }
 
-    /// Has the node list what a spec names there. `sources` hold the spec's network.
+    /// Has the node list the files that a spec refers to, and returns the input's id. `sources`
+    /// hold the spec's network.
     ///
     /// # Errors
-    /// If the node can't use it, or makes no progress.
-    pub async fn survey(
+    /// If the node can't use the files, or stalls.
+    pub async fn scan(
         &self,
         spec_json: &str,
         kind: InputKind,
@@ -194,14 +199,14 @@ impl RemoteStore {
             kind: wire::kind(kind),
             sources: wire::sources(sources),
         };
-        let work = within(STALL_TIMEOUT, self.stub.clone().survey(request)).await?;
-        self.follow(work, progress).await
+        let updates = call_with_timeout(STALL_TIMEOUT, self.stub.clone().survey(request)).await?;
+        self.follow_progress(updates, progress).await
     }
 
     /// Has the node fetch an input from `sources`.
     ///
     /// # Errors
-    /// If it can't, or makes no progress.
+    /// If the fetch fails or stalls.
     pub async fn fetch(
         &self,
         id: Digest,
@@ -210,8 +215,9 @@ impl RemoteStore {
     ) -> Result<(), TransferError> {
         let (id, sources) = (id.0.to_vec(), wire::sources(sources));
         let mut stub = self.stub.clone();
-        let work = within(STALL_TIMEOUT, stub.fetch(v1::FetchRequest { id, sources })).await?;
-        self.follow(work, progress).await.map(drop)
+        let updates =
+            call_with_timeout(STALL_TIMEOUT, stub.fetch(v1::FetchRequest { id, sources })).await?;
+        self.follow_progress(updates, progress).await.map(drop)
     }
 
     /// The file list of an input.
@@ -223,116 +229,126 @@ impl RemoteStore {
         id: Digest,
         progress: &Progress,
     ) -> Result<FileList, TransferError> {
-        let parts = within(STALL_TIMEOUT, self.stub.clone().read_list(look_request(id))).await?;
-        let bytes = collect(parts, progress).await?;
-        match on_thread(|| FileList::parse(bytes)).await {
+        let parts = call_with_timeout(
+            STALL_TIMEOUT,
+            self.stub.clone().read_list(lookup_request(id)),
+        )
+        .await?;
+        let bytes = collect_chunks(parts, progress).await?;
+        match run_on_thread(|| FileList::parse(bytes)).await {
             Ok(list) if list.id() == id => Ok(list),
-            Ok(_) | Err(_) => Err(TransferError::Refused("it sent another list".to_owned())),
+            Ok(_) | Err(_) => Err(TransferError::Rejected("it sent another list".to_owned())),
         }
     }
 
-    /// What [`Stamps::extend`](convoy_inputs::Stamps::extend) takes; nothing if it can't be had.
+    /// Downloads the node's cached file hashes, for
+    /// [`Stamps::extend`](convoy_inputs::Stamps::extend). Empty on any error.
     pub async fn read_stamps(&self, key: Digest, progress: &Progress) -> Vec<u8> {
-        let parts = within(
+        let parts = call_with_timeout(
             STALL_TIMEOUT,
-            self.stub.clone().read_stamps(look_request(key)),
+            self.stub.clone().read_stamps(lookup_request(key)),
         )
         .await;
         match parts {
-            Ok(parts) => collect(parts, progress).await.unwrap_or_default(),
+            Ok(parts) => collect_chunks(parts, progress).await.unwrap_or_default(),
             Err(_) => Vec::new(),
         }
     }
 
-    /// Has the node make room for an input. Returns what it lacks of that.
+    /// Has the node reserve space for an input. Returns the files that it lacks.
     ///
     /// # Errors
-    /// If it has too little room.
+    /// If the node has too little free space.
     pub async fn reserve(&self, files: &Arc<PinnedFiles>) -> Result<Wanted, TransferError> {
-        let list = parts(Arc::clone(files), |files| files.list().as_bytes());
-        let wanted = within(RESERVE_TIMEOUT, self.stub.clone().reserve(list)).await?;
+        let list = stream_chunks(Arc::clone(files), |files| files.list().as_bytes());
+        let wanted = call_with_timeout(RESERVE_TIMEOUT, self.stub.clone().reserve(list)).await?;
         Ok(Wanted::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
     /// Sends the `wanted` files. Returns what the node still lacks.
     ///
     /// # Errors
-    /// If the transfer breaks off; what has arrived stays.
+    /// If the transfer is interrupted. Data already received is kept.
     pub async fn write(
         &self,
         files: &Arc<PinnedFiles>,
-        wanted: Wanted,
+        missing_files: Wanted,
         progress: &Arc<Progress>,
     ) -> Result<Wanted, TransferError> {
         let first = v1::FileBatch {
             id: files.list().id().0.to_vec(),
             ..Default::default()
         };
-        let sent = Arc::clone(progress);
-        let rest = batches(Arc::clone(files), wanted).map(move |batch| {
-            let _ = sent.advance(batch.data.len() as u64);
+        let send_progress = Arc::clone(progress);
+        let rest = stream_batches(Arc::clone(files), missing_files).map(move |batch| {
+            let _ = send_progress.advance(batch.data.len() as u64);
             batch
         });
         let mut stub = self.stub.clone();
         let written = stub.write(tokio_stream::once(first).chain(rest));
-        let wanted = tokio::select! {
-            wanted = written => wanted?.into_inner(),
-            () = stalled(progress) => return Err(stall()),
+        let missing_files = tokio::select! {
+            missing_files = written => missing_files?.into_inner(),
+            () = wait_for_stall(progress) => return Err(stall_error()),
         };
-        Ok(Wanted::from_bitmap(&wanted.bitmap, &wanted.offsets))
+        Ok(Wanted::from_bitmap(
+            &missing_files.bitmap,
+            &missing_files.offsets,
+        ))
     }
 
-    /// Brings those of the `wanted` files into `claim` that the node has.
+    /// Downloads the `wanted` files into `claim`, skipping any that the node lacks.
     ///
     /// # Errors
-    /// If the transfer breaks off; what has arrived stays.
+    /// If the transfer is interrupted. Data already received is kept.
     pub async fn read(
         &self,
         claim: &Arc<Claim>,
         files: &Arc<PinnedFiles>,
-        wanted: Wanted,
+        missing_files: Wanted,
         progress: &Arc<Progress>,
     ) -> Result<(), TransferError> {
-        let request = wanted_files(claim.id(), &wanted);
-        let batches = within(STALL_TIMEOUT, self.stub.clone().read(request)).await?;
-        receive(batches, claim, files, wanted, progress).await
+        let request = wanted_to_proto(claim.id(), &missing_files);
+        let batches = call_with_timeout(STALL_TIMEOUT, self.stub.clone().read(request)).await?;
+        receive(batches, claim, files, missing_files, progress).await
     }
 
-    /// Shows work on the node as `progress`, until it names its input.
-    async fn follow(
+    /// Mirrors the node's updates into `progress` until the node reports the finished input's id.
+    async fn follow_progress(
         &self,
-        mut work: Streaming<v1::InputWork>,
+        mut updates: Streaming<v1::InputWork>,
         progress: &Progress,
     ) -> Result<Digest, TransferError> {
-        let followed = async {
-            let mut moves = 0;
-            while let Some(state) = work.message().await? {
+        let completion = async {
+            let mut ticks = 0;
+            while let Some(state) = updates.message().await? {
                 if let Ok(id) = wire::parse_digest(&state.id) {
                     return Ok(id);
                 }
-                let what = format!("waiting for node {}, which is {}", self.node(), state.stage);
-                progress.mirror(&what, state.done_bytes, state.total_bytes);
-                if std::mem::replace(&mut moves, state.moves) != moves {
+                let description =
+                    format!("waiting for node {}, which is {}", self.node(), state.stage);
+                progress.mirror(&description, state.done_bytes, state.total_bytes);
+                if std::mem::replace(&mut ticks, state.moves) != ticks {
                     progress.advance(0)?;
                 }
             }
             Err(TransferError::Unreachable("its agent has ended".to_owned()))
         };
         tokio::select! {
-            id = followed => id,
-            () = stalled(progress) => Err(stall()),
+            id = completion => id,
+            () = wait_for_stall(progress) => Err(stall_error()),
         }
     }
 }
 
 fn endpoint(address: &str) -> Result<Endpoint, TransferError> {
-    let wrong = || {
-        TransferError::Refused(format!(
+    let invalid_address = || {
+        TransferError::Rejected(format!(
             "{address:?} is no address of an agent: is its copy_port in use?"
         ))
     };
-    let address: std::net::SocketAddr = address.parse().map_err(|_| wrong())?;
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())?;
+    let address: std::net::SocketAddr = address.parse().map_err(|_| invalid_address())?;
+    let endpoint =
+        Endpoint::from_shared(format!("http://{address}")).map_err(|_| invalid_address())?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .initial_stream_window_size(WINDOW_BYTES)
@@ -341,29 +357,33 @@ fn endpoint(address: &str) -> Result<Endpoint, TransferError> {
         .keep_alive_timeout(PING_TIMEOUT))
 }
 
-fn look_request(id: Digest) -> v1::LookRequest {
+fn lookup_request(id: Digest) -> v1::LookRequest {
     v1::LookRequest { id: id.0.to_vec() }
 }
 
-async fn within<T>(
+async fn call_with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, TransferError> {
-    let silent = |_| TransferError::Unreachable(format!("no answer within {} s", limit.as_secs()));
-    Ok(timeout(limit, call).await.map_err(silent)??.into_inner())
+    let timeout_error =
+        |_| TransferError::Unreachable(format!("no answer within {} s", limit.as_secs()));
+    Ok(timeout(limit, call)
+        .await
+        .map_err(timeout_error)??
+        .into_inner())
 }
 
-/// Ends when `progress` has not moved for [`STALL_TIMEOUT`].
-async fn stalled(progress: &Progress) {
+/// Returns once `progress` has not advanced for [`STALL_TIMEOUT`].
+async fn wait_for_stall(progress: &Progress) {
     loop {
-        let moves = progress.moves();
+        let ticks = progress.moves();
         sleep(STALL_TIMEOUT).await;
-        if progress.moves() == moves {
+        if progress.moves() == ticks {
             return;
         }
     }
 }
 
-fn stall() -> TransferError {
+fn stall_error() -> TransferError {
     TransferError::Unreachable(format!("nothing moved for {} s", STALL_TIMEOUT.as_secs()))
 }

@@ -1,4 +1,4 @@
-//! Calls of the command line about jobs and nodes.
+//! Client for the coordinators' `Jobs` service, with which the CLI manages jobs and nodes.
 
 use std::time::Duration;
 
@@ -16,27 +16,26 @@ use crate::error::ClientError;
 use crate::watch::JobWatch;
 
 /// A call answered by a healthy leader takes milliseconds; this leaves time for a leader change.
-pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Calls about jobs, to whoever leads. Each is tried again when the leader is gone; a submission or cancellation repeated so
-/// runs once. Clones are one client.
+/// Calls go to the current leader and are retried on failover. A retried submission or cancellation
+/// runs only once. Clones share one client id.
 #[derive(Clone, Debug)]
 pub struct JobsClient {
     pub(crate) caller: Caller,
 }
 
 impl JobsClient {
-    /// Connects; tries again while nobody answers.
+    /// Connects to any coordinator, retrying until one responds.
     ///
     /// # Errors
-    /// If nobody answers within `limit`.
-    pub async fn connect(endpoints: &Endpoints, limit: Duration) -> Result<Self, ClientError> {
-        Caller::connect(endpoints, limit).await.map(Self::of)
+    /// If none responds within `timeout`.
+    pub async fn connect(endpoints: &Endpoints, timeout: Duration) -> Result<Self, ClientError> {
+        Caller::connect(endpoints, timeout).await.map(Self::new)
     }
 
-    /// Calls by `caller`.
     #[must_use]
-    pub fn of(caller: Caller) -> Self {
+    pub fn new(caller: Caller) -> Self {
         Self { caller }
     }
 
@@ -46,20 +45,21 @@ impl JobsClient {
         &self.caller
     }
 
-    /// Submits a job to run on exactly `workers` workers. `spec_json` is the checked spec; its relative paths
-    /// start from the work folders of the nodes that run it.
+    /// Submits a job to run on exactly `workers` workers. `spec_json` is the validated spec; its
+    /// relative paths are resolved against each node's work folder.
     ///
     /// # Errors
-    /// If the leader refuses the job, with its reason, or can't be found.
+    /// If the leader rejects the job or can't be found.
     pub async fn submit(&self, spec_json: String, workers: u32) -> Result<JobId, ClientError> {
         self.submit_with(spec_json, workers, &JobRequest::default())
             .await
     }
 
-    /// The same with a range of workers up to `workers`, a priority or required labels.
+    /// Submits a job with scheduling options: a range of workers up to `workers`, a priority or
+    /// required labels.
     ///
     /// # Errors
-    /// As [`JobsClient::submit`], and if the leader is of a release that would ignore them.
+    /// As [`JobsClient::submit`], and if the leader is too old to support the options.
     pub async fn submit_with(
         &self,
         spec_json: String,
@@ -67,6 +67,7 @@ impl JobsClient {
         request: &JobRequest,
     ) -> Result<JobId, ClientError> {
         if !request.is_default() {
+            // Fails on older leaders, which would silently ignore the options.
             self.usage().await?;
         }
         let submit = |connection, origin: Origin| {
@@ -81,15 +82,15 @@ impl JobsClient {
         };
         let (address, reply) = self
             .caller
-            .command_at("submit the job", CALL_LIMIT, submit)
+            .command_with_address("submit the job", CALL_TIMEOUT, submit)
             .await?;
         parse_job_id(&reply.job_id).map_err(|error| ClientError::Malformed {
             address,
-            what: error.to_string(),
+            description: error.to_string(),
         })
     }
 
-    /// Cancels a job; one that has ended stays as it is.
+    /// Cancels a job. Has no effect on a job that has ended.
     ///
     /// # Errors
     /// If there is no such job, or the leader can't be found.
@@ -104,7 +105,7 @@ impl JobsClient {
             async move { stub(connection).cancel(request).await }
         };
         self.caller
-            .command("cancel the job", CALL_LIMIT, cancel)
+            .command("cancel the job", CALL_TIMEOUT, cancel)
             .await?;
         Ok(())
     }
@@ -112,7 +113,7 @@ impl JobsClient {
     /// Pauses a job: its workers save its state and leave.
     ///
     /// # Errors
-    /// If there is no such job, it is over, or the leader can't be found.
+    /// If the job is unknown or has ended, or the leader can't be found.
     pub async fn pause(&self, job: &JobId, reason: &str) -> Result<(), ClientError> {
         let pause = |connection, origin: Origin| {
             let request = v1::PauseRequest {
@@ -124,11 +125,12 @@ impl JobsClient {
             async move { stub(connection).pause(request).await }
         };
         let caller = &self.caller;
-        caller.command("pause the job", CALL_LIMIT, pause).await?;
+        caller.command("pause the job", CALL_TIMEOUT, pause).await?;
         Ok(())
     }
 
-    /// Continues a job that was paused or cancelled, or failed; `from_start` from its first step, where nobody trains it.
+    /// Resumes a paused, cancelled or failed job. With `from_start`, a job that no worker is
+    /// training restarts from its first step.
     ///
     /// # Errors
     /// If there is no such job, it is finished, or the leader can't be found.
@@ -143,14 +145,16 @@ impl JobsClient {
             async move { stub(connection).resume(request).await }
         };
         let caller = &self.caller;
-        caller.command("resume the job", CALL_LIMIT, resume).await?;
+        caller
+            .command("resume the job", CALL_TIMEOUT, resume)
+            .await?;
         Ok(())
     }
 
-    /// Notes something about a job, in the place of what was noted under this key; without a value, takes the note away.
+    /// Sets the job's annotation `key`, or removes it if `value` is `None`.
     ///
     /// # Errors
-    /// If the leader refuses, as for a job that it does not know or a note that is too long, or can't be found.
+    /// If the leader rejects the request (unknown job, value too long) or can't be found.
     pub async fn annotate(
         &self,
         job: &JobId,
@@ -168,12 +172,12 @@ impl JobsClient {
             async move { stub(connection).annotate(request).await }
         };
         self.caller
-            .command("annotate the job", CALL_LIMIT, annotate)
+            .command("annotate the job", CALL_TIMEOUT, annotate)
             .await?;
         Ok(())
     }
 
-    /// The job as it is now.
+    /// Returns the job's current state.
     ///
     /// # Errors
     /// If there is no such job, or the leader can't be found.
@@ -187,11 +191,11 @@ impl JobsClient {
             }
         };
         self.caller
-            .ask("describe the job", CALL_LIMIT, describe)
+            .query("describe the job", CALL_TIMEOUT, describe)
             .await
     }
 
-    /// What an audit of the job looks at.
+    /// Returns the job's ledger, which `convoy audit` checks.
     ///
     /// # Errors
     /// If there is no such job, or the leader can't be found.
@@ -201,11 +205,11 @@ impl JobsClient {
             async move { stub(connection).ledger(v1::LedgerRequest { job_id }).await }
         };
         self.caller
-            .ask("read the job's ledger", CALL_LIMIT, ledger)
+            .query("read the job's ledger", CALL_TIMEOUT, ledger)
             .await
     }
 
-    /// All jobs in the order of their submission, or only those that are not over.
+    /// Lists jobs in submission order. `open_only` omits jobs that have ended.
     ///
     /// # Errors
     /// If the leader can't be found.
@@ -217,8 +221,11 @@ impl JobsClient {
                 after_number: jobs.last().map_or(0, |last| last.number),
             };
             let list = |connection| async move { stub(connection).list_jobs(request).await };
-            let page = self.caller.ask("list the jobs", CALL_LIMIT, list).await?;
-            // An empty page that promises more would be asked for again without end.
+            let page = self
+                .caller
+                .query("list the jobs", CALL_TIMEOUT, list)
+                .await?;
+            // Stop at an empty page, or the same request would be repeated forever.
             let more = page.more && !page.jobs.is_empty();
             jobs.extend(page.jobs);
             if !more {
@@ -228,7 +235,7 @@ impl JobsClient {
         Ok(jobs)
     }
 
-    /// All nodes by their ids.
+    /// Lists all nodes, sorted by id.
     ///
     /// # Errors
     /// If the leader can't be found.
@@ -243,7 +250,10 @@ impl JobsClient {
                 let request = request.clone();
                 async move { stub(connection).list_nodes(request).await }
             };
-            let page = self.caller.ask("list the nodes", CALL_LIMIT, list).await?;
+            let page = self
+                .caller
+                .query("list the nodes", CALL_TIMEOUT, list)
+                .await?;
             let more = page.more && !page.nodes.is_empty();
             nodes.extend(page.nodes);
             if !more {
@@ -253,7 +263,8 @@ impl JobsClient {
         Ok(nodes)
     }
 
-    /// Lets all workers leave a node, which takes no others; without a reason, it takes workers again.
+    /// Drains a node: its workers leave and it gets no new ones. A `reason` of `None` ends the
+    /// drain.
     ///
     /// # Errors
     /// If there is no such node, or the leader can't be found.
@@ -268,12 +279,12 @@ impl JobsClient {
             async move { stub(connection).drain_node(request).await }
         };
         self.caller
-            .command("drain the node", CALL_LIMIT, drain)
+            .command("drain the node", CALL_TIMEOUT, drain)
             .await?;
         Ok(())
     }
 
-    /// What was submitted.
+    /// Returns the submitted spec.
     ///
     /// # Errors
     /// If there is no such job, or the leader can't be found.
@@ -287,20 +298,20 @@ impl JobsClient {
             }
         };
         self.caller
-            .ask("show the job's spec", CALL_LIMIT, spec)
+            .query("show the job's spec", CALL_TIMEOUT, spec)
             .await
     }
 
-    /// The job as it is now, and again after each change; goes on at the new leader when there is another.
+    /// Streams the job's current state and later changes, across leader changes.
     ///
     /// # Errors
     /// If there is no such job, or the leader can't be found.
     pub async fn watch(&self, job: &JobId) -> Result<JobWatch, ClientError> {
-        JobWatch::begin(self.caller.clone(), job, CALL_LIMIT).await
+        JobWatch::start(self.caller.clone(), job, CALL_TIMEOUT).await
     }
 }
 
-/// Pages of a list that are read: a coordinator that shows more has no end.
+/// Bounds pagination, in case a coordinator never reports the last page.
 const MAX_PAGES: u32 = 1_000;
 
 pub(crate) fn stub(connection: Connection) -> Stub<Connection> {

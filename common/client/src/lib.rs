@@ -1,16 +1,17 @@
-//! The client of the coordinators used by the command line, agent and worker: finds the leader, calls it, keeps a session.
+//! The coordinator client used by the CLI, agents and workers: finds the leader, calls it and keeps
+//! sessions open.
 //!
-//! [`Endpoints`] is any list of coordinators. [`Caller`] calls whoever leads, [`Session`] is one session, [`Link`] one that
-//! is opened again, at the new leader if there is another. How the leader is searched for is in `search`, purely.
+//! [`Endpoints`] lists the coordinators. [`Caller`] calls the current leader. [`Session`] is one
+//! bidirectional stream, and [`Link`] reopens sessions when they break, following leader changes.
+//! The I/O-free logic of the leader search is in `search`.
 //!
-//! **Boundary:** speaks the wire protocol and knows nothing of what the messages mean.
+//! **Boundary:** speaks the wire protocol without interpreting the messages.
 //!
-//! **Invariant:** a call that changes something runs once, however often it is tried: it carries the number of its client
-//! and its own, and a client has one of them under way at a time.
+//! **Invariant:** a command runs only once, however often it is retried: it carries a client id and
+//! a sequence number, and each client has at most one command in flight.
 
 mod accounts;
 pub mod agents;
-mod answers;
 mod backoff;
 mod backups;
 mod caller;
@@ -20,6 +21,7 @@ mod coordinators;
 mod endpoints;
 mod error;
 mod events;
+mod failures;
 mod find;
 pub mod inputs;
 mod jobs;
@@ -42,7 +44,6 @@ mod watch;
 mod tests;
 
 pub use accounts::{AccountsClient, Whoami};
-pub use answers::EndpointAnswers;
 pub use backups::BackupDownload;
 pub use caller::{Caller, Origin};
 pub use chaos::ChaosClient;
@@ -51,12 +52,13 @@ pub use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 pub use convoy_wire::scheduling::parse_request;
 pub use coordinators::CoordinatorsClient;
 pub use endpoints::{Endpoints, InvalidEndpoints};
-pub use error::{ClientError, Unreachable, is_connection_loss};
-pub use events::{EventReader, EventsFrom, SomeEvents};
+pub use error::{ClientError, UnreachableError, is_connection_loss};
+pub use events::{EventBatch, EventReader, EventsFrom};
+pub use failures::EndpointFailures;
 pub use jobs::JobsClient;
 pub use link::{Link, LinkEvent};
 pub use logs::LogFrom;
-pub use networks::{NetworkTransferError, fetch_network, keep_network};
+pub use networks::{NetworkTransferError, fetch_network, upload_network};
 pub use nodes::NodesClient;
 pub use random::random_u64;
 pub use removals::RemovalsClient;
@@ -64,5 +66,5 @@ pub use session::{
     AgentSession, HEARTBEAT_PERIOD, Reporter, Session, SessionClosed, WorkerSession,
 };
 pub use side::{AgentSide, Side, WorkerSide};
-pub use slices::SliceAt;
+pub use slices::SliceLocation;
 pub use watch::JobWatch;

@@ -1,4 +1,5 @@
-//! A session that is opened again when it breaks: at the same coordinator, or at a new leader.
+//! Keeps an agent's or worker's session with the leader open, reconnecting to the same coordinator
+//! or a new leader when it breaks.
 
 use std::time::Duration;
 
@@ -7,43 +8,35 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::backoff::{stagger, wait_after};
+use crate::backoff::{retry_delay, stagger};
 use crate::endpoints::Endpoints;
 use crate::random::random_u64;
 use crate::session::{Reporter, Session};
 use crate::side::Side;
 
-/// Events that wait for their reader. Directives are few per second, and each makes the earlier ones of its kind idle.
-const WAITING_EVENTS: usize = 64;
+/// Only a few directives arrive per second, and each supersedes earlier ones of its kind.
+const EVENT_QUEUE_CAPACITY: usize = 64;
 
 /// How long the coordinator may take to read the last reports.
-const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What happens on a link.
 #[derive(Debug)]
 pub enum LinkEvent<S: Side> {
-    /// A session is open; reports go here until the next `Lost`. What was reported before may not have arrived.
+    /// A session has opened; use `reporter` until the next `Lost`. Earlier reports may not have
+    /// arrived.
     Opened {
-        /// Where it leads.
         coordinator: CoordinatorAddress,
-        /// The way to report.
         reporter: Reporter<S>,
     },
-    /// The coordinator says something.
+    /// A message from the coordinator.
     Directive(S::Directive),
-    /// The session broke; the next is being tried for.
-    Lost {
-        /// How, in one sentence.
-        reason: String,
-    },
-    /// The coordinator refuses this peer, or is gone for good. The last event.
-    Gone {
-        /// Why, in one sentence.
-        reason: String,
-    },
+    /// The session broke, and the link is reconnecting.
+    Lost { reason: String },
+    /// The coordinator rejected this peer or stayed unreachable. No more events follow.
+    Failed { reason: String },
 }
 
-/// Keeps a session open on a task of its own.
+/// Keeps a session open in a background task.
 #[derive(Debug)]
 pub struct Link<S: Side> {
     events: mpsc::Receiver<LinkEvent<S>>,
@@ -53,17 +46,17 @@ pub struct Link<S: Side> {
 }
 
 impl<S: Side> Link<S> {
-    /// Begins to open sessions, each with `hello`; must be called within a tokio runtime. Gives up when the coordinators
-    /// were out of reach for `limit`, the first time and any later one.
+    /// Starts connecting; every session opens with `hello`. Gives up whenever the coordinators stay
+    /// unreachable for `timeout`. Must be called within a tokio runtime.
     #[must_use]
-    pub fn start(endpoints: Endpoints, hello: S::Hello, limit: Duration) -> Self {
-        let (sender, events) = mpsc::channel(WAITING_EVENTS);
+    pub fn start(endpoints: Endpoints, hello: S::Hello, timeout: Duration) -> Self {
+        let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let (close, closing) = oneshot::channel();
-        let (hello, greeting) = watch::channel(hello);
-        let holder = Holder {
+        let (hello, hello_receiver) = watch::channel(hello);
+        let link_task = LinkTask {
             endpoints,
-            hello: greeting,
-            limit,
+            hello: hello_receiver,
+            timeout,
             events: sender,
             closing,
         };
@@ -71,17 +64,17 @@ impl<S: Side> Link<S> {
             events,
             hello,
             close,
-            task: tokio::spawn(holder.hold()),
+            task: tokio::spawn(link_task.run()),
         }
     }
 
-    /// With what the next session begins; it may be changed at any time.
+    /// A handle for updating the hello message of future sessions.
     #[must_use]
     pub fn hello(&self) -> watch::Sender<S::Hello> {
         self.hello.clone()
     }
 
-    /// The next event; waits for ever after the last one. Cancelling the wait loses nothing.
+    /// Waits for the next event, and never returns after the last one. Cancel safe.
     pub async fn next(&mut self) -> LinkEvent<S> {
         match self.events.recv().await {
             Some(event) => event,
@@ -89,8 +82,8 @@ impl<S: Side> Link<S> {
         }
     }
 
-    /// Ends the link in order: what was reported is sent, and the coordinator gets two seconds to read it. Events that
-    /// wait are dropped.
+    /// Closes the link gracefully: flushes queued reports and gives the coordinator two seconds to
+    /// read them. Unread events are dropped.
     pub async fn close(self) {
         let Self {
             events,
@@ -98,7 +91,7 @@ impl<S: Side> Link<S> {
             task,
             hello: _,
         } = self;
-        // First, so that the task is not held up by a queue that nobody reads.
+        // Drop the receiver first, so that the task can't block on a full queue.
         drop(events);
         let _ = close.send(());
         if let Err(error) = task.await {
@@ -108,68 +101,66 @@ impl<S: Side> Link<S> {
 }
 
 /// The task behind a link.
-struct Holder<S: Side> {
+struct LinkTask<S: Side> {
     endpoints: Endpoints,
     hello: watch::Receiver<S::Hello>,
-    limit: Duration,
+    timeout: Duration,
     events: mpsc::Sender<LinkEvent<S>>,
     closing: oneshot::Receiver<()>,
 }
 
-/// How a session ended.
-enum End {
-    /// We were told to.
-    Asked,
+enum SessionEnd {
+    CloseRequested,
     Lost(String),
-    Gone(String),
+    Failed(String),
 }
 
-impl<S: Side> Holder<S> {
-    async fn hold(mut self) {
-        let mut silent_since = Instant::now();
-        let mut in_vain = 0;
+impl<S: Side> LinkTask<S> {
+    async fn run(mut self) {
+        let mut last_contact = Instant::now();
+        let mut failures = 0;
         loop {
-            let left = self.limit.saturating_sub(silent_since.elapsed());
+            let remaining = self.timeout.saturating_sub(last_contact.elapsed());
             let hello = self.hello.borrow().clone();
             let opened = tokio::select! {
                 biased;
                 _ = &mut self.closing => return,
-                opened = Session::<S>::open(&self.endpoints, hello, left) => opened,
+                opened = Session::<S>::open(&self.endpoints, hello, remaining) => opened,
             };
             let mut session = match opened {
                 Ok(session) => session,
                 Err(error) => {
                     let reason = error.to_string();
-                    return self.tell(LinkEvent::Gone { reason }).await;
+                    return self.emit(LinkEvent::Failed { reason }).await;
                 }
             };
             let opened = LinkEvent::Opened {
                 coordinator: session.address().clone(),
                 reporter: session.reporter(),
             };
-            self.tell(opened).await;
-            let (end, heard) = self.listen(&mut session).await;
+            self.emit(opened).await;
+            let (end, received_any) = self.forward_directives(&mut session).await;
             match end {
-                End::Asked => {
-                    if !session.close(CLOSE_LIMIT).await {
+                SessionEnd::CloseRequested => {
+                    if !session.close(CLOSE_TIMEOUT).await {
                         tracing::warn!("the coordinator may have missed the last reports");
                     }
                     return;
                 }
-                End::Gone(reason) => return self.tell(LinkEvent::Gone { reason }).await,
-                End::Lost(reason) => {
-                    self.endpoints.lost(session.address());
-                    self.tell(LinkEvent::Lost { reason }).await;
+                SessionEnd::Failed(reason) => return self.emit(LinkEvent::Failed { reason }).await,
+                SessionEnd::Lost(reason) => {
+                    self.endpoints.mark_unreachable(session.address());
+                    self.emit(LinkEvent::Lost { reason }).await;
                 }
             }
-            // A coordinator that opens sessions and ends them at once is as good as gone.
-            if heard {
-                silent_since = Instant::now();
-                in_vain = 0;
+            // A session that ends without any directive does not reset the timeout.
+            if received_any {
+                last_contact = Instant::now();
+                failures = 0;
             }
             drop(session);
-            in_vain += 1;
-            let wait = wait_after(in_vain, true, random_u64())
+            failures += 1;
+            let wait = retry_delay(failures, true, random_u64())
                 + stagger(self.endpoints.slowdown(), random_u64());
             tokio::select! {
                 biased;
@@ -179,41 +170,41 @@ impl<S: Side> Holder<S> {
         }
     }
 
-    /// Passes on what the coordinator says until the session ends; also whether it said anything.
-    async fn listen(&mut self, session: &mut Session<S>) -> (End, bool) {
-        let mut heard = false;
+    /// Forwards directives until the session ends. Also returns whether any directive arrived.
+    async fn forward_directives(&mut self, session: &mut Session<S>) -> (SessionEnd, bool) {
+        let mut received_any = false;
         loop {
             let directive = tokio::select! {
                 biased;
-                _ = &mut self.closing => return (End::Asked, heard),
+                _ = &mut self.closing => return (SessionEnd::CloseRequested, received_any),
                 directive = session.next_directive() => directive,
             };
             match directive {
                 Ok(Some(directive)) => {
-                    heard = true;
+                    received_any = true;
                     if let Some(welcome) = S::welcome(&directive) {
                         self.endpoints.set_slowdown(welcome.slowdown);
                         let members = welcome.coordinators.iter();
                         self.endpoints
                             .set_members(members.filter_map(|text| text.parse().ok()));
                     }
-                    self.tell(LinkEvent::Directive(directive)).await;
+                    self.emit(LinkEvent::Directive(directive)).await;
                 }
                 Ok(None) => {
                     let reason =
                         format!("the coordinator at {} ended the session", session.address());
-                    return (End::Lost(reason), heard);
+                    return (SessionEnd::Lost(reason), received_any);
                 }
                 Err(error) if error.is_connection_loss() => {
-                    return (End::Lost(error.to_string()), heard);
+                    return (SessionEnd::Lost(error.to_string()), received_any);
                 }
-                Err(error) => return (End::Gone(error.to_string()), heard),
+                Err(error) => return (SessionEnd::Failed(error.to_string()), received_any),
             }
         }
     }
 
-    /// Fails only when the link is being closed, and that is noticed next.
-    async fn tell(&self, event: LinkEvent<S>) {
+    /// Sending fails only while the link is closing, which the next `select!` detects.
+    async fn emit(&self, event: LinkEvent<S>) {
         let _ = self.events.send(event).await;
     }
 }

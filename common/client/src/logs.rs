@@ -1,4 +1,4 @@
-//! Logs of workers, part by part.
+//! Reads a worker's log in chunks, through the leader.
 
 use convoy_common::ids::WorkerRef;
 use convoy_proto::v1;
@@ -6,23 +6,22 @@ use convoy_proto::v1::read_log_request::From as WireFrom;
 use convoy_wire::worker_ref;
 
 use crate::error::ClientError;
-use crate::jobs::{CALL_LIMIT, JobsClient, stub};
+use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
-/// Where a part of a log begins.
+/// Where to start reading a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFrom {
-    /// So many bytes after the log's beginning.
+    /// A byte offset from the start.
     Offset(u64),
-    /// So many lines before its end, at most [`convoy_common::limits::MAX_TAIL_LINES`].
+    /// This many lines before the end, at most [`convoy_common::limits::MAX_TAIL_LINES`].
     LastLines(u32),
 }
 
 impl JobsClient {
-    /// As much of a worker's log as one message holds, from the node that has it.
+    /// Reads one message's worth of a worker's log from the node that stores it.
     ///
     /// # Errors
-    /// If the leader can't be found, or says why there is nothing to show: the node can't be reached, or the worker is
-    /// another by now.
+    /// If the leader can't be found, the node is unreachable, or the worker has been replaced.
     pub async fn read_log(
         &self,
         worker: &WorkerRef,
@@ -40,6 +39,6 @@ impl JobsClient {
             let request = request.clone();
             async move { stub(connection).read_log(request).await }
         };
-        self.caller.ask("show the log", CALL_LIMIT, read).await
+        self.caller.query("show the log", CALL_TIMEOUT, read).await
     }
 }

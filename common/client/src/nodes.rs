@@ -1,4 +1,4 @@
-//! Calls about single nodes.
+//! Client for describing and removing individual nodes.
 
 use convoy_common::ids::NodeId;
 use convoy_proto::v1;
@@ -6,22 +6,21 @@ use convoy_proto::v1::nodes_client::NodesClient as Stub;
 
 use crate::caller::{Caller, Origin};
 use crate::error::ClientError;
-use crate::jobs::CALL_LIMIT;
+use crate::jobs::CALL_TIMEOUT;
 
-/// Calls about single nodes, to whoever leads. Clones are one client.
+/// Calls go to the current leader. Clones share one client id.
 #[derive(Clone, Debug)]
 pub struct NodesClient {
     caller: Caller,
 }
 
 impl NodesClient {
-    /// Calls by `caller`.
     #[must_use]
-    pub fn of(caller: Caller) -> Self {
+    pub fn new(caller: Caller) -> Self {
         Self { caller }
     }
 
-    /// The node as it is now.
+    /// Returns the node's current state.
     ///
     /// # Errors
     /// If there is no such node, or the leader can't be found.
@@ -35,11 +34,11 @@ impl NodesClient {
             }
         };
         self.caller
-            .ask("describe the node", CALL_LIMIT, describe)
+            .query("describe the node", CALL_TIMEOUT, describe)
             .await
     }
 
-    /// Takes a node off the list whose machine is gone.
+    /// Removes a node whose machine is gone from the cluster.
     ///
     /// # Errors
     /// If there is no such node, it is not gone, or the leader can't be found. Without `force`,
@@ -55,7 +54,7 @@ impl NodesClient {
             async move { Stub::new(connection).remove_node(request).await }
         };
         self.caller
-            .command("remove the node", CALL_LIMIT, remove)
+            .command("remove the node", CALL_TIMEOUT, remove)
             .await?;
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Calls that steer the scheduler.
+//! Scheduler calls of `JobsClient`: job size and priority, quotas and usage.
 
 use convoy_common::ids::{JobId, UserName};
 use convoy_common::scheduling::{Priority, WorkerRange};
@@ -8,13 +8,13 @@ use tonic::{Code, Status};
 
 use crate::caller::Origin;
 use crate::error::ClientError;
-use crate::jobs::{CALL_LIMIT, JobsClient};
+use crate::jobs::{CALL_TIMEOUT, JobsClient};
 
 impl JobsClient {
-    /// Changes the size or the priority of an open job; none leaves a value as it is.
+    /// Changes the size or priority of a job. `None` leaves a value unchanged.
     ///
     /// # Errors
-    /// If the job is unknown or over, its spec does not allow the size, or the leader can't be
+    /// If the job is unknown or has ended, its spec does not allow the size, or the leader can't be
     /// found.
     pub async fn change(
         &self,
@@ -35,11 +35,11 @@ impl JobsClient {
                 Stub::new(connection)
                     .change_job(request)
                     .await
-                    .map_err(explained)
+                    .map_err(add_upgrade_hint)
             }
         };
         self.caller
-            .command("change the job", CALL_LIMIT, change)
+            .command("change the job", CALL_TIMEOUT, change)
             .await?;
         Ok(())
     }
@@ -60,31 +60,33 @@ impl JobsClient {
                 Stub::new(connection)
                     .set_quota(request)
                     .await
-                    .map_err(explained)
+                    .map_err(add_upgrade_hint)
             }
         };
         self.caller
-            .command("set the quota", CALL_LIMIT, set)
+            .command("set the quota", CALL_TIMEOUT, set)
             .await?;
         Ok(())
     }
 
-    /// What each user holds and waits for.
+    /// Returns the slots that each user holds and is waiting for.
     ///
     /// # Errors
-    /// If the leader is of an older release, or can't be found.
+    /// If the leader is too old or can't be found.
     pub async fn usage(&self) -> Result<v1::UsageReply, ClientError> {
         let usage = |connection| async move {
             Stub::new(connection)
                 .usage(v1::UsageRequest {})
                 .await
-                .map_err(explained)
+                .map_err(add_upgrade_hint)
         };
-        self.caller.ask("show the queue", CALL_LIMIT, usage).await
+        self.caller
+            .query("show the queue", CALL_TIMEOUT, usage)
+            .await
     }
 }
 
-fn explained(status: Status) -> Status {
+fn add_upgrade_hint(status: Status) -> Status {
     match status.code() == Code::Unimplemented {
         true => Status::unimplemented(
             "its release has no ranges of workers, priorities, required labels or quotas: upgrade the coordinators",

@@ -1,11 +1,11 @@
-//! Randomness for names and jitter; nothing secret and nothing that training depends on.
+//! Random numbers for ids and jitter. Not for secrets or anything that affects training.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-/// A fresh random number: the incarnation of an agent, the id of a client.
+/// A random number, for example for an agent's incarnation or a client id.
 #[must_use]
 pub fn random_u64() -> u64 {
-    // Every RandomState has keys of its own; the first pair of a thread comes from the operating system.
+    // Each `RandomState` has different keys; a thread's first pair comes from the operating system.
     let mut hasher = RandomState::new().build_hasher();
     hasher.write_u32(std::process::id());
     hasher.finish()

@@ -1,4 +1,4 @@
-//! Calls that free the disks from jobs that have ended.
+//! Client for deleting the files of jobs that have ended.
 
 use std::time::Duration;
 
@@ -8,25 +8,24 @@ use convoy_proto::v1::removals_client::RemovalsClient as Stub;
 
 use crate::caller::{Caller, Origin};
 use crate::error::ClientError;
-use crate::jobs::CALL_LIMIT;
+use crate::jobs::CALL_TIMEOUT;
 
 /// Longer than the leader waits for an agent.
-const CLEAN_LIMIT: Duration = Duration::from_secs(60);
+const CLEAN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Calls whoever leads. Clones are one client.
+/// Calls go to the current leader. Clones share one client id.
 #[derive(Clone, Debug)]
 pub struct RemovalsClient {
     caller: Caller,
 }
 
 impl RemovalsClient {
-    /// Calls by `caller`.
     #[must_use]
     pub fn new(caller: Caller) -> Self {
         Self { caller }
     }
 
-    /// Records that the job's files are to go; with `models`, its final models too.
+    /// Marks the job's files for deletion, including its final models if `models` is set.
     ///
     /// # Errors
     /// If there is no such job, it has not ended, or the leader can't be found.
@@ -41,12 +40,12 @@ impl RemovalsClient {
             async move { Stub::new(connection).remove_job(request).await }
         };
         self.caller
-            .command("remove the job", CALL_LIMIT, remove)
+            .command("remove the job", CALL_TIMEOUT, remove)
             .await?;
         Ok(())
     }
 
-    /// Has a node delete the files of removed jobs. The reply may cover only the first few.
+    /// Has a node delete the files of removed jobs. The reply may cover only the first few jobs.
     ///
     /// # Errors
     /// If the node is down, the first job can't be cleaned, or the leader can't be found.
@@ -58,6 +57,8 @@ impl RemovalsClient {
             let request = request.clone();
             async move { Stub::new(connection).clean_node(request).await }
         };
-        self.caller.ask("clean the node", CLEAN_LIMIT, clean).await
+        self.caller
+            .query("clean the node", CLEAN_TIMEOUT, clean)
+            .await
     }
 }

@@ -1,163 +1,171 @@
-//! Which coordinator to ask next. Pure: answers go in, the next address or a wait comes out.
+//! Chooses the next coordinator to try in a leader search. No I/O: failures go in, and the next
+//! address or a delay comes out.
 //!
-//! A search goes in rounds. In one round every coordinator is asked at most once, first the one that is said to lead, so
-//! that two followers that name each other, or one that names a dead leader, cost a round and no more. Between two rounds
-//! it waits, longer each time.
+//! The search runs in rounds, with growing backoff between them. A round tries each coordinator at
+//! most once, starting with the presumed leader, so a redirect loop or a redirect to a dead leader
+//! costs only one round.
 
 use std::time::Duration;
 
 use convoy_common::address::CoordinatorAddress;
 
-use crate::answers::{Answers, EndpointAnswers};
-use crate::backoff::wait_after;
+use crate::backoff::retry_delay;
+use crate::failures::{EndpointFailures, FailureLog};
 
-/// Coordinators that are not on the list but were named as leaders; in one round no more of them are asked.
-const MAX_NAMED: usize = 8;
+/// The maximum number of redirects to unlisted coordinators that one round follows.
+const MAX_UNLISTED_HINTS: usize = 8;
 
-/// How long one of several coordinators may take to answer before another is asked: a command is committed in
-/// milliseconds, and a call repeated runs once all the same. Doubles each round, for a cluster that is merely slow.
-const FIRST_PATIENCE: Duration = Duration::from_secs(2);
-const LONGEST_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for one coordinator before trying another. It can be short, because commands
+/// commit in milliseconds and retries are deduplicated. Doubles each round, in case the cluster is
+/// just slow.
+const INITIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Rounds in which nobody listened anywhere, until it is believed: together they wait for a tenth of a second, in which a coordinator may
-/// have started again.
-const DESERTED_ROUNDS: u32 = 4;
+/// The cluster counts as down after this many rounds of refused connections. The rounds take about
+/// 100 ms, which gives a coordinator a chance to restart.
+const MAX_REFUSED_ROUNDS: u32 = 4;
 
-/// What a coordinator answered that was asked in vain.
+/// Why an attempt at one coordinator failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    /// It does not lead.
-    Follower { leader: Option<CoordinatorAddress> },
-    /// Its host says that nobody listens there.
-    Deserted { message: String },
+pub(crate) enum RetryReason {
+    /// The coordinator is not the leader.
+    Follower {
+        leader: Option<CoordinatorAddress>,
+    },
+    /// The host refused the connection.
+    NotListening {
+        message: String,
+    },
     /// The connection could not be made, or broke.
-    Lost { message: String },
-    /// Nothing, as long as anyone was patient.
-    Silence,
+    ConnectionLost {
+        message: String,
+    },
+    TimedOut,
 }
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Ask this one; if there are others to ask, only for so long.
-    Ask {
+    /// Try this coordinator. There is a timeout only if other candidates exist.
+    Try {
         address: CoordinatorAddress,
-        patience: Option<Duration>,
+        timeout: Option<Duration>,
     },
-    /// All have been asked.
+    /// The round is over; back off.
     Wait(Duration),
 }
 
-/// One search for the leader.
 #[derive(Clone, Debug)]
-pub(crate) struct Search {
+pub(crate) struct LeaderSearch {
     list: Vec<CoordinatorAddress>,
-    /// Said to lead.
-    named: Option<CoordinatorAddress>,
-    /// In this round.
-    asked: Vec<CoordinatorAddress>,
+    /// The presumed leader, from an earlier search or a follower's redirect.
+    leader_hint: Option<CoordinatorAddress>,
+    /// The coordinators tried in this round.
+    tried: Vec<CoordinatorAddress>,
     rounds: u32,
-    /// Some coordinator of this round lives and waits for a leader itself.
+    /// A follower responded in this round, so an election may be in progress.
     electing: bool,
-    /// Somebody may listen at one of the addresses of this round.
-    is_inhabited: bool,
-    /// Rounds in a row in which nobody listened anywhere.
-    deserted: u32,
+    /// An attempt in this round failed with something other than a refused connection.
+    any_may_listen: bool,
+    /// Consecutive rounds in which every connection was refused.
+    refused_rounds: u32,
     has_follower: bool,
-    answers: Answers,
+    failures: FailureLog,
 }
 
-impl Search {
+impl LeaderSearch {
     pub(crate) fn new(list: &[CoordinatorAddress], leader: Option<CoordinatorAddress>) -> Self {
         Self {
             list: list.to_vec(),
-            named: leader,
-            asked: Vec::new(),
+            leader_hint: leader,
+            tried: Vec::new(),
             rounds: 0,
             electing: false,
-            is_inhabited: false,
-            deserted: 0,
+            any_may_listen: false,
+            refused_rounds: 0,
             has_follower: false,
-            answers: Answers::expected_from(list),
+            failures: FailureLog::new(list),
         }
     }
 
-    /// `random` spreads the waits of many clients.
+    /// `random` jitters the backoff.
     pub(crate) fn next(&mut self, random: u64) -> Step {
-        let outside = |address: &&CoordinatorAddress| !self.list.contains(address);
-        let room = self.asked.iter().filter(outside).count() < MAX_NAMED;
-        let named = self
-            .named
+        let is_unlisted = |address: &&CoordinatorAddress| !self.list.contains(address);
+        let may_try_unlisted = self.tried.iter().filter(is_unlisted).count() < MAX_UNLISTED_HINTS;
+        let leader_hint = self
+            .leader_hint
             .iter()
-            .filter(|named| room || self.list.contains(named));
-        let open = named
+            .filter(|leader_hint| may_try_unlisted || self.list.contains(leader_hint));
+        let untried = leader_hint
             .chain(&self.list)
-            .find(|address| !self.asked.contains(address));
-        match open.cloned() {
+            .find(|address| !self.tried.contains(address));
+        match untried.cloned() {
             Some(address) => {
-                let patience = self.patience(&address);
-                self.asked.push(address.clone());
-                Step::Ask { address, patience }
+                let timeout = self.attempt_timeout(&address);
+                self.tried.push(address.clone());
+                Step::Try { address, timeout }
             }
             None => {
                 self.rounds = self.rounds.saturating_add(1);
-                self.asked.clear();
+                self.tried.clear();
                 let electing = std::mem::take(&mut self.electing);
-                self.deserted = match std::mem::take(&mut self.is_inhabited) {
+                self.refused_rounds = match std::mem::take(&mut self.any_may_listen) {
                     true => 0,
-                    false => self.deserted.saturating_add(1),
+                    false => self.refused_rounds.saturating_add(1),
                 };
-                Step::Wait(wait_after(self.rounds, electing, random))
+                Step::Wait(retry_delay(self.rounds, electing, random))
             }
         }
     }
 
-    /// None where there is nobody else to ask.
-    fn patience(&self, address: &CoordinatorAddress) -> Option<Duration> {
-        let others = self.list.iter().chain(&self.asked).chain(&self.named);
-        let alone = others.into_iter().all(|other| other == address);
-        let doubled = FIRST_PATIENCE * (1 << self.rounds.min(4));
-        (!alone).then_some(doubled.min(LONGEST_PATIENCE))
+    /// `None` if there is no other coordinator to try.
+    fn attempt_timeout(&self, address: &CoordinatorAddress) -> Option<Duration> {
+        let others = self.list.iter().chain(&self.tried).chain(&self.leader_hint);
+        let is_only_candidate = others.into_iter().all(|other| other == address);
+        let doubled = INITIAL_ATTEMPT_TIMEOUT * (1 << self.rounds.min(4));
+        (!is_only_candidate).then_some(doubled.min(MAX_ATTEMPT_TIMEOUT))
     }
 
-    /// `address` was asked in vain.
-    pub(crate) fn answered(&mut self, address: &CoordinatorAddress, answer: Answer) {
-        self.is_inhabited |= !matches!(answer, Answer::Deserted { .. });
-        let text = match answer {
-            Answer::Follower { leader } => {
+    pub(crate) fn on_failure(&mut self, address: &CoordinatorAddress, reason: RetryReason) {
+        self.any_may_listen |= !matches!(reason, RetryReason::NotListening { .. });
+        let text = match reason {
+            RetryReason::Follower { leader } => {
                 self.has_follower = true;
                 self.electing = true;
-                // One that names itself is about to lead, or confused: either way it is asked again in its turn.
-                self.named = leader.filter(|leader| leader != address);
-                match &self.named {
+                // Ignore a redirect to itself: the coordinator is about to lead or confused, and is
+                // retried in its turn.
+                self.leader_hint = leader.filter(|leader| leader != address);
+                match &self.leader_hint {
                     Some(leader) => format!("it is a follower and says that {leader} leads"),
                     None => "it is a follower and knows no leader".to_owned(),
                 }
             }
-            Answer::Deserted { message } | Answer::Lost { message } => {
-                self.named.take_if(|named| named == address);
+            RetryReason::NotListening { message } | RetryReason::ConnectionLost { message } => {
+                self.leader_hint
+                    .take_if(|leader_hint| leader_hint == address);
                 message
             }
-            Answer::Silence => {
-                self.named.take_if(|named| named == address);
+            RetryReason::TimedOut => {
+                self.leader_hint
+                    .take_if(|leader_hint| leader_hint == address);
                 "no answer in time".to_owned()
             }
         };
-        self.answers.note(address, text);
+        self.failures.record(address, text);
     }
 
-    /// Whether nobody listens at any address, as was seen several times.
-    pub(crate) fn is_deserted(&self) -> bool {
-        self.deserted >= DESERTED_ROUNDS
+    /// Whether all addresses have refused connections for several rounds.
+    pub(crate) fn none_listening(&self) -> bool {
+        self.refused_rounds >= MAX_REFUSED_ROUNDS
     }
 
-    /// Whether some coordinator lives, but does not lead.
+    /// Whether any coordinator has responded as a follower.
     pub(crate) fn has_follower(&self) -> bool {
         self.has_follower
     }
 
-    pub(crate) fn into_answers(self) -> Vec<EndpointAnswers> {
-        self.answers.into_list()
+    pub(crate) fn into_failures(self) -> Vec<EndpointFailures> {
+        self.failures.into_list()
     }
 }
 
@@ -169,38 +177,38 @@ mod tests {
         format!("http://{host}:7700").parse().unwrap()
     }
 
-    fn search(leader: Option<&str>) -> Search {
+    fn search(leader: Option<&str>) -> LeaderSearch {
         let list = ["a", "b", "c"].map(address);
-        Search::new(&list, leader.map(address))
+        LeaderSearch::new(&list, leader.map(address))
     }
 
-    /// The hosts that are asked in one round, answering as `answer` says.
-    fn round(search: &mut Search, answer: impl Fn(&str) -> Answer) -> Vec<String> {
-        let mut asked = Vec::new();
+    /// Runs one round in which each host fails with `respond(host)`. Returns the hosts tried.
+    fn round(search: &mut LeaderSearch, respond: impl Fn(&str) -> RetryReason) -> Vec<String> {
+        let mut tried = Vec::new();
         for _ in 0..100 {
-            let Step::Ask { address, .. } = search.next(0) else {
-                return asked;
+            let Step::Try { address, .. } = search.next(0) else {
+                return tried;
             };
-            asked.push(address.host().to_owned());
-            search.answered(&address, answer(address.host()));
+            tried.push(address.host().to_owned());
+            search.on_failure(&address, respond(address.host()));
         }
-        panic!("a round without an end: {asked:?}")
+        panic!("a round without an end: {tried:?}")
     }
 
-    fn follower(leader: Option<&str>) -> Answer {
-        Answer::Follower {
+    fn follower(leader: Option<&str>) -> RetryReason {
+        RetryReason::Follower {
             leader: leader.map(address),
         }
     }
 
-    fn dead() -> Answer {
-        Answer::Lost {
+    fn dead() -> RetryReason {
+        RetryReason::ConnectionLost {
             message: "connection refused".to_owned(),
         }
     }
 
     #[test]
-    fn remembered_leader_is_asked_first_and_the_others_follow() {
+    fn last_known_leader_is_tried_first() {
         let mut search = search(Some("c"));
         assert_eq!(round(&mut search, |_| dead()), ["c", "a", "b"]);
         assert_eq!(
@@ -211,84 +219,84 @@ mod tests {
     }
 
     #[test]
-    fn follower_is_believed_at_once_also_about_one_that_is_not_on_the_list() {
+    fn redirect_is_followed_immediately_even_to_an_unlisted_address() {
         let mut search = search(None);
-        let asked = round(&mut search, |host| match host {
+        let tried = round(&mut search, |host| match host {
             "a" => follower(Some("z")),
             _ => dead(),
         });
-        assert_eq!(asked, ["a", "z", "b", "c"]);
+        assert_eq!(tried, ["a", "z", "b", "c"]);
     }
 
     #[test]
-    fn followers_that_name_each_other_cost_one_round() {
+    fn redirect_loop_costs_one_round() {
         let mut search = search(None);
-        let asked = round(&mut search, |host| match host {
+        let tried = round(&mut search, |host| match host {
             "a" => follower(Some("b")),
             "b" => follower(Some("a")),
             _ => follower(Some("c")),
         });
-        assert_eq!(asked, ["a", "b", "c"]);
+        assert_eq!(tried, ["a", "b", "c"]);
     }
 
     #[test]
-    fn follower_that_names_a_dead_leader_does_not_keep_others_from_being_asked() {
+    fn redirect_to_a_dead_leader_does_not_starve_other_coordinators() {
         let mut search = search(Some("c"));
-        let answer = |host: &str| match host {
+        let respond = |host: &str| match host {
             "c" => dead(),
             _ => follower(Some("c")),
         };
-        assert_eq!(round(&mut search, answer), ["c", "a", "b"]);
+        assert_eq!(round(&mut search, respond), ["c", "a", "b"]);
         assert_eq!(
-            round(&mut search, answer),
+            round(&mut search, respond),
             ["c", "a", "b"],
             "it may be back, since others say that it leads"
         );
     }
 
     #[test]
-    fn endless_chain_of_names_is_cut() {
+    fn endless_redirect_chain_is_cut_off() {
         let mut search = search(None);
-        let asked = round(&mut search, |host| follower(Some(&format!("{host}x"))));
-        assert_eq!(asked.len(), 3 + MAX_NAMED, "{asked:?}");
+        let tried = round(&mut search, |host| follower(Some(&format!("{host}x"))));
+        assert_eq!(tried.len(), 3 + MAX_UNLISTED_HINTS, "{tried:?}");
         assert!(
             ["a", "b", "c"]
                 .iter()
-                .all(|host| asked.iter().any(|asked| asked == host))
+                .all(|host| tried.iter().any(|tried| tried == host))
         );
     }
 
     #[test]
-    fn one_of_several_is_not_waited_for_without_end_and_the_only_one_is() {
-        let patience = |search: &mut Search| match search.next(0) {
-            Step::Ask { patience, .. } => patience,
+    fn attempts_time_out_only_if_there_are_other_candidates() {
+        let timeout = |search: &mut LeaderSearch| match search.next(0) {
+            Step::Try { timeout, .. } => timeout,
             Step::Wait(wait) => panic!("a wait of {wait:?}"),
         };
         let mut several = search(None);
-        assert_eq!(patience(&mut several), Some(FIRST_PATIENCE));
-        round(&mut several, |_| Answer::Silence);
-        assert_eq!(patience(&mut several), Some(2 * FIRST_PATIENCE));
+        assert_eq!(timeout(&mut several), Some(INITIAL_ATTEMPT_TIMEOUT));
+        round(&mut several, |_| RetryReason::TimedOut);
+        assert_eq!(timeout(&mut several), Some(2 * INITIAL_ATTEMPT_TIMEOUT));
         for _ in 0..20 {
-            round(&mut several, |_| Answer::Silence);
+            round(&mut several, |_| RetryReason::TimedOut);
         }
-        assert_eq!(patience(&mut several), Some(LONGEST_PATIENCE));
+        assert_eq!(timeout(&mut several), Some(MAX_ATTEMPT_TIMEOUT));
 
-        let mut only = Search::new(&[address("a")], None);
-        assert_eq!(patience(&mut only), None);
-        let mut remembered = Search::new(&[address("a")], Some(address("a")));
-        assert_eq!(patience(&mut remembered), None);
-        only.answered(&address("a"), follower(Some("z")));
-        assert_eq!(patience(&mut only), Some(FIRST_PATIENCE));
+        let mut only = LeaderSearch::new(&[address("a")], None);
+        assert_eq!(timeout(&mut only), None);
+        let mut remembered = LeaderSearch::new(&[address("a")], Some(address("a")));
+        assert_eq!(timeout(&mut remembered), None);
+        only.on_failure(&address("a"), follower(Some("z")));
+        assert_eq!(timeout(&mut only), Some(INITIAL_ATTEMPT_TIMEOUT));
     }
 
     #[test]
-    fn waits_grow_and_are_shorter_while_an_election_goes_on() {
-        let waits = |answer: &Answer| -> Vec<Duration> {
+    fn backoff_grows_and_is_shorter_during_an_election() {
+        let waits = |reason: &RetryReason| -> Vec<Duration> {
             let mut search = search(None);
             let mut waits = Vec::new();
             while waits.len() < 10 {
                 match search.next(u64::MAX) {
-                    Step::Ask { address, .. } => search.answered(&address, answer.clone()),
+                    Step::Try { address, .. } => search.on_failure(&address, reason.clone()),
                     Step::Wait(wait) => waits.push(wait),
                 }
             }
@@ -300,44 +308,43 @@ mod tests {
     }
 
     #[test]
-    fn cluster_is_deserted_when_nobody_listened_anywhere_for_several_rounds() {
-        let nobody = || Answer::Deserted {
+    fn cluster_is_down_after_several_rounds_of_refused_connections() {
+        let not_listening = || RetryReason::NotListening {
             message: "connection refused".to_owned(),
         };
         let mut search = search(None);
         for _ in 0..20 {
-            round(
-                &mut search,
-                |host| if host == "b" { dead() } else { nobody() },
-            );
-            assert!(!search.is_deserted(), "one of them may be there");
+            round(&mut search, |host| {
+                if host == "b" { dead() } else { not_listening() }
+            });
+            assert!(!search.none_listening(), "one of them may be there");
         }
-        for rounds in 1..=DESERTED_ROUNDS {
-            round(&mut search, |_| nobody());
-            assert_eq!(search.is_deserted(), rounds == DESERTED_ROUNDS);
+        for rounds in 1..=MAX_REFUSED_ROUNDS {
+            round(&mut search, |_| not_listening());
+            assert_eq!(search.none_listening(), rounds == MAX_REFUSED_ROUNDS);
         }
         round(&mut search, |_| follower(None));
-        assert!(!search.is_deserted());
+        assert!(!search.none_listening());
     }
 
     #[test]
-    fn giving_up_tells_what_everyone_said() {
+    fn failures_of_all_coordinators_are_reported() {
         let mut search = search(None);
         for _ in 0..2 {
             round(&mut search, |host| match host {
                 "a" => dead(),
                 "b" => follower(None),
-                _ => Answer::Silence,
+                _ => RetryReason::TimedOut,
             });
         }
         assert!(search.has_follower());
-        let answers: Vec<_> = search
-            .into_answers()
+        let failures: Vec<_> = search
+            .into_failures()
             .iter()
             .map(ToString::to_string)
             .collect();
         assert_eq!(
-            answers,
+            failures,
             [
                 "http://a:7700: connection refused (2 times)",
                 "http://b:7700: it is a follower and knows no leader (2 times)",

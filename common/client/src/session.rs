@@ -1,4 +1,5 @@
-//! A session: reports up, directives down, over one stream that heartbeats keep alive.
+//! The session of an agent or worker with the leader: one gRPC stream, kept alive by heartbeats,
+//! that carries reports to the leader and directives back.
 
 use std::fmt;
 use std::future::Future;
@@ -21,18 +22,18 @@ use convoy_wire::redirect::Redirect;
 use crate::connection::dial;
 use crate::endpoints::Endpoints;
 use crate::error::{ClientError, is_connection_loss};
-use crate::find::{Failure, Operation, find};
+use crate::find::{AttemptError, Operation, try_until_leader};
 use crate::side::{AgentSide, Side, WorkerSide};
 
-/// A sixth of the silence after which the coordinator gives a peer up.
+/// One sixth of the timeout after which the coordinator considers a peer lost.
 pub const HEARTBEAT_PERIOD: Duration = Duration::from_millis(500);
 
-/// Reports that may wait for the network. Each is small and they are few per second: a full queue means that the
-/// coordinator has stopped reading.
-const WAITING_REPORTS: usize = 256;
+/// Reports are small and infrequent, so a full queue means that the coordinator has stopped
+/// reading.
+const REPORT_QUEUE_CAPACITY: usize = 256;
 
-/// Large reports that may wait for the network: whoever asked for more of them than are under way at most is not waited for.
-const WAITING_LARGE_REPORTS: usize = MAX_LOG_READS;
+/// Matches the limit on log reads in flight; replies beyond it are not queued.
+const LARGE_REPORT_QUEUE_CAPACITY: usize = MAX_LOG_READS;
 
 /// The session of an agent.
 pub type AgentSession = Session<AgentSide>;
@@ -45,7 +46,7 @@ pub type WorkerSession = Session<WorkerSide>;
 #[error("the session with the coordinator has ended")]
 pub struct SessionClosed;
 
-/// One open session. Dropping it breaks the stream off; [`Session::close`] ends it in order.
+/// An open session. Dropping it aborts the stream; [`Session::close`] ends it gracefully.
 pub struct Session<S: Side> {
     address: CoordinatorAddress,
     reporter: Reporter<S>,
@@ -54,34 +55,39 @@ pub struct Session<S: Side> {
 }
 
 impl<S: Side> Session<S> {
-    /// Finds the leader, says hello and starts to send heartbeats on a task of its own; must be called within a tokio
-    /// runtime. Tries again, with growing and jittered waits, while nobody leads or answers.
+    /// Finds the leader, retrying with backoff, then sends `hello` and spawns the heartbeat task.
+    /// Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// If the leader refuses (another protocol version, an evicted incarnation), or nobody leads within `limit`.
+    /// If the leader rejects the session (wrong protocol version, evicted incarnation) or none is
+    /// found within `limit`.
     pub async fn open(
         endpoints: &Endpoints,
         hello: S::Hello,
         limit: Duration,
     ) -> Result<Self, ClientError> {
-        let operation = Operation::unseen(S::OPEN);
+        let operation = Operation::background(S::OPERATION);
         let open = |address| {
-            Self::open_at(endpoints, address, hello.clone()).map_err(|failure| match failure {
-                // Credentials change host by host, and a job must outlive that.
-                Failure::Final(error) if error.is_mismatch() && endpoints.was_admitted() => {
-                    Failure::Lost {
-                        message: error.to_string(),
-                        sent: false,
+            Self::open_at(endpoints, address, hello.clone()).map_err(|attempt_error| {
+                match attempt_error {
+                    // Retry: credentials are rotated host by host, and jobs must survive that.
+                    AttemptError::Fatal(error)
+                        if error.is_auth_failure() && endpoints.was_admitted() =>
+                    {
+                        AttemptError::ConnectionLost {
+                            message: error.to_string(),
+                            sent: false,
+                        }
                     }
+                    AttemptError::Fatal(_)
+                    | AttemptError::Follower { .. }
+                    | AttemptError::NotListening { .. }
+                    | AttemptError::ConnectionLost { .. } => attempt_error,
                 }
-                Failure::Final(_)
-                | Failure::Follower { .. }
-                | Failure::Deserted { .. }
-                | Failure::Lost { .. } => failure,
             })
         };
-        let (_, session) = find(endpoints, operation, limit, open).await?;
-        endpoints.admit();
+        let (_, session) = try_until_leader(endpoints, operation, limit, open).await?;
+        endpoints.mark_admitted();
         Ok(session)
     }
 
@@ -89,23 +95,23 @@ impl<S: Side> Session<S> {
         endpoints: &Endpoints,
         address: CoordinatorAddress,
         hello: S::Hello,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, AttemptError> {
         let connection = dial(&address, endpoints).await?;
-        let (reporter, outgoing, close) = queues::<S>();
-        // Room for the first report is certain.
+        let (reporter, report_stream, close) = queues::<S>();
+        // Can't fail, because the queue is empty.
         let _ = reporter.try_send(S::hello(hello));
-        let answer = S::call(connection, outgoing).await;
-        check_epoch(endpoints, &answer)?;
-        // Neither wrong clocks nor a hello that a busy host sent late should need a restart.
-        let may_pass =
+        let response = S::call(connection, report_stream).await;
+        check_epoch(endpoints, &response)?;
+        // Retry on clock skew or a late hello from a busy host; neither should require a restart.
+        let is_transient =
             |status: &Status| is_clock_skew(status) || status.code() == Code::DeadlineExceeded;
-        let directives = answer
-            .map_err(|status| match may_pass(&status) {
-                true => Failure::Lost {
+        let directives = response
+            .map_err(|status| match is_transient(&status) {
+                true => AttemptError::ConnectionLost {
                     message: status.message().to_owned(),
                     sent: false,
                 },
-                false => Failure::of(&address, S::OPEN, &status),
+                false => AttemptError::from_status(&address, S::OPERATION, &status),
             })?
             .into_inner();
         tokio::spawn(send_heartbeats::<S>(
@@ -134,13 +140,13 @@ impl<S: Side> Session<S> {
         self.reporter.send(report).await
     }
 
-    /// A handle that sends on this session from anywhere.
+    /// A cloneable handle for sending reports from other tasks and threads.
     #[must_use]
     pub fn reporter(&self) -> Reporter<S> {
         self.reporter.clone()
     }
 
-    /// The next directive; `None` when the coordinator ended the session. Cancelling the wait loses nothing.
+    /// The next directive, or `None` if the coordinator closed the session. Cancel safe.
     ///
     /// # Errors
     /// If the connection broke, or the directive is of a kind that this version does not know.
@@ -149,21 +155,22 @@ impl<S: Side> Session<S> {
             .directives
             .message()
             .await
-            .map_err(|status| ClientError::from_status(&self.address, S::OPEN, &status))?;
+            .map_err(|status| ClientError::from_status(&self.address, S::OPERATION, &status))?;
         message
             .map(|message| {
                 S::unwrap(message).ok_or_else(|| ClientError::Malformed {
                     address: self.address.clone(),
-                    what: "a directive of unknown kind".to_owned(),
+                    description: "a directive of unknown kind".to_owned(),
                 })
             })
             .transpose()
     }
 
-    /// Ends the session in order: what is queued is still sent, later reports are refused, and the coordinator gets up to
-    /// `limit` to end its side. Returns whether it did, that is, whether all reports are known to have arrived.
+    /// Closes the session gracefully: flushes queued reports, rejects new ones, and waits up to
+    /// `limit` for the coordinator to close its side. Returns `true` if it did, which confirms that
+    /// all reports arrived.
     pub async fn close(mut self, limit: Duration) -> bool {
-        // Nobody listens only when the stream is gone already.
+        // Fails only if the stream has already ended.
         let _ = self.close.send(());
         let drain = async {
             loop {
@@ -189,14 +196,14 @@ impl<S: Side> fmt::Debug for Session<S> {
 /// Sends reports on a session; see [`Session::reporter`].
 pub struct Reporter<S: Side> {
     queue: mpsc::Sender<S::Report>,
-    large: mpsc::Sender<S::Report>,
+    large_queue: mpsc::Sender<S::Report>,
 }
 
 impl<S: Side> Clone for Reporter<S> {
     fn clone(&self) -> Self {
         Self {
             queue: self.queue.clone(),
-            large: self.large.clone(),
+            large_queue: self.large_queue.clone(),
         }
     }
 }
@@ -221,21 +228,22 @@ impl<S: Side> Reporter<S> {
         self.queue.blocking_send(report).map_err(|_| SessionClosed)
     }
 
-    /// Queues a report if there is room, and says whether there was; for reports that a later one makes up for.
+    /// Queues a report, or returns `false` if the queue is full. For reports that a later one
+    /// supersedes.
     ///
     /// # Errors
     /// If the session has ended.
     pub fn try_send(&self, report: S::Report) -> Result<bool, SessionClosed> {
-        offer(&self.queue, report)
+        try_enqueue(&self.queue, report)
     }
 
-    /// As [`Reporter::try_send`], for reports of which each is large and none is urgent: they wait by themselves, and whatever
-    /// else is reported goes before them.
+    /// Like [`Reporter::try_send`], for large reports that are not urgent. They use a separate
+    /// queue of lower priority.
     ///
     /// # Errors
     /// If the session has ended.
     pub fn try_send_large(&self, report: S::Report) -> Result<bool, SessionClosed> {
-        offer(&self.large, report)
+        try_enqueue(&self.large_queue, report)
     }
 
     /// Waits until the session has ended.
@@ -252,44 +260,45 @@ impl<S: Side> fmt::Debug for Reporter<S> {
     }
 }
 
-/// A cluster that was replaced may neither direct this process nor end it by a refusal.
+/// Treats a coordinator with a stale cluster epoch as unreachable. A cluster that a recovery has
+/// replaced must neither direct this process nor terminate it by rejecting the session.
 fn check_epoch<T>(
     endpoints: &Endpoints,
-    answer: &Result<Response<T>, Status>,
-) -> Result<(), Failure> {
-    let metadata = answer
+    response: &Result<Response<T>, Status>,
+) -> Result<(), AttemptError> {
+    let metadata = response
         .as_ref()
         .map_or_else(Status::metadata, Response::metadata);
-    let (theirs, ours) = (convoy_wire::epoch::parse(metadata), endpoints.epoch());
-    if theirs >= ours {
-        if answer.is_ok() {
-            endpoints.raise_epoch(theirs);
+    let (remote_epoch, local_epoch) = (convoy_wire::epoch::parse(metadata), endpoints.epoch());
+    if remote_epoch >= local_epoch {
+        if response.is_ok() {
+            endpoints.raise_epoch(remote_epoch);
         }
         return Ok(());
     }
-    let said = answer
+    let detail = response
         .as_ref()
         .err()
         .map(|status| format!(" ({})", status.message()));
     let message = format!(
-        "its cluster has epoch {theirs}, and this node has been with a recovered one of epoch {ours}{}; \
+        "its cluster has epoch {remote_epoch}, and this node has been with a recovered one of epoch {local_epoch}{}; \
          to move the node to another cluster, stop its agent and remove coordinators-NODE.json from its work_dir",
-        said.unwrap_or_default()
+        detail.unwrap_or_default()
     );
-    match answer {
-        // It is tried again anyway, and its own message says more.
+    match response {
+        // A connection error is retried anyway, and its own message is more useful.
         Err(status) if is_connection_loss(status) && Redirect::from_status(status).is_none() => {
             Ok(())
         }
-        Ok(_) | Err(_) => Err(Failure::Lost {
+        Ok(_) | Err(_) => Err(AttemptError::ConnectionLost {
             message,
             sent: false,
         }),
     }
 }
 
-/// Whether there was room.
-fn offer<R>(queue: &mpsc::Sender<R>, report: R) -> Result<bool, SessionClosed> {
+/// Returns `false` if the queue is full.
+fn try_enqueue<R>(queue: &mpsc::Sender<R>, report: R) -> Result<bool, SessionClosed> {
     match queue.try_send(report) {
         Ok(()) => Ok(true),
         Err(TrySendError::Full(_)) => Ok(false),
@@ -297,38 +306,39 @@ fn offer<R>(queue: &mpsc::Sender<R>, report: R) -> Result<bool, SessionClosed> {
     }
 }
 
-/// Holds the queue weakly: heartbeats alone must not keep a session open that nobody uses any more.
+/// Holds a weak sender, so that heartbeats alone don't keep an unused session open.
 async fn send_heartbeats<S: Side>(queue: mpsc::WeakSender<S::Report>, endpoints: Endpoints) {
-    // Where the queue is full, a report that says as much is on its way already.
+    // If the queue is full the heartbeat is skipped: the queued reports also prove liveness.
     while queue
         .upgrade()
-        .is_some_and(|queue| offer(&queue, S::heartbeat()).is_ok())
+        .is_some_and(|queue| try_enqueue(&queue, S::heartbeat()).is_ok())
     {
         sleep(HEARTBEAT_PERIOD * endpoints.slowdown()).await;
     }
 }
 
-/// Both ends of a session's queues, and what closes them.
-fn queues<S: Side>() -> (Reporter<S>, Outgoing<S>, oneshot::Sender<()>) {
-    let (queue, queued) = mpsc::channel(WAITING_REPORTS);
-    let (large, queued_large) = mpsc::channel(WAITING_LARGE_REPORTS);
+/// Creates both ends of a session's queues, and the signal that closes them.
+fn queues<S: Side>() -> (Reporter<S>, ReportStream<S>, oneshot::Sender<()>) {
+    let (queue, queued) = mpsc::channel(REPORT_QUEUE_CAPACITY);
+    let (large_queue, queued_large) = mpsc::channel(LARGE_REPORT_QUEUE_CAPACITY);
     let (close, closing) = oneshot::channel();
-    let outgoing = Outgoing {
+    let report_stream = ReportStream {
         queued,
         queued_large,
         closing: Some(closing),
     };
-    (Reporter { queue, large }, outgoing, close)
+    (Reporter { queue, large_queue }, report_stream, close)
 }
 
-/// The reports on their way out; ends after the queued ones once it is told to close. Large ones go when no others wait.
-struct Outgoing<S: Side> {
+/// The outgoing reports. Large ones are sent only when no others are queued. After the close
+/// signal, the stream drains both queues and ends.
+struct ReportStream<S: Side> {
     queued: mpsc::Receiver<S::Report>,
     queued_large: mpsc::Receiver<S::Report>,
     closing: Option<oneshot::Receiver<()>>,
 }
 
-impl<S: Side> Stream for Outgoing<S> {
+impl<S: Side> Stream for ReportStream<S> {
     type Item = S::ReportMessage;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -368,28 +378,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn heartbeat_goes_before_all_large_reports_that_wait() {
-        let (reporter, mut outgoing, _close) = queues::<AgentSide>();
-        for request in 0..WAITING_LARGE_REPORTS as u64 {
+    async fn heartbeat_overtakes_queued_large_reports() {
+        let (reporter, mut report_stream, _close) = queues::<AgentSide>();
+        for request in 0..LARGE_REPORT_QUEUE_CAPACITY as u64 {
             assert_eq!(reporter.try_send_large(part(request)), Ok(true));
         }
         assert_eq!(reporter.try_send_large(part(9)), Ok(false), "full");
         assert_eq!(reporter.try_send(AgentSide::heartbeat()), Ok(true));
-        let first = outgoing.next().await.unwrap().report;
+        let first = report_stream.next().await.unwrap().report;
         assert_eq!(first, Some(AgentSide::heartbeat()));
-        assert_eq!(outgoing.next().await.unwrap().report, Some(part(0)));
+        assert_eq!(report_stream.next().await.unwrap().report, Some(part(0)));
     }
 
     #[tokio::test]
-    async fn queues_end_after_everything_in_them() {
-        let (reporter, mut outgoing, close) = queues::<AgentSide>();
+    async fn closed_queues_are_drained_before_the_stream_ends() {
+        let (reporter, mut report_stream, close) = queues::<AgentSide>();
         assert_eq!(reporter.try_send_large(part(0)), Ok(true));
         assert_eq!(reporter.try_send(AgentSide::heartbeat()), Ok(true));
         close.send(()).unwrap();
-        let first = outgoing.next().await.unwrap().report;
+        let first = report_stream.next().await.unwrap().report;
         assert_eq!(first, Some(AgentSide::heartbeat()));
-        assert_eq!(outgoing.next().await.unwrap().report, Some(part(0)));
-        assert_eq!(outgoing.next().await, None);
+        assert_eq!(report_stream.next().await.unwrap().report, Some(part(0)));
+        assert_eq!(report_stream.next().await, None);
         assert_eq!(reporter.try_send_large(part(1)), Err(SessionClosed));
     }
 }

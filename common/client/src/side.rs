@@ -1,4 +1,4 @@
-//! The two kinds of session, and what differs between them.
+//! Abstracts over the message types of agent and worker sessions with the coordinator.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -12,28 +12,26 @@ use tonic::{Response, Status, Streaming};
 
 use crate::connection::Connection;
 
-/// Who speaks to the coordinator: what it says first, reports, and is told.
+/// The client side of a session: an agent or a worker. It sends reports and receives directives.
 pub trait Side: Sized + Send + Sync + 'static {
     /// The first message.
     type Hello: Clone + Debug + Send + Sync;
-    /// A report, as the cases of its message.
+    /// The `oneof` enum inside `ReportMessage`.
     type Report: Send + 'static;
-    /// A directive, as the cases of its message.
+    /// The `oneof` enum inside `DirectiveMessage`.
     type Directive: Send + 'static;
-    /// The message around a report.
+    /// The protobuf message sent to the coordinator.
     type ReportMessage: Send + 'static;
-    /// The message around a directive.
+    /// The protobuf message received from the coordinator.
     type DirectiveMessage: Send + 'static;
-    /// What opening the session is called in errors.
-    const OPEN: &'static str;
+    /// Describes opening the session in error messages.
+    const OPERATION: &'static str;
 
     /// The first message as a report.
     fn hello(hello: Self::Hello) -> Self::Report;
-    /// The sign of life.
     fn heartbeat() -> Self::Report;
-    /// Wraps a report.
     fn wrap(report: Self::Report) -> Self::ReportMessage;
-    /// Unwraps a directive; `None` for a case that this version does not know.
+    /// Returns `None` for a kind of directive that this version does not know.
     fn unwrap(message: Self::DirectiveMessage) -> Option<Self::Directive>;
     /// The welcome, if the directive is one.
     fn welcome(directive: &Self::Directive) -> Option<&v1::Welcome>;
@@ -44,7 +42,6 @@ pub trait Side: Sized + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Response<Streaming<Self::DirectiveMessage>>, Status>> + Send;
 }
 
-/// An agent.
 #[derive(Clone, Copy, Debug)]
 pub struct AgentSide;
 
@@ -54,7 +51,7 @@ impl Side for AgentSide {
     type Directive = v1::agent_directive::Directive;
     type ReportMessage = v1::AgentReport;
     type DirectiveMessage = v1::AgentDirective;
-    const OPEN: &'static str = "hold an agent session";
+    const OPERATION: &'static str = "hold an agent session";
 
     fn hello(hello: Self::Hello) -> Self::Report {
         v1::agent_report::Report::Hello(hello)
@@ -92,7 +89,6 @@ impl Side for AgentSide {
     }
 }
 
-/// A worker.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkerSide;
 
@@ -102,7 +98,7 @@ impl Side for WorkerSide {
     type Directive = v1::worker_directive::Directive;
     type ReportMessage = v1::WorkerReport;
     type DirectiveMessage = v1::WorkerDirective;
-    const OPEN: &'static str = "hold a worker session";
+    const OPERATION: &'static str = "hold a worker session";
 
     fn hello(hello: Self::Hello) -> Self::Report {
         v1::worker_report::Report::Hello(hello)

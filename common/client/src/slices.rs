@@ -1,31 +1,35 @@
-//! Slices of checkpoints, part by part.
+//! Downloads a checkpoint slice (the part that one worker wrote) in chunks, through the leader.
 
 use convoy_common::ids::{JobId, NodeId, Rank, StepIndex};
 use convoy_proto::v1;
 
 use crate::error::ClientError;
-use crate::jobs::{CALL_LIMIT, JobsClient, stub};
+use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
 /// A slice of a checkpoint, and a node that may have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SliceAt {
-    /// Whose checkpoint.
+pub struct SliceLocation {
     pub job: JobId,
-    /// Completed steps.
+    /// The number of steps completed at the checkpoint.
     pub step: StepIndex,
-    /// Who wrote it, as the manifest says.
+    /// The worker that wrote the slice, according to the manifest.
     pub rank: Rank,
-    /// From whose disk it is read.
+    /// The node to read from.
     pub node: NodeId,
 }
 
 impl JobsClient {
-    /// The bytes of a slice from `offset` on, [`convoy_common::limits::MAX_LOG_PART_BYTES`] of them; fewer only at its end.
+    /// Reads [`convoy_common::limits::MAX_LOG_PART_BYTES`] bytes from `offset`, or fewer at the end
+    /// of the slice.
     ///
     /// # Errors
-    /// If the leader can't be found, or says why there is nothing to read: the checkpoint is not kept, does not lie on that node, or
-    /// the node can't be reached.
-    pub async fn read_slice(&self, slice: &SliceAt, offset: u64) -> Result<Vec<u8>, ClientError> {
+    /// If the leader can't be found, the checkpoint is no longer retained or not on that node, or
+    /// the node is unreachable.
+    pub async fn read_slice(
+        &self,
+        slice: &SliceLocation,
+        offset: u64,
+    ) -> Result<Vec<u8>, ClientError> {
         let request = v1::ReadSliceRequest {
             job_id: slice.job.to_string(),
             step: slice.step.0,
@@ -37,7 +41,7 @@ impl JobsClient {
             let request = request.clone();
             async move { stub(connection).read_slice(request).await }
         };
-        let part = self.caller.ask("read the checkpoint", CALL_LIMIT, read);
+        let part = self.caller.query("read the checkpoint", CALL_TIMEOUT, read);
         Ok(part.await?.bytes)
     }
 }

@@ -1,9 +1,10 @@
-//! Against one coordinator: sessions and calls. Several coordinators stand in the modules below.
+//! Tests of sessions and calls against one fake coordinator. The submodules cover several
+//! coordinators.
 
 mod access;
+mod event_log;
 mod events;
 mod fake;
-mod happened;
 mod leaders;
 mod links;
 mod watches;
@@ -18,11 +19,11 @@ use tonic::{Code, Status};
 
 use crate::{AgentSession, ClientError, CoordinatorAddress, Endpoints, JobsClient, SessionClosed};
 
-use fake::{DEADLINE, Fake, endpoints, hello, leaving, nobody, welcome};
+use fake::{DEADLINE, FakeCoordinator, endpoints, hello, leaving, unused_address, welcome};
 
-/// A leader, and the list of it alone.
-async fn coordinator() -> (Endpoints, Fake) {
-    let fake = Fake::leader().await;
+/// Starts a fake leader and returns it with endpoints that point to it.
+async fn coordinator() -> (Endpoints, FakeCoordinator) {
+    let fake = FakeCoordinator::leader().await;
     (endpoints([&fake.address]), fake)
 }
 
@@ -33,35 +34,44 @@ async fn session(endpoints: &Endpoints) -> AgentSession {
 }
 
 #[tokio::test]
-async fn session_says_hello_first_and_keeps_the_order_of_reports() {
+async fn session_sends_hello_first_and_preserves_report_order() {
     let (endpoints, mut fake) = coordinator().await;
     let mut session = session(&endpoints).await;
     session.send(leaving("one")).await.unwrap();
     session.reporter().send(leaving("two")).await.unwrap();
-    let mut seen = fake.session().await;
-    assert_eq!(seen.report().await, Some(Report::Hello(hello())));
-    assert_eq!(seen.spoken().await, Some(leaving("one")));
-    assert_eq!(seen.spoken().await, Some(leaving("two")));
-    seen.direct(welcome(7)).await;
+    let mut server_session = fake.next_session().await;
+    assert_eq!(
+        server_session.next_report().await,
+        Some(Report::Hello(hello()))
+    );
+    assert_eq!(
+        server_session.next_non_heartbeat().await,
+        Some(leaving("one"))
+    );
+    assert_eq!(
+        server_session.next_non_heartbeat().await,
+        Some(leaving("two"))
+    );
+    server_session.send_directive(welcome(7)).await;
     assert_eq!(session.next_directive().await.unwrap(), Some(welcome(7)));
 }
 
 #[tokio::test]
-async fn heartbeats_come_without_being_asked_for() {
+async fn heartbeats_are_sent_automatically() {
     let (endpoints, mut fake) = coordinator().await;
     let _session = session(&endpoints).await;
-    let mut seen = fake.session().await;
-    seen.report().await;
+    let mut server_session = fake.next_session().await;
+    server_session.next_report().await;
     for _ in 0..2 {
         assert_eq!(
-            seen.report().await,
+            server_session.next_report().await,
             Some(Report::Heartbeat(v1::Heartbeat::default()))
         );
     }
 }
 
 #[tokio::test]
-async fn closing_delivers_what_was_queued_and_refuses_the_rest() {
+async fn close_flushes_queued_reports_and_rejects_later_ones() {
     let (endpoints, mut fake) = coordinator().await;
     let session = session(&endpoints).await;
     let reporter = session.reporter();
@@ -69,21 +79,21 @@ async fn closing_delivers_what_was_queued_and_refuses_the_rest() {
         session.send(leaving(&number.to_string())).await.unwrap();
     }
     let coordinator = tokio::spawn(async move {
-        let mut seen = fake.session().await;
-        let mut spoken = Vec::new();
-        while let Some(report) = seen.spoken().await {
-            spoken.push(report);
+        let mut server_session = fake.next_session().await;
+        let mut reports = Vec::new();
+        while let Some(report) = server_session.next_non_heartbeat().await {
+            reports.push(report);
         }
-        // The end of its runtime would cut the connection.
-        (spoken, fake)
+        // Keep `fake` alive: dropping it would cut the connection.
+        (reports, fake)
     });
     assert!(
         session.close(DEADLINE).await,
         "the coordinator ends its side once it has read ours"
     );
-    let (spoken, _fake) = coordinator.await.unwrap();
-    assert_eq!(spoken.len(), 101);
-    assert_eq!(spoken.last(), Some(&leaving("99")));
+    let (reports, _fake) = coordinator.await.unwrap();
+    assert_eq!(reports.len(), 101);
+    assert_eq!(reports.last(), Some(&leaving("99")));
     assert_eq!(reporter.send(leaving("late")).await, Err(SessionClosed));
     assert_eq!(reporter.try_send(leaving("late")), Err(SessionClosed));
 }
@@ -93,18 +103,18 @@ async fn dropped_session_is_noticed_by_the_coordinator() {
     let (endpoints, mut fake) = coordinator().await;
     let session = session(&endpoints).await;
     let reporter = session.reporter();
-    let mut seen = fake.session().await;
-    seen.report().await;
+    let mut server_session = fake.next_session().await;
+    server_session.next_report().await;
     drop(session);
-    assert_eq!(seen.spoken().await, None);
+    assert_eq!(server_session.next_non_heartbeat().await, None);
     timeout(DEADLINE, reporter.closed()).await.unwrap();
 }
 
 #[tokio::test]
-async fn end_by_the_coordinator_reaches_the_reporter() {
+async fn reporter_notices_when_the_coordinator_closes_the_session() {
     let (endpoints, mut fake) = coordinator().await;
     let mut session = session(&endpoints).await;
-    drop(fake.session().await);
+    drop(fake.next_session().await);
     assert!(matches!(session.next_directive().await, Ok(None)));
     timeout(DEADLINE, session.reporter().closed())
         .await
@@ -116,8 +126,9 @@ async fn end_by_the_coordinator_reaches_the_reporter() {
 async fn directive_of_unknown_kind_is_refused() {
     let (endpoints, mut fake) = coordinator().await;
     let mut session = session(&endpoints).await;
-    let seen = fake.session().await;
-    seen.directives
+    let server_session = fake.next_session().await;
+    server_session
+        .directives
         .send(Ok(v1::AgentDirective { directive: None }))
         .await
         .unwrap();
@@ -126,9 +137,9 @@ async fn directive_of_unknown_kind_is_refused() {
 }
 
 #[tokio::test]
-async fn refusal_ends_the_tries_and_tells_the_reason() {
+async fn rejection_stops_retries_and_reports_the_reason() {
     let (endpoints, fake) = coordinator().await;
-    fake.refuse_next([Status::failed_precondition(
+    fake.reject_next([Status::failed_precondition(
         "protocol version 1 is spoken here, not 9",
     )]);
     let error = AgentSession::open(&endpoints, hello(), DEADLINE)
@@ -146,20 +157,20 @@ async fn refusal_ends_the_tries_and_tells_the_reason() {
 #[tokio::test]
 async fn session_is_tried_again_until_the_coordinator_is_ready() {
     let (endpoints, mut fake) = coordinator().await;
-    fake.refuse_next([
+    fake.reject_next([
         Status::unavailable("starting"),
         Status::unavailable("starting"),
     ]);
     let _session = session(&endpoints).await;
     assert_eq!(
-        fake.session().await.report().await,
+        fake.next_session().await.next_report().await,
         Some(Report::Hello(hello()))
     );
 }
 
 #[tokio::test]
-async fn unreachable_coordinator_is_named_with_what_was_tried() {
-    let address = nobody().await;
+async fn unreachable_error_names_the_address_and_the_failures() {
+    let address = unused_address().await;
     let endpoints = Endpoints::from(address.clone());
     let error = JobsClient::connect(&endpoints, Duration::from_millis(100))
         .await
@@ -179,7 +190,7 @@ async fn unreachable_coordinator_is_named_with_what_was_tried() {
 }
 
 #[tokio::test]
-async fn coordinator_that_accepts_and_says_nothing_is_given_up() {
+async fn coordinator_that_accepts_but_never_responds_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: CoordinatorAddress = listener.local_addr().unwrap().into();
     let error = AgentSession::open(&address.into(), hello(), Duration::from_millis(100))
@@ -193,10 +204,10 @@ async fn coordinator_that_accepts_and_says_nothing_is_given_up() {
 }
 
 #[tokio::test]
-async fn repeated_command_keeps_its_number_and_the_next_gets_another() {
+async fn retry_reuses_its_sequence_number_and_next_command_increments_it() {
     let (endpoints, mut fake) = coordinator().await;
     let jobs = JobsClient::connect(&endpoints, DEADLINE).await.unwrap();
-    fake.refuse_next([Status::unavailable("the leader changed")]);
+    fake.reject_next([Status::unavailable("the leader changed")]);
     let first = jobs.submit("first-1".to_owned(), 2).await.unwrap();
     assert_eq!(first.as_str(), "first-1");
     // A clone is the same client.
@@ -206,7 +217,7 @@ async fn repeated_command_keeps_its_number_and_the_next_gets_another() {
     let mut numbers = Vec::new();
     let mut clients = Vec::new();
     for _ in 0..4 {
-        let origin = fake.command().await;
+        let origin = fake.next_command().await;
         numbers.push(origin.sequence);
         clients.push(origin.client_id);
     }
@@ -216,7 +227,7 @@ async fn repeated_command_keeps_its_number_and_the_next_gets_another() {
 }
 
 #[tokio::test]
-async fn answer_that_is_no_job_id_is_refused() {
+async fn invalid_job_id_in_the_response_is_an_error() {
     let (endpoints, _fake) = coordinator().await;
     let jobs = JobsClient::connect(&endpoints, DEADLINE).await.unwrap();
     let error = jobs.submit("../elsewhere".to_owned(), 2).await.unwrap_err();
@@ -224,16 +235,16 @@ async fn answer_that_is_no_job_id_is_refused() {
 }
 
 #[tokio::test]
-async fn job_calls_reach_the_coordinator_and_bring_its_answers() {
+async fn job_calls_return_the_coordinators_responses() {
     let (endpoints, fake) = coordinator().await;
     let jobs = JobsClient::connect(&endpoints, DEADLINE).await.unwrap();
     let job = jobs.submit("toy-1".to_owned(), 1).await.unwrap();
     assert_eq!(jobs.describe(&job).await.unwrap().job_id, "toy-1");
-    fake.refuse_next([Status::not_found("there is no job toy-1")]);
+    fake.reject_next([Status::not_found("there is no job toy-1")]);
     let error = jobs.cancel(&job, "Ctrl-C").await.unwrap_err();
     assert!(matches!(
         error,
-        ClientError::Refused {
+        ClientError::Rejected {
             code: Code::NotFound,
             ..
         }
@@ -247,11 +258,11 @@ async fn job_calls_reach_the_coordinator_and_bring_its_answers() {
 }
 
 #[test]
-fn calls_can_be_made_on_any_thread_of_the_runtime() {
-    fn movable<T: Send>(_: impl Fn(JobsClient, Endpoints) -> T) {}
-    movable(|_, list| async move { AgentSession::open(&list, hello(), DEADLINE).await });
-    movable(|_, list| async move { JobsClient::connect(&list, DEADLINE).await });
-    movable(|jobs, _| async move {
+fn call_futures_are_send() {
+    fn assert_send<T: Send>(_: impl Fn(JobsClient, Endpoints) -> T) {}
+    assert_send(|_, list| async move { AgentSession::open(&list, hello(), DEADLINE).await });
+    assert_send(|_, list| async move { JobsClient::connect(&list, DEADLINE).await });
+    assert_send(|jobs, _| async move {
         let job = jobs.submit(String::new(), 1).await?;
         jobs.watch(&job).await?.next().await
     });

@@ -1,4 +1,5 @@
-//! The views of a watched job, across leaders.
+//! Streams snapshots (views) of a job's state from the leader, reconnecting when the leader
+//! changes.
 
 use std::time::Duration;
 
@@ -11,61 +12,62 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Streaming;
 
-use crate::backoff::wait_after;
+use crate::backoff::retry_delay;
 use crate::caller::Caller;
 use crate::error::ClientError;
 use crate::find::Operation;
 use crate::random::random_u64;
 
-const WATCH: &str = "watch the job";
+const OPERATION: &str = "watch the job";
 
-/// Without a leader for so long, nobody wants to look on any longer.
-const WATCH_LIMIT: Duration = Duration::from_secs(60);
+/// The watch fails after this long without a leader.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The views of a watched job. When the coordinator that showed them is gone, the new leader shows the whole view again; no
-/// view is older than one before it.
+/// A stream of job views that never goes back in time. After a failover, the new leader resends the
+/// full view.
 #[derive(Debug)]
 pub struct JobWatch {
     views: mpsc::Receiver<Result<v1::JobView, ClientError>>,
 }
 
 impl JobWatch {
-    /// Begins to watch; `limit` is for the first answer.
-    pub(crate) async fn begin(
+    /// Starts watching. `timeout` applies to the first response.
+    pub(crate) async fn start(
         caller: Caller,
         job: &JobId,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Self, ClientError> {
         let mut watcher = Watcher {
             caller,
             job: job.to_string(),
-            seen: Seen::default(),
+            last_version: ViewVersion::default(),
         };
-        let stream = watcher.open(limit).await?;
-        // The reader gets the next view when it asks for it; what comes meanwhile is conflated by the coordinator.
+        let stream = watcher.open(timeout).await?;
+        // A capacity of 1 gives backpressure; the coordinator coalesces updates for a slow reader.
         let (sender, views) = mpsc::channel(1);
-        tokio::spawn(async move { watcher.follow(stream, &sender).await });
+        tokio::spawn(async move { watcher.run(stream, &sender).await });
         Ok(Self { views })
     }
 
-    /// The next view; `None` after an error. Cancelling the wait loses nothing.
+    /// The next view, or `None` after an error. Cancel safe.
     ///
     /// # Errors
-    /// If the leader refuses, as for a job that it no longer knows, or none was found for a minute.
+    /// If the leader rejects the watch, for example for an unknown job, or none is found for a
+    /// minute.
     pub async fn next(&mut self) -> Result<Option<v1::JobView>, ClientError> {
         self.views.recv().await.transpose()
     }
 }
 
-/// Term and revision of the newest view that was shown.
+/// Orders views by the leader's term, then by revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Seen {
+struct ViewVersion {
     term: u64,
     revision: u64,
 }
 
-impl Seen {
-    fn of(view: &v1::JobView) -> Self {
+impl ViewVersion {
+    fn from_view(view: &v1::JobView) -> Self {
         Self {
             term: view.term,
             revision: view.revision,
@@ -76,26 +78,24 @@ impl Seen {
 struct Watcher {
     caller: Caller,
     job: String,
-    seen: Seen,
+    last_version: ViewVersion,
 }
 
-type Stream = (CoordinatorAddress, Streaming<v1::JobView>);
+type ViewStream = (CoordinatorAddress, Streaming<v1::JobView>);
 
-/// Why the stream of one coordinator is read no further.
-enum End {
-    /// Nobody looks on any more.
-    Unwatched,
-    /// It ended, broke, or comes from a leader that was deposed.
+enum StreamEnd {
+    ReceiverDropped,
+    /// The stream closed, broke, or comes from a stale leader.
     Broken(ClientError),
-    Refused(ClientError),
+    Rejected(ClientError),
 }
 
 impl Watcher {
-    async fn open(&mut self, limit: Duration) -> Result<Stream, ClientError> {
+    async fn open(&mut self, timeout: Duration) -> Result<ViewStream, ClientError> {
         let request = v1::WatchRequest {
             job_id: self.job.clone(),
-            term: self.seen.term,
-            revision: self.seen.revision,
+            term: self.last_version.term,
+            revision: self.last_version.revision,
         };
         let watch = |connection| {
             let request = request.clone();
@@ -107,95 +107,95 @@ impl Watcher {
             }
         };
         self.caller
-            .call(Operation::reading(WATCH), limit, watch)
+            .call(Operation::query(OPERATION), timeout, watch)
             .await
     }
 
-    /// Passes views on until nobody looks on any more or no leader is found.
-    async fn follow(
+    /// Forwards views until the receiver is dropped or no leader is found.
+    async fn run(
         mut self,
-        first: Stream,
+        first: ViewStream,
         views: &mpsc::Sender<Result<v1::JobView, ClientError>>,
     ) {
-        let (mut stream, mut news, mut in_vain) = (first, Instant::now(), 0);
+        let (mut stream, mut last_update, mut failures) = (first, Instant::now(), 0);
         loop {
-            let before = self.seen;
-            let broken = match self.pass_on(&mut stream, views).await {
-                End::Unwatched => return,
-                End::Refused(error) => return tell(views, error).await,
-                End::Broken(error) => error,
+            let before = self.last_version;
+            let broken = match self.forward_views(&mut stream, views).await {
+                StreamEnd::ReceiverDropped => return,
+                StreamEnd::Rejected(error) => return send_error(views, error).await,
+                StreamEnd::Broken(error) => error,
             };
-            if self.seen > before {
-                (news, in_vain) = (Instant::now(), 0);
+            if self.last_version > before {
+                (last_update, failures) = (Instant::now(), 0);
             }
-            in_vain += 1;
-            let left = WATCH_LIMIT.saturating_sub(news.elapsed());
-            if left.is_zero() {
-                return tell(views, broken).await;
+            failures += 1;
+            let remaining = RECONNECT_TIMEOUT.saturating_sub(last_update.elapsed());
+            if remaining.is_zero() {
+                return send_error(views, broken).await;
             }
             tracing::debug!(job = self.job, %broken, "the watch is opened again");
-            self.caller.endpoints().lost(&stream.0);
+            self.caller.endpoints().mark_unreachable(&stream.0);
             tokio::select! {
                 () = views.closed() => return,
-                () = sleep(wait_after(in_vain, true, random_u64())) => {}
+                () = sleep(retry_delay(failures, true, random_u64())) => {}
             }
             let opened = tokio::select! {
                 () = views.closed() => return,
-                opened = self.open(left) => opened,
+                opened = self.open(remaining) => opened,
             };
             stream = match opened {
                 Ok(stream) => stream,
-                Err(error) => return tell(views, error).await,
+                Err(error) => return send_error(views, error).await,
             };
         }
     }
 
-    /// Passes on the views of one stream, as far as they are newer than all before.
-    async fn pass_on(
+    /// Forwards the views of one stream, skipping any that are not newer than the last.
+    async fn forward_views(
         &mut self,
-        (address, stream): &mut Stream,
+        (address, stream): &mut ViewStream,
         views: &mpsc::Sender<Result<v1::JobView, ClientError>>,
-    ) -> End {
+    ) -> StreamEnd {
         let lost = |message: &str| {
-            End::Broken(ClientError::Lost {
+            StreamEnd::Broken(ClientError::ConnectionLost {
                 address: address.clone(),
-                operation: WATCH,
+                operation: OPERATION,
                 message: message.to_owned(),
             })
         };
         loop {
             let message = tokio::select! {
-                () = views.closed() => return End::Unwatched,
+                () = views.closed() => return StreamEnd::ReceiverDropped,
                 message = stream.message() => message,
             };
             let view = match message {
                 Ok(Some(view)) => view,
                 Ok(None) => return lost("it ended the watch"),
                 Err(status) => {
-                    let error = ClientError::from_status(address, WATCH, &status);
+                    let error = ClientError::from_status(address, OPERATION, &status);
                     return match error.is_connection_loss() {
-                        true => End::Broken(error),
-                        false => End::Refused(error),
+                        true => StreamEnd::Broken(error),
+                        false => StreamEnd::Rejected(error),
                     };
                 }
             };
-            let seen = Seen::of(&view);
-            if seen.term < self.seen.term {
+            let version = ViewVersion::from_view(&view);
+            if version.term < self.last_version.term {
                 return lost("it was deposed, and does not know it yet");
             }
-            if seen <= self.seen {
+            if version <= self.last_version {
                 continue;
             }
-            self.seen = seen;
+            self.last_version = version;
             if views.send(Ok(view)).await.is_err() {
-                return End::Unwatched;
+                return StreamEnd::ReceiverDropped;
             }
         }
     }
 }
 
-async fn tell(views: &mpsc::Sender<Result<v1::JobView, ClientError>>, error: ClientError) {
-    // Fails when nobody looks on any more.
+async fn send_error(views: &mpsc::Sender<Result<v1::JobView, ClientError>>, error: ClientError) {
+    // Fails only if the receiver was dropped.
     let _ = views.send(Err(error)).await;
 }
 
@@ -204,10 +204,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn views_are_ordered_by_leader_first() {
-        let seen = |term, revision| Seen { term, revision };
-        assert!(seen(2, 1) > seen(1, 900));
-        assert!(seen(2, 2) > seen(2, 1));
-        assert!(seen(0, 1) > Seen::default());
+    fn views_are_ordered_by_term_first() {
+        let version = |term, revision| ViewVersion { term, revision };
+        assert!(version(2, 1) > version(1, 900));
+        assert!(version(2, 2) > version(2, 1));
+        assert!(version(0, 1) > ViewVersion::default());
     }
 }

@@ -104,7 +104,7 @@ async fn order_to_hand_over_is_carried_out_whichever_coordinator_hears_it() {
     let group = Group::three().await;
     let (leader, follower) = (group.leader().await, group.follower().await);
     let heard_by = Endpoints::from(group.endpoint(follower));
-    let client = convoy_client::CoordinatorsClient::of(Caller::new(heard_by));
+    let client = convoy_client::CoordinatorsClient::new(Caller::new(heard_by));
     assert_ne!(client.transfer_leader(None).await.unwrap(), leader);
 }
 

@@ -138,7 +138,7 @@ async fn opened(link: &mut Link<AgentSide>) -> String {
         match timeout(PATIENCE, link.next()).await.unwrap() {
             LinkEvent::Opened { coordinator, .. } => return coordinator.to_string(),
             LinkEvent::Directive(_) | LinkEvent::Lost { .. } => {}
-            LinkEvent::Gone { reason } => panic!("{reason}"),
+            LinkEvent::Failed { reason } => panic!("{reason}"),
         }
     }
 }

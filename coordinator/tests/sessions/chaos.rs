@@ -38,22 +38,22 @@ async fn node_is_disturbed_by_its_agent_which_may_refuse() {
     let coordinator = Coordinator::start(settings).await.unwrap();
     let address = CoordinatorAddress::from(coordinator.address()).into();
     let mut agent = agent(&address, "n1", 1).await;
-    let chaos = ChaosClient::of(Caller::new(address));
+    let chaos = ChaosClient::new(Caller::new(address));
     let fault = NodeFault::KillAgent(v1::KillAgent {});
     let node = node();
 
     let done = Outcome::Done("killed it".to_owned());
     let (answered, told) = tokio::join!(
-        chaos.disturb_node(&node, fault.clone()),
+        chaos.inject_node_fault(&node, fault.clone()),
         obey(&mut agent, done)
     );
     assert_eq!(answered.unwrap(), "killed it");
     assert_eq!(told.as_ref(), Some(&fault));
 
     let no = Outcome::Failure("it is not allowed".to_owned());
-    let (answered, _) = tokio::join!(chaos.disturb_node(&node, fault), obey(&mut agent, no));
+    let (answered, _) = tokio::join!(chaos.inject_node_fault(&node, fault), obey(&mut agent, no));
     let refused = answered.unwrap_err();
-    assert!(matches!(refused, ClientError::Refused { .. }), "{refused}");
+    assert!(matches!(refused, ClientError::Rejected { .. }), "{refused}");
     let words = "node n1 was not disturbed: it is not allowed";
     assert!(refused.to_string().ends_with(words), "{refused}");
     coordinator.shutdown().await;
@@ -62,17 +62,20 @@ async fn node_is_disturbed_by_its_agent_which_may_refuse() {
 #[tokio::test(flavor = "multi_thread")]
 async fn coordinator_that_does_not_allow_chaos_says_what_to_change() {
     let (coordinator, address, _folder) = start().await;
-    let chaos = ChaosClient::of(Caller::new(address));
+    let chaos = ChaosClient::new(Caller::new(address));
     let itself = CoordinatorAddress::from(coordinator.address());
     let kill = CoordinatorFault::Kill(v1::KillCoordinator {});
     let mend = NodeFault::Mend(v1::Mend {});
     for refused in [
-        chaos.disturb_coordinator(&itself, kill).await.unwrap_err(),
-        chaos.disturb_node(&node(), mend).await.unwrap_err(),
+        chaos
+            .inject_coordinator_fault(&itself, kill)
+            .await
+            .unwrap_err(),
+        chaos.inject_node_fault(&node(), mend).await.unwrap_err(),
     ] {
         let words = "coordinator 1 does not allow chaos: start it with --allow-chaos, or set allow_chaos = true";
         assert!(refused.to_string().contains(words), "{refused}");
-        let ClientError::Refused { code, .. } = refused else {
+        let ClientError::Rejected { code, .. } = refused else {
             panic!("{refused}")
         };
         assert_eq!(code, tonic::Code::FailedPrecondition);

@@ -23,7 +23,7 @@ fn spec_with(name: &str, value: &str) -> String {
 }
 
 fn jobs(cluster: &Secured, credentials: &Credentials) -> JobsClient {
-    JobsClient::of(cluster.caller(credentials))
+    JobsClient::new(cluster.caller(credentials))
 }
 
 async fn submit(cluster: &Secured, credentials: &Credentials) -> JobId {

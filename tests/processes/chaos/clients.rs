@@ -305,8 +305,8 @@ fn expected<T>(answer: Result<T, ClientError>) -> Told<T> {
         Err(ClientError::Unreachable(unreachable)) if unreachable.may_have_run => Told::Nothing,
         Err(ClientError::Unreachable(_)) => Told::No,
         Err(
-            error @ (ClientError::Refused { .. }
-            | ClientError::Lost { .. }
+            error @ (ClientError::Rejected { .. }
+            | ClientError::ConnectionLost { .. }
             | ClientError::Untrusted { .. }
             | ClientError::Malformed { .. }),
         ) => panic!("{error}"),

@@ -285,7 +285,7 @@ impl Agent {
                 self.board.note(|seen| seen.session_lost(reason));
                 Vec::new()
             }
-            LinkEvent::Gone { reason } => {
+            LinkEvent::Failed { reason } => {
                 self.reporter = None;
                 self.leave(Departure {
                     reason,

@@ -74,7 +74,7 @@ impl Chaos {
     /// Starts the relay, and leads everything through it that connects this node with others.
     pub(crate) async fn start(mut workplace: Workplace) -> io::Result<(Arc<Self>, Arc<Workplace>)> {
         let (relay, address) = Relay::start(&workplace.data_plane).await?;
-        workplace.endpoints = workplace.endpoints.through(address);
+        workplace.endpoints = workplace.endpoints.with_relay(address);
         workplace.data_plane.relay = Some(address);
         let workplace = Arc::new(workplace);
         let chaos = Self {

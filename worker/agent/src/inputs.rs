@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use convoy_client::inputs::on_thread;
+use convoy_client::inputs::run_on_thread;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{
     Digest, InputOrders, InputReport, InputSource, JobInputOrder, JobStaging,
@@ -167,7 +167,7 @@ impl Inputs {
             .as_ref()
             .and_then(Repairing::failure);
         let store = self.store().clone();
-        let mut held = on_thread(move || store.inputs()).await;
+        let mut held = run_on_thread(move || store.inputs()).await;
         if let Orders::Given(orders) = &*self.orders.borrow() {
             held.sort_by_key(|id| !orders.pinned.contains(id));
         }

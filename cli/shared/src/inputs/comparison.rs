@@ -22,7 +22,7 @@ impl Shipment<'_> {
         let bar = TransferBar::start(self.how.plain);
         let progress = bar.progress();
         let id = node
-            .survey(&self.spec.to_json()?, kind, &self.network_sources, progress)
+            .scan(&self.spec.to_json()?, kind, &self.network_sources, progress)
             .await?;
         let theirs = node.read_list(id, progress).await?;
         if let (InputKind::Weights, Some(WeightsSource::File(path))) = (kind, &self.spec.model.init)

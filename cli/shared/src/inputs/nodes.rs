@@ -53,7 +53,7 @@ impl<'a> Nodes<'a> {
     }
 
     async fn as_they_are(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
-        let mut nodes = JobsClient::of(caller.clone()).list_nodes().await?;
+        let mut nodes = JobsClient::new(caller.clone()).list_nodes().await?;
         let mut loads = nodes.iter().filter_map(|node| node.load.as_ref());
         let has_gpus = loads.any(|load| !load.devices.is_empty());
         nodes.retain(|node| node.lost.is_none());
@@ -72,7 +72,7 @@ impl<'a> Nodes<'a> {
             .await?;
         let connect = async |source| {
             (
-                RemoteStore::connect_any_way(&source, caller, credentials).await,
+                RemoteStore::connect_or_tunnel(&source, caller, credentials).await,
                 source,
             )
         };

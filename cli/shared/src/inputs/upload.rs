@@ -124,7 +124,7 @@ impl Upload<'_> {
                 Some(Ok(())) => {}
                 None => self.write(store, wanted).await?,
                 // The nodes don't reach each other, or the first is gone.
-                Some(Err(TransferError::Refused(_))) => {
+                Some(Err(TransferError::Rejected(_))) => {
                     let wanted = store.reserve(self.files).await;
                     self.write(store, wanted.map_err(failure(store))?).await?;
                 }
@@ -134,7 +134,7 @@ impl Upload<'_> {
         }
         for store in &holders {
             if !store
-                .look(self.files.list().id())
+                .lookup(self.files.list().id())
                 .await
                 .map_err(failure(store))?
                 .is_complete
@@ -159,7 +159,7 @@ impl Upload<'_> {
     ) -> Result<(Vec<&'s RemoteStore>, Vec<(&'s RemoteStore, Wanted)>), Failure> {
         let look = async |store: &'s RemoteStore| {
             let found = store
-                .look(self.files.list().id())
+                .lookup(self.files.list().id())
                 .await
                 .map_err(failure(store))?;
             Ok((store, found))

@@ -35,7 +35,7 @@ impl Member {
     /// Adds the other coordinators, waits for their votes and for all agents, and forgets the nodes of
     /// earlier launches, so that the job waits for none of them.
     pub(crate) async fn assemble(&mut self) -> anyhow::Result<()> {
-        let coordinators = CoordinatorsClient::of(self.caller.clone());
+        let coordinators = CoordinatorsClient::new(self.caller.clone());
         for (id, (node, address)) in (1..).zip(&self.roster().coordinators).skip(1) {
             let added = add_coordinator(&coordinators, id, &(*address).into()).await;
             added.with_context(|| format!("the coordinator of {node} was not added"))?;
@@ -71,7 +71,7 @@ impl Member {
             let name = NodeId::try_from(node.node_id)?;
             if node.lost.is_some() {
                 // Refused for one that alone has the checkpoint; the job then says that it waits.
-                let _ = NodesClient::of(self.caller.clone())
+                let _ = NodesClient::new(self.caller.clone())
                     .remove(&name, false)
                     .await;
             } else if node.drains.is_some() {

@@ -17,7 +17,7 @@ const MOST_SKEW_MS: u64 = 5_000;
 const FIREWALL: &str = "let copy_port and data_port_range through the firewall, and check interface and advertised_address in the agent's configuration";
 
 pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
-    let jobs = JobsClient::of(Caller::new(endpoints.clone().that_should_run()));
+    let jobs = JobsClient::new(Caller::new(endpoints.clone().with_fail_fast()));
     let nodes = match jobs.list_nodes().await {
         Ok(nodes) => nodes,
         Err(_) if convoy_cli::clusters::is_default(&endpoints) => return report.note("cluster", "none answers on this machine", "to check one, name it with --coordinator"),
@@ -51,7 +51,7 @@ pub(super) async fn check(report: &mut Report, endpoints: Endpoints) {
     for distance in 1..nodes.len() {
         let pairs = nodes.iter().zip(nodes.iter().cycle().skip(distance));
         let rates = join_all(pairs.clone().map(|(from, to)| {
-            agents::rate(&from.copies_address, &to.copies_address, &credentials)
+            agents::measure_bandwidth(&from.copies_address, &to.copies_address, &credentials)
         }))
         .await;
         for ((from, to), rate) in pairs.zip(rates) {
@@ -86,7 +86,7 @@ async fn check_losses(report: &mut Report, jobs: &JobsClient) {
 /// By how much the node's clock differs from this one at least.
 async fn skew_ms(node: &v1::NodeView, credentials: &Credentials) -> Result<u64, String> {
     let before = now_unix_ms();
-    let theirs = agents::clock(&node.copies_address, credentials).await?;
+    let theirs = agents::read_clock(&node.copies_address, credentials).await?;
     Ok(before
         .saturating_sub(theirs)
         .max(theirs.saturating_sub(now_unix_ms())))

@@ -84,7 +84,7 @@ async fn exchange(
     token: Token,
     request: &v1::JoinRequest,
 ) -> Result<v1::JoinReply, ClientError> {
-    let endpoints = Endpoints::from(arguments.address.clone()).that_should_run();
+    let endpoints = Endpoints::from(arguments.address.clone()).with_fail_fast();
     let endpoints = endpoints.with_credentials(Credentials::default().with_token(token));
     AccountsClient::new(Caller::new(endpoints))
         .join(request)
@@ -307,7 +307,7 @@ async fn update_peer(
         return Ok(());
     }
     let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
-    let coordinators = CoordinatorsClient::of(caller);
+    let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.local_status()).await else {
         notice(format_args!(
             "warning: no coordinator of this cluster answers at {typed}, so it is not stored: if one has moved there, start it and run this again"
@@ -329,7 +329,7 @@ async fn check_membership(
     arguments: &JoinArguments,
 ) -> anyhow::Result<()> {
     let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
-    let coordinators = CoordinatorsClient::of(caller);
+    let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.status()).await else {
         return Ok(());
     };
@@ -359,7 +359,7 @@ fn as_coordinator(arguments: &JoinArguments, authority: Authority) -> anyhow::Re
 
 async fn add(config: &CoordinatorConfig, caller: Caller) -> anyhow::Result<()> {
     let address = config.advertised(config.listen);
-    let added = add_coordinator(&CoordinatorsClient::of(caller), config.id, &address).await;
+    let added = add_coordinator(&CoordinatorsClient::new(caller), config.id, &address).await;
     added.context("this coordinator was not added; the same command tries again")
 }
 
@@ -372,7 +372,7 @@ pub(crate) async fn add_coordinator(
     let mut tries = 1;
     loop {
         match coordinators.add(id, address).await {
-            Err(ClientError::Refused { .. }) if tries < MAX_ADD_TRIES => tries += 1,
+            Err(ClientError::Rejected { .. }) if tries < MAX_ADD_TRIES => tries += 1,
             added => return added,
         }
         tokio::time::sleep(ADD_RETRY_PERIOD).await;

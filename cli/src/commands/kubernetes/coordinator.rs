@@ -200,7 +200,7 @@ async fn join(
     let identity = CertificateSettings::default().identity(authority)?;
     let credentials = Credentials::default().with_identity(identity);
     let caller = Caller::new(pod.coordinators.clone().with_credentials(credentials));
-    let coordinators = CoordinatorsClient::of(caller.clone());
+    let coordinators = CoordinatorsClient::new(caller.clone());
     let mut peers = BTreeMap::new();
     for member in coordinators.status().await?.members {
         match member.address.parse() {

@@ -34,7 +34,7 @@ pub(super) async fn remove(
 ) -> anyhow::Result<()> {
     let caller = options.coordinators.caller()?;
     let (jobs, removals) = (
-        JobsClient::of(caller.clone()),
+        JobsClient::new(caller.clone()),
         RemovalsClient::new(caller.clone()),
     );
     let known = jobs.list_jobs(false).await;
@@ -231,7 +231,7 @@ impl NodeCleaning<'_> {
 
     fn failure(&self, error: &anyhow::Error) -> String {
         let why = match error.downcast_ref() {
-            Some(ClientError::Refused { message, .. }) => message.clone(),
+            Some(ClientError::Rejected { message, .. }) => message.clone(),
             Some(_) | None => format!("{error:#}").replace('\n', " "),
         };
         let jobs = match self.left.len() {

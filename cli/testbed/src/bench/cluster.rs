@@ -60,7 +60,7 @@ pub(super) struct Training {
 impl Runner {
     pub(super) fn new(caller: &Caller, arguments: &ClusterArguments) -> Self {
         Self {
-            jobs: JobsClient::of(caller.clone()),
+            jobs: JobsClient::new(caller.clone()),
             request: JobRequest {
                 required_labels: arguments.require.iter().cloned().collect(),
                 ..JobRequest::default()

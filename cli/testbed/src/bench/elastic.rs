@@ -75,7 +75,7 @@ impl ElasticJob {
             "",
         );
         let coordinators = coordinators.await?;
-        let jobs = JobsClient::of(coordinators.caller());
+        let jobs = JobsClient::new(coordinators.caller());
         let job = jobs.submit(spec(folder, dataset, size.workers), size.workers);
         let job = job.await.context("the job was not taken")?;
         let nodes: Vec<_> = (1..=size.workers)

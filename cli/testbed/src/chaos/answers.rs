@@ -28,10 +28,10 @@ impl Answer {
         let may_be_done = match &error {
             ClientError::Unreachable(unreachable) => unreachable.may_have_run,
             // The leader says so of an agent that did not answer.
-            ClientError::Refused {
+            ClientError::Rejected {
                 may_have_run, code, ..
             } => *may_have_run || *code == Code::DeadlineExceeded,
-            ClientError::Lost { .. } | ClientError::Malformed { .. } => true,
+            ClientError::ConnectionLost { .. } | ClientError::Malformed { .. } => true,
             ClientError::Untrusted { .. } => false,
         };
         match may_be_done {
@@ -47,8 +47,8 @@ pub(super) async fn ask(jobs: &JobsClient, chaos: &ChaosClient, order: &Order) -
         Order::StartNode | Order::CutLink(_) | Order::ReplaceDisk(_) | Order::UrgentJob { .. } => {
             return None;
         }
-        Order::Node(node, fault) => chaos.disturb_node(node, fault.clone()).await,
-        Order::Coordinator(address, fault) => chaos.disturb_coordinator(address, *fault).await,
+        Order::Node(node, fault) => chaos.inject_node_fault(node, fault.clone()).await,
+        Order::Coordinator(address, fault) => chaos.inject_coordinator_fault(address, *fault).await,
         Order::Drain(node) => {
             let drained = jobs.drain_node(node, Some(DRAIN_REASON)).await;
             drained.map(|()| format!("{node} drains"))
@@ -68,14 +68,14 @@ mod tests {
     #[test]
     fn lost_answer_is_no_refusal() {
         let address = || "http://10.0.0.1:7700".parse().unwrap();
-        let refused = |code, may_have_run| ClientError::Refused {
+        let refused = |code, may_have_run| ClientError::Rejected {
             address: address(),
             operation: "disturb the node",
             code,
             message: "there is no such worker".to_owned(),
             may_have_run,
         };
-        let lost = ClientError::Lost {
+        let lost = ClientError::ConnectionLost {
             address: address(),
             operation: "disturb itself",
             message: "no answer within 15s".to_owned(),

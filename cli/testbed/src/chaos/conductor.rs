@@ -54,9 +54,9 @@ pub(super) struct Conductor {
 impl Conductor {
     pub(super) fn new(caller: Caller, own: Option<OwnCluster>) -> Self {
         Self {
-            jobs: JobsClient::of(caller.another()),
-            chaos: ChaosClient::of(caller.another()),
-            coordinators: CoordinatorsClient::of(caller.another()),
+            jobs: JobsClient::new(caller.with_new_client_id()),
+            chaos: ChaosClient::new(caller.with_new_client_id()),
+            coordinators: CoordinatorsClient::new(caller.with_new_client_id()),
             caller,
             own,
             drains: Drains::default(),
@@ -92,7 +92,7 @@ impl Conductor {
             let address = member.address.parse();
             let address = address.with_context(|| format!("where is coordinator {id}?"))?;
             let mend = CoordinatorFault::Mend(v1::Mend {});
-            let mended = self.chaos.disturb_coordinator(&address, mend).await;
+            let mended = self.chaos.inject_coordinator_fault(&address, mend).await;
             mended.with_context(|| format!("coordinator {id} takes no part in chaos"))
         });
         let alive = nodes.into_iter().filter(|node| node.lost.is_none());
@@ -100,7 +100,7 @@ impl Conductor {
             let id = NodeId::try_from(node.node_id)?;
             let mended = self
                 .chaos
-                .disturb_node(&id, NodeFault::Mend(v1::Mend {}))
+                .inject_node_fault(&id, NodeFault::Mend(v1::Mend {}))
                 .await;
             mended.with_context(|| format!("node {id} takes no part in chaos"))
         });

@@ -43,7 +43,7 @@ impl DiskReplacement {
             self.started.elapsed() < TIMEOUT,
             "after {TIMEOUT:?}, {self}"
         );
-        let nodes = NodesClient::of(jobs.caller().clone());
+        let nodes = NodesClient::new(jobs.caller().clone());
         let view = match tending(own, nodes.describe(&self.node)).await? {
             Ok(view) => view,
             Err(error) => {

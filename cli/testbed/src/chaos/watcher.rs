@@ -26,8 +26,8 @@ pub(super) struct Watcher(mpsc::Receiver<Seen>);
 impl Watcher {
     pub(super) fn start(caller: &Caller) -> Self {
         let (jobs, coordinators) = (
-            JobsClient::of(caller.another()),
-            CoordinatorsClient::of(caller.another()),
+            JobsClient::new(caller.with_new_client_id()),
+            CoordinatorsClient::new(caller.with_new_client_id()),
         );
         let (sender, looks) = mpsc::channel(1);
         tokio::spawn(async move {

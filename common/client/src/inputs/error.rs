@@ -1,24 +1,22 @@
-//! Why a transfer failed, and whether to try again.
+//! Errors of calls to a node's input store, classified by whether a retry may help.
 
 use convoy_inputs::InputError;
 use tonic::{Code, Status};
 
-/// Why a call to a store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
     /// Trying again may help.
     #[error("{0}")]
     Unreachable(String),
-    /// The node serves too many others.
     #[error("it serves too many other nodes")]
     Busy,
     /// The node's store is too small.
     #[error("{0}")]
-    NoRoom(String),
-    /// The node would say the same again.
+    NoSpace(String),
+    /// A permanent failure.
     #[error("{0}")]
-    Refused(String),
-    /// It failed on this machine.
+    Rejected(String),
+    /// A failure on this machine.
     #[error(transparent)]
     Local(#[from] InputError),
 }
@@ -37,9 +35,9 @@ impl From<Status> for TransferError {
         if code == Code::Aborted {
             Self::Busy
         } else if code == Code::ResourceExhausted {
-            Self::NoRoom(message)
+            Self::NoSpace(message)
         } else if code == Code::Unimplemented {
-            Self::Refused("its agent has no input store: upgrade it".to_owned())
+            Self::Rejected("its agent has no input store: upgrade it".to_owned())
         } else if [
             Code::FailedPrecondition,
             Code::InvalidArgument,
@@ -48,9 +46,9 @@ impl From<Status> for TransferError {
         ]
         .contains(&code)
         {
-            Self::Refused(message)
+            Self::Rejected(message)
         } else if code == Code::Unauthenticated {
-            // The node may not have heard of a new user yet.
+            // Transient: the node may not know about a new user yet.
             Self::Unreachable(message)
         } else {
             Self::Unreachable(format!("the connection broke: {message}"))

@@ -1,4 +1,4 @@
-//! Between gRPC streams and the threads that read and write disks; for both ends of a transfer.
+//! Bridges gRPC streams and the threads that do disk I/O, on both ends of an input transfer.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -15,28 +15,31 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{STALL_TIMEOUT, TransferError, stall};
+use super::{STALL_TIMEOUT, TransferError, stall_error};
 
-/// On their way unread: fills 1 Gbit/s over 60 ms.
+/// The HTTP/2 flow control window: saturates 1 Gbit/s at a round trip of 60 ms.
 pub const WINDOW_BYTES: u32 = 8 << 20;
-/// Batches between a disk and the network.
+/// The number of batches buffered between the disk and the network.
 const QUEUED_BATCHES: usize = 4;
 
-/// Starts `work` on a thread of its own. Unlike one of the runtime's, that does not keep the
-/// process from ending when a file server hangs.
-pub fn on_thread<T: Send + 'static>(
+/// Runs `work` on a new thread. Unlike tokio's blocking pool, such a thread does not block process
+/// exit when a file server hangs.
+pub fn run_on_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = T> + Send + 'static {
-    let (done, result) = oneshot::channel();
-    thread::spawn(move || drop(done.send(catch_unwind(AssertUnwindSafe(work)))));
+    let (sender, result) = oneshot::channel();
+    thread::spawn(move || drop(sender.send(catch_unwind(AssertUnwindSafe(work)))));
     async {
         let result = result.await.expect("the thread always answers");
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
-/// The `wanted` files, read as fast as they are taken.
-pub fn batches(files: Arc<PinnedFiles>, wanted: Wanted) -> ReceiverStream<v1::FileBatch> {
+/// Streams the `wanted` files from disk, with backpressure.
+pub fn stream_batches(
+    files: Arc<PinnedFiles>,
+    missing_files: Wanted,
+) -> ReceiverStream<v1::FileBatch> {
     let (sender, batches) = mpsc::channel(QUEUED_BATCHES);
     let span = |span: Span| v1::FileSpan {
         index: span.index,
@@ -44,7 +47,7 @@ pub fn batches(files: Arc<PinnedFiles>, wanted: Wanted) -> ReceiverStream<v1::Fi
         bytes: span.bytes,
     };
     thread::spawn(move || {
-        files.send(&wanted, |batch| {
+        files.send(&missing_files, |batch| {
             let batch = v1::FileBatch {
                 id: Vec::new(),
                 spans: batch.spans.into_iter().map(span).collect(),
@@ -56,22 +59,22 @@ pub fn batches(files: Arc<PinnedFiles>, wanted: Wanted) -> ReceiverStream<v1::Fi
     ReceiverStream::new(batches)
 }
 
-/// Writes what `batches` bring of the `wanted` files into `claim`.
+/// Writes incoming batches of the `wanted` files into `claim`.
 ///
 /// # Errors
-/// If they break off or can't be written; what has arrived stays.
+/// If the stream breaks or a write fails. Data already received is kept.
 pub async fn receive(
     mut batches: Streaming<v1::FileBatch>,
     claim: &Arc<Claim>,
     files: &Arc<PinnedFiles>,
-    wanted: Wanted,
+    missing_files: Wanted,
     progress: &Arc<Progress>,
 ) -> Result<(), TransferError> {
     let (sender, mut queue) = mpsc::channel(QUEUED_BATCHES);
     let (claim, files, progress) = (Arc::clone(claim), Arc::clone(files), Arc::clone(progress));
-    let written = on_thread(move || {
+    let written = run_on_thread(move || {
         let batches = std::iter::from_fn(|| queue.blocking_recv());
-        Intake::new(&claim)?.receive(files.list(), wanted, batches, &progress)
+        Intake::new(&claim)?.receive(files.list(), missing_files, batches, &progress)
     });
     let span = |span: v1::FileSpan| Span {
         index: span.index,
@@ -79,10 +82,10 @@ pub async fn receive(
         bytes: span.bytes,
     };
     let received = async move {
-        while let Some(batch) = next(&mut batches).await? {
+        while let Some(batch) = next_message(&mut batches).await? {
             let (spans, data) = (batch.spans.into_iter().map(span).collect(), batch.data);
             if sender.send(Batch { spans, data }).await.is_err() {
-                // The writer says why it takes no more.
+                // The writer has stopped; its error is returned below.
                 break;
             }
         }
@@ -93,8 +96,8 @@ pub async fn receive(
     received
 }
 
-/// The `bytes` of `owner`, in messages.
-pub fn parts<T: Send + 'static>(
+/// Splits `bytes(&owner)` into messages.
+pub fn stream_chunks<T: Send + 'static>(
     owner: T,
     bytes: fn(&T) -> &[u8],
 ) -> impl Stream<Item = v1::InputBytes> + Send + 'static {
@@ -104,16 +107,16 @@ pub fn parts<T: Send + 'static>(
     }))
 }
 
-/// What [`parts`] sent.
+/// Reassembles the bytes sent by [`stream_chunks`].
 ///
 /// # Errors
-/// If they break off, or are more than any list.
-pub async fn collect(
+/// If the stream breaks or exceeds the maximum size of a file list.
+pub async fn collect_chunks(
     mut parts: Streaming<v1::InputBytes>,
     progress: &Progress,
 ) -> Result<Vec<u8>, TransferError> {
     let mut bytes = Vec::new();
-    while let Some(part) = next(&mut parts).await? {
+    while let Some(part) = next_message(&mut parts).await? {
         if (bytes.len() + part.bytes.len()) as u64 > MAX_LIST_BYTES {
             return Err(InputError::TooManyFiles.into());
         }
@@ -123,10 +126,9 @@ pub async fn collect(
     Ok(bytes)
 }
 
-/// As it travels.
 #[must_use]
-pub fn wanted_files(id: Digest, wanted: &Wanted) -> v1::WantedFiles {
-    let (bitmap, offsets) = wanted.to_bitmap();
+pub fn wanted_to_proto(id: Digest, missing_files: &Wanted) -> v1::WantedFiles {
+    let (bitmap, offsets) = missing_files.to_bitmap();
     v1::WantedFiles {
         id: id.0.to_vec(),
         bitmap,
@@ -134,8 +136,8 @@ pub fn wanted_files(id: Digest, wanted: &Wanted) -> v1::WantedFiles {
     }
 }
 
-async fn next<T>(stream: &mut Streaming<T>) -> Result<Option<T>, TransferError> {
+async fn next_message<T>(stream: &mut Streaming<T>) -> Result<Option<T>, TransferError> {
     Ok(timeout(STALL_TIMEOUT, stream.message())
         .await
-        .map_err(|_| stall())??)
+        .map_err(|_| stall_error())??)
 }

@@ -1,4 +1,4 @@
-//! A connection to an agent through a coordinator.
+//! Tunnels a connection to an agent through a coordinator, for clients that can't reach the node.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 use crate::caller::Caller;
 use crate::connection::Connection;
 
-/// Sent at a time, so that a coordinator's other messages never wait long behind them.
+/// Small enough that tunnel messages don't hold up a coordinator's other messages.
 const PART_BYTES: usize = 64 << 10;
 /// Longer than the coordinator waits for the agent.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,37 +23,40 @@ pub(super) fn opener(node: &NodeId, caller: &Caller) -> Opener {
     Opener::from_fn(move |_| {
         let (node, caller) = (node.clone(), caller.clone());
         async move {
-            let call = move |connection| pipe(connection, node.clone());
-            caller.ask("reach the node", OPEN_TIMEOUT, call).await
+            let call = move |connection| open_tunnel(connection, node.clone());
+            caller.query("reach the node", OPEN_TIMEOUT, call).await
         }
     })
 }
 
-async fn pipe(connection: Connection, node_id: String) -> Result<Response<DuplexStream>, Status> {
-    let (near, far) = tokio::io::duplex(4 * PART_BYTES);
-    let (from_near, mut to_near) = tokio::io::split(far);
+async fn open_tunnel(
+    connection: Connection,
+    node_id: String,
+) -> Result<Response<DuplexStream>, Status> {
+    let (client_end, tunnel_end) = tokio::io::duplex(4 * PART_BYTES);
+    let (from_client, mut to_client) = tokio::io::split(tunnel_end);
     let first = v1::TunnelBytes {
         node_id,
         bytes: Vec::new(),
     };
-    let rest = stream::unfold(from_near, |mut from_near| async {
+    let rest = stream::unfold(from_client, |mut from_client| async {
         let mut part = v1::TunnelBytes::default();
         part.bytes.reserve(PART_BYTES);
-        let read = from_near.read_buf(&mut part.bytes).await.ok()?;
-        (read > 0).then_some((part, from_near))
+        let read = from_client.read_buf(&mut part.bytes).await.ok()?;
+        (read > 0).then_some((part, from_client))
     });
     let parts = stream::iter([first]).chain(rest);
-    let mut back = TunnelsClient::new(connection)
+    let mut incoming = TunnelsClient::new(connection)
         .open(parts)
         .await?
         .into_inner();
     tokio::spawn(async move {
-        while let Ok(Some(part)) = back.message().await {
-            if to_near.write_all(&part.bytes).await.is_err() {
+        while let Ok(Some(part)) = incoming.message().await {
+            if to_client.write_all(&part.bytes).await.is_err() {
                 break;
             }
         }
-        let _ = to_near.shutdown().await;
+        let _ = to_client.shutdown().await;
     });
-    Ok(Response::new(near))
+    Ok(Response::new(client_end))
 }

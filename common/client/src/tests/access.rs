@@ -1,31 +1,31 @@
-//! Clusters with a key.
+//! Tests of authentication with a cluster key.
 
 use convoy_access::ClusterKey;
 
-use super::fake::{DEADLINE, Fake, Mood, endpoints, hello};
+use super::fake::{Behavior, DEADLINE, FakeCoordinator, endpoints, hello};
 use crate::{AgentSession, ClientError, JobsClient};
 
 fn key(first: u8) -> ClusterKey {
-    let secret: [u8; 32] = std::array::from_fn(|at| first.wrapping_add(at as u8));
+    let secret: [u8; 32] = std::array::from_fn(|index| first.wrapping_add(index as u8));
     ClusterKey::new(&secret).unwrap()
 }
 
 #[tokio::test]
 async fn calls_and_sessions_carry_the_key() {
-    let mut fake = Fake::start(Mood::Leads, Some(key(1))).await;
+    let mut fake = FakeCoordinator::start(Behavior::Leader, Some(key(1))).await;
     let list = endpoints([&fake.address]).with_key(Some(key(1)));
     let jobs = JobsClient::connect(&list, DEADLINE).await.unwrap();
     jobs.submit("toy-1".to_owned(), 1).await.unwrap();
-    fake.command().await;
+    fake.next_command().await;
     let _session = AgentSession::open(&list, hello(), DEADLINE).await.unwrap();
-    assert!(fake.session().await.report().await.is_some());
+    assert!(fake.next_session().await.next_report().await.is_some());
 }
 
 #[tokio::test]
-async fn hint_of_a_follower_with_the_key_is_followed() {
-    let leader = Fake::start(Mood::Leads, Some(key(1))).await;
-    let mood = Mood::Follows(Some(leader.address.clone()));
-    let follower = Fake::start(mood, Some(key(1))).await;
+async fn authenticated_redirect_is_followed() {
+    let leader = FakeCoordinator::start(Behavior::Leader, Some(key(1))).await;
+    let behavior = Behavior::Follower(Some(leader.address.clone()));
+    let follower = FakeCoordinator::start(behavior, Some(key(1))).await;
     let list = endpoints([&follower.address]).with_key(Some(key(1)));
     let jobs = JobsClient::connect(&list, DEADLINE).await.unwrap();
     jobs.submit("toy-1".to_owned(), 1).await.unwrap();
@@ -33,19 +33,19 @@ async fn hint_of_a_follower_with_the_key_is_followed() {
 }
 
 #[tokio::test]
-async fn wrong_key_missing_key_and_false_coordinator_are_told_at_once() {
+async fn wrong_or_missing_key_on_either_side_fails_immediately() {
     let cases = [
         (Some(1), Some(2), "not the one of this cluster"),
         (Some(1), None, "no proof of the cluster key came"),
         (None, Some(1), "answered without a proof of the cluster key"),
     ];
-    for (theirs, ours, expected) in cases {
-        let fake = Fake::start(Mood::Leads, theirs.map(key)).await;
-        let list = endpoints([&fake.address]).with_key(ours.map(key));
+    for (server_key, client_key, expected) in cases {
+        let fake = FakeCoordinator::start(Behavior::Leader, server_key.map(key)).await;
+        let list = endpoints([&fake.address]).with_key(client_key.map(key));
         let error = AgentSession::open(&list, hello(), DEADLINE)
             .await
             .unwrap_err();
-        assert!(matches!(error, ClientError::Refused { .. }), "{error}");
+        assert!(matches!(error, ClientError::Rejected { .. }), "{error}");
         assert!(error.to_string().contains(expected), "{error}");
     }
 }

@@ -1,5 +1,5 @@
-//! Coordinators that answer over real connections and do what each test tells them. Each has a runtime of its own, so that
-//! it can die with all its connections, as a process does.
+//! Scriptable fake coordinators that serve real gRPC connections. Each has its own runtime, so that
+//! killing it drops all its connections, like a process crash.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -25,22 +25,22 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::happened::Happened;
+use super::event_log::FakeEventLog;
 use crate::{Endpoints, Origin};
 
 /// Far beyond what any step takes on a busy machine.
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
 
-type Directives = Result<v1::AgentDirective, Status>;
+type DirectiveResult = Result<v1::AgentDirective, Status>;
 
-/// One session as the coordinator sees it; dropping it ends it.
-pub(super) struct Seen {
+/// The coordinator's end of a session. Dropping it closes the session.
+pub(super) struct ServerSession {
     reports: Streaming<v1::AgentReport>,
-    pub(super) directives: mpsc::Sender<Directives>,
+    pub(super) directives: mpsc::Sender<DirectiveResult>,
 }
 
-impl Seen {
-    pub(super) async fn report(&mut self) -> Option<Report> {
+impl ServerSession {
+    pub(super) async fn next_report(&mut self) -> Option<Report> {
         let message = timeout(DEADLINE, self.reports.message())
             .await
             .unwrap()
@@ -49,17 +49,16 @@ impl Seen {
         message.map(|message| message.report.unwrap())
     }
 
-    /// The next report that is no heartbeat.
-    pub(super) async fn spoken(&mut self) -> Option<Report> {
+    pub(super) async fn next_non_heartbeat(&mut self) -> Option<Report> {
         loop {
-            match self.report().await {
+            match self.next_report().await {
                 Some(Report::Heartbeat(_)) => {}
                 other => return other,
             }
         }
     }
 
-    pub(super) async fn direct(&self, directive: Directive) {
+    pub(super) async fn send_directive(&self, directive: Directive) {
         let message = v1::AgentDirective {
             directive: Some(directive),
         };
@@ -67,14 +66,14 @@ impl Seen {
     }
 }
 
-/// One watch as the coordinator sees it; dropping it ends it.
-pub(super) struct Watched {
+/// The coordinator's end of a watch. Dropping it closes the watch.
+pub(super) struct ServerWatch {
     pub(super) request: v1::WatchRequest,
     pub(super) views: mpsc::Sender<Result<v1::JobView, Status>>,
 }
 
-impl Watched {
-    pub(super) async fn show(&self, term: u64, revision: u64) {
+impl ServerWatch {
+    pub(super) async fn send_view(&self, term: u64, revision: u64) {
         let view = v1::JobView {
             term,
             revision,
@@ -84,60 +83,59 @@ impl Watched {
     }
 }
 
-/// What a coordinator is.
+/// How the fake responds to calls.
 #[derive(Clone)]
-pub(super) enum Mood {
-    Leads,
-    /// And says so, with what it knows.
-    Follows(Option<CoordinatorAddress>),
-    /// Takes calls and never answers.
-    Silent,
-    /// Carries commands out and never answers.
-    Mute,
+pub(super) enum Behavior {
+    Leader,
+    /// Redirects to this leader, if known.
+    Follower(Option<CoordinatorAddress>),
+    /// Accepts calls and never responds.
+    Hang,
+    /// Records commands as applied and never responds.
+    ApplyThenHang,
 }
 
-/// What happened at a coordinator.
+/// A call that the fake received, for the test to inspect.
 pub(super) enum Event {
-    Session(Seen),
-    Watch(Watched),
-    /// A command came, whatever the answer.
+    Session(ServerSession),
+    Watch(ServerWatch),
+    /// A command arrived, whether or not it was accepted.
     Command(Origin),
 }
 
 #[derive(Clone)]
 struct Service {
-    mood: Arc<Mutex<Mood>>,
-    /// Answers to come before the mood decides.
-    refusals: Arc<Mutex<VecDeque<Status>>>,
-    asked: Arc<Mutex<u32>>,
-    /// What happened in its cluster.
-    happened: Arc<Happened>,
+    behavior: Arc<Mutex<Behavior>>,
+    /// Errors to return for the next calls, before `behavior` applies.
+    rejections: Arc<Mutex<VecDeque<Status>>>,
+    call_count: Arc<Mutex<u32>>,
+    event_log: Arc<FakeEventLog>,
     events: mpsc::UnboundedSender<Event>,
 }
 
 impl Service {
-    async fn admit(&self, command: Option<Origin>) -> Result<(), Status> {
-        *self.asked.lock().unwrap() += 1;
-        if let Some(refusal) = self.refusals.lock().unwrap().pop_front() {
-            self.note(command);
-            return Err(refusal);
+    async fn handle_call(&self, command: Option<Origin>) -> Result<(), Status> {
+        *self.call_count.lock().unwrap() += 1;
+        if let Some(rejection) = self.rejections.lock().unwrap().pop_front() {
+            self.record_command(command);
+            return Err(rejection);
         }
-        let mood = self.mood.lock().unwrap().clone();
-        match mood {
-            Mood::Leads => {
-                self.note(command);
+        let behavior = self.behavior.lock().unwrap().clone();
+        match behavior {
+            Behavior::Leader => {
+                self.record_command(command);
                 Ok(())
             }
-            Mood::Follows(leader) => Err(Redirect { leader }.status()),
-            Mood::Silent => std::future::pending().await,
-            Mood::Mute => {
-                self.note(command);
+            Behavior::Follower(leader) => Err(Redirect { leader }.status()),
+            Behavior::Hang => std::future::pending().await,
+            Behavior::ApplyThenHang => {
+                self.record_command(command);
                 std::future::pending().await
             }
         }
     }
 
-    fn note(&self, command: Option<Origin>) {
+    fn record_command(&self, command: Option<Origin>) {
         if let Some(origin) = command {
             let _ = self.events.send(Event::Command(origin));
         }
@@ -153,15 +151,15 @@ fn origin(client_id: &str, sequence: u64) -> Option<Origin> {
 
 #[tonic::async_trait]
 impl Agents for Service {
-    type SessionStream = ReceiverStream<Directives>;
+    type SessionStream = ReceiverStream<DirectiveResult>;
 
     async fn session(
         &self,
         request: Request<Streaming<v1::AgentReport>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         let (directives, stream) = mpsc::channel(8);
-        let _ = self.events.send(Event::Session(Seen {
+        let _ = self.events.send(Event::Session(ServerSession {
             reports: request.into_inner(),
             directives,
         }));
@@ -178,7 +176,7 @@ impl Jobs for Service {
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let request = request.into_inner();
-        self.admit(origin(&request.client_id, request.sequence))
+        self.handle_call(origin(&request.client_id, request.sequence))
             .await?;
         Ok(Response::new(v1::SubmitReply {
             job_id: request.spec_json,
@@ -190,7 +188,7 @@ impl Jobs for Service {
         request: Request<v1::CancelRequest>,
     ) -> Result<Response<v1::CancelReply>, Status> {
         let request = request.into_inner();
-        self.admit(origin(&request.client_id, request.sequence))
+        self.handle_call(origin(&request.client_id, request.sequence))
             .await?;
         Ok(Response::new(v1::CancelReply {}))
     }
@@ -214,7 +212,7 @@ impl Jobs for Service {
         request: Request<v1::AnnotateRequest>,
     ) -> Result<Response<v1::AnnotateReply>, Status> {
         let request = request.into_inner();
-        self.admit(origin(&request.client_id, request.sequence))
+        self.handle_call(origin(&request.client_id, request.sequence))
             .await?;
         Ok(Response::new(v1::AnnotateReply {}))
     }
@@ -224,7 +222,7 @@ impl Jobs for Service {
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeReply>, Status> {
         let request = request.into_inner();
-        self.admit(origin(&request.client_id, request.sequence))
+        self.handle_call(origin(&request.client_id, request.sequence))
             .await?;
         Ok(Response::new(v1::DrainNodeReply {}))
     }
@@ -233,7 +231,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::ListJobsRequest>,
     ) -> Result<Response<v1::ListJobsReply>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::ListJobsReply::default()))
     }
 
@@ -241,7 +239,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesReply>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::ListNodesReply::default()))
     }
 
@@ -249,7 +247,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::JobSpecRequest>,
     ) -> Result<Response<v1::JobSpecReply>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::JobSpecReply::default()))
     }
 
@@ -257,7 +255,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::LedgerRequest>,
     ) -> Result<Response<v1::LedgerReply>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::LedgerReply::default()))
     }
 
@@ -265,7 +263,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::ReadLogRequest>,
     ) -> Result<Response<v1::LogPart>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::LogPart::default()))
     }
 
@@ -273,7 +271,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::ReadSliceRequest>,
     ) -> Result<Response<v1::SlicePart>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::SlicePart::default()))
     }
 
@@ -281,9 +279,9 @@ impl Jobs for Service {
         &self,
         request: Request<v1::EventsRequest>,
     ) -> Result<Response<v1::EventsReply>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(
-            self.happened.answer(&request.into_inner()).await,
+            self.event_log.long_poll(&request.into_inner()).await,
         ))
     }
 
@@ -291,7 +289,7 @@ impl Jobs for Service {
         &self,
         _: Request<v1::CurveRequest>,
     ) -> Result<Response<v1::CurveReply>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::CurveReply::default()))
     }
 
@@ -299,7 +297,7 @@ impl Jobs for Service {
         &self,
         request: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::JobView>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         Ok(Response::new(v1::JobView {
             job_id: request.into_inner().job_id,
             ..Default::default()
@@ -310,9 +308,9 @@ impl Jobs for Service {
         &self,
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.admit(None).await?;
+        self.handle_call(None).await?;
         let (views, stream) = mpsc::channel(8);
-        let _ = self.events.send(Event::Watch(Watched {
+        let _ = self.events.send(Event::Watch(ServerWatch {
             request: request.into_inner(),
             views,
         }));
@@ -320,21 +318,21 @@ impl Jobs for Service {
     }
 }
 
-/// A coordinator on a port of its own.
-pub(super) struct Fake {
+/// A fake coordinator on an ephemeral port.
+pub(super) struct FakeCoordinator {
     pub(super) address: CoordinatorAddress,
     service: Service,
     events: mpsc::UnboundedReceiver<Event>,
-    /// None once it is dead.
+    /// `None` after `kill`.
     runtime: Option<Runtime>,
 }
 
-impl Fake {
+impl FakeCoordinator {
     pub(super) async fn leader() -> Self {
-        Self::start(Mood::Leads, None).await
+        Self::start(Behavior::Leader, None).await
     }
 
-    pub(super) async fn start(mood: Mood, key: Option<ClusterKey>) -> Self {
+    pub(super) async fn start(behavior: Behavior, key: Option<ClusterKey>) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -348,10 +346,10 @@ impl Fake {
         let address: SocketAddr = listener.local_addr().unwrap();
         let (sender, events) = mpsc::unbounded_channel();
         let service = Service {
-            mood: Arc::new(Mutex::new(mood)),
-            refusals: Arc::default(),
-            asked: Arc::default(),
-            happened: Arc::default(),
+            behavior: Arc::new(Mutex::new(behavior)),
+            rejections: Arc::default(),
+            call_count: Arc::default(),
+            event_log: Arc::default(),
             events: sender,
         };
         let server = tonic::transport::Server::builder()
@@ -367,80 +365,77 @@ impl Fake {
         }
     }
 
-    pub(super) fn becomes(&self, mood: Mood) {
-        *self.service.mood.lock().unwrap() = mood;
+    pub(super) fn set_behavior(&self, behavior: Behavior) {
+        *self.service.behavior.lock().unwrap() = behavior;
     }
 
-    pub(super) fn refuse_next(&self, refusals: impl IntoIterator<Item = Status>) {
-        self.service.refusals.lock().unwrap().extend(refusals);
+    pub(super) fn reject_next(&self, rejections: impl IntoIterator<Item = Status>) {
+        self.service.rejections.lock().unwrap().extend(rejections);
     }
 
-    /// How many calls came.
-    pub(super) fn asked(&self) -> u32 {
-        *self.service.asked.lock().unwrap()
+    pub(super) fn call_count(&self) -> u32 {
+        *self.service.call_count.lock().unwrap()
     }
 
-    /// Has events of these numbers happen in its cluster.
-    pub(super) fn happen(&self, numbers: RangeInclusive<u64>) {
-        self.service.happened.add(numbers);
+    /// Appends cluster events with these numbers.
+    pub(super) fn add_events(&self, numbers: RangeInclusive<u64>) {
+        self.service.event_log.add(numbers);
     }
 
-    /// As a coordinator that did not hear of any.
-    pub(super) fn forget_events(&self) {
-        self.service.happened.forget();
+    /// Simulates a lagging coordinator that has no events yet.
+    pub(super) fn clear_events(&self) {
+        self.service.event_log.clear();
     }
 
     /// Cuts all connections and closes the port.
-    pub(super) fn die(&mut self) {
+    pub(super) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
 
-    async fn event(&mut self) -> Event {
+    async fn next_event(&mut self) -> Event {
         timeout(DEADLINE, self.events.recv())
             .await
             .expect("nothing happened")
             .unwrap()
     }
 
-    pub(super) async fn session(&mut self) -> Seen {
-        match self.event().await {
-            Event::Session(seen) => seen,
+    pub(super) async fn next_session(&mut self) -> ServerSession {
+        match self.next_event().await {
+            Event::Session(server_session) => server_session,
             Event::Watch(_) | Event::Command(_) => panic!("no session"),
         }
     }
 
-    pub(super) async fn watched(&mut self) -> Watched {
-        match self.event().await {
-            Event::Watch(watched) => watched,
+    pub(super) async fn next_watch(&mut self) -> ServerWatch {
+        match self.next_event().await {
+            Event::Watch(server_watch) => server_watch,
             Event::Session(_) | Event::Command(_) => panic!("no watch"),
         }
     }
 
-    pub(super) async fn command(&mut self) -> Origin {
-        match self.event().await {
+    pub(super) async fn next_command(&mut self) -> Origin {
+        match self.next_event().await {
             Event::Command(origin) => origin,
             Event::Session(_) | Event::Watch(_) => panic!("no command"),
         }
     }
 }
 
-impl Drop for Fake {
+impl Drop for FakeCoordinator {
     fn drop(&mut self) {
-        self.die();
+        self.kill();
     }
 }
 
-/// The coordinators in this order.
 pub(super) fn endpoints<'a>(
     addresses: impl IntoIterator<Item = &'a CoordinatorAddress>,
 ) -> Endpoints {
     Endpoints::new(addresses.into_iter().cloned()).unwrap()
 }
 
-/// An address where nobody listens.
-pub(super) async fn nobody() -> CoordinatorAddress {
+pub(super) async fn unused_address() -> CoordinatorAddress {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().into()
 }

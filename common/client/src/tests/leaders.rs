@@ -1,21 +1,21 @@
-//! The leader is found among several coordinators, wherever the search begins.
+//! Tests of leader discovery, failover and command retries with several fake coordinators.
 
 use std::time::Duration;
 
 use convoy_wire::redirect::Redirect;
 use tonic::Status;
 
-use super::fake::{DEADLINE, Fake, Mood, endpoints, hello, nobody};
+use super::fake::{Behavior, DEADLINE, FakeCoordinator, endpoints, hello, unused_address};
 use crate::{AgentSession, Caller, ClientError, Endpoints, JobsClient};
 
-async fn follower(leader: Option<&Fake>) -> Fake {
+async fn follower(leader: Option<&FakeCoordinator>) -> FakeCoordinator {
     let leader = leader.map(|leader| leader.address.clone());
-    Fake::start(Mood::Follows(leader), None).await
+    FakeCoordinator::start(Behavior::Follower(leader), None).await
 }
 
-/// A client of these coordinators that has not called anyone.
+/// A client that has not connected yet.
 fn jobs(list: &Endpoints) -> JobsClient {
-    JobsClient::of(Caller::new(list.clone()))
+    JobsClient::new(Caller::new(list.clone()))
 }
 
 async fn submit(jobs: &JobsClient) {
@@ -26,19 +26,19 @@ async fn submit(jobs: &JobsClient) {
 }
 
 #[tokio::test]
-async fn follower_sends_its_callers_to_the_leader_who_is_remembered() {
-    let leader = Fake::leader().await;
+async fn follower_redirects_to_the_leader_which_is_cached() {
+    let leader = FakeCoordinator::leader().await;
     let follower = follower(Some(&leader)).await;
     let list = endpoints([&follower.address, &leader.address]);
     let jobs = jobs(&list);
     for _ in 0..3 {
         submit(&jobs).await;
     }
-    assert_eq!((follower.asked(), leader.asked()), (1, 3));
+    assert_eq!((follower.call_count(), leader.call_count()), (1, 3));
     assert_eq!(list.leader(), Some(leader.address.clone()));
     let _session = AgentSession::open(&list, hello(), DEADLINE).await.unwrap();
     assert_eq!(
-        follower.asked(),
+        follower.call_count(),
         1,
         "sessions profit from what calls have learnt"
     );
@@ -46,7 +46,7 @@ async fn follower_sends_its_callers_to_the_leader_who_is_remembered() {
 
 #[tokio::test]
 async fn leader_that_is_not_on_the_list_is_found() {
-    let leader = Fake::leader().await;
+    let leader = FakeCoordinator::leader().await;
     let follower = follower(Some(&leader)).await;
     let list = endpoints([&follower.address]);
     submit(&jobs(&list)).await;
@@ -54,15 +54,19 @@ async fn leader_that_is_not_on_the_list_is_found() {
 }
 
 #[tokio::test]
-async fn dead_coordinators_are_passed_over() {
-    let leader = Fake::leader().await;
-    let list = endpoints([&nobody().await, &nobody().await, &leader.address]);
+async fn dead_coordinators_are_skipped() {
+    let leader = FakeCoordinator::leader().await;
+    let list = endpoints([
+        &unused_address().await,
+        &unused_address().await,
+        &leader.address,
+    ]);
     submit(&jobs(&list)).await;
 }
 
 #[tokio::test]
-async fn cluster_that_should_run_is_not_waited_for_where_nobody_listens() {
-    let list = endpoints([&nobody().await, &nobody().await]).that_should_run();
+async fn fail_fast_client_does_not_wait_when_connections_are_refused() {
+    let list = endpoints([&unused_address().await, &unused_address().await]).with_fail_fast();
     let error = jobs(&list).list_jobs(true).await.unwrap_err();
     let addresses = list.to_string().replace(',', ", ");
     assert_eq!(
@@ -74,98 +78,99 @@ async fn cluster_that_should_run_is_not_waited_for_where_nobody_listens() {
 }
 
 #[tokio::test]
-async fn cluster_that_answered_before_is_waited_for() {
-    let mut fake = Fake::leader().await;
-    let list = endpoints([&fake.address]).that_should_run();
+async fn fail_fast_client_waits_for_a_cluster_that_responded_before() {
+    let mut fake = FakeCoordinator::leader().await;
+    let list = endpoints([&fake.address]).with_fail_fast();
     submit(&jobs(&list)).await;
-    fake.die();
+    fake.kill();
     let limit = Duration::from_millis(300);
     let error = AgentSession::open(&list, hello(), limit).await.unwrap_err();
-    let said = error.to_string();
-    assert!(said.contains("tried for 300 ms"), "{said}");
+    let message = error.to_string();
+    assert!(message.contains("tried for 300 ms"), "{message}");
 }
 
 #[tokio::test]
-async fn silent_coordinator_is_passed_over_although_it_led_last() {
-    let mut old = Fake::leader().await;
+async fn unresponsive_last_leader_is_skipped() {
+    let mut old = FakeCoordinator::leader().await;
     let list = endpoints([&old.address]);
     submit(&jobs(&list)).await;
-    old.command().await;
-    // As a paused process: its connections live, and nothing comes.
-    old.becomes(Mood::Silent);
-    let new = Fake::leader().await;
+    old.next_command().await;
+    // Like a paused process: connections stay open, but nothing is sent.
+    old.set_behavior(Behavior::Hang);
+    let new = FakeCoordinator::leader().await;
     let list = endpoints([&old.address, &new.address]);
-    list.remember(&old.address);
+    list.set_leader(&old.address);
     submit(&jobs(&list)).await;
     assert_eq!(list.leader(), Some(new.address.clone()));
 }
 
 #[tokio::test]
-async fn election_is_waited_for() {
-    let (one, other) = (follower(None).await, Fake::leader().await);
+async fn client_retries_during_an_election() {
+    let (first, second) = (follower(None).await, FakeCoordinator::leader().await);
     let electing = || Redirect { leader: None }.status();
-    other.refuse_next([electing(), electing(), electing()]);
-    let list = endpoints([&one.address, &other.address]);
+    second.reject_next([electing(), electing(), electing()]);
+    let list = endpoints([&first.address, &second.address]);
     submit(&jobs(&list)).await;
-    assert_eq!((one.asked(), other.asked()), (4, 4));
+    assert_eq!((first.call_count(), second.call_count()), (4, 4));
 }
 
 #[tokio::test]
-async fn command_whose_answer_was_lost_is_repeated_at_the_new_leader_as_the_same() {
-    let mut old = Fake::start(Mood::Mute, None).await;
+async fn command_with_lost_response_is_retried_at_the_new_leader_with_the_same_origin() {
+    let mut old = FakeCoordinator::start(Behavior::ApplyThenHang, None).await;
     let mut new = follower(None).await;
     let list = endpoints([&old.address, &new.address]);
     let jobs = jobs(&list);
     let submitting = tokio::spawn(async move { jobs.submit("toy-1".to_owned(), 1).await });
-    let first = old.command().await;
-    new.becomes(Mood::Leads);
-    old.die();
+    let first = old.next_command().await;
+    new.set_behavior(Behavior::Leader);
+    old.kill();
     assert_eq!(submitting.await.unwrap().unwrap().as_str(), "toy-1");
-    assert_eq!(new.command().await, first);
+    assert_eq!(new.next_command().await, first);
 }
 
-/// What a client hears whose command one coordinator took without an answer, and the next refused.
-async fn refused_after_a_lost_answer(refusal: Status) -> ClientError {
-    let mut old = Fake::start(Mood::Mute, None).await;
-    let new = Fake::leader().await;
-    new.refuse_next([refusal]);
+/// Returns the client's error when one coordinator applies a command without responding and the
+/// next rejects the retry.
+async fn reject_after_lost_response(rejection: Status) -> ClientError {
+    let mut old = FakeCoordinator::start(Behavior::ApplyThenHang, None).await;
+    let new = FakeCoordinator::leader().await;
+    new.reject_next([rejection]);
     let jobs = jobs(&endpoints([&old.address, &new.address]));
     let submitting = tokio::spawn(async move { jobs.submit("toy-1".to_owned(), 1).await });
-    old.command().await;
-    old.die();
+    old.next_command().await;
+    old.kill();
     submitting.await.unwrap().unwrap_err()
 }
 
 #[tokio::test]
-async fn refusal_for_want_of_room_does_not_hide_that_an_earlier_try_may_have_been_carried_out() {
-    let full = || Status::resource_exhausted("nothing is written down at the moment");
-    let error = refused_after_a_lost_answer(full()).await;
-    let said = error.to_string();
+async fn disk_full_rejection_warns_that_an_earlier_attempt_may_have_run() {
+    let disk_full = || Status::resource_exhausted("nothing is written down at the moment");
+    let error = reject_after_lost_response(disk_full()).await;
+    let message = error.to_string();
     assert!(
-        said.ends_with(
+        message.ends_with(
             "refused to submit the job: nothing is written down at the moment. An earlier try may have been carried out all the \
              same"
         ),
-        "{said}"
+        "{message}"
     );
-    let fake = Fake::leader().await;
-    fake.refuse_next([full()]);
+    let fake = FakeCoordinator::leader().await;
+    fake.reject_next([disk_full()]);
     let jobs = jobs(&endpoints([&fake.address]));
     let error = jobs.submit("toy-1".to_owned(), 1).await.unwrap_err();
-    let said = error.to_string();
-    assert!(!said.contains("earlier"), "there was none: {said}");
+    let message = error.to_string();
+    assert!(!message.contains("earlier"), "there was none: {message}");
 }
 
 #[tokio::test]
-async fn answer_to_a_command_is_that_of_its_first_try_if_it_is_no() {
-    let over = Status::failed_precondition("job toy-1 is over");
-    let said = refused_after_a_lost_answer(over).await.to_string();
-    assert!(said.ends_with("job toy-1 is over"), "{said}");
+async fn definitive_rejection_does_not_warn_about_earlier_attempts() {
+    let job_ended = Status::failed_precondition("job toy-1 is over");
+    let message = reject_after_lost_response(job_ended).await.to_string();
+    assert!(message.ends_with("job toy-1 is over"), "{message}");
 }
 
 #[tokio::test]
-async fn commands_of_one_client_go_one_after_the_other() {
-    let mut fake = Fake::leader().await;
+async fn commands_of_one_client_run_sequentially() {
+    let mut fake = FakeCoordinator::leader().await;
     let jobs = jobs(&endpoints([&fake.address]));
     let calls = (0..20).map(|_| {
         let jobs = jobs.clone();
@@ -175,28 +180,28 @@ async fn commands_of_one_client_go_one_after_the_other() {
         call.await.unwrap();
     }
     for sequence in 1..=20 {
-        assert_eq!(fake.command().await.sequence, sequence);
+        assert_eq!(fake.next_command().await.sequence, sequence);
     }
 }
 
 #[tokio::test]
-async fn another_client_on_the_same_connection_counts_for_itself() {
-    let mut fake = Fake::leader().await;
+async fn second_client_on_a_connection_has_its_own_sequence() {
+    let mut fake = FakeCoordinator::leader().await;
     let caller = Caller::new(endpoints([&fake.address]));
-    let other = caller.another();
-    submit(&JobsClient::of(caller)).await;
-    submit(&JobsClient::of(other)).await;
-    let (first, second) = (fake.command().await, fake.command().await);
+    let other = caller.with_new_client_id();
+    submit(&JobsClient::new(caller)).await;
+    submit(&JobsClient::new(other)).await;
+    let (first, second) = (fake.next_command().await, fake.next_command().await);
     assert_eq!((first.sequence, second.sequence), (1, 1));
     assert_ne!(first.client_id, second.client_id);
 }
 
 #[tokio::test]
-async fn giving_up_tells_what_every_coordinator_answered_and_how_often() {
-    let one = follower(None).await;
-    let other = follower(Some(&one)).await;
-    let dead = nobody().await;
-    let list = endpoints([&one.address, &other.address, &dead]);
+async fn timeout_error_lists_the_failures_of_each_coordinator() {
+    let first = follower(None).await;
+    let second = follower(Some(&first)).await;
+    let dead = unused_address().await;
+    let list = endpoints([&first.address, &second.address, &dead]);
     let error = AgentSession::open(&list, hello(), Duration::from_millis(300))
         .await
         .unwrap_err();
@@ -207,26 +212,29 @@ async fn giving_up_tells_what_every_coordinator_answered_and_how_often() {
         unreachable.is_leaderless && !unreachable.may_have_run,
         "{error}"
     );
-    let answers = &unreachable.answers;
-    assert_eq!(answers.len(), 3);
-    for (answered, address, text) in [
+    let failures = &unreachable.failures;
+    assert_eq!(failures.len(), 3);
+    for (endpoint, address, text) in [
         (
-            &answers[0],
-            &one.address,
+            &failures[0],
+            &first.address,
             "it is a follower and knows no leader".to_owned(),
         ),
         (
-            &answers[1],
-            &other.address,
-            format!("it is a follower and says that {} leads", one.address),
+            &failures[1],
+            &second.address,
+            format!("it is a follower and says that {} leads", first.address),
         ),
     ] {
-        assert_eq!(answered.address, *address);
-        let times = answered.answers.iter().find(|(said, _)| *said == text);
-        assert!(times.is_some_and(|(_, times)| *times > 1), "{error}");
+        assert_eq!(endpoint.address, *address);
+        let count = endpoint
+            .failures
+            .iter()
+            .find(|(message, _)| *message == text);
+        assert!(count.is_some_and(|(_, count)| *count > 1), "{error}");
     }
     assert!(
-        answers[2].answers[0].0.contains("onnection refused"),
+        failures[2].failures[0].0.contains("onnection refused"),
         "{error}"
     );
     let text = error.to_string();
@@ -234,14 +242,13 @@ async fn giving_up_tells_what_every_coordinator_answered_and_how_often() {
     assert!(
         text.starts_with(&format!(
             "no coordinator leads at {list} to hold an agent session, tried for 300 ms: {}: ",
-            one.address
+            first.address
         )),
         "{text}"
     );
 }
 
-/// A submission that is given up after `limit`.
-async fn given_up(fake: &Fake, limit: Duration) -> ClientError {
+async fn submit_until_timeout(fake: &FakeCoordinator, limit: Duration) -> ClientError {
     let caller = Caller::new(endpoints([&fake.address]));
     let submit = |connection, _| async move {
         let mut stub = convoy_proto::v1::jobs_client::JobsClient::new(connection);
@@ -253,31 +260,31 @@ async fn given_up(fake: &Fake, limit: Duration) -> ClientError {
 }
 
 #[tokio::test]
-async fn command_that_may_have_been_carried_out_says_so() {
-    let fake = Fake::start(Mood::Mute, None).await;
-    let error = given_up(&fake, Duration::from_millis(100)).await;
+async fn timeout_error_warns_if_the_command_may_have_run() {
+    let fake = FakeCoordinator::start(Behavior::ApplyThenHang, None).await;
+    let error = submit_until_timeout(&fake, Duration::from_millis(100)).await;
     assert!(
         error
             .to_string()
             .ends_with("no answer in time (once). It may have been done all the same"),
         "{error}"
     );
-    fake.becomes(Mood::Follows(None));
-    let error = given_up(&fake, Duration::from_millis(100)).await;
+    fake.set_behavior(Behavior::Follower(None));
+    let error = submit_until_timeout(&fake, Duration::from_millis(100)).await;
     let text = error.to_string();
     assert_eq!(
         text.contains("all the same"),
-        // The time may be up while the last of them is asked.
+        // The deadline may expire during the last attempt, which leaves its outcome unknown.
         text.contains("no answer in time"),
         "a follower has certainly not done it: {text}"
     );
 }
 
 #[tokio::test]
-async fn command_of_which_a_leader_was_relieved_may_have_been_carried_out() {
+async fn command_pending_at_a_deposed_leader_may_have_run() {
     let fake = follower(None).await;
-    fake.refuse_next([Redirect { leader: None }.undecided_status()]);
-    let error = given_up(&fake, Duration::from_millis(300)).await;
+    fake.reject_next([Redirect { leader: None }.undecided_status()]);
+    let error = submit_until_timeout(&fake, Duration::from_millis(300)).await;
     let ClientError::Unreachable(unreachable) = error else {
         panic!("{error}")
     };

@@ -1,4 +1,4 @@
-//! Sessions that are opened again.
+//! Tests of how `Link` reopens broken sessions, and when it gives up.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use convoy_proto::v1::agent_report::Report;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::fake::{DEADLINE, Fake, Mood, endpoints, hello, leaving, welcome};
+use super::fake::{Behavior, DEADLINE, FakeCoordinator, endpoints, hello, leaving, welcome};
 use crate::{AgentSide, Endpoints, Link, LinkEvent, Reporter};
 
 fn link(list: &Endpoints) -> Link<AgentSide> {
@@ -21,42 +21,42 @@ async fn next(link: &mut Link<AgentSide>) -> LinkEvent<AgentSide> {
         .expect("nothing happened on the link")
 }
 
-async fn opened(link: &mut Link<AgentSide>) -> (CoordinatorAddress, Reporter<AgentSide>) {
+async fn expect_opened(link: &mut Link<AgentSide>) -> (CoordinatorAddress, Reporter<AgentSide>) {
     let event = next(link).await;
-    let shown = format!("{event:?}");
+    let debug_text = format!("{event:?}");
     let LinkEvent::Opened {
         coordinator,
         reporter,
     } = event
     else {
-        panic!("{shown} instead of a session")
+        panic!("{debug_text} instead of a session")
     };
     (coordinator, reporter)
 }
 
-async fn lost(link: &mut Link<AgentSide>) -> String {
+async fn expect_lost(link: &mut Link<AgentSide>) -> String {
     let event = next(link).await;
-    let shown = format!("{event:?}");
+    let debug_text = format!("{event:?}");
     let LinkEvent::Lost { reason } = event else {
-        panic!("{shown} instead of a loss")
+        panic!("{debug_text} instead of a loss")
     };
     reason
 }
 
-async fn gone(link: &mut Link<AgentSide>) -> String {
+async fn expect_failed(link: &mut Link<AgentSide>) -> String {
     let event = next(link).await;
-    let shown = format!("{event:?}");
-    let LinkEvent::Gone { reason } = event else {
-        panic!("{shown} instead of the end")
+    let debug_text = format!("{event:?}");
+    let LinkEvent::Failed { reason } = event else {
+        panic!("{debug_text} instead of the end")
     };
     reason
 }
 
-async fn directive(link: &mut Link<AgentSide>) -> Directive {
+async fn expect_directive(link: &mut Link<AgentSide>) -> Directive {
     let event = next(link).await;
-    let shown = format!("{event:?}");
+    let debug_text = format!("{event:?}");
     let LinkEvent::Directive(directive) = event else {
-        panic!("{shown} instead of a directive")
+        panic!("{debug_text} instead of a directive")
     };
     directive
 }
@@ -64,96 +64,113 @@ async fn directive(link: &mut Link<AgentSide>) -> Directive {
 #[tokio::test]
 async fn session_is_opened_again_at_the_new_leader_when_the_old_one_dies() {
     let (mut old, mut new) = (
-        Fake::leader().await,
-        Fake::start(Mood::Follows(None), None).await,
+        FakeCoordinator::leader().await,
+        FakeCoordinator::start(Behavior::Follower(None), None).await,
     );
     let list = endpoints([&old.address, &new.address]);
     let mut link = link(&list);
-    assert_eq!(opened(&mut link).await.0, old.address);
-    old.session().await.direct(welcome(1)).await;
-    assert_eq!(directive(&mut link).await, welcome(1));
+    assert_eq!(expect_opened(&mut link).await.0, old.address);
+    old.next_session().await.send_directive(welcome(1)).await;
+    assert_eq!(expect_directive(&mut link).await, welcome(1));
 
-    old.die();
-    assert!(lost(&mut link).await.contains(&old.address.to_string()));
-    new.becomes(Mood::Leads);
-    let (coordinator, reporter) = opened(&mut link).await;
+    old.kill();
+    assert!(
+        expect_lost(&mut link)
+            .await
+            .contains(&old.address.to_string())
+    );
+    new.set_behavior(Behavior::Leader);
+    let (coordinator, reporter) = expect_opened(&mut link).await;
     assert_eq!(coordinator, new.address);
-    let mut seen = new.session().await;
-    assert_eq!(seen.report().await, Some(Report::Hello(hello())));
+    let mut server_session = new.next_session().await;
+    assert_eq!(
+        server_session.next_report().await,
+        Some(Report::Hello(hello()))
+    );
     reporter.send(leaving("again")).await.unwrap();
-    assert_eq!(seen.spoken().await, Some(leaving("again")));
+    assert_eq!(
+        server_session.next_non_heartbeat().await,
+        Some(leaving("again"))
+    );
 }
 
 #[tokio::test]
-async fn leader_that_steps_down_sends_its_sessions_to_its_successor() {
-    let (mut old, mut new) = (Fake::leader().await, Fake::leader().await);
+async fn link_follows_the_redirect_of_a_leader_that_stepped_down() {
+    let (mut old, mut new) = (
+        FakeCoordinator::leader().await,
+        FakeCoordinator::leader().await,
+    );
     // The successor is not even on the list.
     let list = endpoints([&old.address]);
     let mut link = link(&list);
-    opened(&mut link).await;
-    let session = old.session().await;
-    old.becomes(Mood::Follows(Some(new.address.clone())));
+    expect_opened(&mut link).await;
+    let session = old.next_session().await;
+    old.set_behavior(Behavior::Follower(Some(new.address.clone())));
     drop(session);
-    lost(&mut link).await;
-    assert_eq!(opened(&mut link).await.0, new.address);
-    new.session().await;
+    expect_lost(&mut link).await;
+    assert_eq!(expect_opened(&mut link).await.0, new.address);
+    new.next_session().await;
 }
 
 #[tokio::test]
-async fn refused_peer_does_not_come_back() {
-    let mut fake = Fake::leader().await;
+async fn rejected_peer_does_not_reconnect() {
+    let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);
     let mut link = link(&list);
-    opened(&mut link).await;
-    fake.refuse_next([Status::failed_precondition("incarnation 3 was evicted")]);
-    drop(fake.session().await);
-    lost(&mut link).await;
-    assert!(gone(&mut link).await.ends_with("incarnation 3 was evicted"));
+    expect_opened(&mut link).await;
+    fake.reject_next([Status::failed_precondition("incarnation 3 was evicted")]);
+    drop(fake.next_session().await);
+    expect_lost(&mut link).await;
+    assert!(
+        expect_failed(&mut link)
+            .await
+            .ends_with("incarnation 3 was evicted")
+    );
 }
 
 #[tokio::test]
 async fn peer_whose_hello_was_late_tries_again() {
-    let fake = Fake::leader().await;
-    fake.refuse_next([Status::deadline_exceeded("its hello did not come")]);
-    opened(&mut link(&endpoints([&fake.address]))).await;
+    let fake = FakeCoordinator::leader().await;
+    fake.reject_next([Status::deadline_exceeded("its hello did not come")]);
+    expect_opened(&mut link(&endpoints([&fake.address]))).await;
 }
 
 #[tokio::test]
 async fn peer_whose_clock_jumped_tries_until_the_clocks_agree() {
-    let mut fake = Fake::leader().await;
+    let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);
     let mut link = link(&list);
-    opened(&mut link).await;
-    let mut differs = Status::unauthenticated("the caller's clock is 900 s behind this one's");
-    let marks = differs.metadata_mut();
-    marks.insert("convoy-clocks-differ", "1".parse().unwrap());
-    fake.refuse_next([differs.clone(), differs]);
-    drop(fake.session().await);
-    lost(&mut link).await;
-    opened(&mut link).await;
+    expect_opened(&mut link).await;
+    let mut clock_skew = Status::unauthenticated("the caller's clock is 900 s behind this one's");
+    let metadata = clock_skew.metadata_mut();
+    metadata.insert("convoy-clocks-differ", "1".parse().unwrap());
+    fake.reject_next([clock_skew.clone(), clock_skew]);
+    drop(fake.next_session().await);
+    expect_lost(&mut link).await;
+    expect_opened(&mut link).await;
 }
 
 #[tokio::test]
-async fn session_that_is_replaced_is_not_fought_for() {
-    let mut fake = Fake::leader().await;
+async fn replaced_session_does_not_reconnect() {
+    let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);
     let mut link = link(&list);
-    opened(&mut link).await;
-    let seen = fake.session().await;
+    expect_opened(&mut link).await;
+    let server_session = fake.next_session().await;
     let replaced = Status::aborted("node local opened a newer session, which replaces this one");
-    seen.directives.send(Err(replaced)).await.unwrap();
-    assert!(gone(&mut link).await.contains("newer session"));
+    server_session.directives.send(Err(replaced)).await.unwrap();
+    assert!(expect_failed(&mut link).await.contains("newer session"));
 }
 
 #[tokio::test]
-async fn coordinators_that_stay_away_are_given_up() {
-    let mut fake = Fake::leader().await;
+async fn link_fails_when_coordinators_stay_unreachable() {
+    let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);
     let mut link = Link::<AgentSide>::start(list, hello(), Duration::from_millis(200));
-    opened(&mut link).await;
-    fake.die();
-    lost(&mut link).await;
-    let reason = gone(&mut link).await;
+    expect_opened(&mut link).await;
+    fake.kill();
+    expect_lost(&mut link).await;
+    let reason = expect_failed(&mut link).await;
     assert!(
         reason.starts_with("no coordinator could be reached at "),
         "{reason}"
@@ -161,43 +178,43 @@ async fn coordinators_that_stay_away_are_given_up() {
 }
 
 #[tokio::test]
-async fn coordinator_that_ends_every_session_at_once_is_given_up() {
-    let mut fake = Fake::leader().await;
+async fn link_fails_when_every_session_is_closed_immediately() {
+    let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);
     let mut link = Link::<AgentSide>::start(list, hello(), Duration::from_millis(200));
-    let ending = tokio::spawn(async move {
+    let closer = tokio::spawn(async move {
         loop {
-            drop(fake.session().await);
+            drop(fake.next_session().await);
         }
     });
     loop {
         match next(&mut link).await {
             LinkEvent::Opened { .. } | LinkEvent::Lost { .. } => {}
-            LinkEvent::Gone { .. } => break,
+            LinkEvent::Failed { .. } => break,
             LinkEvent::Directive(directive) => panic!("{directive:?}"),
         }
     }
-    ending.abort();
+    closer.abort();
 }
 
 #[tokio::test]
-async fn closing_delivers_what_was_reported() {
-    let mut fake = Fake::leader().await;
+async fn close_flushes_queued_reports() {
+    let mut fake = FakeCoordinator::leader().await;
     let list = endpoints([&fake.address]);
     let mut link = link(&list);
-    let (_, reporter) = opened(&mut link).await;
+    let (_, reporter) = expect_opened(&mut link).await;
     let coordinator = tokio::spawn(async move {
-        let mut seen = fake.session().await;
-        // More than the link holds while nobody listens.
+        let mut server_session = fake.next_session().await;
+        // More directives than the link's unread event queue holds.
         for term in 0..200 {
-            let _ = seen
+            let _ = server_session
                 .directives
                 .try_send(Ok(convoy_proto::v1::AgentDirective {
                     directive: Some(welcome(term)),
                 }));
         }
         let mut last = None;
-        while let Some(report) = seen.spoken().await {
+        while let Some(report) = server_session.next_non_heartbeat().await {
             last = Some(report);
         }
         (last, fake)
@@ -211,10 +228,10 @@ async fn closing_delivers_what_was_reported() {
 }
 
 #[tokio::test]
-async fn closing_ends_a_search_that_goes_on() {
-    let mut fake = Fake::start(Mood::Silent, None).await;
+async fn close_cancels_a_running_leader_search() {
+    let mut fake = FakeCoordinator::start(Behavior::Hang, None).await;
     let list = endpoints([&fake.address]);
     let link = link(&list);
     timeout(DEADLINE, link.close()).await.unwrap();
-    fake.die();
+    fake.kill();
 }

@@ -1,4 +1,4 @@
-//! Watches go on when leaders change, and never go back.
+//! Tests that `JobWatch` survives leader changes and never yields a stale view.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use convoy_common::ids::JobId;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::fake::{DEADLINE, Fake, Mood, endpoints};
+use super::fake::{Behavior, DEADLINE, FakeCoordinator, endpoints};
 use crate::{ClientError, Endpoints, JobWatch, JobsClient};
 
 async fn watch(list: &Endpoints) -> JobWatch {
@@ -26,13 +26,13 @@ async fn next(watch: &mut JobWatch) -> (u64, u64) {
 }
 
 #[tokio::test]
-async fn views_come_in_order_and_each_once() {
-    let mut fake = Fake::leader().await;
+async fn views_arrive_in_order_without_duplicates() {
+    let mut fake = FakeCoordinator::leader().await;
     let mut watch = watch(&endpoints([&fake.address])).await;
-    let watched = fake.watched().await;
-    assert_eq!(watched.request.job_id, "toy-1");
+    let server_watch = fake.next_watch().await;
+    assert_eq!(server_watch.request.job_id, "toy-1");
     for revision in [1, 2, 2, 3] {
-        watched.show(7, revision).await;
+        server_watch.send_view(7, revision).await;
     }
     assert_eq!(next(&mut watch).await, (7, 1));
     assert_eq!(next(&mut watch).await, (7, 2));
@@ -40,79 +40,85 @@ async fn views_come_in_order_and_each_once() {
 }
 
 #[tokio::test]
-async fn watch_goes_on_at_the_new_leader_although_its_counter_begins_anew() {
+async fn watch_continues_at_the_new_leader_although_revisions_restart() {
     let (mut old, mut new) = (
-        Fake::leader().await,
-        Fake::start(Mood::Follows(None), None).await,
+        FakeCoordinator::leader().await,
+        FakeCoordinator::start(Behavior::Follower(None), None).await,
     );
     let mut watch = watch(&endpoints([&old.address, &new.address])).await;
-    let watched = old.watched().await;
-    watched.show(1, 41).await;
-    watched.show(1, 42).await;
+    let server_watch = old.next_watch().await;
+    server_watch.send_view(1, 41).await;
+    server_watch.send_view(1, 42).await;
     assert_eq!(next(&mut watch).await, (1, 41));
     assert_eq!(next(&mut watch).await, (1, 42));
-    old.die();
-    new.becomes(Mood::Leads);
-    let watched = new.watched().await;
-    assert_eq!((watched.request.term, watched.request.revision), (1, 42));
-    watched.show(2, 1).await;
+    old.kill();
+    new.set_behavior(Behavior::Leader);
+    let server_watch = new.next_watch().await;
+    assert_eq!(
+        (server_watch.request.term, server_watch.request.revision),
+        (1, 42)
+    );
+    server_watch.send_view(2, 1).await;
     assert_eq!(next(&mut watch).await, (2, 1));
 }
 
 #[tokio::test]
-async fn broken_watch_is_opened_again_and_shows_only_what_is_new() {
-    let mut fake = Fake::leader().await;
+async fn broken_watch_reconnects_and_yields_only_new_views() {
+    let mut fake = FakeCoordinator::leader().await;
     let mut watch = watch(&endpoints([&fake.address])).await;
-    let watched = fake.watched().await;
-    watched.show(1, 5).await;
+    let server_watch = fake.next_watch().await;
+    server_watch.send_view(1, 5).await;
     assert_eq!(next(&mut watch).await, (1, 5));
-    drop(watched);
-    let watched = fake.watched().await;
-    watched.show(1, 5).await;
+    drop(server_watch);
+    let server_watch = fake.next_watch().await;
+    server_watch.send_view(1, 5).await;
     let unavailable = Status::unavailable("it stepped down");
-    watched.views.send(Err(unavailable)).await.unwrap();
-    let watched = fake.watched().await;
-    watched.show(1, 5).await;
-    watched.show(1, 6).await;
+    server_watch.views.send(Err(unavailable)).await.unwrap();
+    let server_watch = fake.next_watch().await;
+    server_watch.send_view(1, 5).await;
+    server_watch.send_view(1, 6).await;
     assert_eq!(next(&mut watch).await, (1, 6));
 }
 
 #[tokio::test]
-async fn leader_that_was_deposed_without_knowing_it_is_not_believed() {
-    let (mut old, mut new) = (Fake::leader().await, Fake::leader().await);
+async fn views_from_a_stale_leader_are_ignored() {
+    let (mut old, mut new) = (
+        FakeCoordinator::leader().await,
+        FakeCoordinator::leader().await,
+    );
     let mut watch = watch(&endpoints([&old.address, &new.address])).await;
-    let cut_off = old.watched().await;
-    cut_off.show(1, 3).await;
+    let stale_watch = old.next_watch().await;
+    stale_watch.send_view(1, 3).await;
     assert_eq!(next(&mut watch).await, (1, 3));
-    // The client is sent to the new leader,
-    old.becomes(Mood::Follows(Some(new.address.clone())));
-    drop(cut_off);
-    let watched = new.watched().await;
-    watched.show(2, 1).await;
+    // Redirect the client to the new leader.
+    old.set_behavior(Behavior::Follower(Some(new.address.clone())));
+    drop(stale_watch);
+    let server_watch = new.next_watch().await;
+    server_watch.send_view(2, 1).await;
     assert_eq!(next(&mut watch).await, (2, 1));
-    // and back to the old one, which takes itself for the leader again.
-    old.becomes(Mood::Leads);
-    drop(watched);
-    let cut_off = old.watched().await;
-    old.becomes(Mood::Follows(Some(new.address.clone())));
-    cut_off.show(1, 4).await;
-    let watched = new.watched().await;
-    watched.show(2, 2).await;
+    // Make it return to the old coordinator, which claims to be the leader again.
+    old.set_behavior(Behavior::Leader);
+    drop(server_watch);
+    let stale_watch = old.next_watch().await;
+    old.set_behavior(Behavior::Follower(Some(new.address.clone())));
+    stale_watch.send_view(1, 4).await;
+    let server_watch = new.next_watch().await;
+    server_watch.send_view(2, 2).await;
     assert_eq!(next(&mut watch).await, (2, 2));
 }
 
 #[tokio::test]
 async fn job_that_the_new_leader_does_not_know_ends_the_watch() {
-    let mut fake = Fake::leader().await;
+    let mut fake = FakeCoordinator::leader().await;
     let mut watch = watch(&endpoints([&fake.address])).await;
-    let watched = fake.watched().await;
-    fake.refuse_next([Status::not_found("there is no job toy-1")]);
-    drop(watched);
+    let server_watch = fake.next_watch().await;
+    fake.reject_next([Status::not_found("there is no job toy-1")]);
+    drop(server_watch);
     let error = timeout(DEADLINE, watch.next()).await.unwrap().unwrap_err();
     assert!(
         matches!(
             error,
-            ClientError::Refused {
+            ClientError::Rejected {
                 code: Code::NotFound,
                 ..
             }
@@ -123,24 +129,26 @@ async fn job_that_the_new_leader_does_not_know_ends_the_watch() {
 }
 
 #[tokio::test]
-async fn unknown_job_is_told_at_once() {
-    let fake = Fake::leader().await;
-    fake.refuse_next([Status::not_found("there is no job toy-1")]);
+async fn watching_an_unknown_job_fails_immediately() {
+    let fake = FakeCoordinator::leader().await;
+    fake.reject_next([Status::not_found("there is no job toy-1")]);
     let jobs = JobsClient::connect(&endpoints([&fake.address]), DEADLINE)
         .await
         .unwrap();
     let job = JobId::try_from("toy-1".to_owned()).unwrap();
     assert!(matches!(
         jobs.watch(&job).await,
-        Err(ClientError::Refused { .. })
+        Err(ClientError::Rejected { .. })
     ));
 }
 
 #[tokio::test]
-async fn watch_that_nobody_looks_at_any_more_is_ended() {
-    let mut fake = Fake::leader().await;
+async fn dropping_the_watch_closes_its_stream() {
+    let mut fake = FakeCoordinator::leader().await;
     let watch = Arc::new(watch(&endpoints([&fake.address])).await);
-    let watched = fake.watched().await;
+    let server_watch = fake.next_watch().await;
     drop(watch);
-    timeout(DEADLINE, watched.views.closed()).await.unwrap();
+    timeout(DEADLINE, server_watch.views.closed())
+        .await
+        .unwrap();
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use convoy_client::inputs::{RemoteStore, TransferError, on_thread};
+use convoy_client::inputs::{RemoteStore, TransferError, run_on_thread};
 use convoy_client::random_u64;
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{Digest, InputSource};
@@ -58,7 +58,7 @@ impl<'a> Fetch<'a> {
             name,
             is_for_workers: false,
             progress,
-            claim: Arc::new(on_thread(move || store.claim(id)).await?),
+            claim: Arc::new(run_on_thread(move || store.claim(id)).await?),
             files: None,
             answers: BTreeMap::new(),
         })
@@ -107,7 +107,7 @@ impl<'a> Fetch<'a> {
                 let asked = self.ask(source, wanted.take()).await;
                 wanted = self.wanted(&sources).await?;
                 match asked {
-                    Ok(()) | Err(TransferError::Refused(_) | TransferError::NoRoom(_)) => {
+                    Ok(()) | Err(TransferError::Rejected(_) | TransferError::NoSpace(_)) => {
                         *self.answers.entry(source.node.clone()).or_default() += 1;
                     }
                     Err(TransferError::Local(error)) => return Err(error),
@@ -139,7 +139,7 @@ impl<'a> Fetch<'a> {
         };
         if wanted.is_empty() {
             let (claim, files) = (Arc::clone(&self.claim), Arc::clone(files));
-            return on_thread(|| claim.complete().map(|()| Ok(Fetched { claim, files }))).await;
+            return run_on_thread(|| claim.complete().map(|()| Ok(Fetched { claim, files }))).await;
         }
         let files = Arc::clone(files);
         let lack = move || {
@@ -150,7 +150,7 @@ impl<'a> Fetch<'a> {
                 unanswered,
             }
         };
-        Ok(Err(on_thread(lack).await))
+        Ok(Err(run_on_thread(lack).await))
     }
 
     /// Gets the list from `source` if that is lacking, and else the files.
@@ -169,7 +169,7 @@ impl<'a> Fetch<'a> {
             begin(0);
             let list = remote.read_list(self.claim.id(), self.progress).await?;
             let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
-            on_thread(move || claim.reserve(&list, &[], &progress)).await?;
+            run_on_thread(move || claim.reserve(&list, &[], &progress)).await?;
             return Ok(());
         };
         begin(wanted.bytes(files.list()));
@@ -185,7 +185,7 @@ impl<'a> Fetch<'a> {
             return Ok(None);
         };
         let (claim, progress) = (Arc::clone(&self.claim), Arc::clone(self.progress));
-        on_thread(move || claim.reserve(files.list(), &needed, &progress).map(Some)).await
+        run_on_thread(move || claim.reserve(files.list(), &needed, &progress).map(Some)).await
     }
 
     async fn open(
@@ -218,7 +218,7 @@ impl<'a> Fetch<'a> {
             }
             Ok(Some((files, needed.into())))
         };
-        on_thread(check).await
+        run_on_thread(check).await
     }
 
     /// With those of a source, the first time: on a shared file system they spare reading it all.
@@ -227,7 +227,7 @@ impl<'a> Fetch<'a> {
             return Stamps::default();
         }
         let (store, key) = (self.inputs.store().clone(), files.list().origin().key());
-        let mut stamps = on_thread(move || store.stamps(&key)).await;
+        let mut stamps = run_on_thread(move || store.stamps(&key)).await;
         for source in sources {
             if !stamps.is_empty() {
                 break;
@@ -252,7 +252,7 @@ impl Inputs {
             let list = store.list(&id)?;
             Ok(list.map(|list| Arc::new(PinnedFiles::new(list, store, base))))
         };
-        on_thread(list).await
+        run_on_thread(list).await
     }
 
     /// Copies an input from `sources`, in one round.

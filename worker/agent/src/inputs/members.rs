@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
-use convoy_client::inputs::on_thread;
+use convoy_client::inputs::run_on_thread;
 use convoy_common::inputs::{Digest, InputKind};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{PinnedFiles, Progress};
@@ -107,12 +107,14 @@ impl Inputs {
             let base = &workplace.specs_from;
             (workplace.confinement).check_list(files.list(), base, &progress)
         };
-        on_thread(check).await
+        run_on_thread(check).await
     }
 }
 
 /// Checks the operators of a member's network file.
 pub(super) async fn check_operators(network: PathBuf) -> anyhow::Result<()> {
     let check = move || anyhow::Ok(check_member_network(&NetworkFile::open(&network)?.network)?);
-    on_thread(check).await.context("model.file can't be used")
+    run_on_thread(check)
+        .await
+        .context("model.file can't be used")
 }

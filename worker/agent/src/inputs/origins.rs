@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use convoy_client::inputs::on_thread;
+use convoy_client::inputs::run_on_thread;
 use convoy_client::{Endpoints, fetch_network, random_u64};
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
@@ -30,7 +30,7 @@ impl Inputs {
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Claim> {
         let (inputs, written) = (Arc::clone(self), spec.clone());
-        let spec = &on_thread(move || inputs.admitted(&written, kind, trust)).await?;
+        let spec = &run_on_thread(move || inputs.admitted(&written, kind, trust)).await?;
         let origin = match (kind, &spec.model.init) {
             (InputKind::Data, _) => self.data(spec).origin().key(),
             (InputKind::Weights, Some(init)) => digest_of(init.to_string().as_bytes()),
@@ -50,7 +50,7 @@ impl Inputs {
                 .context("model.init can't be used"),
             InputKind::Data => inputs.pin_data(&spec, trust, network, &progress),
         };
-        let claim = on_thread(pin).await?;
+        let claim = run_on_thread(pin).await?;
         tracing::info!(%kind, input = claim.id().short(), "listed");
         Ok(claim)
     }

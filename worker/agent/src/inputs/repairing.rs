@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use convoy_client::inputs::on_thread;
+use convoy_client::inputs::run_on_thread;
 use convoy_common::inputs::{InputKind, Repair, RepairSubject};
 use tokio::task::AbortHandle;
 
@@ -67,7 +67,7 @@ impl Inputs {
             RepairSubject::Network { job, sha256 } => {
                 let work = self.work_on(&job);
                 let (inputs, progress) = (Arc::clone(self), Arc::clone(&work.progress));
-                let claim = on_thread(move || inputs.kept_network(&sha256, &progress)).await?;
+                let claim = run_on_thread(move || inputs.kept_network(&sha256, &progress)).await?;
                 locked(&work.proposed).insert(InputKind::Network, claim.id());
                 self.changed.notify_one();
                 // The proposal stands until the leader withdraws the repair.

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use convoy_client::inputs::{
-    STALL_TIMEOUT, TransferError, batches, collect, on_thread, parts, receive, wanted_files,
+    STALL_TIMEOUT, TransferError, collect_chunks, receive, run_on_thread, stream_batches,
+    stream_chunks, wanted_to_proto,
 };
 use convoy_common::confinement::Confined;
 use convoy_common::inputs::{Digest, InputKind};
@@ -97,7 +98,7 @@ impl StoreService {
             }
             Ok((Arc::new(claim), wanted))
         };
-        let (claim, wanted) = on_thread(reserve).await.map_err(refused)?;
+        let (claim, wanted) = run_on_thread(reserve).await.map_err(refused)?;
         self.inputs.lease(&claim);
         Ok((claim, wanted))
     }
@@ -159,7 +160,7 @@ impl inputs_server::Inputs for StoreService {
                 is_complete: inputs.store().is_complete(&id),
             }
         };
-        Ok(Response::new(on_thread(look).await))
+        Ok(Response::new(run_on_thread(look).await))
     }
 
     async fn find(
@@ -170,7 +171,7 @@ impl inputs_server::Inputs for StoreService {
         let (spec, kind, trust) = self.spec(&request.spec_json, request.kind, caller)?;
         let inputs = Arc::clone(&self.inputs);
         Ok(Response::new(
-            on_thread(move || inputs.find(&spec, kind, trust)).await,
+            run_on_thread(move || inputs.find(&spec, kind, trust)).await,
         ))
     }
 
@@ -220,10 +221,10 @@ impl inputs_server::Inputs for StoreService {
         request: Request<Streaming<v1::InputBytes>>,
     ) -> Result<Response<v1::WantedFiles>, Status> {
         let _permit = self.admit()?;
-        let bytes = collect(request.into_inner(), &Progress::default())
+        let bytes = collect_chunks(request.into_inner(), &Progress::default())
             .await
             .map_err(broken)?;
-        let list = on_thread(|| FileList::parse(bytes))
+        let list = run_on_thread(|| FileList::parse(bytes))
             .await
             .map_err(refused)?;
         if list.has_files_in_place() {
@@ -231,7 +232,7 @@ impl inputs_server::Inputs for StoreService {
         }
         let files = PinnedFiles::new(list, self.inputs.store().clone(), Default::default());
         let (claim, wanted) = self.reserve_upload(&Arc::new(files)).await?;
-        Ok(Response::new(wanted_files(claim.id(), &wanted)))
+        Ok(Response::new(wanted_to_proto(claim.id(), &wanted)))
     }
 
     async fn write(
@@ -250,7 +251,7 @@ impl inputs_server::Inputs for StoreService {
             .await
             .map_err(broken)?;
         let (_, wanted) = self.reserve_upload(&files).await?;
-        Ok(Response::new(wanted_files(claim.id(), &wanted)))
+        Ok(Response::new(wanted_to_proto(claim.id(), &wanted)))
     }
 
     async fn fetch(
@@ -276,7 +277,7 @@ impl inputs_server::Inputs for StoreService {
             return Err(not_for_members());
         }
         let owner = (self.admit()?, self.files(id).await?);
-        let parts = parts(owner, |(_, files)| files.list().as_bytes());
+        let parts = stream_chunks(owner, |(_, files)| files.list().as_bytes());
         Ok(Response::new(Box::pin(parts.map(Ok))))
     }
 
@@ -291,10 +292,10 @@ impl inputs_server::Inputs for StoreService {
         let path = self.inputs.store().stamps_file(&key);
         let owner = (
             self.admit()?,
-            on_thread(|| std::fs::read(path).unwrap_or_default()).await,
+            run_on_thread(|| std::fs::read(path).unwrap_or_default()).await,
         );
         Ok(Response::new(Box::pin(
-            parts(owner, |(_, bytes)| bytes).map(Ok),
+            stream_chunks(owner, |(_, bytes)| bytes).map(Ok),
         )))
     }
 
@@ -308,8 +309,8 @@ impl inputs_server::Inputs for StoreService {
         let (permit, request) = (self.admit()?, request.into_inner());
         let files = self.files(&request.id).await?;
         let wanted =
-            on_thread(move || Wanted::from_bitmap(&request.bitmap, &request.offsets)).await;
-        let batches = batches(files, wanted).map(move |batch| {
+            run_on_thread(move || Wanted::from_bitmap(&request.bitmap, &request.offsets)).await;
+        let batches = stream_batches(files, wanted).map(move |batch| {
             let _held = &permit;
             Ok(batch)
         });
@@ -366,7 +367,7 @@ fn broken(error: TransferError) -> Status {
         TransferError::Local(error) => refused(error),
         TransferError::Unreachable(_)
         | TransferError::Busy
-        | TransferError::NoRoom(_)
-        | TransferError::Refused(_) => Status::unavailable(error.to_string()),
+        | TransferError::NoSpace(_)
+        | TransferError::Rejected(_) => Status::unavailable(error.to_string()),
     }
 }

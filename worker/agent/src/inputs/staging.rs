@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, on_thread};
+use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, run_on_thread};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::{Digest, InputKind, InputSource, JobInputOrder, StagingStep};
 use convoy_common::spec::{JobSpec, WeightsSource, is_remote};
@@ -63,7 +63,7 @@ impl Inputs {
         if assignment.is_confined {
             let (workplace, job) = (Arc::clone(&self.workplace), job.clone());
             let spec = self.resolved(spec);
-            on_thread(move || workplace.confinement.check_job(&spec, &job, token)).await?;
+            run_on_thread(move || workplace.confinement.check_job(&spec, &job, token)).await?;
         }
         let work = self.work_on(job);
         let stager = Stager {
@@ -151,7 +151,7 @@ impl Stager<'_> {
     /// Whether a path of the data names nothing on this node.
     async fn lacks_data(&self) -> bool {
         let data = self.inputs.data(self.spec);
-        on_thread(move || data.missing_on_node().is_some()).await
+        run_on_thread(move || data.missing_on_node().is_some()).await
     }
 
     async fn pin_at(&self, source: &InputSource) -> anyhow::Result<Option<Digest>> {
@@ -168,7 +168,7 @@ impl Stager<'_> {
             return Ok(None);
         }
         let own = [self.inputs.own_source()];
-        let id = remote.survey(&json, kind, &own, &self.work.progress).await;
+        let id = remote.scan(&json, kind, &own, &self.work.progress).await;
         id.map(Some)
             .with_context(|| format!("on node {}, which has the data", source.node))
     }
@@ -285,7 +285,7 @@ async fn discard_if_damaged(
             }
         }
     };
-    on_thread(check).await;
+    run_on_thread(check).await;
     Ok(())
 }
 
@@ -304,5 +304,5 @@ pub(super) async fn single_file(Fetched { claim, files }: &Fetched) -> anyhow::R
             false => Ok(files.locate(entry.name)?),
         }
     };
-    on_thread(link).await
+    run_on_thread(link).await
 }

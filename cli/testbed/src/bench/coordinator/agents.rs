@@ -208,7 +208,7 @@ async fn listen(
 
 /// Jobs that need every agent's slot.
 async fn submit(ours: &Ours, agents: usize) -> anyhow::Result<()> {
-    let jobs = JobsClient::of(ours.caller());
+    let jobs = JobsClient::new(ours.caller());
     let mut left = agents;
     while left > 0 {
         let workers = left.min(WORKERS_OF_A_JOB);

@@ -67,7 +67,7 @@ impl Ours {
 
     /// Submits jobs for so many clients, and one with a single note that is read; no worker ever comes for them.
     pub(super) async fn prepare(&mut self, clients: usize) -> anyhow::Result<()> {
-        let jobs = JobsClient::of(self.caller());
+        let jobs = JobsClient::new(self.caller());
         for _ in 0..=clients.div_ceil(NOTES_OF_A_JOB) {
             self.jobs.push(jobs.submit(spec_json(1), 1).await?);
         }
@@ -104,18 +104,18 @@ impl Ours {
     /// In the place of all others a new one that can be written to.
     pub(super) async fn renew(&mut self) -> anyhow::Result<()> {
         self.cancel_all().await?;
-        let jobs = JobsClient::of(self.caller());
+        let jobs = JobsClient::new(self.caller());
         self.jobs.push(jobs.submit(spec_json(1), 1).await?);
         Ok(())
     }
 
     /// Ends all jobs, so that no agent that comes gets a worker of them.
     pub(super) async fn cancel_all(&mut self) -> anyhow::Result<()> {
-        let jobs = JobsClient::of(self.caller());
+        let jobs = JobsClient::new(self.caller());
         for job in std::mem::take(&mut self.jobs) {
             match jobs.cancel(&job, "the benchmark goes on without it").await {
                 // One whose workers never came may be over.
-                Ok(()) | Err(ClientError::Refused { .. }) => {}
+                Ok(()) | Err(ClientError::Rejected { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }

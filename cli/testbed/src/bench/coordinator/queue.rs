@@ -53,7 +53,7 @@ pub(super) async fn run(
     }
     notice(format_args!("submitting {} jobs", nodes + waiting));
     let submit = |_| async {
-        let jobs = JobsClient::of(clusters[1].caller());
+        let jobs = JobsClient::new(clusters[1].caller());
         jobs.submit(spec_json(SLOTS), SLOTS).await.map(drop)
     };
     let submitted = stream::iter(0..nodes + waiting).map(submit);
@@ -80,7 +80,7 @@ pub(super) async fn run(
 }
 
 async fn wait_until_full(ours: &Ours) -> anyhow::Result<()> {
-    let jobs = JobsClient::of(ours.caller());
+    let jobs = JobsClient::new(ours.caller());
     while jobs
         .list_nodes()
         .await?

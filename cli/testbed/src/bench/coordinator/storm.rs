@@ -79,7 +79,7 @@ pub(super) async fn measure(
 }
 
 async fn term(ours: &Ours) -> anyhow::Result<u64> {
-    let status = CoordinatorsClient::of(ours.caller()).status().await;
+    let status = CoordinatorsClient::new(ours.caller()).status().await;
     Ok(status.context("no coordinator leads")?.term)
 }
 
@@ -166,7 +166,7 @@ async fn attend(mut link: Link<AgentSide>, tell: mpsc::UnboundedSender<Seen>) {
                 }
                 Seen::Lost(Instant::now())
             }
-            LinkEvent::Gone { reason } => Seen::Gone(reason),
+            LinkEvent::Failed { reason } => Seen::Gone(reason),
         };
         if tell.send(seen).is_err() {
             return;

@@ -1,4 +1,4 @@
-//! The events of a coordinator that is only played.
+//! The cluster event log of a fake coordinator, with pagination and long polling.
 
 use std::ops::RangeInclusive;
 use std::sync::Mutex;
@@ -8,17 +8,16 @@ use convoy_proto::v1;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Of one answer.
-const MOST: usize = 100;
+const MAX_PAGE_EVENTS: usize = 100;
 
-/// What happened, by number: every second event is about the job `toy-1`.
+/// Events with odd numbers belong to job `toy-1`.
 #[derive(Default)]
-pub(super) struct Happened {
+pub(super) struct FakeEventLog {
     events: Mutex<Vec<v1::Event>>,
     added: Notify,
 }
 
-impl Happened {
+impl FakeEventLog {
     pub(super) fn add(&self, numbers: RangeInclusive<u64>) {
         let event = |number: u64| v1::Event {
             number,
@@ -29,45 +28,45 @@ impl Happened {
         self.added.notify_waiters();
     }
 
-    pub(super) fn forget(&self) {
+    pub(super) fn clear(&self) {
         self.events.lock().unwrap().clear();
     }
 
-    pub(super) async fn answer(&self, request: &v1::EventsRequest) -> v1::EventsReply {
-        // Before the look, so that nothing is missed between the two.
+    pub(super) async fn long_poll(&self, request: &v1::EventsRequest) -> v1::EventsReply {
+        // Subscribe before reading, so that no notification is missed.
         let added = self.added.notified();
-        let reply = self.look(request);
+        let reply = self.page(request);
         if !reply.events.is_empty() || request.wait_ms == 0 {
             return reply;
         }
-        let patience = Duration::from_millis(u64::from(request.wait_ms));
-        let _ = timeout(patience, added).await;
-        self.look(request)
+        let max_wait = Duration::from_millis(u64::from(request.wait_ms));
+        let _ = timeout(max_wait, added).await;
+        self.page(request)
     }
 
-    fn look(&self, request: &v1::EventsRequest) -> v1::EventsReply {
+    fn page(&self, request: &v1::EventsRequest) -> v1::EventsReply {
         let events = self.events.lock().unwrap();
         let new = events.iter().filter(|event| event.number > request.after);
-        let mut wanted: Vec<v1::Event> = new
+        let mut matching: Vec<v1::Event> = new
             .filter(|event| request.job_id.is_empty() || event.job_id == request.job_id)
             .cloned()
             .collect();
-        let most = match request.most {
-            0 => MOST,
-            most => MOST.min(most as usize),
+        let limit = match request.most {
+            0 => MAX_PAGE_EVENTS,
+            limit => MAX_PAGE_EVENTS.min(limit as usize),
         };
-        let more = wanted.len() > most && !request.newest;
+        let more = matching.len() > limit && !request.newest;
         if request.newest {
-            wanted.drain(..wanted.len().saturating_sub(most));
+            matching.drain(..matching.len().saturating_sub(limit));
         }
-        wanted.truncate(most);
+        matching.truncate(limit);
         let last = events.last().map_or(0, |event| event.number);
-        let next = match wanted.last() {
-            Some(shown) if more => shown.number,
+        let next = match matching.last() {
+            Some(last_returned) if more => last_returned.number,
             Some(_) | None => last.max(request.after),
         };
         v1::EventsReply {
-            events: wanted,
+            events: matching,
             next,
             more,
             oldest: events.first().map_or(1, |event| event.number),
