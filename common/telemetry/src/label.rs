@@ -1,4 +1,4 @@
-//! Whose line it is.
+//! The log line prefix that identifies the process.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -8,36 +8,36 @@ use tracing_subscriber::fmt::format::{Format, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-/// What stands in brackets at the start of every line: "job fashion-mnist-1 worker 0 rank 1". Clones share it, so a
-/// process can add its rank once it has one.
+/// The bracketed prefix of every log line, e.g. "job fashion-mnist-1 worker 0 rank 1". Clones share
+/// the text, so a process can add its rank later.
 #[derive(Clone, Debug, Default)]
 pub struct Label {
     text: Arc<RwLock<String>>,
 }
 
 impl Label {
-    /// Changes it for all lines from now on; empty means none.
+    /// Sets the label of all later lines. An empty text removes it.
     pub fn set(&self, text: impl Into<String>) {
         *self.text.write().unwrap_or_else(PoisonError::into_inner) = text.into();
     }
 }
 
-/// The usual line with the label before it.
-pub(crate) struct Labelled {
+/// The default line format, prefixed with the label.
+pub(crate) struct LabelledFormat {
     label: Label,
-    line: Format,
+    inner: Format,
 }
 
-impl Labelled {
+impl LabelledFormat {
     pub(crate) fn new(label: Label) -> Self {
         Self {
             label,
-            line: Format::default().with_target(false),
+            inner: Format::default().with_target(false),
         }
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Labelled
+impl<S, N> FormatEvent<S, N> for LabelledFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -57,6 +57,6 @@ where
             write!(writer, "[{label}] ")?;
         }
         drop(label);
-        self.line.format_event(context, writer, event)
+        self.inner.format_event(context, writer, event)
     }
 }

@@ -1,7 +1,8 @@
-//! Logging set-up shared by every process: one line per fact, to standard error or a file, filtered by `CONVOY_LOG`.
+//! Logging set-up shared by all processes. Logs go to standard error or a file, filtered by
+//! `CONVOY_LOG`.
 //!
-//! A line is `[label] time LEVEL span{fields}: message fields`; the label says whose line it is once the lines of many
-//! processes are read together.
+//! A line is `[label] time LEVEL span{fields}: message fields`. The label identifies the process
+//! when logs are merged.
 
 mod label;
 mod metrics;
@@ -21,16 +22,16 @@ use tracing_subscriber::fmt::MakeWriter;
 pub use label::Label;
 pub use metrics::metrics_page;
 
-use label::Labelled;
+use label::LabelledFormat;
 
-/// The environment variable that overrides the filter, in the syntax of `tracing_subscriber::EnvFilter`:
-/// `debug`, `info,convoy_agent=trace`.
+/// The environment variable that overrides the filter, in the syntax of
+/// `tracing_subscriber::EnvFilter`: `debug`, `info,convoy_agent=trace`.
 pub const LOG_VARIABLE: &str = "CONVOY_LOG";
 
 /// Where log lines go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogTarget {
-    /// Standard error, in colours where it is a terminal.
+    /// Coloured if standard error is a terminal.
     Stderr,
     /// Appended to this file; its folder must exist.
     File(PathBuf),
@@ -39,34 +40,23 @@ pub enum LogTarget {
 /// Logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// `CONVOY_LOG` is no filter.
+    /// `CONVOY_LOG` is not a valid filter.
     #[error(
         "{LOG_VARIABLE}={text:?} is no log filter ({source}); say for example \"debug\" or \"info,convoy_agent=trace\""
     )]
-    Filter {
-        /// The text found.
-        text: String,
-        /// What is wrong with it.
-        source: ParseError,
-    },
+    Filter { text: String, source: ParseError },
     /// The log file could not be opened.
     #[error("cannot open the log file {path}: {source}")]
-    File {
-        /// Its path.
-        path: PathBuf,
-        /// What the system answered.
-        source: io::Error,
-    },
-    /// Logging was set up before.
+    File { path: PathBuf, source: io::Error },
     #[error("logging was already set up in this process")]
-    Twice,
+    AlreadyInitialized,
 }
 
-/// Sets up logging for the whole process. `default_filter` holds unless `CONVOY_LOG` is set; most binaries say `"info"`.
-/// The label returned starts empty and can be changed at any time.
+/// Sets up logging for the process. `default_filter` (usually `"info"`) applies unless `CONVOY_LOG`
+/// is set. The returned label starts empty and can be changed at any time.
 ///
 /// # Errors
-/// If the filter or the file is no good, or logging was set up before.
+/// If the filter is invalid, the file can't be opened, or logging is already set up.
 pub fn init(target: &LogTarget, default_filter: &str) -> Result<Label, TelemetryError> {
     let text = std::env::var(LOG_VARIABLE).unwrap_or_default();
     let filter = parse_filter(if text.is_empty() {
@@ -78,7 +68,12 @@ pub fn init(target: &LogTarget, default_filter: &str) -> Result<Label, Telemetry
     let installed = match target {
         LogTarget::Stderr => {
             let colours = io::stderr().is_terminal();
-            tracing::subscriber::set_global_default(lines(filter, &label, colours, io::stderr))
+            tracing::subscriber::set_global_default(new_subscriber(
+                filter,
+                &label,
+                colours,
+                io::stderr,
+            ))
         }
         LogTarget::File(path) => {
             let file = OpenOptions::new()
@@ -89,10 +84,15 @@ pub fn init(target: &LogTarget, default_filter: &str) -> Result<Label, Telemetry
                     path: path.clone(),
                     source,
                 })?;
-            tracing::subscriber::set_global_default(lines(filter, &label, false, Mutex::new(file)))
+            tracing::subscriber::set_global_default(new_subscriber(
+                filter,
+                &label,
+                false,
+                Mutex::new(file),
+            ))
         }
     };
-    installed.map_err(|_| TelemetryError::Twice)?;
+    installed.map_err(|_| TelemetryError::AlreadyInitialized)?;
     Ok(label)
 }
 
@@ -105,7 +105,7 @@ fn parse_filter(text: &str) -> Result<EnvFilter, TelemetryError> {
         })
 }
 
-fn lines<W>(
+fn new_subscriber<W>(
     filter: EnvFilter,
     label: &Label,
     colours: bool,
@@ -118,8 +118,8 @@ where
         .with_env_filter(filter)
         .with_ansi(colours)
         .with_writer(writer)
-        // It would print to standard error, and panic once that is a pipe whose reader was killed.
+        // Internal errors are printed to standard error, which panics if that is a broken pipe.
         .log_internal_errors(false)
-        .event_format(Labelled::new(label.clone()))
+        .event_format(LabelledFormat::new(label.clone()))
         .finish()
 }

@@ -1,4 +1,4 @@
-//! The page `/metrics` of coordinators and agents.
+//! Renders the `/metrics` page of coordinators and agents.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use prometheus_client::registry::Registry;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Returns content type and text: OpenMetrics if the header `Accept` names it, otherwise the
-/// Prometheus text format. Readers of that, such as promtool, misread counters in OpenMetrics.
+/// Returns the content type and body: OpenMetrics if the `Accept` header lists it, otherwise the
+/// Prometheus text format, whose parsers (such as promtool) misread OpenMetrics counters.
 ///
 /// # Errors
 /// If a collector fails.

@@ -1,12 +1,12 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use crate::{Label, LogTarget, TelemetryError, init, lines, parse_filter};
+use crate::{Label, LogTarget, TelemetryError, init, new_subscriber, parse_filter};
 
 #[derive(Clone, Default)]
-struct Kept(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Kept {
+impl io::Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -17,20 +17,20 @@ impl io::Write for Kept {
     }
 }
 
-fn logged(filter: &str, log: impl FnOnce(&Label)) -> String {
-    let kept = Kept::default();
+fn capture_logs(filter: &str, log: impl FnOnce(&Label)) -> String {
+    let buffer = SharedBuffer::default();
     let label = Label::default();
-    let writer = kept.clone();
-    let subscriber = lines(parse_filter(filter).unwrap(), &label, false, move || {
+    let writer = buffer.clone();
+    let subscriber = new_subscriber(parse_filter(filter).unwrap(), &label, false, move || {
         writer.clone()
     });
     tracing::subscriber::with_default(subscriber, || log(&label));
-    String::from_utf8(kept.0.lock().unwrap().clone()).unwrap()
+    String::from_utf8(buffer.0.lock().unwrap().clone()).unwrap()
 }
 
 #[test]
 fn line_carries_label_level_span_and_fields() {
-    let text = logged("info", |label| {
+    let text = capture_logs("info", |label| {
         tracing::info!("before the rank is known");
         label.set("worker 0 rank 1");
         tracing::info_span!("generation", number = 3)
@@ -51,7 +51,7 @@ fn line_carries_label_level_span_and_fields() {
 
 #[test]
 fn filter_decides_what_is_written() {
-    let text = logged("warn", |_| {
+    let text = capture_logs("warn", |_| {
         tracing::info!("hidden");
         tracing::error!("shown");
     });
@@ -59,7 +59,7 @@ fn filter_decides_what_is_written() {
 }
 
 #[test]
-fn bad_filter_is_refused_with_an_example() {
+fn invalid_filter_is_rejected() {
     let error = parse_filter("info,convoy=loud").unwrap_err();
     assert!(matches!(error, TelemetryError::Filter { .. }));
     assert!(
@@ -71,7 +71,7 @@ fn bad_filter_is_refused_with_an_example() {
 }
 
 #[test]
-fn log_file_in_a_missing_folder_is_named() {
+fn error_names_a_log_file_in_a_missing_folder() {
     let error = init(&LogTarget::File("/nowhere/convoy.log".into()), "info").unwrap_err();
     assert!(
         error
