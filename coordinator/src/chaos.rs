@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use convoy_consensus::ReplicaId;
-use convoy_process::end_now;
+use convoy_process::force_exit;
 use nix::sys::signal::{SigEvent, SigevNotify, Signal, raise};
 use nix::sys::time::TimeSpec;
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
@@ -81,7 +81,7 @@ impl Chaos {
             Fault::Kill => {
                 tokio::spawn(async {
                     sleep(ANSWER_TIME).await;
-                    end_now();
+                    force_exit();
                 });
                 format!("killed coordinator {own}, process {pid}")
             }

@@ -9,7 +9,7 @@ use convoy_access::Access;
 use convoy_access::tls::Authority;
 use convoy_common::config::CoordinatorConfig;
 use convoy_coordinator::{CertificateSettings, Coordinator, CoordinatorSettings, backup, recovery};
-use convoy_process::hear_end_requests;
+use convoy_process::listen_for_shutdown;
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
 
@@ -90,7 +90,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
             // It may be ending already.
             let _ = told.send(request);
         };
-        hear_end_requests(tell).context("cannot listen for signals")?;
+        listen_for_shutdown(tell).context("cannot listen for signals")?;
         let coordinator = Coordinator::start(settings).await?;
         ends.recv().await;
         coordinator.shutdown().await;

@@ -21,7 +21,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Parser;
 use convoy_output::notice;
-use convoy_process::{EndRequest, EndSignal, Signal, die_with_parent, hear_end_requests};
+use convoy_process::{
+    ShutdownRequest, ShutdownSignal, Signal, die_with_parent, listen_for_shutdown,
+};
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
 
@@ -68,16 +70,16 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 /// The signals for which this worker should end. Those of others are left to its agent while that lives: it knows whether there is
 /// something to save first.
-fn hear_ends(agent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<EndSignal>> {
+fn hear_ends(agent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
     let (told, ends) = mpsc::unbounded_channel();
-    let tell = move |request: EndRequest| {
-        if request.counts_for_child_of(agent) {
+    let tell = move |request: ShutdownRequest| {
+        if request.applies_to_child_of(agent) {
             // The session may have ended.
             let _ = told.send(request.signal);
         } else {
             tracing::info!(signal = %request.signal, "left to the agent");
         }
     };
-    hear_end_requests(tell).context("cannot listen for signals")?;
+    listen_for_shutdown(tell).context("cannot listen for signals")?;
     Ok(ends)
 }

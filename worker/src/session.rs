@@ -16,7 +16,7 @@ use convoy_checkpoint::{CheckpointError, Manifest};
 use convoy_client::{Link, LinkEvent, Reporter, WorkerSide};
 use convoy_collective::RingListener;
 use convoy_membership::Membership;
-use convoy_process::EndSignal;
+use convoy_process::ShutdownSignal;
 use convoy_proto::{PROTOCOL_VERSION, v1};
 use convoy_session::{Instruction, PROGRESS_PERIOD, SentReports};
 use convoy_telemetry::Label;
@@ -46,7 +46,7 @@ enum End {
     /// Told so.
     Finished { reason: String },
     /// By a signal to this process.
-    Terminated(EndSignal),
+    Terminated(ShutdownSignal),
     /// For a reason of its own, which the coordinator must hear.
     Failed { reason: String },
     /// The coordinators are gone, or refuse this worker.
@@ -59,7 +59,7 @@ enum End {
 /// If the coordinators can't be reached or refuse this worker, or if it can't go on; the error says why.
 pub(crate) async fn run(
     work: Work,
-    mut ends: mpsc::UnboundedReceiver<EndSignal>,
+    mut ends: mpsc::UnboundedReceiver<ShutdownSignal>,
     label: &Label,
 ) -> anyhow::Result<()> {
     let (files, loading) = Loading::start()?;
@@ -178,7 +178,7 @@ impl Worker<'_> {
         &mut self,
         link: &mut Link<WorkerSide>,
         mut events: mpsc::Receiver<Event>,
-        mut ends: mpsc::UnboundedReceiver<EndSignal>,
+        mut ends: mpsc::UnboundedReceiver<ShutdownSignal>,
     ) -> anyhow::Result<End> {
         let mut ticks = interval(PROGRESS_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

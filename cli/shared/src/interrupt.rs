@@ -5,7 +5,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use convoy_process::{EndRequest, EndSignal, Insistence, hear_end_requests};
+use convoy_process::{ShutdownRequest, ShutdownSignal, SignalDebouncer, listen_for_shutdown};
 use tokio::sync::mpsc;
 
 /// Whether [`Interrupts`] decides what a signal does. A handler can't be removed again.
@@ -15,14 +15,14 @@ static IS_TAKEN_OVER: AtomicBool = AtomicBool::new(false);
 /// the first call counts.
 pub(crate) fn before_ending(explain: fn(Interrupt)) {
     static LISTENER: Once = Once::new();
-    let end = move |request: EndRequest| {
+    let end = move |request: ShutdownRequest| {
         if !IS_TAKEN_OVER.load(Ordering::SeqCst) {
             explain(request.signal.into());
-            request.signal.end_process();
+            request.signal.terminate_process();
         }
     };
     // Without a listener, only the explanation is lost.
-    LISTENER.call_once(|| drop(hear_end_requests(end)));
+    LISTENER.call_once(|| drop(listen_for_shutdown(end)));
 }
 
 /// Someone wants the run to end.
@@ -60,20 +60,20 @@ impl Interrupt {
     }
 }
 
-impl From<EndSignal> for Interrupt {
-    fn from(signal: EndSignal) -> Self {
+impl From<ShutdownSignal> for Interrupt {
+    fn from(signal: ShutdownSignal) -> Self {
         match signal {
-            EndSignal::Interrupt => Self::Keyboard,
-            EndSignal::Terminate => Self::Terminate,
-            EndSignal::HangUp => Self::HangUp,
+            ShutdownSignal::Interrupt => Self::Keyboard,
+            ShutdownSignal::Terminate => Self::Terminate,
+            ShutdownSignal::HangUp => Self::HangUp,
         }
     }
 }
 
 /// Waits for signals; from its creation on they no longer end the process.
 pub struct Interrupts {
-    requests: mpsc::UnboundedReceiver<EndRequest>,
-    insistence: Insistence,
+    requests: mpsc::UnboundedReceiver<ShutdownRequest>,
+    insistence: SignalDebouncer,
 }
 
 impl Interrupts {
@@ -84,11 +84,11 @@ impl Interrupts {
             // Nobody may wait for them any more.
             let _ = told.send(request);
         };
-        hear_end_requests(tell).context("cannot listen for signals")?;
+        listen_for_shutdown(tell).context("cannot listen for signals")?;
         IS_TAKEN_OVER.store(true, Ordering::SeqCst);
         Ok(Self {
             requests,
-            insistence: Insistence::default(),
+            insistence: SignalDebouncer::default(),
         })
     }
 

@@ -166,8 +166,8 @@ impl LocalAgent {
 /// The thread that waits for the child went away without a word, which it never does.
 fn unknown_exit() -> ExitDescription {
     ExitDescription {
-        clean: false,
-        how: "ended, but how is unknown".to_owned(),
+        success: false,
+        message: "ended, but how is unknown".to_owned(),
         status: None,
     }
 }
@@ -199,8 +199,8 @@ mod tests {
     #[test]
     fn dead_agent_is_told_with_log_and_last_lines() {
         let how = ExitDescription {
-            clean: false,
-            how: "killed by signal 9 (SIGKILL)".to_owned(),
+            success: false,
+            message: "killed by signal 9 (SIGKILL)".to_owned(),
             status: None,
         };
         let reason = agent_reason(

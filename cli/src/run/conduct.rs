@@ -16,7 +16,7 @@ use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient, upload_ne
 use convoy_common::ids::JobId;
 use convoy_common::summary::Outcome;
 use convoy_coordinator::{Coordinator, CoordinatorSettings};
-use convoy_process::force_end_after;
+use convoy_process::force_exit_after;
 use convoy_proto::v1;
 
 use super::agent::{AgentCommand, LocalAgent};
@@ -162,7 +162,7 @@ async fn with_coordinator(
         .follow()
         .await;
     // Fails only where no thread can be started, and the limits below hold anyway.
-    let _ = force_end_after(SHUTDOWN_LIMIT);
+    let _ = force_exit_after(SHUTDOWN_LIMIT);
     // Before the agent leaves, which would be the last word on an interrupted job.
     archive(&jobs, checked).await;
     stop(&mut agent, &mut interrupts).await;

@@ -15,7 +15,7 @@ use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::WorkerBounds;
 use convoy_common::summary::Outcome;
 use convoy_output::notice;
-use convoy_process::force_end_after;
+use convoy_process::force_exit_after;
 use tokio::time::sleep;
 
 use super::conduct::{SHUTDOWN_LIMIT, archive, check_same_spec, leaves_word, stop};
@@ -77,7 +77,7 @@ pub(super) async fn run(
     }
     screen.close();
     // Fails only where no thread can be started, and the limits below hold anyway.
-    let _ = force_end_after(SHUTDOWN_LIMIT);
+    let _ = force_exit_after(SHUTDOWN_LIMIT);
     let keeps_records = member.has_coordinator() || !shares_output;
     let is_final = match &ending {
         Ok(ending) if ending.outcome == Outcome::Finished => {

@@ -85,7 +85,7 @@ impl Member {
     /// Ends it without a word, as `kill -9` does, and waits until it is gone.
     pub(crate) fn kill(&self) -> anyhow::Result<()> {
         self.child.signal(Signal::KILL)?;
-        if self.child.wait_for(END_LIMIT).is_none() {
+        if self.child.wait_timeout(END_LIMIT).is_none() {
             bail!("{} is still there after SIGKILL", self.name);
         }
         Ok(())

@@ -3,18 +3,18 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A file of the memory controller in all cgroups that this process is in, by its names in cgroup
-/// v1 and v2.
+/// The possible paths of a memory controller file in all of this process's cgroups. `names` are the
+/// file's names in cgroup v1 and v2.
 #[must_use]
 pub fn cgroup_files(names: [&str; 2]) -> Vec<PathBuf> {
     let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    files_in(&cgroups, Path::new("/sys/fs/cgroup"), names)
+    candidate_files(&cgroups, Path::new("/sys/fs/cgroup"), names)
 }
 
-/// Where such a file may be, innermost cgroup first, from the lines of `/proc/PID/cgroup`
-/// (cgroups(7)). Outer ones count where the controller is not enabled further in, or where a
-/// container has its own cgroup mounted as the root.
-fn files_in(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
+/// Derives the paths from `/proc/PID/cgroup` (cgroups(7)), innermost cgroup first. Ancestors matter
+/// if the controller is not enabled further down, or if a container mounts its own cgroup as the
+/// root.
+fn candidate_files(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in cgroups.lines() {
         let Some((controllers, path)) = line
@@ -28,8 +28,8 @@ fn files_in(cgroups: &str, mount: &Path, [v1, v2]: [&str; 2]) -> Vec<PathBuf> {
             "memory" => (mount.join("memory"), v1),
             _ => continue,
         };
-        let outwards = Path::new(path.trim_start_matches('/')).ancestors();
-        files.extend(outwards.map(|cgroup| root.join(cgroup).join(name)));
+        let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
+        files.extend(ancestors.map(|cgroup| root.join(cgroup).join(name)));
     }
     files
 }
@@ -39,8 +39,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_is_looked_for_in_both_versions_of_cgroups_from_the_inside_out() {
-        let files = files_in(
+    fn candidates_cover_cgroup_v1_and_v2_innermost_first() {
+        let files = candidate_files(
             "5:cpu:/x\n4:memory:/job\n0::/a/b\n",
             Path::new("/c"),
             ["memory.oom_control", "memory.events"],

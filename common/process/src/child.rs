@@ -1,4 +1,4 @@
-//! A running child: signals, waiting, and the orderly end.
+//! A handle to a child process: signalling, waiting, pausing and graceful termination.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +22,8 @@ pub struct SignalError {
     source: io::Error,
 }
 
-/// Sends `signal` to a process that somebody else started and waits for. The caller has just seen that it runs: an id that
-/// is free again may be anyone's.
+/// Sends `signal` to a process that is not our child. The caller must have just checked that it is
+/// running, because pids are reused.
 ///
 /// # Errors
 /// If there is no such process, or the kernel refuses.
@@ -37,8 +37,8 @@ pub fn signal_process(pid: u32, signal: Signal) -> Result<(), SignalError> {
     })
 }
 
-/// A child started by [`Spawner`](crate::Spawner). Clones name the same process. Dropping it neither ends nor forgets
-/// the process: a thread of its own waits for it.
+/// A cloneable handle to a child started by [`Spawner`](crate::Spawner). Dropping it leaves the
+/// process running; a dedicated thread reaps it.
 #[derive(Clone, Debug)]
 pub struct Child {
     shared: Arc<Shared>,
@@ -47,18 +47,19 @@ pub struct Child {
 #[derive(Debug)]
 struct Shared {
     pid: Pid,
-    /// Set while the process is reaped under this lock, so that a holder who finds `None` may signal the pid.
+    /// The process is reaped under this lock, so it is safe to signal the pid while holding the
+    /// lock and seeing `None`.
     exit: Mutex<Option<ExitDescription>>,
     exited: Condvar,
     stopping: AtomicBool,
-    /// How many pauses last. Locked until the signal that follows from it is sent.
+    /// The number of live pause guards. The lock is held while `SIGSTOP` or `SIGCONT` is sent.
     pauses: Mutex<u32>,
 }
 
-/// A process that stands still until this and all its other pauses are dropped.
+/// Keeps a process stopped until this and all its other guards are dropped.
 #[derive(Debug)]
 #[must_use = "a pause ends when it is dropped"]
-pub struct Pause(Child);
+pub struct PauseGuard(Child);
 
 impl Child {
     pub(crate) fn new(pid: Pid) -> Self {
@@ -73,19 +74,19 @@ impl Child {
         }
     }
 
-    /// Its process id; valid as the name of a running process until [`Child::exit`] says otherwise.
+    /// Valid until [`Child::exit`] returns `Some`; after that the pid may be reused.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.shared.pid.as_raw_nonzero().get().unsigned_abs()
     }
 
-    /// How it ended, if it has.
+    /// How the process exited, or `None` while it runs.
     #[must_use]
     pub fn exit(&self) -> Option<ExitDescription> {
         self.lock().clone()
     }
 
-    /// Blocks until it has ended.
+    /// Blocks until the process exits.
     #[must_use]
     pub fn wait(&self) -> ExitDescription {
         let mut exit = self.lock();
@@ -101,23 +102,23 @@ impl Child {
         }
     }
 
-    /// Blocks until it has ended, or `limit` has passed.
+    /// Blocks until the process exits or `timeout` expires.
     #[must_use]
-    pub fn wait_for(&self, limit: Duration) -> Option<ExitDescription> {
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<ExitDescription> {
         let started = Instant::now();
         let mut exit = self.lock();
         while exit.is_none() {
-            let left = limit.checked_sub(started.elapsed())?;
+            let remaining = timeout.checked_sub(started.elapsed())?;
             (exit, _) = self
                 .shared
                 .exited
-                .wait_timeout(exit, left)
+                .wait_timeout(exit, remaining)
                 .unwrap_or_else(PoisonError::into_inner);
         }
         exit.clone()
     }
 
-    /// Sends `signal` to the process and whatever it started in its group; false when it had ended before.
+    /// Sends `signal` to the child's process group. Returns false if the child has already exited.
     ///
     /// # Errors
     /// If the kernel refuses, which it does for a process that changed its user.
@@ -135,32 +136,33 @@ impl Child {
             })
     }
 
-    /// Makes the process stand still, and whatever it started in its group; none when it had ended before.
+    /// Sends `SIGSTOP` to the child's process group. Returns `None` if the child has already
+    /// exited.
     ///
     /// # Errors
     /// As [`Child::signal`].
-    pub fn pause(&self) -> Result<Option<Pause>, SignalError> {
+    pub fn pause(&self) -> Result<Option<PauseGuard>, SignalError> {
         let mut pauses = self.pauses();
         if !self.signal(Signal::STOP)? {
             return Ok(None);
         }
         *pauses += 1;
-        Ok(Some(Pause(self.clone())))
+        Ok(Some(PauseGuard(self.clone())))
     }
 
-    /// Starts the orderly end and returns at once: `SIGTERM` now, `SIGKILL` when it is still there after `grace`.
-    /// Only the first call does anything.
+    /// Sends `SIGTERM` now and, if needed, `SIGKILL` after `grace`. Does not block. Idempotent.
     pub fn begin_stop(&self, grace: Duration) {
         if self.shared.stopping.swap(true, Ordering::AcqRel) {
             return;
         }
-        // A refused SIGTERM leaves the SIGKILL after the grace; a refused SIGKILL leaves nothing to try.
+        // Errors are ignored: SIGKILL follows a failed SIGTERM, and nothing can follow a failed
+        // SIGKILL.
         let _ = self.signal(Signal::TERM);
         let child = self.clone();
         let killer = thread::Builder::new()
             .name(format!("stop-{}", self.pid()))
             .spawn(move || {
-                if child.wait_for(grace).is_none() {
+                if child.wait_timeout(grace).is_none() {
                     let _ = child.signal(Signal::KILL);
                 }
             });
@@ -169,36 +171,36 @@ impl Child {
         }
     }
 
-    /// The orderly end as [`Child::begin_stop`], waited for.
+    /// Calls [`Child::begin_stop`] and waits for the exit.
     #[must_use]
     pub fn stop(&self, grace: Duration) -> ExitDescription {
         self.begin_stop(grace);
         self.wait()
     }
 
-    /// Waits for the process, reaps it and tells the waiters.
+    /// Waits for the process, reaps it and wakes the waiters.
     pub(crate) fn reap(&self, mut process: std::process::Child) -> ExitDescription {
-        // Without reaping, so that nobody else can get the pid before the lock is taken.
-        let ended = || {
+        // Wait without reaping, so that the pid can't be reused before the lock is taken.
+        let wait_for_exit = || {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             !matches!(
                 waitid(WaitId::Pid(self.shared.pid), options),
                 Err(Errno::INTR)
             )
         };
-        while !ended() {}
+        while !wait_for_exit() {}
         let mut exit = self.lock();
-        let described = match process.wait() {
+        let description = match process.wait() {
             Ok(status) => ExitDescription::from(status),
             Err(error) => ExitDescription {
-                clean: false,
-                how: format!("ended, but how is unknown: {error}"),
+                success: false,
+                message: format!("ended, but how is unknown: {error}"),
                 status: None,
             },
         };
-        *exit = Some(described.clone());
+        *exit = Some(description.clone());
         self.shared.exited.notify_all();
-        described
+        description
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<ExitDescription>> {
@@ -216,7 +218,7 @@ impl Child {
     }
 }
 
-impl Drop for Pause {
+impl Drop for PauseGuard {
     fn drop(&mut self) {
         let mut pauses = self.0.pauses();
         *pauses -= 1;

@@ -1,4 +1,4 @@
-//! What the exit of a process means in words.
+//! Describes a process's exit status for logs and error messages.
 
 use std::fmt;
 use std::os::unix::process::ExitStatusExt;
@@ -7,23 +7,23 @@ use std::process::ExitStatus;
 /// How a process ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExitDescription {
-    /// It returned exit code 0.
-    pub clean: bool,
-    /// "exit code 3", "killed by signal 9 (SIGKILL)".
-    pub how: String,
-    /// What to decide by; none where the kernel did not say.
+    /// Whether the exit code was 0.
+    pub success: bool,
+    /// For example "exit code 3" or "killed by signal 9 (SIGKILL)".
+    pub message: String,
+    /// `None` if waiting for the process failed.
     pub status: Option<ExitStatus>,
 }
 
 impl fmt::Display for ExitDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.how)
+        f.write_str(&self.message)
     }
 }
 
 impl From<ExitStatus> for ExitDescription {
     fn from(status: ExitStatus) -> Self {
-        let how = if let Some(code) = status.code() {
+        let message = if let Some(code) = status.code() {
             format!("exit code {code}")
         } else if let Some(signal) = status.signal() {
             let core = if status.core_dumped() {
@@ -39,14 +39,14 @@ impl From<ExitStatus> for ExitDescription {
             format!("wait status {:#06x}", status.into_raw())
         };
         Self {
-            clean: status.success(),
-            how,
+            success: status.success(),
+            message,
             status: Some(status),
         }
     }
 }
 
-/// The signals that end processes; the numbers of the others differ between machines.
+/// Covers only signals that terminate processes; the numbers of the others differ between machines.
 fn signal_name(signal: i32) -> Option<&'static str> {
     use rustix::process::Signal;
     let names = [
@@ -69,6 +69,6 @@ fn signal_name(signal: i32) -> Option<&'static str> {
     ];
     names
         .iter()
-        .find(|(known, _)| known.as_raw() == signal)
+        .find(|(candidate, _)| candidate.as_raw() == signal)
         .map(|(_, name)| *name)
 }

@@ -1,22 +1,22 @@
-//! The GPUs and MIG slices that a process may use.
+//! Lists the GPUs and MIG slices that this process may use, from NVML and `CUDA_VISIBLE_DEVICES`.
 
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 
-/// Begins the UUID of a slice.
+/// The UUID prefix of a MIG slice.
 pub const MIG_PREFIX: &str = "MIG-";
 
 /// A whole GPU, or a slice of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gpu {
-    /// As NVML numbers it; none for a slice.
+    /// The NVML index; `None` for a slice.
     pub index: Option<u32>,
-    /// Or why the driver does not report it.
+    /// The UUID, or the driver's error message.
     pub uuid: Result<String, String>,
 }
 
 impl Gpu {
-    /// For messages.
+    /// A name for use in messages.
     #[must_use]
     pub fn name(&self) -> String {
         match (self.index, &self.uuid) {
@@ -26,11 +26,11 @@ impl Gpu {
         }
     }
 
-    /// Why the driver does not let us use it.
+    /// The driver's error, if the GPU is unusable.
     #[must_use]
     pub fn error(&self) -> Option<String> {
-        let why = self.uuid.as_ref().err()?;
-        Some(format!("{}: {why}", self.name()))
+        let reason = self.uuid.as_ref().err()?;
+        Some(format!("{}: {reason}", self.name()))
     }
 
     fn slice(uuid: String) -> Self {
@@ -41,11 +41,12 @@ impl Gpu {
     }
 }
 
-/// The GPUs that this value of `CUDA_VISIBLE_DEVICES` names. One in MIG mode is replaced by its
-/// slices: Kubernetes' device plugin gives a pod slices without naming them there.
+/// The GPUs selected by `list`, a value of `CUDA_VISIBLE_DEVICES`. A GPU in MIG mode is replaced by
+/// its slices, because the Kubernetes device plugin grants slices without listing them in that
+/// variable.
 ///
 /// # Errors
-/// If the driver does not count its GPUs.
+/// If the driver can't report the device count.
 pub fn visible(nvml: &Nvml, list: Option<&str>) -> Result<Vec<Gpu>, NvmlError> {
     let identify = |index| {
         let uuid = nvml.device_by_index(index).and_then(|device| device.uuid());
@@ -59,7 +60,7 @@ pub fn visible(nvml: &Nvml, list: Option<&str>) -> Result<Vec<Gpu>, NvmlError> {
     Ok(select(&all, list).into_iter().flat_map(expand).collect())
 }
 
-/// Those that this process may open, if there are any. Their indexes can have gaps.
+/// The MIG slices of `gpu` that this process may open, if any. Their indexes can have gaps.
 fn slices(nvml: &Nvml, gpu: &Gpu) -> Option<Vec<Gpu>> {
     let device = nvml.device_by_index(gpu.index?).ok()?;
     let uuid = |index| device.mig_device_by_index(index).ok()?.uuid().ok();
@@ -67,27 +68,28 @@ fn slices(nvml: &Nvml, gpu: &Gpu) -> Option<Vec<Gpu>> {
     Some(Vec::from_iter(uuids.map(Gpu::slice))).filter(|slices| !slices.is_empty())
 }
 
-/// Entries are numbers or prefixes of UUIDs, and count up to the first invalid one (CUDA Programming
-/// Guide, "CUDA Environment Variables"). Numbers are NVML's, whatever `CUDA_DEVICE_ORDER` says.
+/// Entries are indexes or UUID prefixes, and the list ends at the first invalid one (CUDA
+/// Programming Guide, "CUDA Environment Variables"). Indexes are NVML's, regardless of
+/// `CUDA_DEVICE_ORDER`.
 fn select(all: &[Gpu], visible: Option<&str>) -> Vec<Gpu> {
     let Some(visible) = visible else {
         return all.to_vec();
     };
-    let named = visible.split(',').map(str::trim);
-    let known = |name: &str| {
+    let names = visible.split(',').map(str::trim);
+    let resolve = |name: &str| {
         if name.starts_with(MIG_PREFIX) {
             return Some(Gpu::slice(name.to_owned()));
         }
-        let is_meant = |gpu: &&Gpu| match name.parse::<u32>() {
+        let matches_name = |gpu: &&Gpu| match name.parse::<u32>() {
             Ok(index) => gpu.index == Some(index),
             Err(_) => {
                 let uuid = gpu.uuid.as_ref();
                 name.starts_with("GPU-") && uuid.is_ok_and(|uuid| uuid.starts_with(name))
             }
         };
-        all.iter().find(is_meant).cloned()
+        all.iter().find(matches_name).cloned()
     };
-    named.map_while(known).collect()
+    names.map_while(resolve).collect()
 }
 
 #[cfg(test)]
@@ -104,24 +106,24 @@ mod tests {
             .to_vec()
     }
 
-    fn seen(visible: Option<&str>) -> Vec<String> {
+    fn selected_uuids(visible: Option<&str>) -> Vec<String> {
         let gpus = select(&all(), visible);
         gpus.into_iter().map(|gpu| gpu.uuid.unwrap()).collect()
     }
 
     #[test]
     fn workers_get_the_gpus_that_cuda_would_show() {
-        assert_eq!(seen(None), ["GPU-aa11", "GPU-bb22", "GPU-bc33"]);
-        assert_eq!(seen(Some("2, 0")), ["GPU-bc33", "GPU-aa11"]);
-        assert_eq!(seen(Some("GPU-bc,1")), ["GPU-bc33", "GPU-bb22"]);
+        assert_eq!(selected_uuids(None), ["GPU-aa11", "GPU-bb22", "GPU-bc33"]);
+        assert_eq!(selected_uuids(Some("2, 0")), ["GPU-bc33", "GPU-aa11"]);
+        assert_eq!(selected_uuids(Some("GPU-bc,1")), ["GPU-bc33", "GPU-bb22"]);
         assert_eq!(
-            seen(Some("1,7,0")),
+            selected_uuids(Some("1,7,0")),
             ["GPU-bb22"],
             "nothing after one that is not there"
         );
-        assert_eq!(seen(Some("MIG-5f,0")), ["MIG-5f", "GPU-aa11"]);
+        assert_eq!(selected_uuids(Some("MIG-5f,0")), ["MIG-5f", "GPU-aa11"]);
         for none in ["", "-1", "NoDevFiles"] {
-            assert!(seen(Some(none)).is_empty(), "{none}");
+            assert!(selected_uuids(Some(none)).is_empty(), "{none}");
         }
     }
 }

@@ -1,23 +1,25 @@
 //! Child processes that never outlive their parent, the limits they inherit, and how they exited.
 //!
-//! The parent's side is [`Spawner`] and [`Child`], the child's side is [`die_with_parent`], called first thing in `main`.
+//! The parent's side is [`Spawner`] and [`Child`], the child's side is [`die_with_parent`], called
+//! first thing in `main`.
 //!
-//! **Invariant:** whatever ends the parent, `SIGKILL` included, the kernel then signals every child started here that
-//! called [`die_with_parent`]; there is no moment between fork and that call in which a child can be forgotten.
+//! **Invariant:** however the parent dies, even by `SIGKILL`, the kernel signals every child
+//! started here that called [`die_with_parent`]. That call also detects a parent that died since
+//! the fork.
 //!
-//! **Invariant:** every child is waited for, so none stays behind as a zombie while its parent lives, and a signal is
-//! never sent to a process id that may already belong to someone else.
+//! **Invariant:** every child is reaped, so none remains a zombie, and no signal is sent to a pid
+//! that may have been reused.
 
 mod cgroups;
 mod child;
-mod end_request;
 mod exit;
-mod forced_end;
+mod forced_exit;
 pub mod gpus;
 pub mod nccl;
 mod open_files;
 mod parent_death;
 mod resources;
+mod shutdown;
 mod sibling;
 mod spawner;
 mod timeouts;
@@ -26,15 +28,15 @@ mod timeouts;
 mod tests;
 
 pub use cgroups::cgroup_files;
-pub use child::{Child, Pause, SignalError, signal_process};
-pub use end_request::{EndRequest, EndSignal, Insistence, hear_end_requests};
+pub use child::{Child, PauseGuard, SignalError, signal_process};
 pub use exit::ExitDescription;
-pub use forced_end::{ForcedEndError, end_now, force_end_after};
+pub use forced_exit::{ForcedExitError, force_exit, force_exit_after};
 pub use open_files::raise_open_files;
-pub use parent_death::{Orphaned, die_with_parent};
+pub use parent_death::{ParentDeathError, die_with_parent};
 pub use resources::{SLOT_CPUS_VARIABLE, available_cpus, cpus_per_slot, memory_limit_bytes};
 pub use rustix::process::Signal;
-pub use sibling::{MissingSibling, sibling_binary};
+pub use shutdown::{ShutdownRequest, ShutdownSignal, SignalDebouncer, listen_for_shutdown};
+pub use sibling::{SiblingError, sibling_binary};
 pub use spawner::{PARENT_PID_FLAG, SpawnError, Spawner};
 pub use timeouts::{
     HEARTBEAT_TIMEOUT, InvalidTimeout, STARTUP_TIMEOUT, TimeoutVariable, check_timeouts,

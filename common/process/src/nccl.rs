@@ -1,4 +1,4 @@
-//! What NCCL inherits in a child process: its settings, and the limit of locked memory.
+//! Reads NCCL's settings and raises the locked-memory limit, both of which child processes inherit.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -14,8 +14,8 @@ pub const LOCKED_MEMORY_HINT: &str = "have an admin set LimitMEMLOCK=infinity fo
 /// RDMA pins several MiB for each channel and peer. Common default limits are 64 KiB to 64 MiB.
 const MIN_LOCKED_BYTES: u64 = 1 << 30;
 
-/// Raises the soft limit, which Slurm copies from the login node, to the hard one. Describes the
-/// result, as an error if it is too low for the RDMA devices that NCCL would use.
+/// Raises the soft limit, which Slurm copies from the login node, to the hard limit. Returns a
+/// status message, as `Err` if the limit is too low for the RDMA devices that NCCL would use.
 pub fn raise_locked_memory() -> Result<&'static str, String> {
     let mut limit = getrlimit(Resource::Memlock);
     limit.current = limit.maximum;
@@ -38,7 +38,7 @@ pub fn raise_locked_memory() -> Result<&'static str, String> {
 #[must_use]
 pub fn setting(name: &str) -> Option<String> {
     let user_file = match env::var_os("NCCL_CONF_FILE").filter(|file| !file.is_empty()) {
-        Some(named) => Some(PathBuf::from(named)),
+        Some(path) => Some(PathBuf::from(path)),
         None => env::home_dir().map(|home| home.join(".nccl.conf")),
     };
     let mut files = user_file.into_iter().chain(["/etc/nccl.conf".into()]);

@@ -1,12 +1,12 @@
-//! How many files and connections this process may have.
+//! Raises this process's file descriptor limit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the limit of open files to what the system allows this user, and returns it. The soft limit is small for the sake
-/// of old programs that wait with `select`; none of ours does, and children that are started later get the same.
+/// Raises the soft limit on open files to the hard limit and returns it. Children started later
+/// inherit it. The default is only low for old programs that use `select`, which Convoy does not.
 ///
 /// # Errors
-/// If the kernel refuses, which it does not for a limit that is allowed.
+/// If `setrlimit` fails, which is not expected.
 pub fn raise_open_files() -> std::io::Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {

@@ -1,50 +1,46 @@
-//! The child's side: end when the parent ends.
+//! Makes a child process exit when its parent dies, using `PR_SET_PDEATHSIG`.
 
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
-/// Why the process must not go on.
+/// The process could not be tied to its parent and must exit.
 #[derive(Debug, thiserror::Error)]
-pub enum Orphaned {
-    /// The parent ended before the child could ask for the signal.
+pub enum ParentDeathError {
+    /// The parent exited before the child could request the signal.
     #[error(
-        "the process that started this one (pid {expected}) is gone; the parent is now pid {found}"
+        "the process that started this one (pid {expected}) is gone; the parent is now pid {actual}"
     )]
     ParentGone {
-        /// Who started this process.
+        /// The pid that started this process.
         expected: u32,
-        /// Who inherited it; 0 when that process is outside this pid namespace.
-        found: i32,
+        /// The current parent's pid; 0 if it is outside this pid namespace.
+        actual: i32,
     },
-    /// The kernel refused; it never does on Linux.
+    /// `prctl` failed, which is not expected on Linux.
     #[error("cannot ask the kernel for signal {signal} on the death of the parent: {source}")]
-    Refused {
-        /// The signal asked for.
-        signal: i32,
-        /// What the kernel answered.
-        source: std::io::Error,
-    },
+    Prctl { signal: i32, source: std::io::Error },
 }
 
-/// Makes the kernel send `signal` to this process when its parent ends. Call it first in `main`, on the main thread:
-/// the request belongs to the calling thread.
+/// Makes the kernel send `signal` to this process when its parent dies. Call it first in `main`, on
+/// the main thread, because the setting is per thread.
 ///
-/// `expected_parent` is what the parent passed as [`PARENT_PID_FLAG`](crate::PARENT_PID_FLAG). The order makes it free
-/// of races: a parent that ends before the request is seen by the comparison, one that ends after it by the kernel.
+/// `expected_parent` is the value of [`PARENT_PID_FLAG`](crate::PARENT_PID_FLAG). Comparing it
+/// after the request avoids a race: the comparison catches an earlier death, and the kernel a later
+/// one.
 ///
 /// # Errors
 /// If the parent is already gone; the caller should return from `main` at once.
-pub fn die_with_parent(expected_parent: u32, signal: Signal) -> Result<(), Orphaned> {
-    set_parent_process_death_signal(Some(signal)).map_err(|source| Orphaned::Refused {
+pub fn die_with_parent(expected_parent: u32, signal: Signal) -> Result<(), ParentDeathError> {
+    set_parent_process_death_signal(Some(signal)).map_err(|source| ParentDeathError::Prctl {
         signal: signal.as_raw(),
         source: source.into(),
     })?;
-    let found = getppid().map_or(0, |pid| pid.as_raw_nonzero().get());
-    if u32::try_from(found) == Ok(expected_parent) {
+    let actual = getppid().map_or(0, |pid| pid.as_raw_nonzero().get());
+    if u32::try_from(actual) == Ok(expected_parent) {
         Ok(())
     } else {
-        Err(Orphaned::ParentGone {
+        Err(ParentDeathError::ParentGone {
             expected: expected_parent,
-            found,
+            actual,
         })
     }
 }

@@ -4,7 +4,7 @@ use std::{env, fs, thread};
 
 use crate::cgroup_files;
 
-/// Passes [`cpus_per_slot`] on to a child, which can't know how many others share its CPUs.
+/// Passes [`cpus_per_slot`] to a child, which can't know how many processes share its CPUs.
 pub const SLOT_CPUS_VARIABLE: &str = "CONVOY_SLOT_CPUS";
 
 /// The CPUs that the affinity mask and the cgroup quota allow.
@@ -13,14 +13,15 @@ pub fn available_cpus() -> u32 {
     thread::available_parallelism().map_or(1, |cpus| cpus.get().try_into().unwrap_or(u32::MAX))
 }
 
-/// The share that the parent assigned, or else an equal one. It is rounded down, and may be 0.
+/// The CPUs for one worker slot: the number assigned by the parent, or else an equal share. Rounded
+/// down, so it may be 0.
 #[must_use]
 pub fn cpus_per_slot(slots: u32) -> u32 {
     let assigned = env::var(SLOT_CPUS_VARIABLE).unwrap_or_default();
     assigned.parse().unwrap_or(available_cpus() / slots.max(1))
 }
 
-/// The host's memory, or the lowest limit of this process's cgroups.
+/// The minimum of the host's memory and the limits of this process's cgroups.
 #[must_use]
 pub fn memory_limit_bytes() -> u64 {
     let read = |file| fs::read_to_string(file).ok()?.trim().parse().ok();

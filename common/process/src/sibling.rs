@@ -1,54 +1,47 @@
-//! Where the other binaries of Convoy are.
+//! Locates the other Convoy binaries, which are installed next to the running one.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// A binary that should lie beside this one does not.
+/// A sibling binary could not be located.
 #[derive(Debug, thiserror::Error)]
-pub enum MissingSibling {
-    /// The path of the running binary is not known.
+pub enum SiblingError {
     #[error("cannot find {name}: the path of the running binary is unknown: {source}")]
-    NoSelf {
-        /// The binary looked for.
+    UnknownCurrentExe {
         name: String,
-        /// What the system answered.
         source: std::io::Error,
     },
-    /// Nothing that can be run lies there.
+    /// The file is missing or not executable.
     #[error(
-        "{path} does not exist or can't be executed; it belongs beside {own}: install Convoy again, or build both with `cargo xtask quickstart`"
+        "{path} does not exist or can't be executed; it belongs beside {current_exe}: install Convoy again, or build both with `cargo xtask quickstart`"
     )]
-    NotThere {
-        /// Where it was looked for.
-        path: PathBuf,
-        /// The running binary.
-        own: PathBuf,
-    },
+    NotFound { path: PathBuf, current_exe: PathBuf },
 }
 
 /// Path of the binary `name` in the folder of the running binary.
 ///
 /// # Errors
-/// If it isn't there or isn't executable.
-pub fn sibling_binary(name: &str) -> Result<PathBuf, MissingSibling> {
-    let own = std::env::current_exe().map_err(|source| MissingSibling::NoSelf {
-        name: name.to_owned(),
-        source,
-    })?;
-    beside(&own, name)
+/// If the binary is missing or not executable.
+pub fn sibling_binary(name: &str) -> Result<PathBuf, SiblingError> {
+    let current_exe =
+        std::env::current_exe().map_err(|source| SiblingError::UnknownCurrentExe {
+            name: name.to_owned(),
+            source,
+        })?;
+    find_next_to(&current_exe, name)
 }
 
-pub(crate) fn beside(own: &Path, name: &str) -> Result<PathBuf, MissingSibling> {
-    let path = own.with_file_name(name);
+pub(crate) fn find_next_to(current_exe: &Path, name: &str) -> Result<PathBuf, SiblingError> {
+    let path = current_exe.with_file_name(name);
     let executable = path
         .metadata()
-        .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0);
+        .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0);
     if executable {
         Ok(path)
     } else {
-        Err(MissingSibling::NotThere {
+        Err(SiblingError::NotFound {
             path,
-            own: own.to_owned(),
+            current_exe: current_exe.to_owned(),
         })
     }
 }

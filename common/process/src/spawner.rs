@@ -1,4 +1,4 @@
-//! Starts children from one thread that lives as long as the process.
+//! Spawns child processes from one long-lived thread, and reaps them.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -21,41 +21,32 @@ pub const PARENT_PID_FLAG: &str = "--parent-pid";
 pub enum SpawnError {
     /// The program could not be run.
     #[error("cannot start {program}: {source}")]
-    Program {
-        /// Its path.
-        program: PathBuf,
-        /// What the system answered.
-        source: io::Error,
-    },
-    /// A thread that is needed to start or to wait could not be started.
+    Program { program: PathBuf, source: io::Error },
+    /// The spawner thread or a waiter thread could not be started.
     #[error("cannot start the thread that {purpose}: {source}")]
     Thread {
-        /// What it is for.
         purpose: &'static str,
-        /// What the system answered.
         source: io::Error,
     },
 }
 
-/// What a child reads as its standard input.
 #[derive(Clone, Copy)]
-enum Input {
-    Nothing,
-    /// What the caller has set in the command.
-    AsSet,
+enum StdinMode {
+    Null,
+    FromCommand,
 }
 
 type OnExit = Box<dyn FnOnce(&ExitDescription) + Send>;
 
 struct Request {
     command: Command,
-    input: Input,
+    input: StdinMode,
     on_exit: OnExit,
-    answer: mpsc::SyncSender<Result<Child, SpawnError>>,
+    reply: mpsc::SyncSender<Result<Child, SpawnError>>,
 }
 
-/// Starts children. Linux ties the signal on a parent's death to the *thread* that forked, so all children are forked by
-/// one thread, which never ends. Start one spawner in a process and clone it.
+/// Spawns children. Linux ties the parent-death signal to the *thread* that forked, so all children
+/// are forked by one thread that never exits. Start one spawner per process and clone it.
 #[derive(Clone, Debug)]
 pub struct Spawner {
     requests: mpsc::Sender<Request>,
@@ -65,16 +56,16 @@ impl Spawner {
     /// Starts the thread.
     ///
     /// # Errors
-    /// If the system has no thread left.
+    /// If the thread can't be started.
     pub fn start() -> Result<Self, SpawnError> {
-        let (requests, received) = mpsc::channel();
-        // The thread holds a sender too: it must outlive every Spawner, because its end would kill the children.
+        let (requests, receiver) = mpsc::channel();
+        // The thread holds a sender so that it never exits, which would kill the children.
         let keep_alive = requests.clone();
         thread::Builder::new()
             .name("spawner".to_owned())
             .spawn(move || {
                 let _keep_alive = keep_alive;
-                serve(&received);
+                serve(&receiver);
             })
             .map_err(|source| SpawnError::Thread {
                 purpose: "starts children",
@@ -83,9 +74,9 @@ impl Spawner {
         Ok(Self { requests })
     }
 
-    /// Starts `command` with `--parent-pid PID` appended, an empty standard input, and a process group of its own, so
-    /// that Ctrl-C in a terminal reaches only the parent, which then ends its children in order. `on_exit` is called
-    /// once, from a thread of its own, after the child has been reaped.
+    /// Starts `command` with `--parent-pid PID` appended, a null stdin and its own process group.
+    /// Ctrl-C therefore reaches only the parent, which can stop its children gracefully. `on_exit`
+    /// is called once, on a dedicated thread, after the child has been reaped.
     ///
     /// Blocks for the few milliseconds of fork and exec.
     ///
@@ -96,10 +87,10 @@ impl Spawner {
         command: Command,
         on_exit: impl FnOnce(&ExitDescription) + Send + 'static,
     ) -> Result<Child, SpawnError> {
-        self.request(command, Input::Nothing, Box::new(on_exit))
+        self.request(command, StdinMode::Null, Box::new(on_exit))
     }
 
-    /// As [`Spawner::spawn`], but with the standard input that `command` has been given: one end of a pipe, say.
+    /// Like [`Spawner::spawn`], but keeps the stdin configured on `command`, such as a pipe.
     ///
     /// # Errors
     /// As [`Spawner::spawn`].
@@ -108,64 +99,70 @@ impl Spawner {
         command: Command,
         on_exit: impl FnOnce(&ExitDescription) + Send + 'static,
     ) -> Result<Child, SpawnError> {
-        self.request(command, Input::AsSet, Box::new(on_exit))
+        self.request(command, StdinMode::FromCommand, Box::new(on_exit))
     }
 
     fn request(
         &self,
         command: Command,
-        input: Input,
+        stdin_mode: StdinMode,
         on_exit: OnExit,
     ) -> Result<Child, SpawnError> {
         let program = PathBuf::from(command.get_program());
-        let (answer, answered) = mpsc::sync_channel(1);
+        let (reply, reply_receiver) = mpsc::sync_channel(1);
         let request = Request {
             command,
-            input,
+            input: stdin_mode,
             on_exit,
-            answer,
+            reply,
         };
-        let gone = || SpawnError::Program {
+        let spawner_gone = || SpawnError::Program {
             program,
             source: io::Error::other("the thread that starts children is gone"),
         };
         if self.requests.send(request).is_err() {
-            return Err(gone());
+            return Err(spawner_gone());
         }
-        answered.recv().unwrap_or_else(|_| Err(gone()))
+        reply_receiver
+            .recv()
+            .unwrap_or_else(|_| Err(spawner_gone()))
     }
 }
 
 fn serve(requests: &mpsc::Receiver<Request>) {
     while let Ok(Request {
         command,
-        input,
+        input: stdin_mode,
         on_exit,
-        answer,
+        reply,
     }) = requests.recv()
     {
-        // A caller who gave up still has its child waited for.
-        let _ = answer.send(start(command, input, on_exit));
+        // The child is reaped even if the caller is gone.
+        let _ = reply.send(start(command, stdin_mode, on_exit));
     }
 }
 
-fn start(mut command: Command, input: Input, on_exit: OnExit) -> Result<Child, SpawnError> {
+fn start(
+    mut command: Command,
+    stdin_mode: StdinMode,
+    on_exit: OnExit,
+) -> Result<Child, SpawnError> {
     command
         .arg(PARENT_PID_FLAG)
         .arg(std::process::id().to_string())
         .process_group(0);
-    match input {
-        Input::Nothing => {
+    match stdin_mode {
+        StdinMode::Null => {
             command.stdin(Stdio::null());
         }
-        Input::AsSet => {}
+        StdinMode::FromCommand => {}
     }
-    // The thread that waits comes first: a child that nobody waits for must not exist.
-    let (hand_over, handed_over) = mpsc::sync_channel::<(Child, std::process::Child)>(1);
+    // Start the waiter first, so that a child never exists without one.
+    let (child_sender, child_receiver) = mpsc::sync_channel::<(Child, std::process::Child)>(1);
     thread::Builder::new()
         .name("child-waiter".to_owned())
         .spawn(move || {
-            if let Ok((child, process)) = handed_over.recv() {
+            if let Ok((child, process)) = child_receiver.recv() {
                 on_exit(&child.reap(process));
             }
         })
@@ -178,7 +175,7 @@ fn start(mut command: Command, input: Input, on_exit: OnExit) -> Result<Child, S
         source,
     })?;
     let child = Child::new(Pid::from_child(&process));
-    // The waiter ends only after it received.
-    let _ = hand_over.send((child.clone(), process));
+    // Can't fail: the waiter blocks until it receives this.
+    let _ = child_sender.send((child.clone(), process));
     Ok(child)
 }

@@ -1,4 +1,5 @@
-//! Real processes. A test that needs a child with code of ours starts this test binary again, as `role_in_a_child`.
+//! Tests with real child processes. When a child must run this crate's code, the test binary
+//! re-executes itself and runs `role_in_a_child`.
 
 use std::fs;
 use std::io::Write;
@@ -10,20 +11,21 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, test_kill_process};
 
-use crate::sibling::beside;
+use crate::sibling::find_next_to;
 use crate::{
-    Child, MissingSibling, Orphaned, Spawner, die_with_parent, force_end_after, hear_end_requests,
-    signal_process,
+    Child, ParentDeathError, SiblingError, Spawner, die_with_parent, force_exit_after,
+    listen_for_shutdown, signal_process,
 };
 
-/// Far beyond what any step takes on a busy machine; a condition that is not met by then never will be.
+/// Far beyond what any step takes on a busy machine; a condition that is not met by then never will
+/// be.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-const ROLE: &str = "CONVOY_PROCESS_TEST_ROLE";
-const FOLDER: &str = "CONVOY_PROCESS_TEST_FOLDER";
+const ROLE_VARIABLE: &str = "CONVOY_PROCESS_TEST_ROLE";
+const FOLDER_VARIABLE: &str = "CONVOY_PROCESS_TEST_FOLDER";
 
 #[test]
-fn exit_code_is_told_in_words() {
+fn exit_code_is_described() {
     let (sender, receiver) = mpsc::channel();
     let child = Spawner::start()
         .unwrap()
@@ -31,30 +33,33 @@ fn exit_code_is_told_in_words() {
             sender.send(exit.clone()).unwrap()
         })
         .unwrap();
-    assert_eq!(child.wait().how, "exit code 3");
-    assert!(!child.wait().clean);
+    assert_eq!(child.wait().message, "exit code 3");
+    assert!(!child.wait().success);
     assert_eq!(receiver.recv_timeout(DEADLINE).unwrap(), child.wait());
 }
 
 #[test]
-fn success_is_clean() {
-    assert!(start(shell("exit 0")).wait().clean);
+fn exit_code_zero_is_success() {
+    assert!(start(shell("exit 0")).wait().success);
 }
 
 #[test]
-fn signal_is_told_in_words() {
+fn fatal_signal_is_described() {
     let child = start(shell("kill -SEGV $$"));
-    let how = child.wait().how;
-    assert!(how.starts_with("killed by signal 11 (SIGSEGV)"), "{how}");
+    let message = child.wait().message;
+    assert!(
+        message.starts_with("killed by signal 11 (SIGSEGV)"),
+        "{message}"
+    );
 }
 
 #[test]
-fn process_of_somebody_else_is_signalled_by_its_id() {
+fn process_can_be_signalled_by_pid() {
     let child = start(shell("while :; do sleep 0.01; done"));
     signal_process(child.pid(), Signal::KILL).unwrap();
-    assert_eq!(child.wait().how, "killed by signal 9 (SIGKILL)");
-    let refused = signal_process(child.pid(), Signal::KILL).unwrap_err();
-    let text = refused.to_string();
+    assert_eq!(child.wait().message, "killed by signal 9 (SIGKILL)");
+    let error = signal_process(child.pid(), Signal::KILL).unwrap_err();
+    let text = error.to_string();
     assert!(text.contains(&child.pid().to_string()), "{text}");
     assert!(
         signal_process(0, Signal::KILL).is_err(),
@@ -63,7 +68,7 @@ fn process_of_somebody_else_is_signalled_by_its_id() {
 }
 
 #[test]
-fn missing_program_is_named() {
+fn spawn_error_names_the_missing_program() {
     let error = Spawner::start()
         .unwrap()
         .spawn(Command::new("/nowhere/convoy-worker"), |_| ())
@@ -75,13 +80,13 @@ fn missing_program_is_named() {
 }
 
 #[test]
-fn stop_ends_a_child_that_obeys() {
+fn stop_lets_a_child_exit_on_sigterm() {
     let folder = tempfile::tempdir().unwrap();
     let child = start(ready_then_wait("trap 'exit 9' TERM", folder.path()));
     eventually("the child is ready", || {
         folder.path().join("ready").exists()
     });
-    assert_eq!(child.stop(DEADLINE).how, "exit code 9");
+    assert_eq!(child.stop(DEADLINE).message, "exit code 9");
     assert!(
         !child.signal(Signal::TERM).unwrap(),
         "nothing is left to signal"
@@ -89,31 +94,31 @@ fn stop_ends_a_child_that_obeys() {
 }
 
 #[test]
-fn stop_kills_a_child_that_ignores_the_request() {
+fn stop_kills_a_child_that_ignores_sigterm() {
     let folder = tempfile::tempdir().unwrap();
     let child = start(ready_then_wait("trap '' TERM", folder.path()));
     eventually("the child is ready", || {
         folder.path().join("ready").exists()
     });
     assert_eq!(
-        child.stop(Duration::ZERO).how,
+        child.stop(Duration::ZERO).message,
         "killed by signal 9 (SIGKILL)"
     );
 }
 
 #[test]
-fn child_stands_still_until_the_last_of_its_pauses_ends() {
-    // A shell that starts something is never seen to stand still if that is stopped before it runs (vfork(2)).
+fn child_stays_stopped_until_its_last_pause_guard_is_dropped() {
+    // Use `exec`: a shell blocked in vfork(2) never shows as stopped if its child is stopped first.
     let child = start(shell("exec sleep 600"));
     let pause = || child.pause().unwrap().unwrap();
     let (long, short) = (pause(), pause());
-    eventually("it stands still", || stands_still(&child));
+    eventually("it stands still", || is_stopped(&child));
     drop(short);
-    assert!(stands_still(&child));
+    assert!(is_stopped(&child));
     drop(long);
-    eventually("it goes on", || !stands_still(&child));
+    eventually("it goes on", || !is_stopped(&child));
     child.signal(Signal::KILL).unwrap();
-    assert_eq!(child.wait().how, "killed by signal 9 (SIGKILL)");
+    assert_eq!(child.wait().message, "killed by signal 9 (SIGKILL)");
     assert!(child.pause().unwrap().is_none(), "nothing is left to pause");
 }
 
@@ -122,7 +127,7 @@ fn child_leaves_the_process_group_of_the_terminal() {
     let child = start(shell(
         "read _ _ _ _ group _ < /proc/$$/stat; test $group = $$",
     ));
-    assert_eq!(child.wait().how, "exit code 0");
+    assert_eq!(child.wait().message, "exit code 0");
 }
 
 #[test]
@@ -133,7 +138,7 @@ fn child_outlives_the_spawner() {
         folder.path().join("ready").exists()
     });
     fs::write(folder.path().join("go"), "").unwrap();
-    assert_eq!(child.wait().how, "exit code 0");
+    assert_eq!(child.wait().message, "exit code 0");
 }
 
 #[test]
@@ -146,27 +151,27 @@ fn child_reads_the_input_that_it_was_given() {
         .spawn_with_input(command, |_| {})
         .unwrap();
     writeln!(writer, "7").unwrap();
-    assert_eq!(child.wait().how, "exit code 7");
+    assert_eq!(child.wait().message, "exit code 7");
 }
 
 #[test]
-fn killed_parent_takes_its_children_along() {
+fn killing_the_parent_kills_its_children() {
     let folder = tempfile::tempdir().unwrap();
     let parent = start(role("parent", folder.path()));
     eventually("the grandchild is ready", || {
         folder.path().join("ready").exists()
     });
     let grandchild = fs::read_to_string(folder.path().join("ready")).unwrap();
-    // The group of the parent does not hold the grandchild: only the kernel's signal can end it.
+    // The grandchild is in another process group, so only the parent-death signal can kill it.
     parent.signal(Signal::KILL).unwrap();
-    assert_eq!(parent.wait().how, "killed by signal 9 (SIGKILL)");
-    eventually("the grandchild is gone", || !runs(grandchild.trim()));
+    assert_eq!(parent.wait().message, "killed by signal 9 (SIGKILL)");
+    eventually("the grandchild is gone", || !is_running(grandchild.trim()));
 }
 
-/// `command` with these options of `env`, which handles signals before it becomes that.
-fn by_env(options: &[&str], command: &Command) -> Command {
-    let mut by_env = Command::new("env");
-    by_env
+/// Runs `command` through `env`, whose `options` set the initial signal dispositions.
+fn wrap_in_env(options: &[&str], command: &Command) -> Command {
+    let mut wrapper = Command::new("env");
+    wrapper
         .args(options)
         .arg(command.get_program())
         .args(command.get_args())
@@ -176,61 +181,65 @@ fn by_env(options: &[&str], command: &Command) -> Command {
                 .filter_map(|(name, value)| Some((name, value?))),
         )
         .stdout(Stdio::null());
-    by_env
+    wrapper
 }
 
-/// Which of these signals a child hears that starts so.
-fn heard(options: &[&str]) -> Vec<&'static str> {
+/// Sends HUP, INT and TERM to a child started with these `env` options. Returns the ones it
+/// received.
+fn received_signals(options: &[&str]) -> Vec<&'static str> {
     let folder = tempfile::tempdir().unwrap();
-    let child = start(by_env(options, &role("patient", folder.path())));
+    let child = start(wrap_in_env(options, &role("patient", folder.path())));
     eventually("the child is ready", || {
         folder.path().join("ready").exists()
     });
-    let left = |signal: &str| folder.path().join(format!("SIG{signal}"));
+    let marker = |signal: &str| folder.path().join(format!("SIG{signal}"));
     let signals = ["HUP", "INT", "TERM"];
     for signal in signals {
         let pid = child.pid().to_string();
         let sent = Command::new("kill").args(["-s", signal, &pid]).status();
         assert!(sent.unwrap().success());
     }
-    // It hears them in their order.
-    eventually("the last signal is heard", || left("TERM").exists());
-    let heard = signals.into_iter().filter(|signal| left(signal).exists());
-    let heard = heard.collect();
+    // Signals are handled in order, so TERM comes last.
+    eventually("the last signal is heard", || marker("TERM").exists());
+    let received = signals.into_iter().filter(|signal| marker(signal).exists());
+    let received = received.collect();
     child.signal(Signal::TERM).unwrap();
-    assert_eq!(child.wait().how, "exit code 0");
-    heard
+    assert_eq!(child.wait().message, "exit code 0");
+    received
 }
 
 #[test]
-fn child_leaves_the_signals_of_others_to_its_parent() {
-    assert_eq!(heard(&["--default-signal=HUP,INT"]), ["HUP", "INT", "TERM"]);
+fn child_survives_signals_not_sent_by_its_parent() {
+    assert_eq!(
+        received_signals(&["--default-signal=HUP,INT"]),
+        ["HUP", "INT", "TERM"]
+    );
 }
 
 #[test]
-fn what_a_terminal_sends_stays_ignored_where_it_was_from_the_start() {
+fn terminal_signals_ignored_at_startup_stay_ignored() {
     let in_background = ["--default-signal=HUP", "--ignore-signal=INT"];
-    assert_eq!(heard(&in_background), ["HUP", "TERM"]);
-    assert_eq!(heard(&["--ignore-signal=HUP,INT"]), ["TERM"]);
+    assert_eq!(received_signals(&in_background), ["HUP", "TERM"]);
+    assert_eq!(received_signals(&["--ignore-signal=HUP,INT"]), ["TERM"]);
 }
 
 #[test]
-fn child_of_a_dead_parent_is_told_to_leave() {
+fn die_with_parent_fails_if_the_parent_is_already_dead() {
     let exit = start(role("orphan", Path::new("/"))).wait();
-    assert_eq!(exit.how, "exit code 0", "the role checks the error");
+    assert_eq!(exit.message, "exit code 0", "the role checks the error");
 }
 
 #[test]
-fn process_that_hangs_on_its_way_out_is_ended() {
+fn hanging_shutdown_is_killed() {
     let exit = start(role("hanging", Path::new("/"))).wait();
-    assert_eq!(exit.how, "killed by signal 9 (SIGKILL)");
+    assert_eq!(exit.message, "killed by signal 9 (SIGKILL)");
 }
 
 #[test]
-fn first_process_of_a_container_is_ended_too() {
+fn forced_exit_works_for_pid_1_of_a_container() {
     let container = ["--map-root-user", "--pid", "--fork", "--kill-child"];
-    let tried = Command::new("unshare").args(container).arg("true").status();
-    if !tried.is_ok_and(|status| status.success()) {
+    let probe = Command::new("unshare").args(container).arg("true").status();
+    if !probe.is_ok_and(|status| status.success()) {
         convoy_skip::say_skipped("`unshare` may not begin a container here");
         return;
     }
@@ -244,26 +253,26 @@ fn first_process_of_a_container_is_ended_too() {
         .envs(variables.filter_map(|(name, value)| Some((name, value?))))
         .stdout(Stdio::null());
     let unshare = start(command);
-    let exit = unshare.wait_for(DEADLINE);
-    // Whoever does not hear its own signal hears this one.
+    let exit = unshare.wait_timeout(DEADLINE);
+    // Clean up in case the process survived its own signal.
     let _ = unshare.signal(Signal::KILL);
     let exit = exit.expect("the first process ends");
-    assert!(exit.how.starts_with("killed by signal"), "{exit}");
+    assert!(exit.message.starts_with("killed by signal"), "{exit}");
 }
 
 #[test]
 fn sibling_is_found_only_when_it_can_run() {
     let folder = tempfile::tempdir().unwrap();
-    let own = folder.path().join("convoy");
+    let current_exe = folder.path().join("convoy");
     fs::copy("/bin/sh", folder.path().join("convoy-agent")).unwrap();
     fs::write(folder.path().join("convoy-worker"), "no program").unwrap();
     assert_eq!(
-        beside(&own, "convoy-agent").unwrap(),
+        find_next_to(&current_exe, "convoy-agent").unwrap(),
         folder.path().join("convoy-agent")
     );
     for name in ["convoy-worker", "convoy-absent"] {
-        let error = beside(&own, name).unwrap_err();
-        assert!(matches!(error, MissingSibling::NotThere { .. }));
+        let error = find_next_to(&current_exe, name).unwrap_err();
+        assert!(matches!(error, SiblingError::NotFound { .. }));
         assert!(
             error.to_string().contains("cargo xtask quickstart"),
             "{error}"
@@ -271,13 +280,13 @@ fn sibling_is_found_only_when_it_can_run() {
     }
 }
 
-/// Not a test of its own: what the children of the tests above run.
+/// Not a real test: the entry point of the child processes.
 #[test]
 fn role_in_a_child() {
-    let Ok(role) = std::env::var(ROLE) else {
+    let Ok(role) = std::env::var(ROLE_VARIABLE) else {
         return;
     };
-    let folder = PathBuf::from(std::env::var(FOLDER).unwrap());
+    let folder = PathBuf::from(std::env::var(FOLDER_VARIABLE).unwrap());
     let parent = std::env::var("PARENT").unwrap().parse().unwrap();
     match role.as_str() {
         "parent" => {
@@ -287,23 +296,23 @@ fn role_in_a_child() {
         }
         "child" => {
             die_with_parent(parent, Signal::KILL).unwrap();
-            announce(&folder);
+            signal_ready(&folder);
             wait_forever();
         }
         "obedient" => {
             die_with_parent(parent, Signal::KILL).unwrap();
-            announce(&folder);
+            signal_ready(&folder);
             eventually("the test says go", || folder.join("go").exists());
         }
         "patient" => {
             die_with_parent(parent, Signal::KILL).unwrap();
-            let (told, requests) = mpsc::channel();
-            hear_end_requests(move |request| told.send(request).unwrap()).unwrap();
-            announce(&folder);
-            let others = requests
+            let (sender, requests) = mpsc::channel();
+            listen_for_shutdown(move |request| sender.send(request).unwrap()).unwrap();
+            signal_ready(&folder);
+            let foreign_requests = requests
                 .iter()
-                .take_while(|request| !request.counts_for_child_of(Some(parent)));
-            for request in others {
+                .take_while(|request| !request.applies_to_child_of(Some(parent)));
+            for request in foreign_requests {
                 fs::write(folder.join(request.signal.to_string()), "").unwrap();
             }
         }
@@ -312,7 +321,7 @@ fn role_in_a_child() {
             assert!(
                 matches!(
                     error,
-                    Orphaned::ParentGone {
+                    ParentDeathError::ParentGone {
                         expected: u32::MAX,
                         ..
                     }
@@ -321,14 +330,14 @@ fn role_in_a_child() {
             );
         }
         "hanging" => {
-            force_end_after(Duration::ZERO).unwrap();
+            force_exit_after(Duration::ZERO).unwrap();
             wait_forever();
         }
         unknown => panic!("no role {unknown}"),
     }
 }
 
-fn announce(folder: &Path) {
+fn signal_ready(folder: &Path) {
     let partial = folder.join("partial");
     fs::write(&partial, std::process::id().to_string()).unwrap();
     fs::rename(partial, folder.join("ready")).unwrap();
@@ -350,33 +359,34 @@ fn shell(script: &str) -> Command {
     command
 }
 
-/// A shell that runs `setup`, says that it is ready, and waits for a signal.
+/// A shell that runs `setup`, creates the file `ready`, and waits for a signal.
 fn ready_then_wait(setup: &str, folder: &Path) -> Command {
     let mut command = shell(&format!("{setup}; : > ready; while :; do sleep 0.01; done"));
     command.current_dir(folder);
     command
 }
 
-/// This test binary in another role. The shell takes the arguments of the spawner away from the test harness.
+/// Runs this test binary in role `name`. The shell hides the spawner's arguments from the test
+/// harness.
 fn role(name: &str, folder: &Path) -> Command {
     let script = r#"export PARENT=$2; exec "$0" --exact tests::role_in_a_child --nocapture"#;
     let mut command = shell(script);
     command
         .arg(std::env::current_exe().unwrap())
         .stdout(Stdio::null())
-        .env(ROLE, name)
-        .env(FOLDER, folder);
+        .env(ROLE_VARIABLE, name)
+        .env(FOLDER_VARIABLE, folder);
     command
 }
 
-fn stands_still(child: &Child) -> bool {
+fn is_stopped(child: &Child) -> bool {
     let stat = fs::read_to_string(format!("/proc/{}/stat", child.pid())).unwrap();
     stat.rsplit(')').next().unwrap().starts_with(" T")
 }
 
-fn runs(pid: &str) -> bool {
+fn is_running(pid: &str) -> bool {
     let number = Pid::from_raw(pid.parse().unwrap()).unwrap();
-    // A zombie has ended; who inherited it decides when it vanishes.
+    // A zombie counts as exited; its new parent decides when to reap it.
     test_kill_process(number).is_ok()
         && fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| {
             !stat
@@ -386,10 +396,13 @@ fn runs(pid: &str) -> bool {
         })
 }
 
-fn eventually(what: &str, condition: impl Fn() -> bool) {
+fn eventually(description: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < DEADLINE, "never happened: {what}");
+        assert!(
+            started.elapsed() < DEADLINE,
+            "never happened: {description}"
+        );
         thread::sleep(Duration::from_millis(2));
     }
 }

@@ -4,32 +4,32 @@ use std::env;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// For each part of a cold start: loading CUDA's libraries, and connecting NCCL. Each can take
-/// minutes when all nodes read from one file server, or on thousands of GPUs.
+/// Applies to each phase of a cold start: loading the CUDA libraries, and connecting NCCL. Each can
+/// take minutes when all nodes read from one file server, or on thousands of GPUs.
 pub const STARTUP_TIMEOUT: TimeoutVariable = TimeoutVariable {
     name: "CONVOY_STARTUP_TIMEOUT_S",
     default_s: 600,
     allowed_s: 1..=86_400,
 };
 
-/// Without a heartbeat for so long, a node or worker of `convoy run` is lost. With less than the
-/// default, they could not find a new leader in time.
+/// `convoy run` considers a node or worker lost after this long without a heartbeat. Less than the
+/// default would not leave enough time to find a new leader.
 pub const HEARTBEAT_TIMEOUT: TimeoutVariable = TimeoutVariable {
     name: "CONVOY_HEARTBEAT_TIMEOUT_S",
     default_s: 3,
     allowed_s: 3..=3_600,
 };
 
-/// An environment variable that holds whole seconds.
+/// An environment variable that holds an integer number of seconds.
 #[derive(Clone, Debug)]
 pub struct TimeoutVariable {
-    /// For messages that say how to raise it.
+    /// Public so that error messages can suggest raising the timeout.
     pub name: &'static str,
     default_s: u64,
     allowed_s: RangeInclusive<u64>,
 }
 
-/// A [`TimeoutVariable`] holds something else.
+/// A [`TimeoutVariable`] is not an integer in its allowed range.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{} is {value:?}: set it to a whole number of seconds from {} to {}",
@@ -63,7 +63,7 @@ impl TimeoutVariable {
     }
 }
 
-/// Programs call this when they start.
+/// Validates all timeout variables. Call this at startup.
 ///
 /// # Errors
 /// If one of the variables is invalid.

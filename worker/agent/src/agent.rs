@@ -17,7 +17,7 @@ use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::InputReport;
 use convoy_common::limits::MAX_LOG_READS;
-use convoy_process::{Child, EndSignal, force_end_after};
+use convoy_process::{Child, ShutdownSignal, force_exit_after};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_session::agent::{Action, Assignment, CopiesMade, Drain, Obituary, Roster, Started};
@@ -62,7 +62,7 @@ enum Event {
     Tried(Result<(), String>),
     DisksChecked(crate::disk::DiskStatus),
     /// It is to end. The first signal leaves jobs the time to go on without this node's workers, unless it is Ctrl-C.
-    End(EndSignal),
+    End(ShutdownSignal),
     Leave(Departure),
 }
 
@@ -107,7 +107,7 @@ struct Agent {
 /// the coordinator refuses it or is gone.
 pub(crate) async fn run(
     settings: Settings,
-    ends: mpsc::UnboundedReceiver<EndSignal>,
+    ends: mpsc::UnboundedReceiver<ShutdownSignal>,
 ) -> anyhow::Result<()> {
     let Settings {
         hello,
@@ -157,7 +157,7 @@ async fn handle_events(
     mut agent: Agent,
     mut link: Link<AgentSide>,
     mut inbox: mpsc::UnboundedReceiver<Event>,
-    mut ends: mpsc::UnboundedReceiver<EndSignal>,
+    mut ends: mpsc::UnboundedReceiver<ShutdownSignal>,
 ) -> anyhow::Result<()> {
     let mut loads = load_ticks();
     agent.begin_trial();
@@ -193,7 +193,7 @@ fn meter(events: mpsc::UnboundedSender<Event>) -> anyhow::Result<Meter> {
 }
 
 /// SIGTERM is also what the kernel sends when the process that started the agent is gone.
-fn signalled(signal: EndSignal) -> Departure {
+fn signalled(signal: ShutdownSignal) -> Departure {
     Departure {
         reason: format!("the agent received {signal}"),
         failed: false,
@@ -298,11 +298,11 @@ impl Agent {
 
     /// Lets the jobs of this node go on without its workers, which are ended as the coordinator says. Told a second time, leaves
     /// at once, and so at Ctrl-C.
-    async fn end(&mut self, signal: EndSignal) -> Vec<Action> {
+    async fn end(&mut self, signal: ShutdownSignal) -> Vec<Action> {
         let departure = signalled(signal);
         let may_wait = match signal {
-            EndSignal::Interrupt => false,
-            EndSignal::Terminate | EndSignal::HangUp => true,
+            ShutdownSignal::Interrupt => false,
+            ShutdownSignal::Terminate | ShutdownSignal::HangUp => true,
         };
         if !may_wait || !self.drain.begin(&departure.reason, Instant::now()) {
             return self.leave(departure).await;
@@ -342,7 +342,7 @@ impl Agent {
         tracing::info!(reason = departure.reason, "leaving");
         self.board
             .note(|seen| seen.leaves = Some(departure.reason.clone()));
-        if let Err(error) = force_end_after(self.workplace.stop_grace + LEAVE_SLACK) {
+        if let Err(error) = force_exit_after(self.workplace.stop_grace + LEAVE_SLACK) {
             tracing::warn!(%error, "the shutdown is not bounded");
         }
         if let Some(chaos) = &self.chaos {

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use convoy_common::ids::{JobId, WorkerRef};
-use convoy_process::{Child, Signal, end_now};
+use convoy_process::{Child, Signal, force_exit};
 use convoy_proto::v1;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
@@ -122,7 +122,7 @@ impl Chaos {
                     std::process::id()
                 )));
                 sleep(ANSWER_TIME).await;
-                end_now();
+                force_exit();
             }
             Ok(Fault::Links(links)) if links.coordinators => {
                 answer(Ok(links.to_string()));

@@ -21,7 +21,7 @@ pub(crate) struct Observed<'a> {
 impl Observed<'_> {
     /// The cause, and the same in words.
     pub(crate) fn explain(&self) -> (ExitCause, String) {
-        let (cause, how) = (self.cause(), &self.exit.how);
+        let (cause, how) = (self.cause(), &self.exit.message);
         if let Some(excess) = self.excess {
             return (cause, format!("{excess}: {how}"));
         }

@@ -16,7 +16,7 @@ use convoy_common::spec::{JobSpec, SpecErrors};
 use convoy_data::MEMORY_VARIABLE;
 use convoy_inputs::Store;
 use convoy_process::{
-    Child, ExitDescription, MissingSibling, SLOT_CPUS_VARIABLE, Signal, SpawnError, Spawner,
+    Child, ExitDescription, SLOT_CPUS_VARIABLE, SiblingError, Signal, SpawnError, Spawner,
     sibling_binary,
 };
 use convoy_session::agent::{Assignment, Obituary, Started};
@@ -65,7 +65,7 @@ pub(crate) struct Workplace {
 }
 
 impl Workplace {
-    pub(crate) fn worker_program(&self) -> Result<PathBuf, MissingSibling> {
+    pub(crate) fn worker_program(&self) -> Result<PathBuf, SiblingError> {
         match &self.worker_binary {
             Some(named) => Ok(named.clone()),
             None => sibling_binary(WORKER_BINARY),
@@ -117,7 +117,7 @@ enum LaunchError {
     #[error("cannot open its log in {folder}: {source}")]
     Log { folder: PathBuf, source: io::Error },
     #[error(transparent)]
-    Missing(#[from] MissingSibling),
+    Missing(#[from] SiblingError),
     #[error(transparent)]
     Check(#[from] CheckFailure),
     #[error("{0}; another worker binary is named with --worker-binary")]
@@ -182,7 +182,7 @@ pub(crate) async fn live(
     };
     // The sender is dropped unsent only when the thread that waits died.
     let exit = exit.unwrap_or_else(|_| running.child.wait());
-    if let Some(gpu) = running.gpu.filter(|_| !exit.clean) {
+    if let Some(gpu) = running.gpu.filter(|_| !exit.success) {
         gpu.suspect();
     }
     let last_lines = running.log.last_lines();

@@ -47,7 +47,8 @@ use anyhow::Context;
 use clap::Parser;
 use convoy_output::notice;
 use convoy_process::{
-    EndRequest, EndSignal, Insistence, Signal, Spawner, die_with_parent, hear_end_requests,
+    ShutdownRequest, ShutdownSignal, Signal, SignalDebouncer, Spawner, die_with_parent,
+    listen_for_shutdown,
 };
 use convoy_telemetry::LogTarget;
 use tokio::sync::mpsc;
@@ -101,18 +102,18 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 /// The signals for which this agent should end. Those of others are left to whoever started it, as `convoy run` does, while that lives:
 /// it has the job's state saved first.
-fn hear_ends(parent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<EndSignal>> {
+fn hear_ends(parent: Option<u32>) -> anyhow::Result<mpsc::UnboundedReceiver<ShutdownSignal>> {
     let (told, ends) = mpsc::unbounded_channel();
-    let mut insistence = Insistence::default();
-    let tell = move |request: EndRequest| {
+    let mut insistence = SignalDebouncer::default();
+    let tell = move |request: ShutdownRequest| {
         let signal = request.signal;
-        if !request.counts_for_child_of(parent) {
+        if !request.applies_to_child_of(parent) {
             tracing::info!(%signal, "left to the process that started this one");
         } else if parent.is_some() || insistence.is_new(&request) {
             // The agent may have ended.
             let _ = told.send(signal);
         }
     };
-    hear_end_requests(tell).context("cannot listen for signals")?;
+    listen_for_shutdown(tell).context("cannot listen for signals")?;
     Ok(ends)
 }

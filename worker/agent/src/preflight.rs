@@ -150,7 +150,7 @@ async fn run(
         });
     };
     let last_lines = log.last_lines();
-    if exit.clean {
+    if exit.success {
         tracing::info!(answer = last_lines.last(), "the worker binary is ready");
         return Ok(());
     }
@@ -231,8 +231,8 @@ mod tests {
 
     fn check(output: &str, expected: &str) {
         let exit = ExitDescription {
-            clean: false,
-            how: "exit code 1".to_owned(),
+            success: false,
+            message: "exit code 1".to_owned(),
             status: None,
         };
         let lines: Vec<_> = output.lines().map(str::to_owned).collect();

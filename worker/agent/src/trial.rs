@@ -1,6 +1,6 @@
 //! A worker on trial: it loads its libraries, says so and ends.
 
-use convoy_process::MissingSibling;
+use convoy_process::SiblingError;
 
 use crate::environment::shared;
 use crate::life::Workplace;
@@ -10,7 +10,7 @@ use crate::preflight::{Check, CheckFailure, Environment};
 #[derive(Debug, thiserror::Error)]
 enum TrialError {
     #[error(transparent)]
-    Missing(#[from] MissingSibling),
+    Missing(#[from] SiblingError),
     #[error(transparent)]
     Check(#[from] CheckFailure),
 }

@@ -263,7 +263,7 @@ pub(crate) fn gpu_limits(step_timeout_s: u32) -> Limits {
         abort: GPU_ABORT_LIMIT,
         // Its agent starts the next life.
         last_resort: Arc::new(|| {
-            if let Err(error) = convoy_process::force_end_after(Duration::ZERO) {
+            if let Err(error) = convoy_process::force_exit_after(Duration::ZERO) {
                 tracing::error!(%error, "this worker can't end itself");
             }
         }),

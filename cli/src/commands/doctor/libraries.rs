@@ -152,7 +152,7 @@ fn ask_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
             .stdout(answer.try_clone()?)
             .stderr(errors.try_clone()?);
         let child = Spawner::start()?.spawn(command, |_| {})?;
-        let Some(exit) = child.wait_for(timeout) else {
+        let Some(exit) = child.wait_timeout(timeout) else {
             child.begin_stop(Duration::ZERO);
             bail!(
                 "a test worker gave no answer within {} s; if libraries load slowly here, raise {}",

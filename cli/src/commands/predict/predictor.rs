@@ -82,7 +82,7 @@ impl Results {
             }
         }
         // It has said why on standard error, which it shares with this program.
-        bail!("the worker that computes ended: {}", child.wait().how)
+        bail!("the worker that computes ended: {}", child.wait().message)
     }
 
     /// Names the samples that could not be read, which make the command fail.

@@ -242,8 +242,8 @@ impl Member {
 
     async fn exit(&self) -> Option<String> {
         let child = self.child.clone();
-        let waited = tokio::task::spawn_blocking(move || child.wait_for(END_LIMIT)).await;
-        waited.ok().flatten().map(|exit| exit.how)
+        let waited = tokio::task::spawn_blocking(move || child.wait_timeout(END_LIMIT)).await;
+        waited.ok().flatten().map(|exit| exit.message)
     }
 
     async fn end(mut self) -> anyhow::Result<()> {
@@ -256,7 +256,7 @@ impl Member {
             );
         }
         match self.child.exit() {
-            Some(exit) if exit.clean => Ok(()),
+            Some(exit) if exit.success => Ok(()),
             Some(_) | None => Err(self.ended().await),
         }
     }
@@ -280,7 +280,7 @@ impl Drop for Member {
     fn drop(&mut self) {
         // Refused only for processes that are not ours; one that is killed is gone at once.
         if self.child.signal(Signal::KILL).unwrap_or(false) {
-            let _ = self.child.wait_for(END_LIMIT);
+            let _ = self.child.wait_timeout(END_LIMIT);
         }
     }
 }

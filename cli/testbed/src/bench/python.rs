@@ -191,7 +191,7 @@ pub(super) async fn run(
         (String::from_utf8_lossy(&text).into_owned(), child.wait())
     };
     let (text, exit) = tokio::task::spawn_blocking(read).await?;
-    if !exit.clean {
+    if !exit.success {
         let last: Vec<_> = text.trim().lines().rev().take(3).collect();
         let last: Vec<_> = last.into_iter().rev().collect();
         bail!("{program} ended ({exit})\n  {}", last.join("\n  "));

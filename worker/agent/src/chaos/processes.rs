@@ -1,7 +1,7 @@
 //! Processes that are killed, or stand still.
 
 use convoy_common::ids::WorkerRef;
-use convoy_process::{Child, Pause, Signal, SignalError};
+use convoy_process::{Child, PauseGuard, Signal, SignalError};
 
 /// Why a process goes on.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,10 @@ pub(super) fn signal(
 }
 
 /// Makes a worker stand still until its last pause is dropped. One whose agent dies is killed by the kernel, also while it stands still.
-pub(super) fn pause(worker: &WorkerRef, process: Option<&Child>) -> Result<Pause, ProcessError> {
+pub(super) fn pause(
+    worker: &WorkerRef,
+    process: Option<&Child>,
+) -> Result<PauseGuard, ProcessError> {
     let not_here = || ProcessError::NotHere(worker.clone());
     let process = process.ok_or_else(not_here)?;
     process.pause()?.ok_or_else(not_here)

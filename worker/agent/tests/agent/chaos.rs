@@ -127,7 +127,7 @@ async fn agent_is_killed_after_it_has_answered() {
     let pid = agent.child.pid();
     assert_eq!(said, format!("killed the agent, process {pid}"));
     let exit = agent.exit().await;
-    assert!(exit.how.contains("SIGKILL"), "{}", exit.how);
+    assert!(exit.message.contains("SIGKILL"), "{}", exit.message);
 }
 
 #[tokio::test]

@@ -47,7 +47,7 @@ async fn mistake(agent: Agent) -> String {
 
 async fn ended_with(code: u8, agent: Agent) -> String {
     let how = format!("exit code {code}");
-    assert_eq!(agent.exit().await.how, how, "{}", agent.log());
+    assert_eq!(agent.exit().await.message, how, "{}", agent.log());
     agent.log()
 }
 
@@ -169,7 +169,7 @@ async fn off_loopback_nothing_listens_without_a_key_or_a_word() {
 async fn file_and_flags_do_not_mix() {
     let coordinator = Coordinator::start().await;
     let agent = Agent::start_with(&coordinator, &["--config", "agent.toml"]);
-    assert_eq!(agent.exit().await.how, "exit code 2");
+    assert_eq!(agent.exit().await.message, "exit code 2");
     assert!(
         agent.log().contains("cannot be used with"),
         "{}",

@@ -53,7 +53,7 @@ async fn interrupt_ends_the_agent_in_order() {
     agent.signal(Signal::INT);
     expect_orderly_end(&mut session, pids, "the agent received SIGINT").await;
     drop(session);
-    assert!(agent.exit().await.clean, "{}", agent.log());
+    assert!(agent.exit().await.success, "{}", agent.log());
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn agent_that_is_to_go_serves_its_workers_until_their_jobs_need_them_no_mo
     assert_eq!(session.exited().await.pid, pids[1]);
     assert_eq!(session.report().await, None);
     drop(session);
-    assert!(agent.exit().await.clean, "{}", agent.log());
+    assert!(agent.exit().await.success, "{}", agent.log());
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn second_signal_ends_the_workers_of_an_agent_that_is_to_go() {
     agent.signal(Signal::TERM);
     expect_ends(&mut session, pids).await;
     drop(session);
-    assert!(agent.exit().await.clean, "{}", agent.log());
+    assert!(agent.exit().await.success, "{}", agent.log());
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn agent_that_is_to_go_does_not_wait_for_coordinators_that_are_gone() {
     assert_eq!(session.leaving().await, "the agent received SIGTERM");
     drop(session);
     coordinator.vanish();
-    assert!(agent.exit().await.clean, "{}", agent.log());
+    assert!(agent.exit().await.success, "{}", agent.log());
     assert!(
         agent.log().contains("did not go on without this node"),
         "{}",
@@ -115,7 +115,7 @@ async fn coordinator_can_send_the_agent_away() {
         .await;
     expect_orderly_end(&mut session, pids, "the job has ended").await;
     drop(session);
-    assert!(agent.exit().await.clean, "{}", agent.log());
+    assert!(agent.exit().await.success, "{}", agent.log());
 }
 
 #[tokio::test]
@@ -154,7 +154,7 @@ async fn agent_leaves_when_the_coordinator_is_gone_for_good() {
     drop(session);
     let url = coordinator.url.clone();
     coordinator.vanish();
-    assert_eq!(agent.exit().await.how, "exit code 1");
+    assert_eq!(agent.exit().await.message, "exit code 1");
     assert!(
         agent
             .log()
@@ -174,7 +174,7 @@ async fn refused_agent_says_why_and_ends() {
         "protocol version 2 is spoken here, not 1",
     ));
     let agent = Agent::start(&coordinator);
-    assert_eq!(agent.exit().await.how, "exit code 1");
+    assert_eq!(agent.exit().await.message, "exit code 1");
     assert!(
         agent
             .log()
@@ -189,6 +189,6 @@ async fn work_folder_that_can_not_be_made_is_named() {
     let coordinator = Coordinator::start().await;
     let folder = tempfile::tempdir().unwrap();
     let agent = Agent::start_in(folder, Path::new("/proc/convoy"), &coordinator, &[]);
-    assert_eq!(agent.exit().await.how, "exit code 1");
+    assert_eq!(agent.exit().await.message, "exit code 1");
     assert!(agent.log().contains("/proc/convoy"), "{}", agent.log());
 }

@@ -96,7 +96,7 @@ impl Agent {
     /// How it ended.
     pub(crate) async fn exit(&self) -> ExitDescription {
         let child = self.child.clone();
-        let exit = tokio::task::spawn_blocking(move || child.wait_for(DEADLINE))
+        let exit = tokio::task::spawn_blocking(move || child.wait_timeout(DEADLINE))
             .await
             .unwrap();
         exit.expect("the agent did not end")
@@ -111,7 +111,7 @@ impl Agent {
 impl Drop for Agent {
     fn drop(&mut self) {
         self.child.begin_stop(Duration::ZERO);
-        let _ = self.child.wait_for(DEADLINE);
+        let _ = self.child.wait_timeout(DEADLINE);
     }
 }
 

@@ -67,7 +67,10 @@ async fn silence_is_told_and_leaves_no_process() {
     let silent = error(group.turn(&json!({}), Duration::ZERO).await);
     assert!(silent.contains("gave no answer within 0 s"), "{silent}");
     drop(group);
-    assert_eq!(child.exit().unwrap().how, "killed by signal 9 (SIGKILL)");
+    assert_eq!(
+        child.exit().unwrap().message,
+        "killed by signal 9 (SIGKILL)"
+    );
 }
 
 #[tokio::test]
