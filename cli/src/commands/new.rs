@@ -13,7 +13,7 @@ use convoy_cli::words::{count, printable};
 use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
 use convoy_data::{Recognised, TaskData, image_files};
-use convoy_files::Created;
+use convoy_files::CreateOutcome;
 use convoy_output::{answer, notice};
 
 use self::data_keys::DataKeys;
@@ -198,8 +198,8 @@ fn report(found: &Recognised, workload: &Workload) {
 
 fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {
     match convoy_files::create_new(out, |writer| writer.write_all(text.as_bytes()))? {
-        Created::New => Ok(()),
-        Created::AlreadyThere => bail!(
+        CreateOutcome::New => Ok(()),
+        CreateOutcome::AlreadyExists => bail!(
             "{} exists already: name another file with --out",
             out.display()
         ),

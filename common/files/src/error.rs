@@ -1,47 +1,45 @@
-//! One error for every operation on files: what, where, why, and how much room is left.
+//! The error type of all file operations: the operation, the path, the cause and a hint for the
+//! user.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-/// The operation that makes a folder.
+/// The `operation` for creating a folder.
 pub(crate) const CREATE_FOLDER: &str = "create folder";
 
 /// An operation on a file or folder that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {operation} {}: {source}{}", path.display(), self.advice())]
+#[error("cannot {operation} {}: {source}{}", path.display(), self.hint())]
 pub struct FileError {
     /// A verb: "create", "write", "replace".
     pub operation: &'static str,
-    /// What it was done to.
     pub path: PathBuf,
-    /// Why it failed.
     pub source: io::Error,
-    circumstance: Circumstance,
+    diagnosis: Diagnosis,
 }
 
-/// What was looked up when it failed.
+/// Context gathered at the time of the failure.
 #[derive(Debug)]
-enum Circumstance {
-    /// Nothing that would help.
+enum Diagnosis {
     None,
-    /// Bytes that are free on the path's file system, which was full.
-    Free(u64),
-    /// The first folder of the path that is not there. Boxed, as errors that hold this one must not become larger.
-    Missing(Box<Path>),
+    /// The file system was full, with this many bytes left.
+    FreeBytes(u64),
+    /// The outermost missing folder of the path. Boxed to keep enclosing error types small.
+    MissingFolder(Box<Path>),
 }
 
 impl FileError {
-    /// An error of `operation` on `path`; how much room is left on a full disk, and which folder is missing, is looked up
-    /// at once.
+    /// Creates the error and immediately looks up the free space or the missing folder, where
+    /// relevant.
     #[must_use]
     pub fn new(operation: &'static str, path: &Path, source: impl Into<io::Error>) -> Self {
         let source = source.into();
-        let circumstance = match Errno::from_io_error(&source) {
-            Some(Errno::NOSPC | Errno::DQUOT) => free_bytes(path).map(Circumstance::Free),
+        let diagnosis = match Errno::from_io_error(&source) {
+            Some(Errno::NOSPC | Errno::DQUOT) => free_bytes(path).map(Diagnosis::FreeBytes),
             Some(Errno::NOENT) => {
-                missing_folder(path).map(|folder| Circumstance::Missing(folder.into()))
+                missing_folder(path).map(|folder| Diagnosis::MissingFolder(folder.into()))
             }
             Some(_) | None => None,
         };
@@ -49,38 +47,37 @@ impl FileError {
             operation,
             path: path.to_path_buf(),
             source,
-            circumstance: circumstance.unwrap_or(Circumstance::None),
+            diagnosis: diagnosis.unwrap_or(Diagnosis::None),
         }
     }
 
-    /// The same, told of another path.
-    pub(crate) fn at(self, path: &Path) -> Self {
+    pub(crate) fn with_path(self, path: &Path) -> Self {
         Self {
             path: path.to_path_buf(),
             ..self
         }
     }
 
-    /// Bytes that are free on the path's file system, if that was full.
+    /// The free bytes on the path's file system, if the cause was a full disk.
     #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
-        match self.circumstance {
-            Circumstance::Free(bytes) => Some(bytes),
-            Circumstance::None | Circumstance::Missing(_) => None,
+        match self.diagnosis {
+            Diagnosis::FreeBytes(bytes) => Some(bytes),
+            Diagnosis::None | Diagnosis::MissingFolder(_) => None,
         }
     }
 
-    /// The first folder of the path that is not there, if something was missing.
+    /// The outermost missing folder of the path, if that was the cause.
     #[must_use]
     pub fn missing_folder(&self) -> Option<&Path> {
-        match &self.circumstance {
-            Circumstance::Missing(folder) => Some(folder),
-            Circumstance::None | Circumstance::Free(_) => None,
+        match &self.diagnosis {
+            Diagnosis::MissingFolder(folder) => Some(folder),
+            Diagnosis::None | Diagnosis::FreeBytes(_) => None,
         }
     }
 
-    /// The same of an operation on a folder, which may be missing itself.
-    pub(crate) fn of_folder(
+    /// Like `new`, for an operation on a folder that may itself be missing.
+    pub(crate) fn for_folder(
         operation: &'static str,
         folder: &Path,
         source: impl Into<io::Error>,
@@ -88,13 +85,13 @@ impl FileError {
         let mut error = Self::new(operation, folder, source);
         let absent = error.source.kind() == io::ErrorKind::NotFound && !folder.exists();
         if absent && error.missing_folder().is_none() {
-            error.circumstance = Circumstance::Missing(folder.into());
+            error.diagnosis = Diagnosis::MissingFolder(folder.into());
         }
         error
     }
 
-    /// What the user can do about it, where that is known.
-    fn advice(&self) -> String {
+    /// How the user can fix the problem; empty if unknown.
+    fn hint(&self) -> String {
         let kind = self.source.kind();
         if let Some(free) = self.free_bytes() {
             format!(
@@ -106,7 +103,7 @@ impl FileError {
                 folder.display()
             )
         } else if self.operation == CREATE_FOLDER && kind == io::ErrorKind::NotFound {
-            // What holds it is there: /proc and its kin take none.
+            // The parent exists, so this is a file system like /proc that allows no new folders.
             "; no folder can be made there: choose another place".to_owned()
         } else if Errno::from_io_error(&self.source) == Some(Errno::NXIO) {
             "; a pipe can be written to once someone reads from it".to_owned()
@@ -121,7 +118,7 @@ impl FileError {
     }
 }
 
-/// The outermost ancestor of `path` that is not there.
+/// The outermost ancestor of `path` that does not exist.
 fn missing_folder(path: &Path) -> Option<PathBuf> {
     path.ancestors()
         .skip(1)
@@ -130,16 +127,17 @@ fn missing_folder(path: &Path) -> Option<PathBuf> {
         .map(Path::to_path_buf)
 }
 
-/// Bytes an unprivileged process may still use on the file system of `path` or of its nearest existing ancestor.
+/// Bytes an unprivileged process may still use on the file system of `path` or of its nearest
+/// existing ancestor.
 #[must_use]
 pub fn free_bytes(path: &Path) -> Option<u64> {
-    path.ancestors().find_map(|place| {
-        let place = if place.as_os_str().is_empty() {
+    path.ancestors().find_map(|ancestor| {
+        let ancestor = if ancestor.as_os_str().is_empty() {
             Path::new(".")
         } else {
-            place
+            ancestor
         };
-        let stats = rustix::fs::statvfs(place).ok()?;
+        let stats = rustix::fs::statvfs(ancestor).ok()?;
         Some(stats.f_bavail.saturating_mul(stats.f_frsize))
     })
 }

@@ -1,4 +1,4 @@
-//! Files that are known by the SHA-256 of their bytes.
+//! Computes the SHA-256 of files, and creates files only if their content has an expected hash.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -7,11 +7,11 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use crate::{Created, FileError, create_new};
+use crate::{CreateOutcome, FileError, create_new};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// The SHA-256 of a file, as 64 digits.
+/// The SHA-256 of a file, in hex.
 ///
 /// # Errors
 /// If it can't be read.
@@ -21,7 +21,7 @@ pub fn sha256_of(path: &Path) -> Result<String, FileError> {
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             match file.read(&mut buffer)? {
-                0 => return Ok(digits(hasher)),
+                0 => return Ok(hex_digest(hasher)),
                 read => hasher.update(&buffer[..read]),
             }
         }
@@ -29,45 +29,45 @@ pub fn sha256_of(path: &Path) -> Result<String, FileError> {
     hash().map_err(|source: io::Error| FileError::new("read", path, source))
 }
 
-/// As [`create_new`], for a file with this SHA-256.
+/// Like [`create_new`], but verifies the content against `sha256`.
 ///
 /// # Errors
-/// As there, and if `write` writes something else.
+/// As [`create_new`], and if the hash differs.
 pub fn create_with_sha256(
     path: &Path,
     sha256: &str,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<Created, FileError> {
+) -> Result<CreateOutcome, FileError> {
     create_new(path, |file| {
-        let mut hashing = Hashing {
+        let mut writer = HashingWriter {
             file,
             hasher: Sha256::new(),
         };
-        write(&mut hashing)?;
-        let found = digits(hashing.hasher);
-        if found == sha256 {
+        write(&mut writer)?;
+        let actual = hex_digest(writer.hasher);
+        if actual == sha256 {
             return Ok(());
         }
-        let reason = format!("its SHA-256 is {found} instead of {sha256}");
+        let reason = format!("its SHA-256 is {actual} instead of {sha256}");
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     })
 }
 
-fn digits(hasher: Sha256) -> String {
-    let mut digits = String::with_capacity(64);
+fn hex_digest(hasher: Sha256) -> String {
+    let mut hex = String::with_capacity(64);
     for byte in hasher.finalize() {
-        // Strings take everything.
-        let _ = write!(digits, "{byte:02x}");
+        // Writing to a `String` can't fail.
+        let _ = write!(hex, "{byte:02x}");
     }
-    digits
+    hex
 }
 
-struct Hashing<'f> {
+struct HashingWriter<'f> {
     file: &'f mut dyn Write,
     hasher: Sha256,
 }
 
-impl Write for Hashing<'_> {
+impl Write for HashingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.hasher.update(&bytes[..written]);
@@ -83,20 +83,21 @@ impl Write for Hashing<'_> {
 mod tests {
     use super::*;
 
-    /// Of `abc`, as FIPS 180-2 has it.
-    const ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+    /// The FIPS 180-2 test vector for `abc`.
+    const ABC_SHA256: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
 
     #[test]
-    fn file_is_created_only_with_the_bytes_that_its_name_says() {
+    fn file_is_created_only_if_its_hash_matches() {
         let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(ABC);
-        let create =
-            |text: &'static [u8]| create_with_sha256(&path, ABC, |file| file.write_all(text));
-        let refused = create(b"abd").unwrap_err().to_string();
-        assert!(refused.contains("instead of ba7816bf"), "{refused}");
+        let path = folder.path().join(ABC_SHA256);
+        let create = |text: &'static [u8]| {
+            create_with_sha256(&path, ABC_SHA256, |file| file.write_all(text))
+        };
+        let error = create(b"abd").unwrap_err().to_string();
+        assert!(error.contains("instead of ba7816bf"), "{error}");
         assert!(!path.exists());
-        assert_eq!(create(b"abc").unwrap(), Created::New);
-        assert_eq!(sha256_of(&path).unwrap(), ABC);
-        assert_eq!(create(b"").unwrap(), Created::AlreadyThere);
+        assert_eq!(create(b"abc").unwrap(), CreateOutcome::New);
+        assert_eq!(sha256_of(&path).unwrap(), ABC_SHA256);
+        assert_eq!(create(b"").unwrap(), CreateOutcome::AlreadyExists);
     }
 }

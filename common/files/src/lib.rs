@@ -1,22 +1,22 @@
-//! Files that appear whole or not at all: no temporary name is left behind, whatever is killed.
+//! Atomic, durable file writes: a file appears complete or not at all.
 //!
-//! A file is written without a name (`O_TMPFILE`), made durable, and only then linked to its path; a process that dies
-//! on the way leaves nothing. File systems that can't do that get a hidden temporary name, removed again on every error;
-//! of a process that was killed, by whoever writes into the folder next.
+//! A file is written without a name (`O_TMPFILE`), synced, and only then linked to its path, so a
+//! crash leaves nothing behind. File systems without `O_TMPFILE` use a hidden temporary name, which
+//! is removed on error or, after a crash, by the next writer to that folder.
 //!
-//! **Invariant:** when a function returns `Ok` for a file that it created or replaced, the bytes and the name are on the disk
-//! (`fsync` of file and folder). What goes to a device, a pipe or an open descriptor was handed to the kernel, no more:
-//! an error on the way may leave a part of it there.
+//! **Invariant:** when creating or replacing a file returns `Ok`, the file and its folder have been
+//! fsynced. Writes to a device, a pipe or an open descriptor are only handed to the kernel, and an
+//! error may leave partial output.
 
 mod error;
 mod folder;
 mod hashed;
-mod piecewise;
-mod room;
+mod lru;
+mod pending;
 mod stream;
+mod syncing_writer;
 mod target;
 mod temporary;
-mod unfinished;
 
 #[cfg(test)]
 mod tests;
@@ -27,78 +27,81 @@ use std::path::Path;
 pub use error::{FileError, free_bytes};
 pub use folder::{ensure_folder, probe_writable};
 pub use hashed::{create_with_sha256, sha256_of};
-pub use room::{make_room, mark_used};
+pub use lru::{evict_lru, mark_used};
 pub use target::{probe_replaceable, replaced_file};
 
 use folder::Folder;
-use piecewise::Piecewise;
+use pending::PendingFile;
 use stream::Stream;
+use syncing_writer::SyncingWriter;
 use target::Target;
-use unfinished::Unfinished;
 
-/// Tensors are written in slices of many kilobytes; this keeps headers and small tensors from costing a call each.
+/// Batches headers and small tensors, which would otherwise cost a system call each.
 const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 
-/// What [`create_new`] found.
+/// The result of [`create_new`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Created {
-    /// The file is ours.
+pub enum CreateOutcome {
+    /// This call created the file.
     New,
-    /// A file of that name was there before, or came first; it is untouched.
-    AlreadyThere,
+    /// The file existed or a concurrent writer won the race. It was not modified.
+    AlreadyExists,
 }
 
-/// Creates `path` with what `write` writes, mode 0644, unless the name is taken: of any number of concurrent callers
-/// exactly one gets [`Created::New`]. The folder must exist (see [`ensure_folder`]).
+/// Creates `path` with mode 0644 and the output of `write`, unless it exists. Among concurrent
+/// callers exactly one gets [`CreateOutcome::New`]. The folder must exist (see [`ensure_folder`]).
 ///
 /// # Errors
-/// If the folder can't be opened or `write` or any step of making the file durable fails; no file is left then.
+/// If opening the folder, writing or syncing fails. No file is left behind.
 pub fn create_new(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<Created, FileError> {
-    let folder = Folder::of(path)?;
-    // Saves writing what would be thrown away; the link below decides all the same.
-    if folder.has(path)? {
-        // Whoever created it may not have come that far.
+) -> Result<CreateOutcome, FileError> {
+    let folder = Folder::open_parent(path)?;
+    // Only an optimization: `publish_new` below resolves races.
+    if folder.contains(path)? {
+        // The file's creator may not have synced the folder yet.
         folder.sync()?;
-        return Ok(Created::AlreadyThere);
+        return Ok(CreateOutcome::AlreadyExists);
     }
-    let mut file = Unfinished::in_folder(&folder, path)?;
-    fill(&mut file, path, write)?;
-    let created = file.publish_new(path)?;
+    let mut file = PendingFile::in_folder(&folder, path)?;
+    write_and_sync(&mut file, path, write)?;
+    let create_outcome = file.publish_new(path)?;
     folder.sync()?;
-    Ok(created)
+    Ok(create_outcome)
 }
 
-/// Puts what `write` writes in the place of `path`, mode 0644: a reader sees the old file or the new one, never a mixture
-/// and never none. The folder must exist (see [`ensure_folder`]). A symbolic link stays and its target is replaced; a
-/// device or a pipe stays too and is written to, as a shell's `>` does. So is what a process has open, named by its
-/// descriptor (`/dev/stdout`, `/dev/fd/3`): a file gets the bytes at its end.
+/// Atomically replaces `path` with the output of `write`, with mode 0644. The folder must exist
+/// (see [`ensure_folder`]).
+///
+/// For a symlink, the target is replaced. A device or pipe is written to directly, like a shell's
+/// `>`. So is a descriptor path (`/dev/stdout`, `/dev/fd/3`); if it refers to a file, the bytes are
+/// appended.
 ///
 /// # Errors
-/// As [`create_new`]; the old file is untouched then. If `path` is a socket, or nobody reads from a pipe.
+/// As [`create_new`], leaving the old file untouched. Also if `path` is a socket or a pipe without
+/// a reader.
 pub fn replace(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
-    match Target::of(path)? {
-        Target::Stream(stream) => write_through(stream, path, write),
-        Target::File(path) => replace_file(&path, unfinished::MODE, write),
+    match Target::resolve(path)? {
+        Target::Stream(stream) => write_to_stream(stream, path, write),
+        Target::File(path) => replace_file(&path, pending::MODE, write),
     }
 }
 
 /// As [`replace`], for secrets: the file has mode 0600 before anything is written to it.
 ///
 /// # Errors
-/// As there.
+/// As [`replace`].
 pub fn replace_private(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
-    match Target::of(path)? {
-        Target::Stream(stream) => write_through(stream, path, write),
-        Target::File(path) => replace_file(&path, unfinished::PRIVATE_MODE, write),
+    match Target::resolve(path)? {
+        Target::Stream(stream) => write_to_stream(stream, path, write),
+        Target::File(path) => replace_file(&path, pending::PRIVATE_MODE, write),
     }
 }
 
@@ -107,14 +110,14 @@ fn replace_file(
     mode: rustix::fs::Mode,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
-    let folder = Folder::of(path)?;
-    let mut file = Unfinished::with_permissions(&folder, path, mode)?;
-    fill(&mut file, path, write)?;
-    file.publish_over(path)?;
+    let folder = Folder::open_parent(path)?;
+    let mut file = PendingFile::with_permissions(&folder, path, mode)?;
+    write_and_sync(&mut file, path, write)?;
+    file.publish_replacing(path)?;
     folder.sync()
 }
 
-fn write_through(
+fn write_to_stream(
     stream: Stream,
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
@@ -125,8 +128,8 @@ fn write_through(
         .map_err(|source| FileError::new("write", path, source))
 }
 
-fn fill(
-    file: &mut Unfinished<'_>,
+fn write_and_sync(
+    file: &mut PendingFile<'_>,
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), FileError> {
@@ -134,7 +137,7 @@ fn fill(
         .file()
         .try_clone()
         .map_err(|source| FileError::new("write", path, source))?;
-    let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, Piecewise::new(handle));
+    let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, SyncingWriter::new(handle));
     write(&mut writer)
         .and_then(|()| writer.flush())
         .and_then(|()| writer.get_ref().sync())

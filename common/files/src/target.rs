@@ -1,4 +1,5 @@
-//! Where bytes for a path have to go: links, devices, pipes and open descriptors are not replaced.
+//! Decides how `replace` writes a path: regular files are replaced, symlinks are followed, and
+//! devices, pipes and open descriptors are written to directly.
 
 use std::fs::{metadata, read_link};
 use std::io;
@@ -9,66 +10,64 @@ use rustix::io::Errno;
 
 use crate::error::FileError;
 use crate::folder::{parent_of, probe_writable};
-use crate::stream::{Output, Stream, is_descriptor};
+use crate::stream::{StdStream, Stream, is_descriptor};
 
-/// As many links in a row as Linux follows (path_resolution(7)).
+/// The number of consecutive symlinks that Linux follows (path_resolution(7)).
 const MAX_LINKS: usize = 40;
 
-/// What a path that is to be written names.
+/// The destination of a write.
 pub(crate) enum Target {
-    /// A regular file, or nothing yet, at this path, whose last part is no link.
+    /// A file to create or replace. The last component of the path is not a symlink.
     File(PathBuf),
-    /// What is there stays and is written to.
+    /// Written to directly.
     Stream(Stream),
 }
 
 impl Target {
-    /// What `path` names.
-    pub(crate) fn of(path: &Path) -> Result<Self, FileError> {
-        let place = followed(path)?;
-        if let Some(output) = Output::at(&place) {
-            return Ok(Self::Stream(Stream::Own(output)));
+    pub(crate) fn resolve(path: &Path) -> Result<Self, FileError> {
+        let resolved = follow_symlinks(path)?;
+        if let Some(std_stream) = StdStream::from_path(&resolved) {
+            return Ok(Self::Stream(Stream::Stdio(std_stream)));
         }
-        let is_open = is_descriptor(&place);
+        let is_open_descriptor = is_descriptor(&resolved);
         match metadata(path) {
-            Ok(found) if found.is_dir() => Ok(Self::File(place)),
-            Ok(found) if found.file_type().is_socket() => {
-                let why = io::Error::new(
+            Ok(info) if info.is_dir() => Ok(Self::File(resolved)),
+            Ok(info) if info.file_type().is_socket() => {
+                let source = io::Error::new(
                     io::ErrorKind::Unsupported,
                     "it is a socket, and those cannot be opened as files: name a file or a pipe",
                 );
-                Err(FileError::new("write", path, why))
+                Err(FileError::new("write", path, source))
             }
-            Ok(found) if !found.is_file() => Ok(Self::Stream(Stream::Device)),
-            Ok(_) if is_open => Ok(Self::Stream(Stream::OpenFile)),
-            Ok(_) => Ok(Self::File(place)),
-            // A link may lead to where nothing is yet.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !is_open => {
-                Ok(Self::File(place))
+            Ok(info) if !info.is_file() => Ok(Self::Stream(Stream::Device)),
+            Ok(_) if is_open_descriptor => Ok(Self::Stream(Stream::OpenFile)),
+            Ok(_) => Ok(Self::File(resolved)),
+            // A new file, possibly behind a dangling symlink.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !is_open_descriptor => {
+                Ok(Self::File(resolved))
             }
             Err(error) => Err(FileError::new("look for", path, error)),
         }
     }
 }
 
-/// Where the links of `path` lead to. What an open descriptor shows as its target is only a name that the file had once,
-/// so those are not followed.
-fn followed(path: &Path) -> Result<PathBuf, FileError> {
-    let mut place = path.to_path_buf();
+/// Stops at descriptor paths, because their link target is only a name that the file once had.
+fn follow_symlinks(path: &Path) -> Result<PathBuf, FileError> {
+    let mut resolved = path.to_path_buf();
     for _ in 0..=MAX_LINKS {
-        if is_descriptor(&place) {
-            return Ok(place);
+        if is_descriptor(&resolved) {
+            return Ok(resolved);
         }
-        match read_link(&place) {
-            Ok(target) => place = parent_of(&place).join(target),
-            // No link, or nothing at all.
+        match read_link(&resolved) {
+            Ok(target) => resolved = parent_of(&resolved).join(target),
+            // Not a symlink, or missing.
             Err(error)
                 if matches!(
                     error.kind(),
                     io::ErrorKind::InvalidInput | io::ErrorKind::NotFound
                 ) =>
             {
-                return Ok(place);
+                return Ok(resolved);
             }
             Err(error) => return Err(FileError::new("follow", path, error)),
         }
@@ -76,25 +75,26 @@ fn followed(path: &Path) -> Result<PathBuf, FileError> {
     Err(FileError::new("follow", path, Errno::LOOP))
 }
 
-/// The file that [`replace`](crate::replace) puts a new one in the place of, or would create: `path`, or where its links
-/// lead to. `None` if what is there is written to instead.
+/// The file that [`replace`](crate::replace) would create or replace, after following symlinks.
+/// `None` if it would write to a stream instead.
 ///
 /// # Errors
-/// If the links lead nowhere, or this user may not look.
+/// If the symlinks can't be resolved, or permission is denied.
 pub fn replaced_file(path: &Path) -> Result<Option<PathBuf>, FileError> {
-    match Target::of(path)? {
+    match Target::resolve(path)? {
         Target::File(path) => Ok(Some(path)),
         Target::Stream(_) => Ok(None),
     }
 }
 
-/// Shows that [`replace`](crate::replace) can write `path`, as far as that can be told without writing it; its folder is
-/// created if it's missing.
+/// Checks, as far as possible without writing it, that [`replace`](crate::replace) can write
+/// `path`. Creates its folder if needed.
 ///
 /// # Errors
-/// If `path` is a folder or a socket, or its folder can't be created or written to, or a device refuses this user.
+/// If `path` is a folder, a socket or an unwritable device, or its folder can't be created or
+/// written to.
 pub fn probe_replaceable(path: &Path) -> Result<(), FileError> {
-    match Target::of(path)? {
+    match Target::resolve(path)? {
         Target::Stream(stream) => stream.probe(path),
         Target::File(path) if path.is_dir() => Err(FileError::new("write", &path, Errno::ISDIR)),
         Target::File(path) => probe_writable(parent_of(&path)),

@@ -24,11 +24,11 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn of_many_concurrent_creators_exactly_one_wins() {
+fn exactly_one_concurrent_creator_wins() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("slice");
     let start = Barrier::new(8);
-    let outcomes: Vec<(u8, Created)> = thread::scope(|scope| {
+    let outcomes: Vec<(u8, CreateOutcome)> = thread::scope(|scope| {
         let threads: Vec<_> = (0..8u8)
             .map(|creator| {
                 let (path, start) = (&path, &start);
@@ -48,7 +48,7 @@ fn of_many_concurrent_creators_exactly_one_wins() {
     });
     let winners: Vec<u8> = outcomes
         .iter()
-        .filter(|(_, c)| *c == Created::New)
+        .filter(|(_, c)| *c == CreateOutcome::New)
         .map(|(creator, _)| *creator)
         .collect();
     assert_eq!(winners.len(), 1, "{outcomes:?}");
@@ -60,7 +60,7 @@ fn of_many_concurrent_creators_exactly_one_wins() {
 fn created_file_is_readable_by_all_whatever_the_umask() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
-    // The temporary folder itself is 0700, so that a mode of 0644 was set on purpose.
+    // The temporary folder is 0700, so a mode of 0644 must have been set explicitly.
     create_new(&path, |w| w.write_all(b"x")).unwrap();
     assert_eq!(mode(&path), 0o644);
     replace(&path, |w| w.write_all(b"y")).unwrap();
@@ -100,7 +100,7 @@ fn existing_file_is_never_replaced_by_create_new() {
     fs::write(&path, "first").unwrap();
     assert_eq!(
         create_new(&path, |w| w.write_all(b"second")).unwrap(),
-        Created::AlreadyThere
+        CreateOutcome::AlreadyExists
     );
     assert_eq!(fs::read_to_string(&path).unwrap(), "first");
 }
@@ -126,26 +126,26 @@ fn readers_see_old_or_new_during_a_replacement() {
 }
 
 #[test]
-fn file_systems_without_nameless_files_behave_the_same() {
+fn fallback_without_o_tmpfile_behaves_the_same() {
     let folder = tempfile::tempdir().unwrap();
-    let opened = Folder::of(&folder.path().join("file")).unwrap();
+    let handle = Folder::open_parent(&folder.path().join("file")).unwrap();
     let path = folder.path().join("file");
     let publish = |text: &str| {
-        let mut file = Unfinished::named(&opened, &path, unfinished::MODE).unwrap();
+        let mut file = PendingFile::with_temporary_name(&handle, &path, pending::MODE).unwrap();
         file.file_mut().write_all(text.as_bytes()).unwrap();
         file.publish_new(&path).unwrap()
     };
-    drop(Unfinished::named(&opened, &path, unfinished::MODE).unwrap());
+    drop(PendingFile::with_temporary_name(&handle, &path, pending::MODE).unwrap());
     assert!(
         names(folder.path()).is_empty(),
         "an abandoned file is removed"
     );
-    assert_eq!(publish("first"), Created::New);
-    assert_eq!(publish("second"), Created::AlreadyThere);
+    assert_eq!(publish("first"), CreateOutcome::New);
+    assert_eq!(publish("second"), CreateOutcome::AlreadyExists);
     assert_eq!(fs::read_to_string(&path).unwrap(), "first");
-    Unfinished::named(&opened, &path, unfinished::MODE)
+    PendingFile::with_temporary_name(&handle, &path, pending::MODE)
         .unwrap()
-        .publish_over(&path)
+        .publish_replacing(&path)
         .unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "");
     assert_eq!(mode(&path), 0o644);
@@ -153,7 +153,7 @@ fn file_systems_without_nameless_files_behave_the_same() {
 }
 
 #[test]
-fn missing_folder_is_named_with_the_reason() {
+fn error_names_the_missing_folder() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing");
     let error = create_new(&missing.join("file"), |_| Ok(())).unwrap_err();
@@ -168,7 +168,7 @@ fn missing_folder_is_named_with_the_reason() {
 }
 
 #[test]
-fn advice_names_the_first_folder_that_is_missing() {
+fn hint_names_the_outermost_missing_folder() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("a");
     let error = FileError::new("read", &missing.join("b/file"), rustix::io::Errno::NOENT);
@@ -187,7 +187,7 @@ fn a_link_stays_and_its_target_is_replaced() {
     );
     symlink("middle", &link).unwrap();
     symlink("disk/target", folder.path().join("middle")).unwrap();
-    // First to where nothing is yet.
+    // In the first round the link is dangling.
     for text in ["first", "second"] {
         replace(&link, |w| w.write_all(text.as_bytes())).unwrap();
         assert_eq!(fs::read_to_string(&target).unwrap(), text);
@@ -214,7 +214,7 @@ fn a_pipe_is_written_to_and_stays_a_pipe() {
         error.to_string().contains("once someone reads from it"),
         "{error}"
     );
-    // Opened to write as well, so that it waits for nobody.
+    // Open read-write, so that `open` does not block waiting for a writer.
     let mut reader = fs::OpenOptions::new()
         .read(true)
         .write(true)
@@ -222,9 +222,9 @@ fn a_pipe_is_written_to_and_stays_a_pipe() {
         .unwrap();
     probe_replaceable(&pipe).unwrap();
     replace(&pipe, |w| w.write_all(b"heard")).unwrap();
-    let mut heard = [0; 5];
-    reader.read_exact(&mut heard).unwrap();
-    assert_eq!(&heard, b"heard");
+    let mut received = [0; 5];
+    reader.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"heard");
     assert!(fs::metadata(&pipe).unwrap().file_type().is_fifo());
     assert_eq!(names(folder.path()), ["pipe"]);
 }
@@ -250,43 +250,43 @@ fn a_socket_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_file_that_is_named_by_its_descriptor_gets_the_bytes_at_its_end() {
+fn descriptor_path_appends_to_the_open_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
     let mut file = fs::File::create(&path).unwrap();
     file.write_all(b"first, ").unwrap();
-    let before = fs::metadata(&path).unwrap().ino();
+    let inode = fs::metadata(&path).unwrap().ino();
     let link = folder.path().join("link");
     symlink(format!("/dev/fd/{}", file.as_raw_fd()), &link).unwrap();
-    for (way, text) in [
+    for (alias, text) in [
         (
             format!("/proc/self/fd/{}", file.as_raw_fd()),
             "then, ".to_owned(),
         ),
         (link.to_str().unwrap().to_owned(), "last".to_owned()),
     ] {
-        let way = Path::new(&way);
-        probe_replaceable(way).unwrap();
-        assert_eq!(replaced_file(way).unwrap(), None);
-        replace(way, |w| w.write_all(text.as_bytes())).unwrap();
+        let alias = Path::new(&alias);
+        probe_replaceable(alias).unwrap();
+        assert_eq!(replaced_file(alias).unwrap(), None);
+        replace(alias, |w| w.write_all(text.as_bytes())).unwrap();
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "first, then, last");
-    assert_eq!(fs::metadata(&path).unwrap().ino(), before);
-    // What the descriptor shows as its target names nothing any more.
+    assert_eq!(fs::metadata(&path).unwrap().ino(), inode);
+    // Once the file is unlinked, writing must not recreate the descriptor's stale link target.
     fs::remove_file(&path).unwrap();
     replace(&link, |w| w.write_all(b"unseen")).unwrap();
     assert_eq!(names(folder.path()), ["link"]);
-    // Beyond every number that a process gets.
+    // No process has such a descriptor.
     let error = probe_replaceable(Path::new("/dev/fd/999999999")).unwrap_err();
     assert!(error.to_string().contains("No such file"), "{error}");
 }
 
-/// Set in the process that this test starts again with files as its standard output and error.
-const OUTPUTS: &str = "CONVOY_FILES_OUTPUTS";
+/// Set when a test re-executes itself with redirected output.
+const CHILD_VARIABLE: &str = "CONVOY_FILES_OUTPUTS";
 
 #[test]
 fn standard_output_keeps_what_was_written_there_before_and_after() {
-    if std::env::var_os(OUTPUTS).is_some() {
+    if std::env::var_os(CHILD_VARIABLE).is_some() {
         for (path, mut stream) in [
             ("/dev/stdout", Box::new(io::stdout()) as Box<dyn Write>),
             ("/dev/stderr", Box::new(io::stderr())),
@@ -306,7 +306,7 @@ fn standard_output_keeps_what_was_written_there_before_and_after() {
     let status = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--nocapture", "--exact"])
         .arg("tests::standard_output_keeps_what_was_written_there_before_and_after")
-        .env(OUTPUTS, "files")
+        .env(CHILD_VARIABLE, "files")
         .stdout(fs::File::create(&out).unwrap())
         .stderr(fs::File::create(&err).unwrap())
         .status()
@@ -318,17 +318,18 @@ fn standard_output_keeps_what_was_written_there_before_and_after() {
     }
 }
 
+/// Probing fails if stdout is not open for writing.
 #[test]
-fn standard_output_that_takes_nothing_is_told_before_anything_is_written() {
-    if std::env::var_os(OUTPUTS).is_some() {
+fn unwritable_stdout_is_reported_before_anything_is_written() {
+    if std::env::var_os(CHILD_VARIABLE).is_some() {
         let error = probe_replaceable(Path::new("/dev/stdout")).unwrap_err();
         assert!(error.to_string().contains("Bad file descriptor"), "{error}");
         return;
     }
     let status = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--nocapture", "--exact"])
-        .arg("tests::standard_output_that_takes_nothing_is_told_before_anything_is_written")
-        .env(OUTPUTS, "read")
+        .arg("tests::unwritable_stdout_is_reported_before_anything_is_written")
+        .env(CHILD_VARIABLE, "read")
         .stdout(fs::File::open("/dev/null").unwrap())
         .status()
         .unwrap();
@@ -336,7 +337,7 @@ fn standard_output_that_takes_nothing_is_told_before_anything_is_written() {
 }
 
 #[test]
-fn what_cannot_be_replaced_is_told_before_anything_is_written() {
+fn probe_rejects_a_folder_and_creates_no_file() {
     let folder = tempfile::tempdir().unwrap();
     let error = probe_replaceable(folder.path()).unwrap_err();
     assert!(error.to_string().contains("Is a directory"), "{error}");
@@ -345,45 +346,45 @@ fn what_cannot_be_replaced_is_told_before_anything_is_written() {
     assert!(names(new.parent().unwrap()).is_empty());
 }
 
-/// A boot of some machine; this one is another, but for a chance of one in 2^48.
-const ELSEWHERE: &str = "0123456789ab";
+/// Matches the real boot id with a probability of 2^-48.
+const OTHER_BOOT_ID: &str = "0123456789ab";
 
 fn set_age(path: &Path, hours: u64) {
-    let then = SystemTime::now() - Duration::from_secs(hours * 60 * 60);
+    let modified = SystemTime::now() - Duration::from_secs(hours * 60 * 60);
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.set_modified(then).unwrap();
+    file.set_modified(modified).unwrap();
 }
 
 #[test]
-fn what_a_killed_writer_left_goes_when_someone_writes_into_the_folder() {
+fn next_write_sweeps_files_of_killed_writers() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
-    let opened = Folder::of(&path).unwrap();
-    let boot = crate::temporary::this_boot().unwrap();
-    let held = format!(".held.{boot}-7-0.convoy.tmp");
-    let kept = [
-        held.clone(),
+    let handle = Folder::open_parent(&path).unwrap();
+    let boot = crate::temporary::current_boot_id().unwrap();
+    let locked = format!(".held.{boot}-7-0.convoy.tmp");
+    let survivors = [
+        locked.clone(),
         format!(".other.{boot}-7-3.tmp"),
         format!("file.{boot}-7-3.convoy.tmp"),
         format!(".file.{boot}-7.convoy.tmp"),
         format!(".file.{boot}-7-3-1.convoy.tmp"),
         ".file.convoy.tmp".to_owned(),
     ];
-    // In a container a process gets the number of the one that was killed again and again, this one's here.
-    let here = std::process::id();
-    let left = [
-        format!(".file.{boot}-{here}-700.convoy.tmp"),
+    // Containers reuse pids, so a file is swept even if its pid is alive.
+    let pid = std::process::id();
+    let abandoned = [
+        format!(".file.{boot}-{pid}-700.convoy.tmp"),
         format!(".step.g1.{boot}-7-12.convoy.tmp"),
     ];
-    for name in kept.iter().chain(&left) {
+    for name in survivors.iter().chain(&abandoned) {
         fs::write(folder.path().join(name), "half").unwrap();
         set_age(&folder.path().join(name), 48);
     }
-    fs::write(folder.path().join(&left[0]), "written to just now").unwrap();
-    let writer = fs::File::open(folder.path().join(&held)).unwrap();
+    fs::write(folder.path().join(&abandoned[0]), "written to just now").unwrap();
+    let writer = fs::File::open(folder.path().join(&locked)).unwrap();
     writer.lock().unwrap();
-    drop(Unfinished::named(&opened, &path, unfinished::MODE).unwrap());
-    let mut expected = kept.to_vec();
+    drop(PendingFile::with_temporary_name(&handle, &path, pending::MODE).unwrap());
+    let mut expected = survivors.to_vec();
     expected.sort();
     assert_eq!(names(folder.path()), expected);
 
@@ -391,23 +392,23 @@ fn what_a_killed_writer_left_goes_when_someone_writes_into_the_folder() {
     drop(writer);
     fs::write(&path, "old").unwrap();
     replace(&path, |w| w.write_all(b"new")).unwrap();
-    expected.retain(|name| *name != held);
+    expected.retain(|name| *name != locked);
     expected.push("file".to_owned());
     expected.sort();
     assert_eq!(names(folder.path()), expected);
 }
 
 #[test]
-fn what_another_boot_left_goes_a_day_after_it_was_last_written_to() {
+fn files_from_another_boot_are_swept_after_a_day() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
-    let opened = Folder::of(&path).unwrap();
+    let handle = Folder::open_parent(&path).unwrap();
     let name = |boot: &str, number: u32| format!(".file.{boot}-7-{number}.convoy.tmp");
-    // That nobody holds them shows nothing: the mount may keep a lock to the machine that took it.
+    // Being unlocked proves nothing here: the mount may hide other machines' locks.
     let ages = [
-        (name(ELSEWHERE, 0), 0),
-        (name(ELSEWHERE, 1), 23),
-        (name(ELSEWHERE, 2), 25),
+        (name(OTHER_BOOT_ID, 0), 0),
+        (name(OTHER_BOOT_ID, 1), 23),
+        (name(OTHER_BOOT_ID, 2), 25),
         (name("unknown", 3), 23),
         (name("unknown", 4), 25),
     ];
@@ -415,39 +416,39 @@ fn what_another_boot_left_goes_a_day_after_it_was_last_written_to() {
         fs::write(folder.path().join(name), "half").unwrap();
         set_age(&folder.path().join(name), *hours);
     }
-    let held = name(ELSEWHERE, 5);
-    let writer = fs::File::create(folder.path().join(&held)).unwrap();
+    let locked = name(OTHER_BOOT_ID, 5);
+    let writer = fs::File::create(folder.path().join(&locked)).unwrap();
     writer.lock().unwrap();
-    set_age(&folder.path().join(&held), 25);
-    crate::temporary::sweep(&opened);
-    let kept = [
+    set_age(&folder.path().join(&locked), 25);
+    crate::temporary::sweep(&handle);
+    let survivors = [
         ages[0].0.as_str(),
         ages[1].0.as_str(),
-        held.as_str(),
+        locked.as_str(),
         ages[3].0.as_str(),
     ];
-    assert_eq!(names(folder.path()), kept);
+    assert_eq!(names(folder.path()), survivors);
 }
 
 #[test]
-fn file_that_is_being_written_is_swept_by_nobody() {
+fn file_being_written_is_not_swept() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
-    let opened = Folder::of(&path).unwrap();
-    let mut file = Unfinished::named(&opened, &path, unfinished::MODE).unwrap();
+    let handle = Folder::open_parent(&path).unwrap();
+    let mut file = PendingFile::with_temporary_name(&handle, &path, pending::MODE).unwrap();
     let [name] = names(folder.path()).try_into().unwrap();
-    crate::temporary::sweep(&opened);
+    crate::temporary::sweep(&handle);
     assert_eq!(names(folder.path()), [name.as_str()]);
-    // As another machine sees it, where locks are not shared.
-    let boot = crate::temporary::this_boot().unwrap();
-    let elsewhere = name.replace(boot, ELSEWHERE);
-    assert_ne!(name, elsewhere);
-    fs::rename(folder.path().join(&name), folder.path().join(&elsewhere)).unwrap();
-    crate::temporary::sweep(&opened);
-    assert_eq!(names(folder.path()), [elsewhere.as_str()]);
-    fs::rename(folder.path().join(&elsewhere), folder.path().join(&name)).unwrap();
+    // Simulate a sweep from another machine by changing the boot id in the name.
+    let boot = crate::temporary::current_boot_id().unwrap();
+    let foreign_name = name.replace(boot, OTHER_BOOT_ID);
+    assert_ne!(name, foreign_name);
+    fs::rename(folder.path().join(&name), folder.path().join(&foreign_name)).unwrap();
+    crate::temporary::sweep(&handle);
+    assert_eq!(names(folder.path()), [foreign_name.as_str()]);
+    fs::rename(folder.path().join(&foreign_name), folder.path().join(&name)).unwrap();
     file.file_mut().write_all(b"whole").unwrap();
-    assert_eq!(file.publish_new(&path).unwrap(), Created::New);
+    assert_eq!(file.publish_new(&path).unwrap(), CreateOutcome::New);
     assert_eq!(fs::read_to_string(&path).unwrap(), "whole");
 }
 
@@ -461,7 +462,7 @@ fn probing_creates_the_folder_and_leaves_it_empty() {
 }
 
 #[test]
-fn probing_names_what_stands_in_the_way() {
+fn probe_error_names_the_file_that_blocks_the_path() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     fs::write(&file, "").unwrap();
@@ -476,7 +477,7 @@ fn probing_names_what_stands_in_the_way() {
 }
 
 #[test]
-fn folder_that_cannot_be_made_where_it_was_wanted_is_told_with_what_to_do() {
+fn uncreatable_folder_error_has_a_hint() {
     let error = probe_writable(Path::new("/proc/checkpoints")).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -486,7 +487,7 @@ fn folder_that_cannot_be_made_where_it_was_wanted_is_told_with_what_to_do() {
 }
 
 #[test]
-fn full_disk_is_told_with_the_bytes_that_are_free() {
+fn full_disk_error_reports_the_free_bytes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
     let error = create_new(&path, |_| Err(rustix::io::Errno::NOSPC.into())).unwrap_err();
@@ -501,48 +502,48 @@ fn full_disk_is_told_with_the_bytes_that_are_free() {
     );
 }
 
-/// Set in the process that this test starts again inside a mount namespace of its own.
-const TINY_DISK: &str = "CONVOY_FILES_TINY_DISK";
+/// Set when the test re-executes itself in a new mount namespace.
+const TINY_DISK_VARIABLE: &str = "CONVOY_FILES_TINY_DISK";
 
 #[test]
 fn disk_that_fills_up_keeps_no_part_of_the_file() {
-    if let Some(disk) = std::env::var_os(TINY_DISK) {
-        fill_up(Path::new(&disk));
+    if let Some(disk) = std::env::var_os(TINY_DISK_VARIABLE) {
+        check_full_disk(Path::new(&disk));
         return;
     }
     let disk = tempfile::tempdir().unwrap();
     let program = std::env::current_exe().unwrap();
-    let run = "mount -t tmpfs -o size=64k tmpfs \"$1\" || exit 77; \
+    let script = "mount -t tmpfs -o size=64k tmpfs \"$1\" || exit 77; \
                exec \"$2\" --exact tests::disk_that_fills_up_keeps_no_part_of_the_file";
-    let inside = std::process::Command::new("unshare")
+    let result = std::process::Command::new("unshare")
         .args([
             "--user",
             "--map-root-user",
             "--mount",
             "sh",
             "-c",
-            run,
+            script,
             "sh",
         ])
         .args([disk.path(), program.as_path()])
-        .env(TINY_DISK, disk.path())
+        .env(TINY_DISK_VARIABLE, disk.path())
         .output();
-    let Ok(output) = inside else {
+    let Ok(std_stream) = result else {
         convoy_skip::say_skipped("there is no `unshare` to make a tiny disk with");
         return;
     };
-    let text = String::from_utf8_lossy(&output.stdout);
+    let text = String::from_utf8_lossy(&std_stream.stdout);
     if text.contains("running 1 test") {
-        assert!(output.status.success(), "{text}");
+        assert!(std_stream.status.success(), "{text}");
     } else {
         convoy_skip::say_skipped(&format!(
             "this user may mount no tiny disk: {}",
-            String::from_utf8_lossy(&output.stderr)
+            String::from_utf8_lossy(&std_stream.stderr)
         ));
     }
 }
 
-fn fill_up(disk: &Path) {
+fn check_full_disk(disk: &Path) {
     let path = disk.join("file");
     let error = create_new(&path, |w| w.write_all(&[1; 200_000])).unwrap_err();
     assert_eq!(

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use convoy_common::limits::MAX_MODEL_BYTES;
 use convoy_common::spec::is_sha256;
-use convoy_files::{Created, create_with_sha256, ensure_folder, free_bytes, make_room, mark_used};
+use convoy_files::{
+    CreateOutcome, create_with_sha256, ensure_folder, evict_lru, free_bytes, mark_used,
+};
 use convoy_proto::v1;
 use convoy_proto::v1::networks_server::Networks;
 use tokio::sync::{Semaphore, mpsc};
@@ -150,8 +152,8 @@ fn write(
         Ok(())
     });
     match created.map_err(|error| error.to_string())? {
-        Created::New => make_room(folder, MOST_KEPT_BYTES),
-        Created::AlreadyThere => mark_used(path).map_err(|error| error.to_string())?,
+        CreateOutcome::New => evict_lru(folder, MOST_KEPT_BYTES),
+        CreateOutcome::AlreadyExists => mark_used(path).map_err(|error| error.to_string())?,
     }
     Ok(())
 }

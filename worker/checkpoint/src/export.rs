@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::{EpochIndex, JobId, StepIndex};
-use convoy_files::Created;
+use convoy_files::CreateOutcome;
 use serde::Serialize;
 
 use crate::MODEL_PREFIX;
@@ -116,8 +116,8 @@ fn publish(
     match overwrite {
         Overwrite::Replace => convoy_files::replace(out, |writer| write(writer))?,
         Overwrite::Refuse => match convoy_files::create_new(out, |writer| write(writer))? {
-            Created::New => {}
-            Created::AlreadyThere => {
+            CreateOutcome::New => {}
+            CreateOutcome::AlreadyExists => {
                 return Err(CheckpointError::OutputExists {
                     path: out.to_path_buf(),
                 });

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, NodeId, StepIndex};
-use convoy_files::{Created, FileError};
+use convoy_files::{CreateOutcome, FileError};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -120,8 +120,8 @@ pub fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<PathBuf, Che
         })?;
     json.push(b'\n');
     match convoy_files::create_new(&path, |writer| writer.write_all(&json))? {
-        Created::New => Ok(path),
-        Created::AlreadyThere => {
+        CreateOutcome::New => Ok(path),
+        CreateOutcome::AlreadyExists => {
             let found = read(&path)?;
             if serde_json::from_slice(&found).is_ok_and(|found| manifest.is_same_checkpoint(found))
             {

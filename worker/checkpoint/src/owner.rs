@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::ids::JobId;
 use convoy_common::owner::{Adoption, OwnerToken};
-use convoy_files::{Created, FileError};
+use convoy_files::{CreateOutcome, FileError};
 
 use crate::layout::latest;
 use crate::probe::open;
@@ -81,8 +81,8 @@ impl FolderClaim<'_> {
             Usual::Foreign => false,
             Usual::Free | Usual::Adoptable if self.has_moved()? => false,
             Usual::Free | Usual::Adoptable => match self.mark() {
-                Ok(Created::New) => true,
-                Ok(Created::AlreadyThere) | Err(_) => self.usual()? != Usual::Foreign,
+                Ok(CreateOutcome::New) => true,
+                Ok(CreateOutcome::AlreadyExists) | Err(_) => self.usual()? != Usual::Foreign,
             },
         };
         if is_own {
@@ -116,7 +116,7 @@ impl FolderClaim<'_> {
         format!("{}\n", self.token)
     }
 
-    fn mark(&self) -> Result<Created, FileError> {
+    fn mark(&self) -> Result<CreateOutcome, FileError> {
         let folder = self.usual_folder();
         convoy_files::ensure_folder(&folder)?;
         convoy_files::create_new(&folder.join(OWNER_FILE), |file| {

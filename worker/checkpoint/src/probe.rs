@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use convoy_common::ids::{Attempt, JobId, Rank};
-use convoy_files::{Created, FileError};
+use convoy_files::{CreateOutcome, FileError};
 use rustix::fs::OFlags;
 
 use crate::error::CheckpointError;
@@ -84,8 +84,8 @@ impl Probe {
         }
         let text = self.text();
         match convoy_files::create_new(&path, |writer| writer.write_all(text.as_bytes()))? {
-            Created::New => Ok(()),
-            Created::AlreadyThere => match look(root, &self.job, self.attempt)? {
+            CreateOutcome::New => Ok(()),
+            CreateOutcome::AlreadyExists => match look(root, &self.job, self.attempt)? {
                 Sighting::Nonce(nonce) if nonce == self.nonce => Ok(()),
                 Sighting::Nonce(_) | Sighting::Nothing | Sighting::Other => {
                     let words = "another run of this attempt left its probe there: remove it";

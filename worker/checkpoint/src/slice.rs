@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
-use convoy_files::{Created, FileError};
+use convoy_files::{CreateOutcome, FileError};
 use serde::{Deserialize, Serialize};
 
 use crate::container;
@@ -135,8 +135,8 @@ pub fn write_slice(
         Ok(())
     })?;
     let (bytes, blake3) = match (created, written) {
-        (Created::New, Some(written)) => written,
-        (Created::New | Created::AlreadyThere, _) => {
+        (CreateOutcome::New, Some(written)) => written,
+        (CreateOutcome::New | CreateOutcome::AlreadyExists, _) => {
             let mut hashing = Hashing::new(io::sink());
             container::write_tensors(&mut hashing, &metadata, &tensors)
                 .map_err(|source| FileError::new("write", &path, source))?;

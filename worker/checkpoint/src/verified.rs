@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use convoy_files::{Created, FileError};
+use convoy_files::{CreateOutcome, FileError};
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
@@ -51,7 +51,7 @@ pub fn receive_slice(
     folder: &Path,
     slice: &SliceRecord,
     parts: impl Iterator<Item = Vec<u8>>,
-) -> Result<Created, FileError> {
+) -> Result<CreateOutcome, FileError> {
     let path = folder.join(&slice.file);
     let write = |file: &mut dyn Write| {
         let mut hasher = blake3::Hasher::new();
@@ -66,7 +66,7 @@ pub fn receive_slice(
             .map_err(io::Error::other)
     };
     match path.symlink_metadata().is_ok_and(|found| found.is_file()) {
-        true => convoy_files::replace(&path, write).map(|()| Created::AlreadyThere),
+        true => convoy_files::replace(&path, write).map(|()| CreateOutcome::AlreadyExists),
         false => convoy_files::create_new(&path, write),
     }
 }

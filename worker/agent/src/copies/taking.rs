@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use convoy_checkpoint::{Manifest, SliceRecord, receive_slice, write_manifest};
 use convoy_client::agents;
-use convoy_files::Created;
+use convoy_files::CreateOutcome;
 use convoy_proto::v1;
 use convoy_proto::v1::copies_client::CopiesClient;
 use tokio::sync::mpsc;
@@ -84,8 +84,8 @@ async fn take_from(
             Err(status) => Err(status).with_context(|| format!("no slice {}", slice.file)),
         };
         match written {
-            Ok(Created::New) => own.push(path),
-            Ok(Created::AlreadyThere) => {}
+            Ok(CreateOutcome::New) => own.push(path),
+            Ok(CreateOutcome::AlreadyExists) => {}
             Err(error) => {
                 taken = Err(error);
                 break;
@@ -100,7 +100,7 @@ async fn write(
     folder: PathBuf,
     slice: SliceRecord,
     mut parts: Streaming<v1::SlicePart>,
-) -> anyhow::Result<Created> {
+) -> anyhow::Result<CreateOutcome> {
     let (sender, mut received) = mpsc::channel::<Vec<u8>>(PARTS_AHEAD);
     let received = std::iter::from_fn(move || received.blocking_recv());
     let writing = spawn_blocking(move || receive_slice(&folder, &slice, received));

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
-use convoy_files::{Created, FileError};
+use convoy_files::{CreateOutcome, FileError};
 use flate2::Crc;
 use flate2::bufread::GzDecoder;
 
@@ -85,11 +85,11 @@ fn decompress_beside(gz: &Path, plain: &Path, content: Content) -> Result<Beside
     });
     match (created, problem) {
         (_, Some(problem)) => Err(problem),
-        (Ok(Created::New), None) => {
+        (Ok(CreateOutcome::New), None) => {
             tracing::info!(from = %gz.display(), to = %plain.display(), "decompressed");
             Ok(Beside::Written)
         }
-        (Ok(Created::AlreadyThere), None) => Ok(Beside::AlreadyThere),
+        (Ok(CreateOutcome::AlreadyExists), None) => Ok(Beside::AlreadyThere),
         (Err(error), None) if is_not_writable(&error) => Ok(Beside::NotWritable(error)),
         (Err(error), None) => Err(FileProblem::Decompressed(error)),
     }

@@ -1,33 +1,34 @@
-//! Folders of files that can be had again: they take no more room than they may.
+//! Limits the size of a cache folder by evicting the least recently used files.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// Deletes what was used longest ago ([`mark_used`]) while the files in `folder` have more than `most_bytes` together.
-pub fn make_room(folder: &Path, most_bytes: u64) {
+/// Deletes the least recently used files (see [`mark_used`]) until `folder` holds at most
+/// `max_bytes`.
+pub fn evict_lru(folder: &Path, max_bytes: u64) {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut files: Vec<(SystemTime, u64, PathBuf)> = entries
         .filter_map(|entry| {
-            let about = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-            Some((about.modified().ok()?, about.len(), entry.path()))
+            let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+            Some((metadata.modified().ok()?, metadata.len(), entry.path()))
         })
         .collect();
     files.sort();
     let mut bytes: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
     for (_, length, path) in files {
-        // One that can't be deleted stays, and another one goes.
-        if bytes > most_bytes && fs::remove_file(&path).is_ok() {
+        // Skip files that can't be deleted.
+        if bytes > max_bytes && fs::remove_file(&path).is_ok() {
             bytes -= length;
         }
     }
 }
 
-/// From now on it is the one that was used last.
+/// Marks a file as the most recently used by updating its modification time.
 ///
 /// # Errors
-/// If there is no such file, or it is not ours.
+/// If the file is missing or belongs to another user.
 pub fn mark_used(path: &Path) -> io::Result<()> {
     let file = fs::File::options().append(true).open(path)?;
     file.set_modified(SystemTime::now())
@@ -40,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_used_longest_ago_goes_first() {
+    fn least_recently_used_file_is_evicted_first() {
         let folder = tempfile::tempdir().unwrap();
         let long_ago = SystemTime::now() - Duration::from_secs(1_000);
         for (age, name) in ["a", "b", "c"].into_iter().enumerate() {
@@ -51,7 +52,7 @@ mod tests {
             file.set_modified(time).unwrap();
         }
         mark_used(&folder.path().join("a")).unwrap();
-        make_room(folder.path(), 20);
+        evict_lru(folder.path(), 20);
         assert!(!folder.path().join("b").exists());
         assert!(folder.path().join("a").exists() && folder.path().join("c").exists());
     }
