@@ -37,7 +37,7 @@ impl SpecSource {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
         }
-        let bytes = convoy_documents::bytes_of::<JobSpec>(&self.path)?;
+        let bytes = convoy_documents::read_bytes::<JobSpec>(&self.path)?;
         let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &self.settings)?;
         resolve_init(&mut spec, &self.folder()?, place)?;
         Ok(self.spec.get_or_init(|| spec).clone())
@@ -52,6 +52,6 @@ impl SpecSource {
 
     /// Where its relative paths start; absolute.
     pub(crate) fn folder(&self) -> anyhow::Result<PathBuf> {
-        Ok(convoy_documents::folder_of(&self.path)?)
+        Ok(convoy_documents::base_folder(&self.path)?)
     }
 }

@@ -52,7 +52,7 @@ async fn in_allocation(
     let checked = WorkerProgram::ready().and_then(|_| {
         Ok(command
             .spec()
-            .map(convoy_documents::folder_of)
+            .map(convoy_documents::base_folder)
             .transpose()?)
     });
     let (specs_from, mut proposal) = match checked {

@@ -1,6 +1,7 @@
-//! Reads the TOML files of people: job specs, configurations and scenarios. Whoever needs one reads it here.
+//! Loads all user-written TOML documents: job specs, configurations and scenarios.
 //!
-//! What stands in them is checked by [`convoy_common::document`]; this crate knows the disk and who runs the program.
+//! [`convoy_common::document`] validates the content. This crate adds file access and the current
+//! user's home folder.
 
 use std::env::home_dir;
 use std::fs::File;
@@ -12,7 +13,7 @@ use anyhow::Context;
 use convoy_common::document::{self, Document, DocumentErrors};
 use convoy_common::limits::MAX_SPEC_BYTES;
 
-/// What a program exits with that read a document and failed with `error`: 2, as after a wrong command line, if the document is wrong.
+/// The exit code for `error`: 2 for an invalid document, as for a usage error, and otherwise 1.
 #[must_use]
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     match error.is::<DocumentErrors>() {
@@ -21,45 +22,46 @@ pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     }
 }
 
-/// Reads and checks a document; its relative paths are made absolute from its folder.
+/// Reads and validates a document, and resolves its relative paths against its folder.
 ///
 /// # Errors
-/// If it can't be read, or [`DocumentErrors`] if something in it is wrong.
+/// If the file can't be read, or [`DocumentErrors`] if it is invalid.
 pub fn read<D: Document>(path: &Path) -> anyhow::Result<D> {
-    let mut document = read_as_written(path)?;
-    let folder = folder_of(path).with_context(|| unreadable::<D>(path))?;
+    let mut document = read_unresolved(path)?;
+    let folder = base_folder(path).with_context(|| read_error_message::<D>(path))?;
     document::resolve_paths(&mut document, &folder);
     Ok(document)
 }
 
-/// Reads and checks a document; relative paths stay so, for whoever knows where they start. `~` is the home folder of who
-/// runs this program.
+/// Reads and validates a document and expands `~`, but leaves relative paths for the caller to
+/// resolve.
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_as_written<D: Document>(path: &Path) -> anyhow::Result<D> {
-    Ok(parse(&bytes_of::<D>(path)?, &path.display().to_string())?)
+pub fn read_unresolved<D: Document>(path: &Path) -> anyhow::Result<D> {
+    Ok(parse(&read_bytes::<D>(path)?, &path.display().to_string())?)
 }
 
-/// The content of a document's file, unchecked.
+/// Reads a document's file without validating it.
 ///
 /// # Errors
 /// If it can't be read.
-pub fn bytes_of<D: Document>(path: &Path) -> anyhow::Result<Vec<u8>> {
-    beginning(path).with_context(|| unreadable::<D>(path))
+pub fn read_bytes<D: Document>(path: &Path) -> anyhow::Result<Vec<u8>> {
+    read_bounded(path).with_context(|| read_error_message::<D>(path))
 }
 
-/// As [`read_as_written`], from bytes. `file_name` is only for messages.
+/// Like [`read_unresolved`], from bytes. `file_name` is only used in messages.
 ///
 /// # Errors
-/// If something in it is wrong.
+/// If the document is invalid.
 pub fn parse<D: Document>(bytes: &[u8], file_name: &str) -> Result<D, DocumentErrors> {
     let mut document: D = document::parse(bytes, file_name)?;
     expand_home(&mut document, file_name)?;
     Ok(document)
 }
 
-/// Puts the home folder of who runs this program in the place of each leading `~`. `file_name` is only for messages.
+/// Replaces each leading `~` with the current user's home folder. `file_name` is only used in
+/// messages.
 ///
 /// # Errors
 /// As [`document::expand_home`].
@@ -67,17 +69,17 @@ pub fn expand_home(document: &mut impl Document, file_name: &str) -> Result<(), 
     document::expand_home(document, home_dir().as_deref(), file_name)
 }
 
-/// The folder from which the relative paths of a document start, without links.
+/// The canonical folder against which a document's relative paths are resolved.
 ///
 /// # Errors
 /// If it can't be found.
-pub fn folder_of(path: &Path) -> io::Result<PathBuf> {
+pub fn base_folder(path: &Path) -> io::Result<PathBuf> {
     let absolute = std::path::absolute(path)?;
     absolute.parent().unwrap_or(Path::new("/")).canonicalize()
 }
 
-/// One byte more than allowed lets the parser refuse it with its own words.
-fn beginning(path: &Path) -> io::Result<Vec<u8>> {
+/// Reads up to one byte over the limit, so that the parser can report an oversized file.
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let file = File::open(path)?;
     file.take(MAX_SPEC_BYTES as u64 + 1)
@@ -85,7 +87,7 @@ fn beginning(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn unreadable<D: Document>(path: &Path) -> String {
+fn read_error_message<D: Document>(path: &Path) -> String {
     format!("cannot read the {} {}", D::KIND, path.display())
 }
 
@@ -98,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_start_from_home_and_from_the_folder_of_the_file() {
+    fn paths_resolve_against_home_and_the_documents_folder() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("config.toml");
         let cluster = |name: &str, key: &str| {
@@ -107,15 +109,15 @@ mod tests {
         fs::write(&file, cluster("a", "~/a.key") + &cluster("b", "b.key")).unwrap();
         let key = |config: &ClientConfig, name: &str| config.clusters[name].cluster_key.clone();
         let read: ClientConfig = read(&file).unwrap();
-        let beside = folder.path().canonicalize().unwrap().join("b.key");
+        let sibling = folder.path().canonicalize().unwrap().join("b.key");
         assert_eq!(key(&read, "a"), home_dir().map(|home| home.join("a.key")));
-        assert_eq!(key(&read, "b"), Some(beside));
-        let written: ClientConfig = read_as_written(&file).unwrap();
-        assert_eq!(key(&written, "b"), Some("b.key".into()));
+        assert_eq!(key(&read, "b"), Some(sibling));
+        let unresolved: ClientConfig = read_unresolved(&file).unwrap();
+        assert_eq!(key(&unresolved, "b"), Some("b.key".into()));
     }
 
     #[test]
-    fn file_that_is_not_there_is_named_with_its_kind() {
+    fn error_for_a_missing_file_names_the_document_kind() {
         let error = read::<ClientConfig>(Path::new("/nowhere/x.toml")).unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -131,7 +131,7 @@ async fn prepare(
     counts: &[u32],
     runner: &Runner,
 ) -> anyhow::Result<JobSpec> {
-    let mut spec: JobSpec = convoy_documents::read_as_written(&arguments.spec)?;
+    let mut spec: JobSpec = convoy_documents::read_unresolved(&arguments.spec)?;
     for workers in counts {
         spec.check_workers(*workers)?;
     }
@@ -145,7 +145,7 @@ async fn prepare(
     );
     spec.name = format!("{:.MAX_STEM_BYTES$}-scaling", spec.name);
     spec.training.epochs = spec.training.epochs.max(MIN_EPOCHS);
-    let folder = convoy_documents::folder_of(&arguments.spec)?;
+    let folder = convoy_documents::base_folder(&arguments.spec)?;
     runner
         .ship(&mut spec, &folder, &|line| notice(line))
         .await?;

@@ -61,7 +61,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
                 return Err(Misuse(reason).into());
             }
             Some(spec) => {
-                convoy_documents::read_as_written::<JobSpec>(spec)?
+                convoy_documents::read_unresolved::<JobSpec>(spec)?
                     .training
                     .epochs
             }
@@ -134,7 +134,7 @@ pub(super) async fn ship(
 ) -> anyhow::Result<String> {
     let mut spec = spec(scenario, conductor.own.as_ref())?;
     let folder = match &scenario.job.spec {
-        Some(path) => convoy_documents::folder_of(path)?,
+        Some(path) => convoy_documents::base_folder(path)?,
         None => current_dir().context("the working directory is gone")?,
     };
     let shipping = Shipping {
@@ -157,7 +157,7 @@ fn spec(scenario: &Scenario, own: Option<&OwnCluster>) -> anyhow::Result<JobSpec
             spec.checkpoints.folder = own.checkpoints(scenario);
             spec
         }
-        (Some(path), None) => convoy_documents::read_as_written(path)?,
+        (Some(path), None) => convoy_documents::read_unresolved(path)?,
         (None, Some(own)) => made_up(scenario, own)?,
         (None, None) => return Err(no_job()),
     };
