@@ -323,11 +323,11 @@ impl Shipment<'_> {
         &self,
         kind: InputKind,
         path: &Path,
-    ) -> anyhow::Result<convoy_inputs::Content> {
+    ) -> anyhow::Result<convoy_inputs::ContentId> {
         let bar = TransferBar::start(self.how.plain);
         let (path, progress) = (path.to_path_buf(), Arc::clone(bar.progress()));
         let what = format!("reading the {kind}");
-        Ok(run_on_thread(move || Store::for_user().content_of(&path, &what, &progress)).await?)
+        Ok(run_on_thread(move || Store::for_user().hash_file(&path, &what, &progress)).await?)
     }
 
     async fn upload(

@@ -12,7 +12,7 @@ use convoy_access::tls::{Credentials, Opener, Target};
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{Digest, InputKind, InputSource};
 use convoy_common::relay::RelayRequest;
-use convoy_inputs::{Claim, FileList, PinnedFiles, Progress, Wanted};
+use convoy_inputs::{Claim, FileList, MissingFiles, PinnedFiles, Progress};
 use convoy_proto::v1;
 use convoy_proto::v1::inputs_client::InputsClient;
 use convoy_wire::inputs as wire;
@@ -259,10 +259,10 @@ impl RemoteStore {
     ///
     /// # Errors
     /// If the node has too little free space.
-    pub async fn reserve(&self, files: &Arc<PinnedFiles>) -> Result<Wanted, TransferError> {
+    pub async fn reserve(&self, files: &Arc<PinnedFiles>) -> Result<MissingFiles, TransferError> {
         let list = stream_chunks(Arc::clone(files), |files| files.list().as_bytes());
         let wanted = call_with_timeout(RESERVE_TIMEOUT, self.stub.clone().reserve(list)).await?;
-        Ok(Wanted::from_bitmap(&wanted.bitmap, &wanted.offsets))
+        Ok(MissingFiles::from_bitmap(&wanted.bitmap, &wanted.offsets))
     }
 
     /// Sends the `wanted` files. Returns what the node still lacks.
@@ -272,9 +272,9 @@ impl RemoteStore {
     pub async fn write(
         &self,
         files: &Arc<PinnedFiles>,
-        missing_files: Wanted,
+        missing_files: MissingFiles,
         progress: &Arc<Progress>,
-    ) -> Result<Wanted, TransferError> {
+    ) -> Result<MissingFiles, TransferError> {
         let first = v1::FileBatch {
             id: files.list().id().0.to_vec(),
             ..Default::default()
@@ -290,7 +290,7 @@ impl RemoteStore {
             missing_files = written => missing_files?.into_inner(),
             () = wait_for_stall(progress) => return Err(stall_error()),
         };
-        Ok(Wanted::from_bitmap(
+        Ok(MissingFiles::from_bitmap(
             &missing_files.bitmap,
             &missing_files.offsets,
         ))
@@ -304,7 +304,7 @@ impl RemoteStore {
         &self,
         claim: &Arc<Claim>,
         files: &Arc<PinnedFiles>,
-        missing_files: Wanted,
+        missing_files: MissingFiles,
         progress: &Arc<Progress>,
     ) -> Result<(), TransferError> {
         let request = wanted_to_proto(claim.id(), &missing_files);
@@ -376,9 +376,9 @@ async fn call_with_timeout<T>(
 /// Returns once `progress` has not advanced for [`STALL_TIMEOUT`].
 async fn wait_for_stall(progress: &Progress) {
     loop {
-        let ticks = progress.moves();
+        let ticks = progress.ticks();
         sleep(STALL_TIMEOUT).await;
-        if progress.moves() == ticks {
+        if progress.ticks() == ticks {
             return;
         }
     }

@@ -25,7 +25,7 @@ pub fn pinned_file(
     progress: &Progress,
 ) -> Result<(HubAddress, PathBuf), HubError> {
     let what = format!("downloading {address}");
-    progress.begin(what.clone(), 0);
+    progress.start_stage(what.clone(), 0);
     let pinned = hub.pin(address)?;
     let path = hub.download(&pinned, &mut |crate::Progress { bytes, total_bytes }| {
         progress.mirror(&what, bytes, total_bytes);

@@ -1,44 +1,44 @@
-//! Files on their way between stores: many small ones in one batch, a large one in many.
+//! Sends and receives an input's files in bounded batches. A batch holds many small files or a part
+//! of a large one.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 
-use crate::stamps::regular;
-use crate::store::on_disk;
-use crate::{Content, FileList, InputError, Intake, Partial, PinnedFiles, Progress};
+use crate::stamps::regular_file_metadata;
+use crate::store::size_on_disk;
+use crate::{ContentId, FileList, InputError, ObjectWriter, PartialObject, PinnedFiles, Progress};
 
-/// Large enough for a disk, small enough for a message.
+/// Large enough for efficient disk I/O, small enough for one message.
 pub const BATCH_BYTES: usize = 1 << 20;
 /// Bounds a batch of tiny files.
 const MAX_SPANS: usize = 4_096;
 
-/// The entries of a list that a store lacks, by index, each with the bytes of it that are there.
+/// The files that a store lacks: maps each index in the file list to the number of bytes already
+/// received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wanted(BTreeMap<u32, u64>);
+pub struct MissingFiles(BTreeMap<u32, u64>);
 
-/// Parts of files, one after the other.
+/// Concatenated byte ranges of files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// What `data` consists of.
+    /// The ranges in `data`, in order.
     pub spans: Vec<Span>,
-    /// The bytes of all spans.
     pub data: Vec<u8>,
 }
 
-/// A part of one file.
+/// A byte range of one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Of its entry in the list.
+    /// The file's index in the file list.
     pub index: u32,
-    /// Within the file.
     pub offset: u64,
-    /// Its length.
+    /// The length of the range.
     pub bytes: u32,
 }
 
-impl Wanted {
-    /// From one bit for each entry, and the offsets of those that are partly there.
+impl MissingFiles {
+    /// Decodes one bit per list entry, plus the resume offsets of partially received files.
     #[must_use]
     pub fn from_bitmap(bitmap: &[u8], offsets: &BTreeMap<u32, u64>) -> Self {
         let bits = bitmap
@@ -51,7 +51,7 @@ impl Wanted {
         Self(set.map(offset).collect())
     }
 
-    /// What [`Wanted::from_bitmap`] takes.
+    /// The inverse of [`MissingFiles::from_bitmap`].
     #[must_use]
     pub fn to_bitmap(&self) -> (Vec<u8>, BTreeMap<u32, u64>) {
         let last = self.0.last_key_value();
@@ -59,14 +59,13 @@ impl Wanted {
         for index in self.0.keys() {
             bitmap[*index as usize / 8] |= 1 << (index % 8);
         }
-        let begun = self.0.iter().filter(|(_, offset)| **offset > 0);
+        let partial = self.0.iter().filter(|(_, offset)| **offset > 0);
         (
             bitmap,
-            begun.map(|(index, offset)| (*index, *offset)).collect(),
+            partial.map(|(index, offset)| (*index, *offset)).collect(),
         )
     }
 
-    /// Whether nothing is lacking.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -80,11 +79,11 @@ impl Wanted {
     /// The bytes that have to be sent.
     #[must_use]
     pub fn bytes(&self, list: &FileList) -> u64 {
-        self.rests(list).sum()
+        self.remaining_lengths(list).sum()
     }
 
     pub(crate) fn disk_bytes(&self, list: &FileList) -> u64 {
-        self.rests(list).map(on_disk).sum()
+        self.remaining_lengths(list).map(size_on_disk).sum()
     }
 
     pub(crate) fn insert(&mut self, index: u32, offset: u64) {
@@ -95,19 +94,19 @@ impl Wanted {
         self.0.get(&index).copied()
     }
 
-    fn rests(&self, list: &FileList) -> impl Iterator<Item = u64> {
-        let rest =
+    fn remaining_lengths(&self, list: &FileList) -> impl Iterator<Item = u64> {
+        let remaining =
             |(index, offset): (&u32, &u64)| content(list, *index)?.bytes.checked_sub(*offset);
-        self.0.iter().filter_map(rest)
+        self.0.iter().filter_map(remaining)
     }
 }
 
 impl PinnedFiles {
-    /// Reads the `wanted` files into batches, until `send` returns false. A file that is missing or
-    /// has another length is left out. Digests are for the receiver to verify.
-    pub fn send(&self, wanted: &Wanted, mut send: impl FnMut(Batch) -> bool) {
+    /// Reads the `wanted` files into batches until `send` returns false. Skips files that are
+    /// missing or have the wrong length. The receiver verifies digests.
+    pub fn send(&self, missing_files: &MissingFiles, mut send: impl FnMut(Batch) -> bool) {
         let mut batch = Batch::default();
-        for (index, offset) in &wanted.0 {
+        for (index, offset) in &missing_files.0 {
             let (index, mut offset) = (*index, *offset);
             let Ok((mut file, bytes)) = self.open_at(index, offset) else {
                 continue;
@@ -145,7 +144,7 @@ impl PinnedFiles {
         let entry = self.list().get(index).ok_or(io::ErrorKind::NotFound)?;
         let content = entry.kind.content().ok_or(io::ErrorKind::NotFound)?;
         let path = self.path_of(entry, content);
-        if regular(&path)?.len() != content.bytes || offset > content.bytes {
+        if regular_file_metadata(&path)?.len() != content.bytes || offset > content.bytes {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let mut file = File::open(path)?;
@@ -156,31 +155,32 @@ impl PinnedFiles {
     }
 }
 
-impl Intake<'_> {
-    /// Writes what `batches` bring of the `wanted` entries of `list`. Files whose content is not as
-    /// listed are dropped: the next [`Claim::reserve`](crate::Claim::reserve) wants them again.
+impl ObjectWriter<'_> {
+    /// Stores the `wanted` entries of `list` from `batches`. Files that fail verification are
+    /// dropped, so the next [`Claim::reserve`](crate::Claim::reserve) reports them as missing
+    /// again.
     ///
     /// # Errors
     /// If a batch is malformed or can't be written. What arrived before is kept.
     pub fn receive(
         self,
         list: &FileList,
-        mut wanted: Wanted,
+        mut missing_files: MissingFiles,
         batches: impl IntoIterator<Item = Batch>,
         progress: &Progress,
     ) -> Result<(), InputError> {
-        let mut open = None;
+        let mut current = None;
         let received = batches.into_iter().try_for_each(|batch| {
             let mut data = batch.data.as_slice();
             for span in batch.spans {
                 let bytes = data.split_off(..span.bytes as usize);
                 let bytes = bytes.ok_or(InputError::Malformed("a span exceeds its batch"))?;
-                let is_wanted = wanted.0.contains_key(&span.index);
-                // Another transfer may have brought it meanwhile.
+                let is_wanted = missing_files.0.contains_key(&span.index);
+                // Skip unwanted files: another transfer may have delivered them meanwhile.
                 if let Some(content) = content(list, span.index).filter(|_| is_wanted)
-                    && self.write(&mut open, span, content, bytes, progress)?
+                    && self.write_span(&mut current, span, content, bytes, progress)?
                 {
-                    wanted.0.remove(&span.index);
+                    missing_files.0.remove(&span.index);
                 }
             }
             progress.advance(batch.data.len() as u64)
@@ -190,15 +190,15 @@ impl Intake<'_> {
     }
 
     /// Returns whether this transfer is done with the file.
-    fn write(
+    fn write_span(
         &self,
-        open: &mut Option<(u32, Partial)>,
+        current: &mut Option<(u32, PartialObject)>,
         span: Span,
-        content: Content,
+        content: ContentId,
         bytes: &[u8],
         progress: &Progress,
     ) -> Result<bool, InputError> {
-        let mut object = match open.take() {
+        let mut object = match current.take() {
             Some((index, object)) if index == span.index => object,
             Some(_) | None if span.offset == 0 => self.create(&content.digest)?,
             Some(_) | None => self.resume(&content.digest, progress)?,
@@ -211,13 +211,13 @@ impl Intake<'_> {
         }
         object.append(bytes)?;
         if object.written_bytes() < content.bytes {
-            *open = Some((span.index, object));
+            *current = Some((span.index, object));
             return Ok(false);
         }
         self.accept(object, content).map(|_| true)
     }
 }
 
-fn content(list: &FileList, index: u32) -> Option<Content> {
+fn content(list: &FileList, index: u32) -> Option<ContentId> {
     list.get(index)?.kind.content()
 }

@@ -1,7 +1,8 @@
-//! Lets processes take turns where `flock` does not reach other nodes, as on NFS with `nolock`.
+//! A file-based lease, for mutual exclusion where `flock` does not work across nodes (NFS with
+//! `nolock`).
 //!
-//! The holder creates a file and keeps touching it. One that is suspended loses its turn without
-//! noticing, so the integrity of objects must not depend on a lease.
+//! The holder creates a file and keeps touching it. A suspended holder loses the lease without
+//! noticing, so the integrity of objects must not depend on it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -16,8 +17,8 @@ use crate::{InputError, Progress};
 
 const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const POLL_PERIOD: Duration = Duration::from_millis(100);
-/// Polls without a renewal until a lease expires. Unlike times, they are immune to clock skew and
-/// to a file server that stalls everybody.
+/// A lease expires after this many polls without a renewal. Unlike a timeout, a count is immune to
+/// clock skew and to a stalled file server.
 const EXPIRY_POLLS: u32 = 200;
 
 /// Held until it is dropped.
@@ -32,7 +33,7 @@ pub struct Lease {
 impl Lease {
     /// Waits while another holder is alive. Its renewals count as `progress`.
     pub(crate) fn acquire(path: PathBuf, progress: &Progress) -> Result<Self, InputError> {
-        let failed = |source| FileError::new("create", &path, source);
+        let to_error = |source| FileError::new("create", &path, source);
         // Containers can share a host name without seeing each other's processes.
         let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
         let system = rustix::system::uname();
@@ -45,7 +46,7 @@ impl Lease {
         let mut file = loop {
             match File::create_new(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => polls += 1,
-                created => break created.map_err(failed)?,
+                created => break created.map_err(to_error)?,
             }
             // Opening the file also refreshes the attributes that NFS has cached.
             let holder = fs::read_to_string(&path).unwrap_or_default();
@@ -60,7 +61,7 @@ impl Lease {
             thread::sleep(POLL_PERIOD);
         };
         let holder = format!("{host}{}", std::process::id());
-        // On a full disk the file stays empty, and the holder goes on to make room.
+        // On a full disk the file stays empty; continue, so that the holder can free space.
         let _ = file.write_all(holder.as_bytes());
         let (sender, dropped) = mpsc::channel();
         let renew = move || {
@@ -68,7 +69,7 @@ impl Lease {
                 let _ = file.set_modified(SystemTime::now());
             }
         };
-        thread::Builder::new().spawn(renew).map_err(failed)?;
+        thread::Builder::new().spawn(renew).map_err(to_error)?;
         Ok(Self {
             path,
             holder,
@@ -96,7 +97,7 @@ pub(crate) fn remove_if_present(path: &Path) -> Result<(), FileError> {
 mod tests {
     use super::*;
 
-    fn take_over(edit: impl Fn(&str) -> String) {
+    fn assert_takeover(edit: impl Fn(&str) -> String) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("lease");
         let acquire = || Lease::acquire(path.clone(), &Progress::default()).unwrap();
@@ -110,12 +111,12 @@ mod tests {
 
     #[test]
     fn lease_of_a_process_that_has_exited_is_taken_over() {
-        take_over(|holder| format!("{holder}0000000"));
+        assert_takeover(|holder| format!("{holder}0000000"));
     }
 
     #[test]
     #[ignore = "waits for the lease to expire"]
     fn long_lease_of_a_lost_node_is_taken_over() {
-        take_over(|holder| format!("other-{holder}"));
+        assert_takeover(|holder| format!("other-{holder}"));
     }
 }

@@ -1,17 +1,16 @@
 //! The input store: networks, starting weights and data, addressed by their content.
 //!
 //! An input is a [`FileList`]: the name, length and digest of every file that a job reads. The
-//! digest of the list names the input. Its files are either in a [`Store`] or stay where they
-//! are, and [`PinnedFiles`] finds and verifies them. They travel between stores as [`Batch`]es.
+//! digest of the list is the input's id. The files are either in a [`Store`] or read in place, and
+//! [`PinnedFiles`] locates and verifies them. They are sent between stores as [`Batch`]es.
 //!
-//! **Invariant:** an object in a store is complete and on disk before it has its name, and it
-//! belongs to a [`Claim`] before that.
+//! **Invariant:** an object appears under its final name only after it is complete, synced and
+//! recorded in a [`Claim`].
 //!
 //! **Absent:** sockets, runtimes, data formats.
 
 mod batches;
 mod error;
-mod intake;
 mod lease;
 mod list;
 mod pinned;
@@ -20,19 +19,20 @@ mod stamps;
 mod store;
 #[cfg(test)]
 mod tests;
+mod writer;
 
-pub use batches::{BATCH_BYTES, Batch, Span, Wanted};
+pub use batches::{BATCH_BYTES, Batch, MissingFiles, Span};
 pub use convoy_common::inputs::Digest;
 pub use error::InputError;
-pub use intake::{Intake, Partial};
 pub use lease::Lease;
 pub use list::{
-    Content, Entry, EntryKind, FileList, MAX_FILES, MAX_LIST_BYTES, Origin, Root, entry_name,
+    ContentId, Entry, EntryKind, FileList, ListOrigin, MAX_FILES, MAX_LIST_BYTES, Root, entry_name,
 };
-pub use pinned::{Difference, PinnedFiles};
+pub use pinned::{FileMismatches, PinnedFiles};
 pub use progress::{Progress, StagingStatus};
-pub use stamps::{Stamp, Stamps, in_parallel};
+pub use stamps::{Stamp, Stamps, parallel_map};
 pub use store::{Claim, Store};
+pub use writer::{ObjectWriter, PartialObject};
 
 /// The digest of `bytes`.
 #[must_use]

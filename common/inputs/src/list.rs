@@ -1,6 +1,6 @@
 //! The list of an input's files, kept in memory as the bytes that are stored and sent.
 //!
-//! Format, little-endian; a name is a `u16` length and so many bytes:
+//! The format is little-endian, and names are prefixed with a `u16` length:
 //!
 //! | part | fields |
 //! |---|---|
@@ -8,7 +8,8 @@
 //! | each root | `u8` 1 if relative, its name |
 //! | each entry, sorted by name | name, `u8` kind; with content also a `u64` length and the digest |
 //!
-//! **Invariant:** no file is ever created under a name of a list, so a name can't lead anywhere.
+//! **Invariant:** no file is ever created under a name from a list, so names can't cause path
+//! traversal.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -17,29 +18,29 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::{Digest, InputError, digest_of};
 
-/// Entries of one list: a request for any choice of them fits into one message.
+/// Small enough that a request for any subset of a list fits in one message.
 pub const MAX_FILES: usize = 16_000_000;
 /// Every worker holds the list of its data in memory.
 pub const MAX_LIST_BYTES: u64 = 2_000_000_000;
-/// No file system has longer files, and sums over a list can't overflow.
+/// Larger than any real file, yet small enough that sums over a list can't overflow.
 const MAX_FILE_BYTES: u64 = 1 << 40;
 
 const MAGIC: &[u8] = b"convoy file list 1\n";
 
-/// The files of an input, under the names that they had where it was pinned.
+/// The files of an input, named by their paths on the machine that pinned (listed and hashed) them.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FileList {
     id: Digest,
-    origin: Origin,
+    origin: ListOrigin,
     bytes: Vec<u8>,
-    /// Where each entry begins.
+    /// The offset of each entry in `bytes`.
     offsets: Vec<u32>,
 }
 
-/// The paths of a spec, as they were meant where an input was pinned.
+/// A spec's paths, as resolved on the machine that pinned the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
-    /// Where relative paths started; empty if there are none.
+pub struct ListOrigin {
+    /// The folder against which relative paths were resolved; empty if there were none.
     pub base: PathBuf,
     /// In the order of the spec.
     pub roots: Vec<Root>,
@@ -48,47 +49,43 @@ pub struct Origin {
 /// One path of a spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Root {
-    /// Absolute, or an address.
+    /// An absolute path or a URL.
     pub path: PathBuf,
-    /// Whether it was written as relative, and so means another place on each node.
+    /// Whether the spec gave a relative path, which resolves differently on each node.
     pub is_relative: bool,
 }
 
-/// One name in a list.
+/// A file or folder in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// See [`entry_name`].
     pub name: &'a Path,
-    /// What has that name.
     pub kind: EntryKind,
 }
 
-/// What a name stands for. Folders that hold entries need none of their own.
+/// Folders that contain entries are implicit and need no entry of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A folder.
     Folder,
-    /// A file that is never read, but whose presence tells how the data are laid out.
+    /// A file that is never read, but whose presence indicates the dataset's layout.
     Unread,
-    /// A file that nodes read where it is, as long as it has this content.
-    InPlace(Content),
+    /// A file that nodes read from its own path, as long as it has this content.
+    InPlace(ContentId),
     /// A file that nodes read from their stores.
-    Stored(Content),
+    Stored(ContentId),
 }
 
-/// What a file holds.
+/// Identifies a file's content by digest and length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Content {
-    /// Of all its bytes.
+pub struct ContentId {
     pub digest: Digest,
-    /// Its length.
     pub bytes: u64,
 }
 
 impl EntryKind {
-    /// Of a file that is read.
+    /// `None` for folders and unread files.
     #[must_use]
-    pub fn content(self) -> Option<Content> {
+    pub fn content(self) -> Option<ContentId> {
         match self {
             Self::InPlace(content) | Self::Stored(content) => Some(content),
             Self::Folder | Self::Unread => None,
@@ -96,16 +93,16 @@ impl EntryKind {
     }
 }
 
-/// The name of `path` in a list: without `.` and repeated slashes. `..` stays, because links
-/// decide what it means.
+/// Normalizes `path` for a list by dropping `.` and repeated slashes. `..` is kept, because its
+/// meaning depends on symlinks.
 #[must_use]
 pub fn entry_name(path: &Path) -> Vec<u8> {
     let parts = path.components().filter(|part| *part != Component::CurDir);
     parts.collect::<PathBuf>().into_os_string().into_vec()
 }
 
-impl Origin {
-    /// Names the same paths whatever they hold, and on every node.
+impl ListOrigin {
+    /// A hash of the root paths, independent of their content and of the node.
     #[must_use]
     pub fn key(&self) -> Digest {
         let paths = self
@@ -115,24 +112,24 @@ impl Origin {
         digest_of(&paths.collect::<Vec<_>>().join(&0))
     }
 
-    /// Where the file of this name lies on a node whose relative paths start from `base`.
+    /// The path of entry `name` on a node that resolves relative paths against `base`.
     #[must_use]
     pub fn location(&self, name: &Path, base: &Path) -> PathBuf {
-        let shared = |root: &&Root| {
+        let common_prefix = |root: &&Root| {
             root.path
                 .iter()
                 .zip(name)
                 .take_while(|(a, b)| a == b)
                 .count()
         };
-        let nearest = self.roots.iter().max_by_key(shared);
+        let nearest = self.roots.iter().max_by_key(common_prefix);
         if base == self.base || !nearest.is_some_and(|root| root.is_relative) {
             return name.to_path_buf();
         }
-        // A path that began with `..` lies beside the base, not below it.
+        // Also try the base's ancestors, for paths that started with `..`.
         let mut levels = self.base.ancestors().zip(base.ancestors());
-        let moved = levels.find_map(|(from, to)| Some(to.join(name.strip_prefix(from).ok()?)));
-        moved.unwrap_or_else(|| name.to_path_buf())
+        let rebased = levels.find_map(|(from, to)| Some(to.join(name.strip_prefix(from).ok()?)));
+        rebased.unwrap_or_else(|| name.to_path_buf())
     }
 }
 
@@ -140,9 +137,9 @@ impl FileList {
     /// A list of `entries`, which are keyed by [`entry_name`].
     ///
     /// # Errors
-    /// If they are too many, or a name is longer than any path.
+    /// If there are too many entries, or a name is too long.
     pub fn new(
-        origin: &Origin,
+        origin: &ListOrigin,
         entries: &BTreeMap<Vec<u8>, EntryKind>,
     ) -> Result<Self, InputError> {
         let mut bytes = MAGIC.to_vec();
@@ -169,19 +166,19 @@ impl FileList {
         Self::parse(bytes)
     }
 
-    /// A list of one stored file, as networks and weights have it.
+    /// A list of one stored file, as used for networks and weights.
     ///
     /// # Errors
     /// As [`FileList::new`].
-    pub fn single(name: &Path, content: Content) -> Result<Self, InputError> {
+    pub fn single(name: &Path, content: ContentId) -> Result<Self, InputError> {
         let entries = BTreeMap::from([(entry_name(name), EntryKind::Stored(content))]);
-        Self::new(&Origin::default(), &entries)
+        Self::new(&ListOrigin::default(), &entries)
     }
 
-    /// Checks all of `bytes`.
+    /// Validates and indexes a serialized list.
     ///
     /// # Errors
-    /// If they are no list, or one past the limits.
+    /// If the list is malformed or exceeds the limits.
     pub fn parse(bytes: Vec<u8>) -> Result<Self, InputError> {
         if bytes.len() as u64 > MAX_LIST_BYTES {
             return Err(InputError::TooManyFiles);
@@ -208,28 +205,26 @@ impl FileList {
         })
     }
 
-    /// The digest of its bytes, which names the input.
+    /// The digest of the serialized list, which identifies the input.
     #[must_use]
     pub fn id(&self) -> Digest {
         self.id
     }
 
-    /// Where it was made.
     #[must_use]
-    pub fn origin(&self) -> &Origin {
+    pub fn origin(&self) -> &ListOrigin {
         &self.origin
     }
 
-    /// As it is stored and sent.
+    /// The serialized list.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The entry with this index.
     #[must_use]
     pub fn get(&self, index: u32) -> Option<Entry<'_>> {
-        self.at(*self.offsets.get(index as usize)?)
+        self.entry_at(*self.offsets.get(index as usize)?)
     }
 
     /// All entries with their indexes.
@@ -237,9 +232,9 @@ impl FileList {
         (0..).map_while(|index| Some((index, self.get(index)?)))
     }
 
-    /// The indexes of the files that belong into a store.
+    /// The indexes of the [`EntryKind::Stored`] entries.
     #[must_use]
-    pub fn stored(&self) -> Vec<u32> {
+    pub fn stored_indexes(&self) -> Vec<u32> {
         let is_stored = |(_, entry): &(u32, Entry<'_>)| matches!(entry.kind, EntryKind::Stored(_));
         self.entries()
             .filter(is_stored)
@@ -247,14 +242,14 @@ impl FileList {
             .collect()
     }
 
-    /// Whether any file is read where it lies.
+    /// Whether any entry is [`EntryKind::InPlace`].
     #[must_use]
     pub fn has_files_in_place(&self) -> bool {
         self.entries()
             .any(|(_, entry)| matches!(entry.kind, EntryKind::InPlace(_)))
     }
 
-    /// How many files are read, and their bytes.
+    /// The number and total size of the files that are read.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {
         let contents = self.entries().filter_map(|(_, entry)| entry.kind.content());
@@ -263,16 +258,16 @@ impl FileList {
         })
     }
 
-    /// What `path` is, if the list knows it.
+    /// Looks up `path`, including implicit folders.
     #[must_use]
     pub fn find(&self, path: &Path) -> Option<EntryKind> {
         let name = entry_name(path);
-        match self.first_from(&name) {
+        match self.lower_bound(&name) {
             Some(entry) if entry.name.as_os_str().as_bytes() == name => Some(entry.kind),
             Some(_) | None => {
                 let prefix = folder_prefix(path);
-                let below = self.first_from(&prefix)?.name.as_os_str().as_bytes();
-                below.starts_with(&prefix).then_some(EntryKind::Folder)
+                let next_name = self.lower_bound(&prefix)?.name.as_os_str().as_bytes();
+                next_name.starts_with(&prefix).then_some(EntryKind::Folder)
             }
         }
     }
@@ -282,7 +277,7 @@ impl FileList {
     pub fn children(&self, folder: &Path) -> BTreeMap<PathBuf, bool> {
         let prefix = folder_prefix(folder);
         let (mut from, mut children) = (prefix.clone(), BTreeMap::new());
-        while let Some(entry) = self.first_from(&from) {
+        while let Some(entry) = self.lower_bound(&from) {
             let Some(rest) = entry.name.as_os_str().as_bytes().strip_prefix(&*prefix) else {
                 break;
             };
@@ -292,18 +287,18 @@ impl FileList {
                 let is_folder = is_deeper || entry.kind == EntryKind::Folder;
                 children.insert(OsStr::from_bytes(child).into(), is_folder);
             }
-            // Past this name, or past everything below it: '0' follows on '/'.
+            // Skip this name, or its whole subtree: '0' is the byte after '/'.
             from = [&*prefix, child, if is_deeper { b"0" } else { b"\0" }].concat();
         }
         children
     }
 
-    fn first_from(&self, name: &[u8]) -> Option<Entry<'_>> {
+    fn lower_bound(&self, name: &[u8]) -> Option<Entry<'_>> {
         let is_before = |offset: &u32| Cursor(&self.bytes[*offset as usize..]).name() < Some(name);
-        self.at(*self.offsets.get(self.offsets.partition_point(is_before))?)
+        self.entry_at(*self.offsets.get(self.offsets.partition_point(is_before))?)
     }
 
-    fn at(&self, offset: u32) -> Option<Entry<'_>> {
+    fn entry_at(&self, offset: u32) -> Option<Entry<'_>> {
         Cursor(&self.bytes[offset as usize..]).entry()
     }
 }
@@ -343,7 +338,7 @@ impl<'a> Cursor<'a> {
         self.name().map(|name| Path::new(OsStr::from_bytes(name)))
     }
 
-    fn origin(&mut self) -> Option<Origin> {
+    fn origin(&mut self) -> Option<ListOrigin> {
         let (base, [count]) = (self.path()?.into(), self.take()?);
         let root = |_| {
             let is_relative = self.take()? == [1];
@@ -351,7 +346,7 @@ impl<'a> Cursor<'a> {
             Some(Root { path, is_relative })
         };
         let roots = (0..count).map(root).collect::<Option<_>>()?;
-        Some(Origin { base, roots })
+        Some(ListOrigin { base, roots })
     }
 
     fn entry(&mut self) -> Option<Entry<'a>> {
@@ -366,8 +361,8 @@ impl<'a> Cursor<'a> {
         Some(Entry { name, kind })
     }
 
-    fn content(&mut self) -> Option<Content> {
+    fn content(&mut self) -> Option<ContentId> {
         let (bytes, digest) = (u64::from_le_bytes(self.take()?), Digest(self.take()?));
-        (bytes <= MAX_FILE_BYTES).then_some(Content { digest, bytes })
+        (bytes <= MAX_FILE_BYTES).then_some(ContentId { digest, bytes })
     }
 }

@@ -1,4 +1,5 @@
-//! The files of a list as one machine finds them: in its store, or where they lie.
+//! Locates and verifies the files of a job's pinned file list on this machine, either in the input
+//! store or at their original paths.
 
 use std::borrow::Cow;
 use std::env;
@@ -10,11 +11,13 @@ use std::path::{Path, PathBuf};
 
 use convoy_files::FileError;
 
-use crate::{Content, Entry, EntryKind, FileList, InputError, Progress, Stamps, Store, digest_of};
+use crate::{
+    ContentId, Entry, EntryKind, FileList, InputError, Progress, Stamps, Store, digest_of,
+};
 
-/// Files that a message names.
-const MAX_NAMED: usize = 3;
-/// The list, the store, and where relative paths start.
+/// The number of files listed in an error message.
+const MAX_EXAMPLES: usize = 3;
+/// Environment variables for the list's id, the store's folder and the base folder.
 const VARIABLES: [&str; 3] = ["CONVOY_DATA_LIST", "CONVOY_DATA_STORE", "CONVOY_DATA_BASE"];
 
 /// Finds and verifies the files of an input.
@@ -22,60 +25,60 @@ const VARIABLES: [&str; 3] = ["CONVOY_DATA_LIST", "CONVOY_DATA_STORE", "CONVOY_D
 pub struct PinnedFiles {
     list: FileList,
     store: Store,
-    /// Where relative paths start on this machine.
+    /// The folder against which relative paths are resolved on this machine.
     base: PathBuf,
-    outside: Outside,
+    fallback: Fallback,
 }
 
-/// Where stored entries lie that are not in the store.
+/// Where to find `Stored` entries that are missing from the store.
 #[derive(Debug, PartialEq, Eq)]
-enum Outside {
-    Nowhere,
-    /// Under their names, as where the list was made.
-    ByName,
+enum Fallback {
+    None,
+    /// At their listed paths; for the machine that created the list.
+    OriginalPath,
     /// The only entry is this file.
-    At(PathBuf),
+    SingleFile(PathBuf),
 }
 
-/// Files that are not as a list has them. Displayed as a count and the first few names.
+/// Files that don't match their list. Displayed as the first few names and a count of the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Difference {
+pub struct FileMismatches {
     count: usize,
-    named: Vec<String>,
+    examples: Vec<String>,
 }
 
 impl PinnedFiles {
-    /// On a node whose relative paths start from `base`.
+    /// For a node that resolves relative paths against `base`.
     #[must_use]
     pub fn new(list: FileList, store: Store, base: PathBuf) -> Self {
         Self {
             list,
             store,
             base,
-            outside: Outside::Nowhere,
+            fallback: Fallback::None,
         }
     }
 
-    /// On the machine that made the list, to upload its files from where they lie.
+    /// For the machine that created the list, which uploads the files from their original paths.
     #[must_use]
     pub fn at_origin(list: FileList, store: Store) -> Self {
         let base = list.origin().base.clone();
         Self {
-            outside: Outside::ByName,
+            fallback: Fallback::OriginalPath,
             ..Self::new(list, store, base)
         }
     }
 
-    /// As [`PinnedFiles::at_origin`], for a [`FileList::single`] whose file lies at `path`.
+    /// Like [`PinnedFiles::at_origin`], for a [`FileList::single`] whose file is at `path`.
     #[must_use]
     pub fn from_file(list: FileList, path: &Path) -> Self {
         Self {
-            outside: Outside::At(path.to_path_buf()),
+            fallback: Fallback::SingleFile(path.to_path_buf()),
             ..Self::new(list, Store::for_user(), PathBuf::new())
         }
     }
 
-    /// Those that an agent named by [`PinnedFiles::environment`], if it did.
+    /// Loads the files that the agent passed through [`PinnedFiles::environment`], if any.
     ///
     /// # Errors
     /// If their list is not in the store, or can't be read.
@@ -86,12 +89,13 @@ impl PinnedFiles {
         let id = id.to_str().and_then(|id| id.parse().ok());
         let id = id.ok_or(InputError::Malformed("CONVOY_DATA_LIST is no digest"))?;
         let store = Store::new(store.into(), None);
-        let gone = || FileError::new("read", &store.object(&id), io::ErrorKind::NotFound);
-        let list = store.list(&id)?.ok_or_else(gone)?;
+        let not_found = || FileError::new("read", &store.object_path(&id), io::ErrorKind::NotFound);
+        let list = store.list(&id)?.ok_or_else(not_found)?;
         Ok(Some(Self::new(list, store, base.into())))
     }
 
-    /// Variables for a worker; not flags, which a worker of an older build would refuse.
+    /// Environment variables that pass these files to a worker. Older workers would reject unknown
+    /// flags.
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         let values = [
@@ -102,13 +106,12 @@ impl PinnedFiles {
         VARIABLES.into_iter().zip(values).collect()
     }
 
-    /// What it finds.
     #[must_use]
     pub fn list(&self) -> &FileList {
         &self.list
     }
 
-    /// Where a file is to be opened. Its content was verified when the input was staged.
+    /// The path at which to open a file. Its content was verified when the input was staged.
     ///
     /// # Errors
     /// If the list has no such file.
@@ -117,22 +120,22 @@ impl PinnedFiles {
         Ok(self.path_of(entry, content))
     }
 
-    /// Where a reader may keep what it decompresses from the file `name`: in the store for an
-    /// object, else at what `beside` means here.
+    /// Where to cache the decompressed form of file `name`: in the store if the file is stored
+    /// there, otherwise at `sibling_path`, translated to this node.
     #[must_use]
-    pub fn unpacked(&self, name: &Path, beside: &Path) -> PathBuf {
+    pub fn unpacked_path(&self, name: &Path, sibling_path: &Path) -> PathBuf {
         match self.file(name) {
             Ok((_, content)) if self.store.has(&content.digest) => {
-                self.store.unpacked(&content.digest)
+                self.store.unpacked_path(&content.digest)
             }
-            Ok(_) | Err(_) => self.list.origin().location(beside, &self.base),
+            Ok(_) | Err(_) => self.list.origin().location(sibling_path, &self.base),
         }
     }
 
-    /// All of a file, verified; of one with more than `max_bytes`, only so many, unverified.
+    /// Reads and verifies a file. A file larger than `max_bytes` is truncated and not verified.
     ///
     /// # Errors
-    /// If the list has no such file, or it is no longer as it was pinned.
+    /// If the file is not in the list, or has changed since it was pinned.
     pub fn read(&self, name: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
         let (entry, content) = self.file(name)?;
         let path = self.path_of(entry, content);
@@ -143,7 +146,7 @@ impl PinnedFiles {
         if content.bytes > max_bytes || digest_of(&bytes) == content.digest {
             return Ok(bytes);
         }
-        if path == self.store.object(&content.digest) {
+        if path == self.store.object_path(&content.digest) {
             self.store.discard(&content.digest);
             return Err(io::Error::other("its copy in the input store was damaged"));
         }
@@ -152,12 +155,16 @@ impl PinnedFiles {
         ))
     }
 
-    /// The indexes of the entries that must come from the store here: stored ones, and those
-    /// that are missing or changed in place.
+    /// The indexes of the entries that this node must read from its store: `Stored` entries, and
+    /// `InPlace` entries that are missing, changed or already stored.
     ///
     /// # Errors
     /// If the work was cancelled.
-    pub fn needed(&self, stamps: &Stamps, progress: &Progress) -> Result<Vec<u32>, InputError> {
+    pub fn needed_from_store(
+        &self,
+        stamps: &Stamps,
+        progress: &Progress,
+    ) -> Result<Vec<u32>, InputError> {
         let (mut needed, mut in_place) = (Vec::new(), Vec::new());
         for (index, entry) in self.list.entries() {
             progress.advance(0)?;
@@ -169,70 +176,75 @@ impl PinnedFiles {
                 EntryKind::Folder | EntryKind::Unread => {}
             }
         }
-        let path = |at: usize| Cow::Owned(self.list.origin().location(in_place[at].1, &self.base));
-        let found = stamps.contents(in_place.len(), path, "checking the data", progress)?;
-        for ((index, _, pinned), found) in in_place.iter().zip(found) {
-            needed.extend((found.ok() != Some(*pinned)).then_some(*index));
+        let path = |position: usize| {
+            Cow::Owned(
+                self.list
+                    .origin()
+                    .location(in_place[position].1, &self.base),
+            )
+        };
+        let actual = stamps.hash_files(in_place.len(), path, "checking the data", progress)?;
+        for ((index, _, pinned), actual) in in_place.iter().zip(actual) {
+            needed.extend((actual.ok() != Some(*pinned)).then_some(*index));
         }
         Ok(needed)
     }
 
-    /// Says of the entries with these indexes what is wrong with them here.
-    pub fn difference(&self, indexes: impl IntoIterator<Item = u32>) -> Difference {
-        let mut difference = Difference::default();
+    /// Describes why each of these entries is unusable on this machine.
+    pub fn mismatches(&self, indexes: impl IntoIterator<Item = u32>) -> FileMismatches {
+        let mut mismatches = FileMismatches::default();
         for entry in indexes.into_iter().filter_map(|index| self.list.get(index)) {
-            match self.outside_path(entry) {
-                Some(path) if path.exists() => difference.add(&path, "has changed"),
-                Some(path) => difference.add(&path, "is missing"),
-                None => difference.add(entry.name, "is not in the store"),
+            match self.external_path(entry) {
+                Some(path) if path.exists() => mismatches.add(&path, "has changed"),
+                Some(path) => mismatches.add(&path, "is missing"),
+                None => mismatches.add(entry.name, "is not in the store"),
             }
         }
-        difference
+        mismatches
     }
 
-    pub(crate) fn path_of(&self, entry: Entry<'_>, content: Content) -> PathBuf {
-        let object = self.store.object(&content.digest);
-        let outside = self.outside_path(entry);
-        outside.filter(|_| !object.exists()).unwrap_or(object)
+    pub(crate) fn path_of(&self, entry: Entry<'_>, content: ContentId) -> PathBuf {
+        let object = self.store.object_path(&content.digest);
+        let fallback = self.external_path(entry);
+        fallback.filter(|_| !object.exists()).unwrap_or(object)
     }
 
-    fn outside_path(&self, entry: Entry<'_>) -> Option<PathBuf> {
-        match &self.outside {
-            Outside::At(path) => Some(path.clone()),
-            Outside::Nowhere if !matches!(entry.kind, EntryKind::InPlace(_)) => None,
-            Outside::Nowhere | Outside::ByName => {
+    fn external_path(&self, entry: Entry<'_>) -> Option<PathBuf> {
+        match &self.fallback {
+            Fallback::SingleFile(path) => Some(path.clone()),
+            Fallback::None if !matches!(entry.kind, EntryKind::InPlace(_)) => None,
+            Fallback::None | Fallback::OriginalPath => {
                 Some(self.list.origin().location(entry.name, &self.base))
             }
         }
     }
 
-    fn file<'a>(&self, name: &'a Path) -> io::Result<(Entry<'a>, Content)> {
+    fn file<'a>(&self, name: &'a Path) -> io::Result<(Entry<'a>, ContentId)> {
         let kind = self.list.find(name).ok_or(io::ErrorKind::NotFound)?;
         let content = kind.content().ok_or(io::ErrorKind::NotFound)?;
         Ok((Entry { name, kind }, content))
     }
 }
 
-impl Difference {
-    /// Counts a file; `how` is a predicate such as "has changed".
-    pub fn add(&mut self, path: &Path, how: &str) {
+impl FileMismatches {
+    /// Records a file; `problem` is a phrase such as "has changed".
+    pub fn add(&mut self, path: &Path, problem: &str) {
         self.count += 1;
-        if self.named.len() < MAX_NAMED {
-            self.named.push(format!("{path:?} {how}"));
+        if self.examples.len() < MAX_EXAMPLES {
+            self.examples.push(format!("{path:?} {problem}"));
         }
     }
 
-    /// Whether no file differs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for FileMismatches {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.named.join(", "))?;
-        match self.count - self.named.len() {
+        f.write_str(&self.examples.join(", "))?;
+        match self.count - self.examples.len() {
             0 => Ok(()),
             more => write!(f, ", and {more} more"),
         }

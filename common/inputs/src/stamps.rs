@@ -1,8 +1,8 @@
-//! Digests of files that were read before, so that an unchanged file is not read again.
+//! Caches file digests by file metadata (a *stamp*), so that unchanged files are not hashed again.
 //!
-//! A file counts as unchanged while its name, inode, length, modification time and change time
-//! are the same. No program can set the last one. Nodes that share a file system see the same
-//! stamps, and can use each other's.
+//! A file counts as unchanged while its name, inode, length, mtime and ctime are the same; programs
+//! can't set the ctime. Nodes that share a file system see the same stamps and can share their
+//! caches.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -18,19 +18,18 @@ use std::time::{Duration, SystemTime};
 
 use convoy_files::{FileError, ensure_folder};
 
-use crate::{Content, Digest, InputError, Progress, digest_of};
+use crate::{ContentId, Digest, InputError, Progress, digest_of};
 
-/// Files that are read at the same time: a file server takes milliseconds for each.
+/// Files read concurrently, to hide a file server's latency of milliseconds per file.
 const THREADS: usize = 32;
-/// Read at a time.
 const BUFFER_BYTES: u64 = 256 << 10;
 /// A stamp, a length, a digest and their CRC-32C.
 const RECORD_BYTES: usize = 16 + 8 + 32 + 4;
-/// Records are appended in groups, so that interrupted work loses at most so many.
-const UNWRITTEN_RECORDS: usize = 64;
-/// A file changed this recently may change again without getting another time.
+/// Records are appended in groups; an interruption loses at most this many.
+const MAX_BUFFERED_RECORDS: usize = 64;
+/// Timestamp granularity: a file changed this recently may change again with the same ctime.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
-/// The same on file systems that keep whole seconds.
+/// The granularity on file systems that store whole seconds.
 const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
 
 /// Identifies one version of one file.
@@ -38,14 +37,13 @@ const COARSE_CLOCK_TICK: Duration = Duration::from_secs(2);
 pub struct Stamp(pub [u8; 16]);
 
 impl Stamp {
-    /// Of whatever these parts describe.
+    /// Hashes arbitrary parts that identify a version.
     #[must_use]
     pub fn new(parts: &[&[u8]]) -> Self {
         let digest = digest_of(&parts.join(&0));
         Self(std::array::from_fn(|index| digest.0[index]))
     }
 
-    /// Of the file or folder at `path`.
     #[must_use]
     pub fn from_metadata(path: &Path, file: &Metadata) -> Self {
         let times = [
@@ -64,14 +62,14 @@ impl Stamp {
     }
 }
 
-/// The known digests of one data set. Only a cache: where it can't be read or written, files are
-/// read again.
+/// The digest cache of one dataset. I/O errors on the cache are ignored; files are then hashed
+/// again.
 #[derive(Debug, Default)]
 pub struct Stamps {
-    /// None for a cache that is not kept.
+    /// `None` if the cache is not persisted.
     path: Option<PathBuf>,
-    known: HashMap<Stamp, Content>,
-    /// All records of this use, and those of them that are new and not written yet.
+    cached: HashMap<Stamp, ContentId>,
+    /// Encoded records: (all that were used since opening, new ones not yet written).
     used: Mutex<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -80,121 +78,122 @@ impl Stamps {
         let mut stamps = Self::default();
         let bytes = fs::read(&path).unwrap_or_default();
         stamps.extend(&bytes);
-        if stamps.known.len() * RECORD_BYTES < bytes.len() {
-            // Records that follow on a torn one would be lost.
+        if stamps.cached.len() * RECORD_BYTES < bytes.len() {
+            // Rewrite the file, because records appended after a torn one would be lost.
             let records = stamps
-                .known
+                .cached
                 .iter()
-                .flat_map(|(stamp, content)| record(*stamp, *content));
+                .flat_map(|(stamp, content)| encode_record(*stamp, *content));
             rewrite(&path, &records.collect::<Vec<u8>>());
         }
         stamps.path = Some(path);
         stamps
     }
 
-    /// Whether no digest is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.known.is_empty()
+        self.cached.is_empty()
     }
 
-    /// Adds the records that another store keeps; damaged ones are skipped.
+    /// Adds encoded records, such as another store's. Corrupt ones are skipped.
     pub fn extend(&mut self, records: &[u8]) {
         let (records, _) = records.as_chunks::<RECORD_BYTES>();
-        self.known.extend(records.iter().filter_map(parse));
+        self.cached.extend(records.iter().filter_map(parse_record));
     }
 
-    /// What had this stamp.
+    /// Looks up a stamp and marks it as used.
     #[must_use]
-    pub fn get(&self, stamp: Stamp) -> Option<Content> {
-        let content = *self.known.get(&stamp)?;
-        self.used().0.extend(record(stamp, content));
+    pub fn get(&self, stamp: Stamp) -> Option<ContentId> {
+        let content = *self.cached.get(&stamp)?;
+        self.used().0.extend(encode_record(stamp, content));
         Some(content)
     }
 
-    /// Remembers what has this stamp.
-    pub fn insert(&self, stamp: Stamp, content: Content) {
+    pub fn insert(&self, stamp: Stamp, content: ContentId) {
         let (used, unwritten) = &mut *self.used();
-        let record = record(stamp, content);
+        let record = encode_record(stamp, content);
         used.extend(&record);
         unwritten.extend(record);
-        if unwritten.len() >= UNWRITTEN_RECORDS * RECORD_BYTES || content.bytes > 64 << 20 {
+        if unwritten.len() >= MAX_BUFFERED_RECORDS * RECORD_BYTES || content.bytes > 64 << 20 {
             self.append(&std::mem::take(unwritten));
         }
     }
 
-    /// The content of `count` files, or why one can't be read. Only files without a known stamp
-    /// are read, as the stage `what` of `progress`.
+    /// Returns the digest and length, or the read error, of each of `count` files. Only cache
+    /// misses are read, in a `progress` stage named `description`.
     ///
     /// # Errors
     /// If the work was cancelled.
-    pub fn contents<'a>(
+    pub fn hash_files<'a>(
         &self,
         count: usize,
         path: impl Fn(usize) -> std::borrow::Cow<'a, Path> + Sync,
-        what: &str,
+        description: &str,
         progress: &Progress,
-    ) -> Result<Vec<io::Result<Content>>, InputError> {
-        progress.begin(what, 0);
-        let looked = in_parallel(THREADS, count, |index| {
+    ) -> Result<Vec<io::Result<ContentId>>, InputError> {
+        progress.start_stage(description, 0);
+        // Per file: `Ok(Ok(content))` for a hit, `Ok(Err(length))` for a miss, or an I/O error.
+        let lookups = parallel_map(THREADS, count, |index| {
             progress.advance(0)?;
             let path = path(index);
-            let file = regular(&path);
-            let known = |file: Metadata| {
+            let file = regular_file_metadata(&path);
+            let cached = |file: Metadata| {
                 let content = self.get(Stamp::from_metadata(&path, &file));
                 content.ok_or(file.len())
             };
-            Ok::<_, InputError>(file.map(known))
+            Ok::<_, InputError>(file.map(cached))
         })?;
-        let unknown = |file: &io::Result<Result<Content, u64>>| file.as_ref().ok()?.err();
-        progress.begin(what, looked.iter().filter_map(unknown).sum());
-        let unread: Vec<usize> = (0..count)
-            .filter(|at| unknown(&looked[*at]).is_some())
+        let uncached_bytes = |file: &io::Result<Result<ContentId, u64>>| file.as_ref().ok()?.err();
+        progress.start_stage(description, lookups.iter().filter_map(uncached_bytes).sum());
+        let misses: Vec<usize> = (0..count)
+            .filter(|position| uncached_bytes(&lookups[*position]).is_some())
             .collect();
-        let read = in_parallel(THREADS, unread.len(), |at| {
-            let content = self.read(&path(unread[at]), progress);
+        let read = parallel_map(THREADS, misses.len(), |position| {
+            let content = self.hash_uncached(&path(misses[position]), progress);
             progress.advance(0).map(|()| content)
         })?;
         let mut read = read.into_iter();
-        let contents = looked.into_iter().filter_map(|file| match file {
+        let hashes = lookups.into_iter().filter_map(|file| match file {
             Ok(Ok(content)) => Some(Ok(content)),
             Ok(Err(_)) => read.next(),
             Err(error) => Some(Err(error)),
         });
-        Ok(contents.collect())
+        Ok(hashes.collect())
     }
 
-    /// The content of one file.
+    /// Returns the digest and length of one file.
     ///
     /// # Errors
     /// If it can't be read.
-    pub fn content(
+    pub fn hash_file(
         &self,
         path: &Path,
-        what: &str,
+        description: &str,
         progress: &Progress,
-    ) -> Result<Content, InputError> {
-        let content = self.contents(1, |_| path.into(), what, progress)?.remove(0);
+    ) -> Result<ContentId, InputError> {
+        let content = self
+            .hash_files(1, |_| path.into(), description, progress)?
+            .remove(0);
         Ok(content.map_err(|source| FileError::new("read", path, source))?)
     }
 
-    /// Keeps the stamps that were used, and forgets those of versions that are gone.
+    /// Persists the stamps that were used and drops all others.
     ///
-    /// Without any use it forgets nothing: data that are one address have no file on a disk, and
-    /// the records under their key are those of the download.
+    /// If none was used, nothing is dropped: a dataset given by a single URL has no local files,
+    /// and the records under its key belong to the download.
     pub fn finish(self) {
         let (used, unwritten) = std::mem::take(&mut *self.used());
         let Some(path) = self.path.as_ref().filter(|_| !used.is_empty()) else {
             return;
         };
-        let kept = fs::metadata(path).map_or(0, |file| file.len());
-        if !unwritten.is_empty() || kept != used.len() as u64 {
+        let file_bytes = fs::metadata(path).map_or(0, |file| file.len());
+        if !unwritten.is_empty() || file_bytes != used.len() as u64 {
             rewrite(path, &used);
         }
     }
 
-    fn read(&self, path: &Path, progress: &Progress) -> io::Result<Content> {
-        let began = SystemTime::now();
+    fn hash_uncached(&self, path: &Path, progress: &Progress) -> io::Result<ContentId> {
+        let started = SystemTime::now();
         let mut file = File::open(path)?;
         let before = file.metadata()?;
         let mut hasher = blake3::Hasher::new();
@@ -204,18 +203,18 @@ impl Stamps {
             let reason = "it changed while it was read; try again when nothing writes to it";
             return Err(io::Error::other(reason));
         }
-        let content = Content {
+        let content = ContentId {
             digest: Digest(*hasher.finalize().as_bytes()),
             bytes: hasher.count(),
         };
-        if was_settled(&before, began) {
+        if was_settled(&before, started) {
             self.insert(stamp, content);
         }
         Ok(content)
     }
 
     fn append(&self, records: &[u8]) {
-        if let Some(path) = self.path.as_ref().filter(|path| has_folder(path)) {
+        if let Some(path) = self.path.as_ref().filter(|path| ensure_parent(path)) {
             let file = File::options().create(true).append(true).open(path);
             let _ = file.and_then(|mut file| file.write_all(records));
         }
@@ -238,8 +237,8 @@ impl Drop for Stamps {
 /// Calls `work` for each index below `count` on several threads, and returns the results in order.
 ///
 /// # Errors
-/// The error of a call, after which no other begins.
-pub fn in_parallel<T: Send, E: Send>(
+/// If a call fails. No further calls are started then.
+pub fn parallel_map<T: Send, E: Send>(
     threads: usize,
     count: usize,
     work: impl Fn(usize) -> Result<T, E> + Sync,
@@ -253,19 +252,19 @@ pub fn in_parallel<T: Send, E: Send>(
         });
         done.collect::<Result<Vec<_>, E>>()
     };
-    let mut all = Vec::with_capacity(count);
+    let mut results = Vec::with_capacity(count);
     thread::scope(|scope| {
         let threads: Vec<_> = (0..threads.min(count)).map(|_| scope.spawn(run)).collect();
         for thread in threads {
-            all.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+            results.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
         }
         Ok(())
     })?;
-    all.sort_unstable_by_key(|(index, _)| *index);
-    Ok(all.into_iter().map(|(_, result)| result).collect())
+    results.sort_unstable_by_key(|(index, _)| *index);
+    Ok(results.into_iter().map(|(_, result)| result).collect())
 }
 
-/// Copies `from`, which has about `bytes`, to its end.
+/// Copies `from` until EOF and reports progress. `bytes` is only a size hint.
 pub(crate) fn copy(
     from: &mut impl Read,
     bytes: u64,
@@ -286,8 +285,8 @@ pub(crate) fn copy(
     }
 }
 
-/// Opening a pipe would block.
-pub(crate) fn regular(path: &Path) -> io::Result<Metadata> {
+/// Rejects other file types, because opening a pipe would block.
+pub(crate) fn regular_file_metadata(path: &Path) -> io::Result<Metadata> {
     let file = fs::metadata(path)?;
     match file.is_file() {
         true => Ok(file),
@@ -295,7 +294,7 @@ pub(crate) fn regular(path: &Path) -> io::Result<Metadata> {
     }
 }
 
-/// Whether any change after `now` gives the file another change time.
+/// Whether the ctime is old enough that any change after `now` will alter it.
 fn was_settled(file: &Metadata, now: SystemTime) -> bool {
     let nanoseconds = u32::try_from(file.ctime_nsec()).unwrap_or_default();
     let changed = Duration::new(file.ctime().unsigned_abs(), nanoseconds);
@@ -308,20 +307,20 @@ fn was_settled(file: &Metadata, now: SystemTime) -> bool {
     now.is_ok_and(|now| now > changed.saturating_add(tick))
 }
 
-fn has_folder(path: &Path) -> bool {
+fn ensure_parent(path: &Path) -> bool {
     path.parent()
         .is_some_and(|folder| ensure_folder(folder).is_ok())
 }
 
 fn rewrite(path: &Path, records: &[u8]) {
-    if has_folder(path)
+    if ensure_parent(path)
         && let Err(error) = convoy_files::replace(path, |file| file.write_all(records))
     {
         tracing::debug!(%error, "digests are not cached");
     }
 }
 
-fn record(stamp: Stamp, content: Content) -> Vec<u8> {
+fn encode_record(stamp: Stamp, content: ContentId) -> Vec<u8> {
     let mut record = [
         &stamp.0[..],
         &content.bytes.to_le_bytes(),
@@ -332,13 +331,13 @@ fn record(stamp: Stamp, content: Content) -> Vec<u8> {
     record
 }
 
-fn parse(record: &[u8; RECORD_BYTES]) -> Option<(Stamp, Content)> {
-    let (fields, check) = record.split_last_chunk()?;
+fn parse_record(record: &[u8; RECORD_BYTES]) -> Option<(Stamp, ContentId)> {
+    let (fields, checksum) = record.split_last_chunk()?;
     let (stamp, rest) = fields.split_first_chunk()?;
     let (bytes, digest) = rest.split_first_chunk()?;
-    let content = Content {
+    let content = ContentId {
         digest: digest.try_into().ok()?,
         bytes: u64::from_le_bytes(*bytes),
     };
-    (crc32c::crc32c(fields) == u32::from_le_bytes(*check)).then_some((Stamp(*stamp), content))
+    (crc32c::crc32c(fields) == u32::from_le_bytes(*checksum)).then_some((Stamp(*stamp), content))
 }

@@ -1,14 +1,15 @@
-//! A folder of objects named by their digests, shared safely by threads and processes.
+//! The on-disk store of job inputs: a folder of objects named by their digests, shared safely by
+//! threads and processes.
 //!
-//! | below the folder | holds |
+//! | path | content |
 //! |---|---|
 //! | `objects/ab/abcd...` | files and file lists |
-//! | `claims/ID` | the objects of one input; locked while it is in use, dated by its last use |
-//! | `complete/ID` | nothing: says that all of the input has arrived |
-//! | `incoming/ID/` | objects that are partly there, or not yet on disk |
-//! | `unpacked/DIGEST` | what readers decompress from an object |
-//! | `views/ID/` | links to an input's objects under their names |
-//! | `stamps/KEY` | digests of files outside the store ([`Stamps`]) |
+//! | `claims/ID` | the objects of one input; locked while in use; mtime is the last use |
+//! | `complete/ID` | an empty marker: the whole input has arrived |
+//! | `incoming/ID/` | partial or unsynced objects |
+//! | `unpacked/DIGEST` | the decompressed form of an object |
+//! | `views/ID/` | symlinks to an input's objects, under their file names |
+//! | `stamps/KEY` | cached digests of files outside the store ([`Stamps`]) |
 
 mod claim;
 mod eviction;
@@ -26,9 +27,9 @@ use convoy_files::{FileError, ensure_folder};
 use crate::{Digest, FileList, InputError, Lease, Progress, Stamps};
 
 pub use claim::Claim;
-pub(crate) use eviction::on_disk;
+pub(crate) use eviction::size_on_disk;
 
-/// A data set of some million images.
+/// Enough for a dataset of a few million images.
 const DEFAULT_LIMIT_MB: u64 = 200_000;
 
 const CLAIMS: &str = "claims";
@@ -37,12 +38,12 @@ const INCOMING: &str = "incoming";
 const UNPACKED: &str = "unpacked";
 const VIEWS: &str = "views";
 
-/// A store; clones are the same one. Nothing is created until something is put in.
+/// A cloneable handle to a store. Nothing is created on disk until the first write.
 #[derive(Clone, Debug)]
 pub struct Store {
     folder: PathBuf,
     limit_bytes: u64,
-    /// Inputs that are never evicted. None while that is not known: then none is.
+    /// Inputs that are never evicted. `None` until they are known, which disables eviction.
     pinned: Arc<Mutex<Option<BTreeSet<Digest>>>>,
 }
 
@@ -63,53 +64,51 @@ impl Store {
     /// The folder that `CONVOY_CACHE` names.
     #[must_use]
     pub fn folder_from_env() -> Option<PathBuf> {
-        variable("CONVOY_CACHE")
+        env_path("CONVOY_CACHE")
     }
 
-    /// The store of whoever runs a command: `CONVOY_CACHE`, or `~/.cache/convoy`.
+    /// The current user's store: `CONVOY_CACHE`, or `~/.cache/convoy`.
     #[must_use]
     pub fn for_user() -> Self {
-        let usual = || {
+        let default_folder = || {
             let home = || env::home_dir().unwrap_or_else(env::temp_dir).join(".cache");
-            variable("XDG_CACHE_HOME")
+            env_path("XDG_CACHE_HOME")
                 .unwrap_or_else(home)
                 .join("convoy")
         };
-        let store = Self::new(Self::folder_from_env().unwrap_or_else(usual), None);
+        let store = Self::new(Self::folder_from_env().unwrap_or_else(default_folder), None);
         store.set_pinned(BTreeSet::new());
         store
     }
 
-    /// Where it lies.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// From now on these inputs are kept, beside those that somebody has a [`Claim`] on.
+    /// Protects these inputs from eviction, in addition to those with a live [`Claim`].
     pub fn set_pinned(&self, inputs: BTreeSet<Digest>) {
         *self.pinned.lock().unwrap_or_else(PoisonError::into_inner) = Some(inputs);
     }
 
-    /// Where the object with this digest lies, if it is there.
+    /// The object may not exist.
     #[must_use]
-    pub fn object(&self, digest: &Digest) -> PathBuf {
+    pub fn object_path(&self, digest: &Digest) -> PathBuf {
         let name = digest.to_string();
         self.folder.join(format!("objects/{}/{name}", &name[..2]))
     }
 
-    /// Whether the object is there.
     #[must_use]
     pub fn has(&self, digest: &Digest) -> bool {
-        self.object(digest).is_file()
+        self.object_path(digest).is_file()
     }
 
-    /// The file list with this digest, if it is there. A damaged one is deleted.
+    /// Loads the file list with this digest, if present. A corrupt list is deleted.
     ///
     /// # Errors
-    /// If it can't be read, or the object is no list.
+    /// If the object can't be read or is not a list.
     pub fn list(&self, id: &Digest) -> Result<Option<FileList>, InputError> {
-        let path = self.object(id);
+        let path = self.object_path(id);
         let bytes = match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Ok(file) if file.len() > crate::MAX_LIST_BYTES => return Err(InputError::TooManyFiles),
@@ -125,7 +124,7 @@ impl Store {
 
     /// Deletes an object that was found damaged, so that it is fetched again.
     pub fn discard(&self, digest: &Digest) {
-        let path = self.object(digest);
+        let path = self.object_path(digest);
         tracing::warn!(path = %path.display(), "a damaged object is deleted");
         let _ = fs::remove_file(path);
     }
@@ -138,63 +137,64 @@ impl Store {
 
     /// The complete inputs, the most recently used first.
     #[must_use]
-    pub fn inputs(&self) -> Vec<Digest> {
-        let claimed = self.claimed().into_iter().rev();
+    pub fn complete_inputs(&self) -> Vec<Digest> {
+        let claimed = self.claimed_inputs().into_iter().rev();
         claimed.filter(|id| self.is_complete(id)).collect()
     }
 
-    /// The cached digests of the files that [`Origin::key`](crate::Origin::key) names.
+    /// Opens the digest cache for a [`ListOrigin::key`](crate::ListOrigin::key).
     #[must_use]
     pub fn stamps(&self, key: &Digest) -> Stamps {
         Stamps::open(self.stamps_file(key))
     }
 
-    /// Where these lie, for [`Stamps::extend`] elsewhere.
+    /// The digest cache's file, whose content another node can pass to [`Stamps::extend`].
     #[must_use]
     pub fn stamps_file(&self, key: &Digest) -> PathBuf {
         self.path("stamps", key)
     }
 
-    /// Where a reader may keep what it decompresses from an object; evicted with that.
-    pub(crate) fn unpacked(&self, digest: &Digest) -> PathBuf {
-        // Whoever writes there reports what is wrong.
+    /// Where readers may cache an object's decompressed form. It is evicted with the object.
+    pub(crate) fn unpacked_path(&self, digest: &Digest) -> PathBuf {
+        // A failure is reported by the subsequent write.
         let _ = ensure_folder(&self.folder.join(UNPACKED));
         self.path(UNPACKED, digest)
     }
 
-    /// Where a reader keeps what it decompresses from `source`, if that is a link in a
-    /// [`Claim::view`]: in the same file as a job's workers. `beside` becomes a link to it.
+    /// If `source` is a symlink in a [`Claim::view`], returns the path that workers also use for
+    /// its decompressed form, and makes `link` a symlink to that path.
     #[must_use]
-    pub fn unpacked_in_view(source: &Path, beside: &Path) -> Option<PathBuf> {
+    pub fn unpacked_in_view(source: &Path, link: &Path) -> Option<PathBuf> {
         let object = fs::read_link(source).ok()?;
         let digest = object.file_name()?.to_str()?.parse().ok()?;
         let store = Self::new(object.ancestors().nth(3)?.to_path_buf(), None);
-        if !beside.starts_with(store.folder.join(VIEWS)) {
+        if !link.starts_with(store.folder.join(VIEWS)) {
             return None;
         }
-        let unpacked = store.unpacked(&digest);
-        if !fs::read_link(beside).is_ok_and(|target| target == unpacked) {
+        let unpacked = store.unpacked_path(&digest);
+        if !fs::read_link(link).is_ok_and(|target| target == unpacked) {
             // Older builds left a copy there. Another process may be making the same link.
-            let _ = fs::remove_file(beside);
-            let _ = std::os::unix::fs::symlink(&unpacked, beside);
+            let _ = fs::remove_file(link);
+            let _ = std::os::unix::fs::symlink(&unpacked, link);
         }
         Some(unpacked)
     }
 
-    /// All inputs, also partial ones, the least recently used first.
+    /// All inputs, including partial ones, least recently used first.
     #[must_use]
-    pub fn claimed(&self) -> Vec<Digest> {
-        let dated = |entry: fs::DirEntry| {
+    pub fn claimed_inputs(&self) -> Vec<Digest> {
+        let with_mtime = |entry: fs::DirEntry| {
             let id: Digest = entry.file_name().to_str()?.parse().ok()?;
             Some((entry.metadata().ok()?.modified().ok()?, id))
         };
         let entries = fs::read_dir(self.folder.join(CLAIMS)).into_iter().flatten();
-        let mut claimed: Vec<(SystemTime, Digest)> = entries.flatten().filter_map(dated).collect();
+        let mut claimed: Vec<(SystemTime, Digest)> =
+            entries.flatten().filter_map(with_mtime).collect();
         claimed.sort_unstable();
         claimed.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Waits until no process on any node downloads the origin with this key.
+    /// Acquires the lease for downloading the origin `key`, waiting for any holder on any node.
     ///
     /// # Errors
     /// If the store can't be written, or `progress` is cancelled.
@@ -203,21 +203,21 @@ impl Store {
         Lease::acquire(self.path(INCOMING, key).with_extension("lease"), progress)
     }
 
-    /// Held while claims are made, extended or evicted.
+    /// The store-wide lock, held while claims are created, extended or evicted.
     fn lock(&self) -> Result<File, FileError> {
         ensure_folder(&self.folder.join(CLAIMS))?;
         let file = open_to_append(&self.folder.join(".lock"))?;
-        // Some cluster file systems have no locks; pinned inputs are safe there too.
+        // Some cluster file systems have no locks. Pinned inputs are safe regardless.
         let _ = file.lock();
         Ok(file)
     }
 
-    fn path(&self, below: &str, name: &Digest) -> PathBuf {
-        self.folder.join(format!("{below}/{name}"))
+    fn path(&self, subfolder: &str, name: &Digest) -> PathBuf {
+        self.folder.join(format!("{subfolder}/{name}"))
     }
 }
 
-fn variable(name: &str) -> Option<PathBuf> {
+fn env_path(name: &str) -> Option<PathBuf> {
     let value = env::var_os(name).filter(|value| !value.is_empty())?;
     std::path::absolute(value).ok()
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use convoy_inputs::{
-    Batch, Content, EntryKind, FileList, Intake, Origin, Progress, Root, Span, Store, digest_of,
+    Batch, ContentId, EntryKind, FileList, ListOrigin, ObjectWriter, Progress, Root, Span, Store,
+    digest_of,
 };
 
 const FILES: [(&str, &[u8]); 2] = [
@@ -15,7 +16,7 @@ const FILES: [(&str, &[u8]); 2] = [
 fn list() -> FileList {
     let entry = |(name, bytes): (&str, &[u8])| {
         let (digest, bytes) = (digest_of(bytes), bytes.len() as u64);
-        (name.into(), EntryKind::Stored(Content { digest, bytes }))
+        (name.into(), EntryKind::Stored(ContentId { digest, bytes }))
     };
     let mut entries = BTreeMap::from(FILES.map(entry));
     entries.insert(b"/data/empty".to_vec(), EntryKind::Folder);
@@ -23,7 +24,7 @@ fn list() -> FileList {
         path: "/data".into(),
         is_relative: true,
     };
-    let origin = Origin {
+    let origin = ListOrigin {
         base: "/".into(),
         roots: vec![root],
     };
@@ -35,7 +36,7 @@ pub(crate) fn file_list(bytes: &[u8]) {
         return;
     };
     let (files, _) = list.totals();
-    assert!(list.stored().len() as u64 <= files);
+    assert!(list.stored_indexes().len() as u64 <= files);
     for (_, entry) in list.entries().take(64) {
         let _ = list.find(entry.name);
         let _ = list.origin().location(entry.name, Path::new("/elsewhere"));
@@ -71,12 +72,12 @@ pub(crate) fn file_batch(bytes: &[u8]) {
         Progress::default(),
     );
     let wanted = claim
-        .reserve(&list, &list.stored(), &progress)
+        .reserve(&list, &list.stored_indexes(), &progress)
         .expect("room");
-    let intake = Intake::new(&claim).expect("a folder");
+    let intake = ObjectWriter::new(&claim).expect("a folder");
     let _ = intake.receive(&list, wanted, [batch], &progress);
     for (_, content) in FILES {
-        let stored = std::fs::read(store.object(&digest_of(content)));
+        let stored = std::fs::read(store.object_path(&digest_of(content)));
         assert!(stored.ok().is_none_or(|stored| stored == content));
     }
 }

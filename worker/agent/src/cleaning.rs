@@ -102,7 +102,7 @@ fn free_uploads(
 ) -> anyhow::Result<v1::JobFiles> {
     let (store, known) = (&workplace.store, BTreeSet::from_iter(known));
     let (mut abandoned, mut notes) = (Vec::new(), BTreeSet::new());
-    let mut ids = store.claimed();
+    let mut ids = store.claimed_inputs();
     ids.retain(|id| !known.contains(&id.0.to_vec()));
     for id in ids {
         let is_complete = store.is_complete(&id);

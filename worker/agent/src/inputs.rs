@@ -167,7 +167,7 @@ impl Inputs {
             .as_ref()
             .and_then(Repairing::failure);
         let store = self.store().clone();
-        let mut held = run_on_thread(move || store.inputs()).await;
+        let mut held = run_on_thread(move || store.complete_inputs()).await;
         if let Orders::Given(orders) = &*self.orders.borrow() {
             held.sort_by_key(|id| !orders.pinned.contains(id));
         }
@@ -185,7 +185,7 @@ impl Inputs {
             let work = work.upgrade()?;
             let staging = JobStaging {
                 status: work.progress.status(),
-                progress_counter: work.progress.moves(),
+                progress_counter: work.progress.ticks(),
                 proposed: locked(&work.proposed).clone(),
             };
             Some((job.clone(), staging))

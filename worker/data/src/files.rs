@@ -378,7 +378,7 @@ pub(crate) fn locate(path: &Path) -> io::Result<PathBuf> {
 pub(crate) fn unpacked(source: &Path, beside: &Path) -> PathBuf {
     let files = Files::current();
     let path = match files.list_for(source) {
-        Some(pinned) => pinned.unpacked(source, beside),
+        Some(pinned) => pinned.unpacked_path(source, beside),
         // No file can be made at an empty path.
         None if files.admit(beside).is_err() => PathBuf::new(),
         None => Store::unpacked_in_view(source, beside).unwrap_or_else(|| beside.to_path_buf()),

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use convoy_common::spec::{DataFiles, DataSpec, JobSpec, is_remote};
 use convoy_common::task::Task;
 use convoy_inputs::{
-    Claim, Content, EntryKind, FileList, Origin, PinnedFiles, Progress, Root, Stamp, Stamps, Store,
-    entry_name,
+    Claim, ContentId, EntryKind, FileList, ListOrigin, PinnedFiles, Progress, Root, Stamp, Stamps,
+    Store, entry_name,
 };
 use convoy_stores::Environment;
 
@@ -27,7 +27,7 @@ pub struct DataSource {
     /// With absolute paths.
     data: DataSpec,
     classes: Option<u32>,
-    origin: Origin,
+    origin: ListOrigin,
     /// The job's `[env]`, which may say how buckets are reached.
     env: BTreeMap<String, String>,
     policy: Option<Arc<dyn PathPolicy>>,
@@ -76,7 +76,7 @@ impl DataSource {
             false => PathBuf::new(),
         };
         Self {
-            origin: Origin { base, roots },
+            origin: ListOrigin { base, roots },
             data: resolved.data,
             classes: spec.model.classes,
             env: resolved.env,
@@ -92,7 +92,7 @@ impl DataSource {
 
     /// Its paths, as a list of it will have them.
     #[must_use]
-    pub fn origin(&self) -> &Origin {
+    pub fn origin(&self) -> &ListOrigin {
         &self.origin
     }
 
@@ -164,7 +164,7 @@ impl DataSource {
         }
         let list = |entries: &_| FileList::new(&self.origin, entries).map_err(ImagesError::from);
         let downloaded = PinnedFiles::new(list(&entries)?, store.clone(), self.origin.base.clone());
-        progress.begin("listing the data", 0);
+        progress.start_stage("listing the data", 0);
         let files = Files::recording(downloaded, Arc::clone(progress)).guarded(self.policy.clone());
         let splits = files.open(&self.data, self.classes, task);
         files.check_admitted()?;
@@ -208,7 +208,7 @@ pub fn identity_of(path: &Path) -> Vec<u8> {
 
 fn with_contents(
     record: BTreeMap<Vec<u8>, Seen>,
-    kind: fn(Content) -> EntryKind,
+    kind: fn(ContentId) -> EntryKind,
     stamps: &Stamps,
     progress: &Progress,
 ) -> Result<BTreeMap<Vec<u8>, EntryKind>, ImagesError> {
@@ -218,7 +218,7 @@ fn with_contents(
         .collect();
     let path = |index: usize| read[index].into();
     let mut contents = stamps
-        .contents(read.len(), path, "reading the data", progress)?
+        .hash_files(read.len(), path, "reading the data", progress)?
         .into_iter();
     let entry = |(name, seen): (Vec<u8>, Seen)| {
         let found = match seen {

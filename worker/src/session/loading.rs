@@ -28,7 +28,7 @@ impl Loading {
 
     /// Since the last call.
     pub(super) fn has_moved(&mut self) -> bool {
-        let moves = self.progress.moves();
+        let moves = self.progress.ticks();
         std::mem::replace(&mut self.reported_moves, moves) != moves
     }
 }

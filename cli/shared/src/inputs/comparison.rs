@@ -7,7 +7,7 @@ use anyhow::Context;
 use convoy_client::inputs::RemoteStore;
 use convoy_common::inputs::InputKind;
 use convoy_common::spec::WeightsSource;
-use convoy_inputs::{Content, Difference, FileList, Store};
+use convoy_inputs::{ContentId, FileList, FileMismatches, Store};
 
 use super::Shipment;
 use crate::display::TransferBar;
@@ -18,7 +18,7 @@ impl Shipment<'_> {
         &self,
         kind: InputKind,
         node: &RemoteStore,
-    ) -> anyhow::Result<Difference> {
+    ) -> anyhow::Result<FileMismatches> {
         let bar = TransferBar::start(self.how.plain);
         let progress = bar.progress();
         let id = node
@@ -30,7 +30,7 @@ impl Shipment<'_> {
             drop(bar);
             let path = self.how.folder.join(path);
             let there = contents(&theirs).next().context("it has no such file")?.1;
-            let mut difference = Difference::default();
+            let mut difference = FileMismatches::default();
             if self.content_of(kind, &path).await? != there {
                 difference.add(&path, "has other content");
             }
@@ -45,15 +45,15 @@ impl Shipment<'_> {
     }
 }
 
-fn contents(list: &FileList) -> impl Iterator<Item = (&Path, Content)> {
+fn contents(list: &FileList) -> impl Iterator<Item = (&Path, ContentId)> {
     list.entries()
         .filter_map(|(_, entry)| Some((entry.name, entry.kind.content()?)))
 }
 
 /// By the paths of this machine.
-fn difference(ours: &FileList, theirs: &FileList) -> Difference {
-    let mut here: BTreeMap<&Path, Content> = contents(ours).collect();
-    let mut difference = Difference::default();
+fn difference(ours: &FileList, theirs: &FileList) -> FileMismatches {
+    let mut here: BTreeMap<&Path, ContentId> = contents(ours).collect();
+    let mut difference = FileMismatches::default();
     for (name, there) in contents(theirs) {
         let path = theirs.origin().location(name, &ours.origin().base);
         match here.remove(&*path) {

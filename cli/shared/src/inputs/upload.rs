@@ -8,7 +8,7 @@ use anyhow::bail;
 use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::limits::INPUT_COPIES;
-use convoy_inputs::{PinnedFiles, Progress, Wanted};
+use convoy_inputs::{MissingFiles, PinnedFiles, Progress};
 use convoy_output::notice;
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -90,7 +90,7 @@ pub(super) async fn upload(
             Err(Failure::Final(why)) => bail!(why),
             Err(Failure::Transient(why)) => why,
         };
-        if std::mem::replace(&mut moves, progress.moves()) != moves {
+        if std::mem::replace(&mut moves, progress.ticks()) != moves {
             moved_at = Instant::now();
         }
         let has_begun = moves > 0 || nodes.all_take_uploads();
@@ -103,7 +103,7 @@ pub(super) async fn upload(
         {
             bail!("{why}; the same command resumes the upload");
         }
-        progress.begin(format!("trying again ({why})"), 0);
+        progress.start_stage(format!("trying again ({why})"), 0);
         sleep(RETRY_PAUSE).await;
         nodes.reconnect().await?;
     }
@@ -156,7 +156,7 @@ impl Upload<'_> {
     async fn choose<'s>(
         &self,
         stores: &'s [RemoteStore],
-    ) -> Result<(Vec<&'s RemoteStore>, Vec<(&'s RemoteStore, Wanted)>), Failure> {
+    ) -> Result<(Vec<&'s RemoteStore>, Vec<(&'s RemoteStore, MissingFiles)>), Failure> {
         let look = async |store: &'s RemoteStore| {
             let found = store
                 .lookup(self.files.list().id())
@@ -178,7 +178,7 @@ impl Upload<'_> {
                 continue;
             }
             self.progress
-                .begin(format!("making room on node {}", store.node()), 0);
+                .start_stage(format!("making room on node {}", store.node()), 0);
             match store.reserve(self.files).await.map_err(failure(store)) {
                 Ok(wanted) => targets.push((store, wanted)),
                 Err(Failure::Final(why)) => refusals.push(why),
@@ -201,13 +201,18 @@ impl Upload<'_> {
     }
 
     /// A second time for files whose beginning on the node turned out to be damaged.
-    async fn write(&mut self, store: &RemoteStore, mut wanted: Wanted) -> Result<(), Failure> {
+    async fn write(
+        &mut self,
+        store: &RemoteStore,
+        mut wanted: MissingFiles,
+    ) -> Result<(), Failure> {
         for _ in 0..2 {
             if wanted.is_empty() {
                 break;
             }
             let what = format!("uploading the {} to node {}", self.kind, store.node());
-            self.progress.begin(what, wanted.bytes(self.files.list()));
+            self.progress
+                .start_stage(what, wanted.bytes(self.files.list()));
             let written = store.write(self.files, wanted, self.progress).await;
             self.sent_bytes += self.progress.status().map_or(0, |status| status.done_bytes);
             wanted = written.map_err(failure(store))?;
@@ -216,7 +221,7 @@ impl Upload<'_> {
             true => Ok(()),
             false => Err(Failure::Final(format!(
                 "files changed during the upload: {}; submit again when nothing writes to them",
-                self.files.difference(wanted.indexes())
+                self.files.mismatches(wanted.indexes())
             ))),
         }
     }

@@ -92,7 +92,7 @@ fn free_inputs(
     }
     let store = Store::new(work_dir.join(INPUTS_FOLDER), None);
     store.set_pinned(BTreeSet::new());
-    let bytes = store.free(&store.inputs(), dry_run)?;
+    let bytes = store.free(&store.complete_inputs(), dry_run)?;
     let group = (bytes > 0).then(|| FileGroup {
         kind: FileKind::Inputs.into(),
         folder: store.folder().display().to_string(),

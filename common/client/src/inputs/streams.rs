@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::thread;
 
 use convoy_inputs::{
-    BATCH_BYTES, Batch, Claim, Digest, InputError, Intake, MAX_LIST_BYTES, PinnedFiles, Progress,
-    Span, Wanted,
+    BATCH_BYTES, Batch, Claim, Digest, InputError, MAX_LIST_BYTES, MissingFiles, ObjectWriter,
+    PinnedFiles, Progress, Span,
 };
 use convoy_proto::v1;
 use tokio::sync::{mpsc, oneshot};
@@ -38,7 +38,7 @@ pub fn run_on_thread<T: Send + 'static>(
 /// Streams the `wanted` files from disk, with backpressure.
 pub fn stream_batches(
     files: Arc<PinnedFiles>,
-    missing_files: Wanted,
+    missing_files: MissingFiles,
 ) -> ReceiverStream<v1::FileBatch> {
     let (sender, batches) = mpsc::channel(QUEUED_BATCHES);
     let span = |span: Span| v1::FileSpan {
@@ -67,14 +67,14 @@ pub async fn receive(
     mut batches: Streaming<v1::FileBatch>,
     claim: &Arc<Claim>,
     files: &Arc<PinnedFiles>,
-    missing_files: Wanted,
+    missing_files: MissingFiles,
     progress: &Arc<Progress>,
 ) -> Result<(), TransferError> {
     let (sender, mut queue) = mpsc::channel(QUEUED_BATCHES);
     let (claim, files, progress) = (Arc::clone(claim), Arc::clone(files), Arc::clone(progress));
     let written = run_on_thread(move || {
         let batches = std::iter::from_fn(|| queue.blocking_recv());
-        Intake::new(&claim)?.receive(files.list(), missing_files, batches, &progress)
+        ObjectWriter::new(&claim)?.receive(files.list(), missing_files, batches, &progress)
     });
     let span = |span: v1::FileSpan| Span {
         index: span.index,
@@ -127,7 +127,7 @@ pub async fn collect_chunks(
 }
 
 #[must_use]
-pub fn wanted_to_proto(id: Digest, missing_files: &Wanted) -> v1::WantedFiles {
+pub fn wanted_to_proto(id: Digest, missing_files: &MissingFiles) -> v1::WantedFiles {
     let (bitmap, offsets) = missing_files.to_bitmap();
     v1::WantedFiles {
         id: id.0.to_vec(),

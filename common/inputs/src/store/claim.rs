@@ -1,4 +1,5 @@
-//! An input's hold on its objects: they count against the limit, and stay while it is in use.
+//! A claim records which objects in the store belong to one input. Claimed objects count against
+//! the store's size limit, and can't be evicted while the claim is held.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
@@ -9,8 +10,8 @@ use std::time::SystemTime;
 use convoy_files::{FileError, ensure_folder};
 
 use super::{CLAIMS, COMPLETE, INCOMING, Store, VIEWS, open_to_append};
-use crate::stamps::{copy, regular};
-use crate::{Content, Digest, FileList, InputError, Intake, Progress, Wanted};
+use crate::stamps::{copy, regular_file_metadata};
+use crate::{ContentId, Digest, FileList, InputError, MissingFiles, ObjectWriter, Progress};
 
 /// A digest and a length.
 const RECORD_BYTES: usize = 32 + 8;
@@ -20,12 +21,12 @@ const RECORD_BYTES: usize = 32 + 8;
 pub struct Claim {
     store: Store,
     id: Digest,
-    /// With a shared lock.
+    /// The claim file, holding a shared `flock`.
     file: File,
 }
 
 impl Store {
-    /// Claims the input with this id, which need not be there yet.
+    /// Claims an input, which need not be in the store yet.
     ///
     /// # Errors
     /// If the store can't be written.
@@ -38,23 +39,24 @@ impl Store {
         Ok(Claim { store, id, file })
     }
 
-    /// The content of a file outside the store, which is read unless that was done before.
+    /// Returns the digest and length of a file outside the store, from the digest cache if
+    /// possible.
     ///
     /// # Errors
     /// If it can't be read.
-    pub fn content_of(
+    pub fn hash_file(
         &self,
         path: &Path,
-        what: &str,
+        description: &str,
         progress: &Progress,
-    ) -> Result<Content, InputError> {
+    ) -> Result<ContentId, InputError> {
         let stamps = self.stamps(&crate::digest_of(path.as_os_str().as_encoded_bytes()));
-        let content = stamps.content(path, what, progress)?;
+        let content = stamps.hash_file(path, description, progress)?;
         stamps.finish();
         Ok(content)
     }
 
-    /// Copies one file in, as an input of its own under `name`.
+    /// Copies a file into the store as a single-file input with the entry `name`.
     ///
     /// # Errors
     /// If it can't be read, changes meanwhile, or does not fit.
@@ -62,127 +64,129 @@ impl Store {
         &self,
         path: &Path,
         name: &Path,
-        what: &str,
+        description: &str,
         progress: &Progress,
     ) -> Result<Claim, InputError> {
-        let content = self.content_of(path, what, progress)?;
+        let content = self.hash_file(path, description, progress)?;
         let list = FileList::single(name, content)?;
         let claim = self.claim(list.id())?;
         if !claim.reserve(&list, &[0], progress)?.is_empty() {
-            progress.begin(what, content.bytes);
-            let intake = Intake::new(&claim)?;
-            let mut object = intake.create(&content.digest)?;
-            let file = regular(path).and_then(|_| File::open(path));
+            progress.start_stage(description, content.bytes);
+            let writer = ObjectWriter::new(&claim)?;
+            let mut object = writer.create(&content.digest)?;
+            let file = regular_file_metadata(path).and_then(|_| File::open(path));
             file.and_then(|mut file| copy(&mut file, content.bytes, &mut object, progress))
                 .map_err(|source| FileError::new("copy", path, source))?;
-            if !intake.accept(object, content)? {
+            if !writer.accept(object, content)? {
                 let changed = io::Error::other("it changed meanwhile");
                 return Err(FileError::new("copy", path, changed).into());
             }
-            intake.finish()?;
+            writer.finish()?;
         }
-        claim.complete()?;
+        claim.mark_complete()?;
         Ok(claim)
     }
 
     /// The objects that an input claims.
-    pub(super) fn claimed_objects(&self, id: &Digest) -> Vec<Content> {
+    pub(super) fn claimed_objects(&self, id: &Digest) -> Vec<ContentId> {
         let bytes = fs::read(self.path(CLAIMS, id)).unwrap_or_default();
         let parse = |record: &[u8; RECORD_BYTES]| {
             let (digest, bytes) = record.split_last_chunk()?;
             let (digest, bytes) = (digest.try_into().ok()?, u64::from_le_bytes(*bytes));
-            Some(Content { digest, bytes })
+            Some(ContentId { digest, bytes })
         };
         bytes.as_chunks().0.iter().filter_map(parse).collect()
     }
 }
 
 impl Claim {
-    /// The input.
     #[must_use]
     pub fn id(&self) -> Digest {
         self.id
     }
 
-    /// The store that it is in.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Makes room for `list` and its entries with these indexes, evicting other inputs if that is
-    /// needed and enough, and stores the list. Returns what has yet to arrive.
+    /// Reserves space for `list` and its entries at `indexes`, evicting other inputs if needed, and
+    /// stores the list. Returns the files that are still missing.
     ///
     /// # Errors
-    /// If they don't fit; nothing was evicted then.
+    /// If the files don't fit. Nothing is evicted in that case.
     pub fn reserve(
         &self,
         list: &FileList,
         indexes: &[u32],
         progress: &Progress,
-    ) -> Result<Wanted, InputError> {
+    ) -> Result<MissingFiles, InputError> {
         let lock = self.store.lock()?;
         let partial = self.partial_objects();
-        let own = self.store.claimed_objects(&self.id);
-        let own: HashSet<Digest> = own.into_iter().map(|object| object.digest).collect();
-        let (mut wanted, mut added, mut seen) = (Wanted::default(), Vec::new(), HashSet::new());
+        let already_claimed = self.store.claimed_objects(&self.id);
+        let already_claimed: HashSet<Digest> = already_claimed
+            .into_iter()
+            .map(|object| object.digest)
+            .collect();
+        let (mut missing, mut added, mut seen) =
+            (MissingFiles::default(), Vec::new(), HashSet::new());
         for index in indexes {
             let content = list.get(*index).and_then(|entry| entry.kind.content());
             let Some(content) = content.filter(|content| seen.insert(content.digest)) else {
                 continue;
             };
-            added.extend((!own.contains(&content.digest)).then_some(content));
+            added.extend((!already_claimed.contains(&content.digest)).then_some(content));
             if !self.store.has(&content.digest) {
                 let offset = partial.get(&content.digest).copied();
                 let offset = offset.filter(|offset| *offset <= content.bytes);
-                wanted.insert(*index, offset.unwrap_or(0));
+                missing.insert(*index, offset.unwrap_or(0));
             }
         }
         let (digest, bytes) = (list.id(), list.as_bytes().len() as u64);
-        added.extend((!own.contains(&digest)).then_some(Content { digest, bytes }));
-        if !added.is_empty() || !wanted.is_empty() {
+        added.extend((!already_claimed.contains(&digest)).then_some(ContentId { digest, bytes }));
+        if !added.is_empty() || !missing.is_empty() {
             self.store
-                .make_room(&self.id, &added, wanted.disk_bytes(list), progress)?;
+                .ensure_space(&self.id, &added, missing.disk_bytes(list), progress)?;
             self.append(&added)?;
         }
         drop(lock);
         if !list
-            .stored()
+            .stored_indexes()
             .iter()
-            .all(|index| wanted.offset(*index).is_none())
+            .all(|index| missing.offset(*index).is_none())
         {
             let _ = fs::remove_file(self.store.path(COMPLETE, &self.id));
         }
         if !self.store.has(&digest) {
-            let path = self.store.object(&digest);
+            let path = self.store.object_path(&digest);
             ensure_folder(path.parent().unwrap_or(&path))?;
             convoy_files::create_new(&path, |file| file.write_all(list.as_bytes()))?;
         }
-        Ok(wanted)
+        Ok(missing)
     }
 
-    /// Claims `objects`, and makes room for them and for `coming_bytes` whose digests are not
+    /// Claims `objects`, and frees space for them and for `pending_bytes` whose digests are not
     /// known yet.
     ///
     /// # Errors
     /// If they don't fit.
-    pub fn extend(&self, objects: &[Content], coming_bytes: u64) -> Result<(), InputError> {
+    pub fn extend(&self, objects: &[ContentId], pending_bytes: u64) -> Result<(), InputError> {
         let _lock = self.store.lock()?;
-        let coming = Content {
+        let placeholder = ContentId {
             digest: Digest([0; 32]),
-            bytes: coming_bytes,
+            bytes: pending_bytes,
         };
-        let added = [objects, &[coming]].concat();
+        let added = [objects, &[placeholder]].concat();
         self.store
-            .make_room(&self.id, &added, coming_bytes, &Progress::default())?;
+            .ensure_space(&self.id, &added, pending_bytes, &Progress::default())?;
         self.append(objects)
     }
 
-    /// Records that everything has arrived that was reserved.
+    /// Records that all reserved files have arrived.
     ///
     /// # Errors
     /// If the store can't be written.
-    pub fn complete(&self) -> Result<(), InputError> {
+    pub fn mark_complete(&self) -> Result<(), InputError> {
         if !self.store.is_complete(&self.id) {
             ensure_folder(&self.store.folder.join(COMPLETE))?;
             convoy_files::create_new(&self.store.path(COMPLETE, &self.id), |_| Ok(()))?;
@@ -190,7 +194,7 @@ impl Claim {
         Ok(())
     }
 
-    /// Gives the claim up for good, and deletes what no other input claims.
+    /// Releases the claim and deletes the objects that no other input claims.
     ///
     /// # Errors
     /// If the store can't be locked.
@@ -200,28 +204,28 @@ impl Claim {
         store.free(&[id], false).map(drop)
     }
 
-    /// A folder of links to the stored files of `list` that lie below `below`, under their names
-    /// from there: for programs that take paths.
+    /// Creates a folder of symlinks to the stored files of `list` under `prefix`, named relative to
+    /// `prefix`. For programs that need ordinary paths.
     ///
     /// # Errors
-    /// If a link can't be made.
-    pub fn view(&self, list: &FileList, below: &Path) -> Result<PathBuf, InputError> {
+    /// If a link can't be created.
+    pub fn view(&self, list: &FileList, prefix: &Path) -> Result<PathBuf, InputError> {
         let folder = self.store.path(VIEWS, &self.id);
-        let below = PathBuf::from_iter(below.components());
+        let prefix = PathBuf::from_iter(prefix.components());
         for (_, entry) in list.entries() {
             let is_plain = |name: &&Path| {
                 name.components()
                     .all(|part| matches!(part, Component::Normal(_)))
             };
-            let name = entry.name.strip_prefix(&below).ok().filter(is_plain);
+            let name = entry.name.strip_prefix(&prefix).ok().filter(is_plain);
             let (Some(name), Some(content)) = (name, entry.kind.content()) else {
                 continue;
             };
             let link = folder.join(name);
-            let made = fs::create_dir_all(link.parent().unwrap_or(&folder)).and_then(|()| {
-                std::os::unix::fs::symlink(self.store.object(&content.digest), &link)
+            let created = fs::create_dir_all(link.parent().unwrap_or(&folder)).and_then(|()| {
+                std::os::unix::fs::symlink(self.store.object_path(&content.digest), &link)
             });
-            match made {
+            match created {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                     return Err(FileError::new("create", &link, error).into());
                 }
@@ -231,21 +235,21 @@ impl Claim {
         Ok(folder)
     }
 
-    pub(crate) fn incoming(&self) -> PathBuf {
+    pub(crate) fn incoming_folder(&self) -> PathBuf {
         self.store.path(INCOMING, &self.id)
     }
 
-    /// How much of each object an interrupted transfer left.
+    /// The length of each partial object left by an interrupted transfer.
     fn partial_objects(&self) -> BTreeMap<Digest, u64> {
         let length = |entry: fs::DirEntry| {
             let digest = entry.file_name().to_str()?.parse().ok()?;
             Some((digest, entry.metadata().ok()?.len()))
         };
-        let entries = fs::read_dir(self.incoming()).into_iter().flatten();
+        let entries = fs::read_dir(self.incoming_folder()).into_iter().flatten();
         entries.flatten().filter_map(length).collect()
     }
 
-    fn append(&self, objects: &[Content]) -> Result<(), InputError> {
+    fn append(&self, objects: &[ContentId]) -> Result<(), InputError> {
         if objects.is_empty() {
             return Ok(());
         }

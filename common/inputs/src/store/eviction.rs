@@ -1,4 +1,4 @@
-//! Keeps a store below its limit: whole inputs go, the least recently used first.
+//! Keeps the input store within its size limit by evicting whole inputs, least recently used first.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, File, TryLockError};
@@ -8,33 +8,34 @@ use std::time::{Duration, SystemTime};
 use convoy_files::free_bytes;
 
 use super::{CLAIMS, COMPLETE, INCOMING, Store, UNPACKED, VIEWS};
-use crate::{Content, Digest, InputError, Progress};
+use crate::{ContentId, Digest, InputError, Progress};
 
-/// A file takes whole blocks.
+/// File sizes are rounded up to this block size.
 const BLOCK_BYTES: u64 = 4_096;
-/// Left free on the disk for logs and checkpoints, or as much as is written where that is less.
+/// Disk headroom for logs and checkpoints. A smaller write needs only as much headroom as its own
+/// size.
 const MAX_SPARE_BYTES: u64 = 1 << 30;
 
-/// What a file of this length takes on a disk.
-pub(crate) fn on_disk(bytes: u64) -> u64 {
+pub(crate) fn size_on_disk(bytes: u64) -> u64 {
     bytes.div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES)
 }
 
-/// All claimed objects, each with how many claims it has and what it takes.
-struct Census {
+/// The reference counts and total size of all claimed objects.
+struct StoreUsage {
+    /// Maps each object to (number of claims, bytes on disk).
     objects: HashMap<Digest, (u32, u64)>,
     bytes: u64,
 }
 
-/// An input that can go, with the objects that go with it.
+/// An input to evict, with the objects that no other input claims.
 struct Victim {
     id: Digest,
     objects: Vec<Digest>,
 }
 
 impl Store {
-    /// Deletes those of `inputs` that are neither pinned nor in use, and returns the bytes that
-    /// this frees. With `dry_run` it only counts them.
+    /// Deletes the `inputs` that are neither pinned nor in use, and returns the bytes freed. With
+    /// `dry_run`, only counts the bytes.
     ///
     /// # Errors
     /// If the store can't be locked.
@@ -43,14 +44,14 @@ impl Store {
             return Ok(0);
         }
         let _lock = self.lock()?;
-        let mut census = self.census();
+        let mut usage = self.usage();
         let mut bytes = 0;
         for id in self
             .evictable()
             .into_iter()
             .filter(|id| inputs.contains(id))
         {
-            let victim = census.remove(self, id);
+            let victim = usage.remove(self, id);
             bytes += self.written_bytes(&victim);
             if !dry_run {
                 self.delete(&victim, &Progress::default());
@@ -59,8 +60,8 @@ impl Store {
         Ok(bytes)
     }
 
-    /// For how long nobody has used an input. None while somebody does, and on a file system
-    /// without locks, where that can't be known.
+    /// The time since an input was last used. `None` while it is in use, or if the file system has
+    /// no locks.
     #[must_use]
     pub fn idle_time(&self, id: &Digest) -> Option<Duration> {
         let claim = File::options()
@@ -72,66 +73,66 @@ impl Store {
         Some(used.elapsed().unwrap_or_default())
     }
 
-    /// Counts as a use of an input, if it is there.
+    /// Marks an input as recently used, if it exists.
     pub fn touch(&self, id: &Digest) {
         let claim = File::options().append(true).open(self.path(CLAIMS, id));
         let _ = claim.and_then(|claim| claim.set_modified(SystemTime::now()));
     }
 
-    /// Of a partial input, less than it has reserved.
+    /// The actual size on disk, which for a partial input is less than its reservation.
     fn written_bytes(&self, Victim { id, objects }: &Victim) -> u64 {
         let partial = fs::read_dir(self.path(INCOMING, id)).into_iter().flatten();
-        let whole = objects
+        let complete = objects
             .iter()
-            .flat_map(|digest| [self.object(digest), self.path(UNPACKED, digest)]);
-        let paths = whole.chain(partial.flatten().map(|entry| entry.path()));
+            .flat_map(|digest| [self.object_path(digest), self.path(UNPACKED, digest)]);
+        let paths = complete.chain(partial.flatten().map(|entry| entry.path()));
         let files = paths.filter_map(|path| path.metadata().ok());
-        files.map(|file| on_disk(file.len())).sum()
+        files.map(|file| size_on_disk(file.len())).sum()
     }
 
-    /// Makes room for the objects `added` to the claim `own`, and for `unwritten_bytes` on the
-    /// disk. The caller holds the lock.
-    pub(super) fn make_room(
+    /// Evicts other inputs until the objects `added` to `claim_id` fit in the store and
+    /// `unwritten_bytes` fit on the disk. The caller holds the store lock.
+    pub(super) fn ensure_space(
         &self,
-        own: &Digest,
-        added: &[Content],
+        claim_id: &Digest,
+        added: &[ContentId],
         unwritten_bytes: u64,
         progress: &Progress,
     ) -> Result<(), InputError> {
         let spare_bytes = unwritten_bytes.min(MAX_SPARE_BYTES);
         let free = free_bytes(&self.folder).unwrap_or(u64::MAX);
-        let lacking = unwritten_bytes
+        let shortfall = unwritten_bytes
             .saturating_add(spare_bytes)
             .saturating_sub(free);
-        if lacking == 0 && self.upper_bound(added) <= self.limit_bytes {
+        if shortfall == 0 && self.usage_upper_bound(added) <= self.limit_bytes {
             return Ok(());
         }
-        let mut census = self.census();
-        added.iter().for_each(|object| census.add(*object));
-        let before = census.bytes;
-        let goal = self.limit_bytes.min(before.saturating_sub(lacking));
+        let mut usage = self.usage();
+        added.iter().for_each(|object| usage.add(*object));
+        let before = usage.bytes;
+        let target_bytes = self.limit_bytes.min(before.saturating_sub(shortfall));
         let mut victims = Vec::new();
-        for id in self.evictable().into_iter().filter(|id| id != own) {
-            if census.bytes > goal {
-                victims.push(census.remove(self, id));
+        for id in self.evictable().into_iter().filter(|id| id != claim_id) {
+            if usage.bytes > target_bytes {
+                victims.push(usage.remove(self, id));
             }
         }
         let folder = self.folder.clone();
-        if census.bytes > self.limit_bytes {
-            let mine = [&self.claimed_objects(own), added].concat();
-            let needed_bytes = total(BTreeSet::from_iter(mine));
+        if usage.bytes > self.limit_bytes {
+            let own_objects = [&self.claimed_objects(claim_id), added].concat();
+            let needed_bytes = total_size_on_disk(BTreeSet::from_iter(own_objects));
             return Err(InputError::OverLimit {
                 folder,
                 needed_bytes,
-                kept_bytes: census.bytes.saturating_sub(needed_bytes),
+                in_use_bytes: usage.bytes.saturating_sub(needed_bytes),
                 limit_bytes: self.limit_bytes,
             });
         }
-        if before - census.bytes < lacking {
+        if before - usage.bytes < shortfall {
             return Err(InputError::DiskFull {
                 folder,
                 needed_bytes: unwritten_bytes,
-                free_bytes: free.saturating_add(before - census.bytes),
+                free_bytes: free.saturating_add(before - usage.bytes),
                 spare_bytes,
             });
         }
@@ -141,38 +142,38 @@ impl Store {
         Ok(())
     }
 
-    /// Counts shared objects several times, which needs no table of all of them.
-    fn upper_bound(&self, added: &[Content]) -> u64 {
-        let claims = self.claimed().into_iter();
-        let claims = claims.map(|id| total(self.claimed_objects(&id)));
-        let others = [added.to_vec(), self.unpacked_files()].map(total);
+    /// A cheap estimate that counts shared objects once per claim.
+    fn usage_upper_bound(&self, added: &[ContentId]) -> u64 {
+        let claims = self.claimed_inputs().into_iter();
+        let claims = claims.map(|id| total_size_on_disk(self.claimed_objects(&id)));
+        let others = [added.to_vec(), self.unpacked_files()].map(total_size_on_disk);
         claims.chain(others).fold(0, u64::saturating_add)
     }
 
-    fn census(&self) -> Census {
-        let mut census = Census {
+    fn usage(&self) -> StoreUsage {
+        let mut usage = StoreUsage {
             objects: HashMap::new(),
             bytes: 0,
         };
-        for id in self.claimed() {
+        for id in self.claimed_inputs() {
             self.claimed_objects(&id)
                 .into_iter()
-                .for_each(|object| census.add(object));
+                .for_each(|object| usage.add(object));
         }
         for file in self.unpacked_files() {
-            if let Some((_, bytes)) = census.objects.get_mut(&file.digest) {
+            if let Some((_, bytes)) = usage.objects.get_mut(&file.digest) {
                 *bytes = bytes.saturating_add(file.bytes);
-                census.bytes = census.bytes.saturating_add(file.bytes);
+                usage.bytes = usage.bytes.saturating_add(file.bytes);
             }
         }
-        census
+        usage
     }
 
-    fn unpacked_files(&self) -> Vec<Content> {
+    fn unpacked_files(&self) -> Vec<ContentId> {
         let file = |entry: fs::DirEntry| {
             let digest = entry.file_name().to_str()?.parse().ok()?;
             let bytes = entry.metadata().ok()?.len();
-            Some(Content { digest, bytes })
+            Some(ContentId { digest, bytes })
         };
         let entries = fs::read_dir(self.folder.join(UNPACKED))
             .into_iter()
@@ -180,8 +181,8 @@ impl Store {
         entries.flatten().filter_map(file).collect()
     }
 
-    /// Inputs that are neither pinned nor in use, the least recently used first. Nobody can begin
-    /// to use one while the caller holds the lock.
+    /// Inputs that are neither pinned nor in use, least recently used first. None can be claimed
+    /// while the caller holds the store lock.
     fn evictable(&self) -> Vec<Digest> {
         let pinned = self
             .pinned
@@ -195,13 +196,13 @@ impl Store {
             let claim = File::options().append(true).open(self.path(CLAIMS, id));
             claim.is_ok_and(|claim| !matches!(claim.try_lock(), Err(TryLockError::WouldBlock)))
         };
-        let claimed = self.claimed().into_iter();
+        let claimed = self.claimed_inputs().into_iter();
         claimed
             .filter(|id| !pinned.contains(id) && is_unused(id))
             .collect()
     }
 
-    /// The claim goes last, so that whatever a crash or an error leaves is found again.
+    /// Deletes the claim file last, so that leftovers from a crash or an error are found again.
     fn delete(&self, Victim { id, objects }: &Victim, progress: &Progress) {
         tracing::info!(input = id.short(), files = objects.len(), "input deleted");
         let _ = fs::remove_file(self.path(COMPLETE, id));
@@ -210,25 +211,25 @@ impl Store {
         }
         let unpacked = self.unpacked_files().into_iter().map(|file| file.digest);
         let unpacked: BTreeSet<Digest> = unpacked.collect();
-        let mut is_gone = true;
+        let mut all_deleted = true;
         for digest in objects {
             if unpacked.contains(digest) {
                 let _ = fs::remove_file(self.path(UNPACKED, digest));
             }
-            is_gone &= fs::remove_file(self.object(digest)).is_ok() || !self.has(digest);
+            all_deleted &= fs::remove_file(self.object_path(digest)).is_ok() || !self.has(digest);
             let _ = progress.advance(0);
         }
-        if is_gone {
+        if all_deleted {
             let _ = fs::remove_file(self.path(CLAIMS, id));
         }
     }
 }
 
-impl Census {
-    fn add(&mut self, object: Content) {
+impl StoreUsage {
+    fn add(&mut self, object: ContentId) {
         let (claims, bytes) = self.objects.entry(object.digest).or_default();
         if *claims == 0 {
-            *bytes = on_disk(object.bytes);
+            *bytes = size_on_disk(object.bytes);
             self.bytes = self.bytes.saturating_add(*bytes);
         }
         *claims += 1;
@@ -249,7 +250,7 @@ impl Census {
     }
 }
 
-fn total(objects: impl IntoIterator<Item = Content>) -> u64 {
-    let sizes = objects.into_iter().map(|object| on_disk(object.bytes));
+fn total_size_on_disk(objects: impl IntoIterator<Item = ContentId>) -> u64 {
+    let sizes = objects.into_iter().map(|object| size_on_disk(object.bytes));
     sizes.fold(0, u64::saturating_add)
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use convoy_inputs::{Content, Origin, digest_of, entry_name};
+use convoy_inputs::{ContentId, ListOrigin, digest_of, entry_name};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -188,11 +188,11 @@ fn hub_gets_the_token_of_the_node_only_for_listed_repositories() {
 #[test]
 fn list_that_is_named_by_its_digest_leaves_no_closed_file_in_place() {
     let node = Node::new(&["open"]);
-    let check = |name: &str, kind: fn(Content) -> EntryKind| {
+    let check = |name: &str, kind: fn(ContentId) -> EntryKind| {
         let (digest, bytes) = (digest_of(b""), 0);
         let name = entry_name(&node.root.path().join(name));
-        let entries = BTreeMap::from([(name, kind(Content { digest, bytes }))]);
-        let list = FileList::new(&Origin::default(), &entries).unwrap();
+        let entries = BTreeMap::from([(name, kind(ContentId { digest, bytes }))]);
+        let list = FileList::new(&ListOrigin::default(), &entries).unwrap();
         (node.confinement).check_list(&list, Path::new(""), &Progress::default())
     };
     check("open/a.png", EntryKind::InPlace).unwrap();

@@ -7,7 +7,7 @@ use convoy_client::inputs::{RemoteStore, TransferError, run_on_thread};
 use convoy_client::random_u64;
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{Digest, InputSource};
-use convoy_inputs::{Claim, EntryKind, InputError, PinnedFiles, Progress, Stamps, Wanted};
+use convoy_inputs::{Claim, EntryKind, InputError, MissingFiles, PinnedFiles, Progress, Stamps};
 
 use super::Inputs;
 
@@ -127,7 +127,7 @@ impl<'a> Fetch<'a> {
 
     async fn conclude(
         &self,
-        wanted: Option<Wanted>,
+        wanted: Option<MissingFiles>,
         unanswered: Option<String>,
     ) -> Result<Result<Fetched, Lack>, InputError> {
         let (Some((files, _)), Some(wanted)) = (&self.files, wanted) else {
@@ -139,14 +139,15 @@ impl<'a> Fetch<'a> {
         };
         if wanted.is_empty() {
             let (claim, files) = (Arc::clone(&self.claim), Arc::clone(files));
-            return run_on_thread(|| claim.complete().map(|()| Ok(Fetched { claim, files }))).await;
+            return run_on_thread(|| claim.mark_complete().map(|()| Ok(Fetched { claim, files })))
+                .await;
         }
         let files = Arc::clone(files);
         let lack = move || {
             let mut entries = wanted.indexes().filter_map(|index| files.list().get(index));
             Lack {
                 is_in_place: entries.any(|entry| matches!(entry.kind, EntryKind::InPlace(_))),
-                what: files.difference(wanted.indexes()).to_string(),
+                what: files.mismatches(wanted.indexes()).to_string(),
                 unanswered,
             }
         };
@@ -157,12 +158,12 @@ impl<'a> Fetch<'a> {
     async fn ask(
         &mut self,
         source: &InputSource,
-        wanted: Option<Wanted>,
+        wanted: Option<MissingFiles>,
     ) -> Result<(), TransferError> {
         let remote = RemoteStore::connect(source, &self.inputs.workplace.endpoints).await?;
         let what = format!("fetching {} from node {}", self.name, source.node);
         let begin = |total_bytes| {
-            self.progress.begin(&what, total_bytes);
+            self.progress.start_stage(&what, total_bytes);
             self.progress.set_source(Some(source.node.clone()));
         };
         let (Some((files, _)), Some(wanted)) = (&self.files, wanted) else {
@@ -177,7 +178,10 @@ impl<'a> Fetch<'a> {
     }
 
     /// Makes room for what is lacking, and returns that. None while the list is not here.
-    async fn wanted(&mut self, sources: &[&InputSource]) -> Result<Option<Wanted>, InputError> {
+    async fn wanted(
+        &mut self,
+        sources: &[&InputSource],
+    ) -> Result<Option<MissingFiles>, InputError> {
         if self.files.is_none() {
             self.files = self.open(sources).await?;
         }
@@ -196,13 +200,13 @@ impl<'a> Fetch<'a> {
             return Ok(None);
         };
         if !self.is_for_workers {
-            let stored = files.list().stored();
+            let stored = files.list().stored_indexes();
             return Ok(Some((files, stored.into())));
         }
         let stamps = self.stamps(&files, sources).await;
         let (store, progress) = (self.inputs.store().clone(), Arc::clone(self.progress));
         let check = move || {
-            let needed = files.needed(&stamps, &progress)?;
+            let needed = files.needed_from_store(&stamps, &progress)?;
             if files.list().has_files_in_place() {
                 stamps.finish();
                 let is_in_place = |index: &u32| {
@@ -211,7 +215,7 @@ impl<'a> Fetch<'a> {
                         matches!(entry.kind, EntryKind::InPlace(content) if !store.has(&content.digest))
                     })
                 };
-                let differ = files.difference(needed.iter().copied().filter(is_in_place));
+                let differ = files.mismatches(needed.iter().copied().filter(is_in_place));
                 if !differ.is_empty() {
                     tracing::warn!(%differ, "files here are not as the job pinned them, and are fetched");
                 }

@@ -128,7 +128,7 @@ impl Inputs {
                 .store()
                 .folder()
                 .join(format!("network-{:016x}", random_u64()));
-            progress.begin(what, 0);
+            progress.start_stage(what, 0);
             download_network(&self.workplace.endpoints, sha256, &path, progress)?;
             let claim = self.store().import(&path, &name, what, progress);
             let _ = fs::remove_file(&path);
@@ -195,10 +195,10 @@ impl Inputs {
         stamps.finish();
         let claim = store.claim(listed.list.id())?;
         if claim
-            .reserve(&listed.list, &listed.list.stored(), progress)?
+            .reserve(&listed.list, &listed.list.stored_indexes(), progress)?
             .is_empty()
         {
-            claim.complete()?;
+            claim.mark_complete()?;
         }
         listed.downloads.into_iter().try_for_each(Claim::release)?;
         Ok(claim)

@@ -17,7 +17,7 @@ use convoy_client::inputs::{
 use convoy_common::confinement::Confined;
 use convoy_common::inputs::{Digest, InputKind};
 use convoy_common::spec::JobSpec;
-use convoy_inputs::{Claim, FileList, InputError, PinnedFiles, Progress, Wanted};
+use convoy_inputs::{Claim, FileList, InputError, MissingFiles, PinnedFiles, Progress};
 use convoy_proto::v1;
 use convoy_proto::v1::inputs_server;
 use convoy_wire::inputs as wire;
@@ -87,14 +87,14 @@ impl StoreService {
     async fn reserve_upload(
         &self,
         files: &Arc<PinnedFiles>,
-    ) -> Result<(Arc<Claim>, Wanted), Status> {
+    ) -> Result<(Arc<Claim>, MissingFiles), Status> {
         let (store, files) = (self.inputs.store().clone(), Arc::clone(files));
         let reserve = move || {
             let (list, progress) = (files.list(), Progress::default());
             let claim = store.claim(list.id())?;
-            let wanted = claim.reserve(list, &list.stored(), &progress)?;
+            let wanted = claim.reserve(list, &list.stored_indexes(), &progress)?;
             if wanted.is_empty() {
-                claim.complete()?;
+                claim.mark_complete()?;
             }
             Ok((Arc::new(claim), wanted))
         };
@@ -309,7 +309,8 @@ impl inputs_server::Inputs for StoreService {
         let (permit, request) = (self.admit()?, request.into_inner());
         let files = self.files(&request.id).await?;
         let wanted =
-            run_on_thread(move || Wanted::from_bitmap(&request.bitmap, &request.offsets)).await;
+            run_on_thread(move || MissingFiles::from_bitmap(&request.bitmap, &request.offsets))
+                .await;
         let batches = stream_batches(files, wanted).map(move |batch| {
             let _held = &permit;
             Ok(batch)
@@ -335,7 +336,7 @@ fn state(progress: &Progress) -> Option<v1::InputWork> {
         stage: status.stage,
         done_bytes: status.done_bytes,
         total_bytes: status.total_bytes,
-        moves: progress.moves(),
+        moves: progress.ticks(),
         id: Vec::new(),
     })
 }
@@ -355,7 +356,7 @@ fn refused(error: InputError) -> Status {
 fn failed(error: anyhow::Error) -> Status {
     match error
         .downcast_ref()
-        .is_some_and(InputError::is_lack_of_room)
+        .is_some_and(InputError::is_out_of_space)
     {
         true => Status::resource_exhausted(error.to_string()),
         false => Status::failed_precondition(super::sentence(&error)),

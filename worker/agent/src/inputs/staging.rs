@@ -114,11 +114,11 @@ impl Stager<'_> {
             last = Some(order.step(kind));
             match order.step(kind) {
                 StagingStep::Fetch(id) => return Ok(Some(id)),
-                StagingStep::AwaitPin => self.work.progress.pause(),
+                StagingStep::AwaitPin => self.work.progress.end_stage(),
                 StagingStep::Pin => {
                     let id = self.pin(kind, &order.sources).await?;
                     locked(&self.work.proposed).insert(kind, id);
-                    self.work.progress.pause();
+                    self.work.progress.end_stage();
                     self.inputs.changed.notify_one();
                 }
                 StagingStep::UseUnpinned => {
@@ -217,7 +217,7 @@ impl Stager<'_> {
                 .unanswered
                 .unwrap_or_else(|| "not all nodes are connected".to_owned());
             let what = lack.what;
-            progress.begin(
+            progress.start_stage(
                 format!("waiting for a node that has the {kind} ({what}; {why})"),
                 0,
             );
@@ -278,8 +278,8 @@ async fn discard_if_damaged(
             .entries()
             .filter_map(|(_, entry)| entry.kind.content())
         {
-            let path = store.object(&content.digest);
-            let found = Stamps::default().content(&path, "checking its inputs", &progress);
+            let path = store.object_path(&content.digest);
+            let found = Stamps::default().hash_file(&path, "checking its inputs", &progress);
             if found.is_ok_and(|found| found != content) {
                 store.discard(&content.digest);
             }

@@ -39,13 +39,13 @@ impl Turns {
                 Ok(turn) => return Ok(turn),
                 Err(other) => other,
             };
-            let moves = other.moves();
+            let moves = other.ticks();
             sleep(POLL_PERIOD).await;
             if let Some(status) = other.status() {
                 progress.mirror(&status.stage, status.done_bytes, status.total_bytes);
                 progress.set_source(status.source);
             }
-            if other.moves() != moves && !Arc::ptr_eq(&other, progress) {
+            if other.ticks() != moves && !Arc::ptr_eq(&other, progress) {
                 progress.advance(0)?;
             }
         }
@@ -82,7 +82,7 @@ mod tests {
         let (first, second) = (Arc::<Progress>::default(), Arc::<Progress>::default());
         let turn = turns.take(key, &first).await.unwrap();
         turns.take(Digest([2; 32]), &second).await.unwrap();
-        first.begin("fetching the data", 10);
+        first.start_stage("fetching the data", 10);
 
         let mut waiting = pin!(turns.take(key, &second));
         tokio::select! {
@@ -90,9 +90,9 @@ mod tests {
             _ = &mut waiting => panic!("two have the turn"),
             () = async {
                 until(|| second.status().is_some()).await;
-                assert_eq!(second.moves(), 0);
+                assert_eq!(second.ticks(), 0);
                 first.advance(4).unwrap();
-                until(|| second.moves() == 1).await;
+                until(|| second.ticks() == 1).await;
             } => {}
         }
         assert_eq!(second.status().unwrap().done_bytes, 4);

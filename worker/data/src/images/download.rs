@@ -9,8 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use convoy_inputs::{
-    Claim, Content, EntryKind, FileList, InputError, Intake, Origin, Partial, Progress, Root,
-    Stamp, Stamps, Store, digest_of, entry_name, in_parallel,
+    Claim, ContentId, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, PartialObject,
+    Progress, Root, Stamp, Stamps, Store, digest_of, entry_name, parallel_map,
 };
 use convoy_stores::{Environment, RemoteFile, activity, redacted};
 
@@ -62,7 +62,7 @@ pub(crate) fn into_store(
     progress: &Progress,
 ) -> Result<(FileList, Claim), ImagesError> {
     let root = root_name(address);
-    progress.begin(format!("listing {}", root.display()), 0);
+    progress.start_stage(format!("listing {}", root.display()), 0);
     let found = watching_servers(progress, || {
         remote_files_with(&address.to_string_lossy(), environment)
     })?;
@@ -71,13 +71,13 @@ pub(crate) fn into_store(
         None => root.clone(),
     };
     let origin = origin(&root, base);
-    progress.begin("waiting for another download of the same data", 0);
+    progress.start_stage("waiting for another download of the same data", 0);
     let _lease = store.lease(&origin.key(), progress)?;
-    progress.pause();
+    progress.end_stage();
     // Until the digests are known, and with them the input's own name.
     let unnamed = store.claim(origin.key())?;
     let contents = watching_servers(progress, || download(&found, &root, &unnamed, progress))?;
-    let entry = |(file, content): (&RemoteFile, Content)| {
+    let entry = |(file, content): (&RemoteFile, ContentId)| {
         let name = match file.name == found.entry {
             true => root.clone(),
             false => origin.base.join(&file.name),
@@ -87,19 +87,22 @@ pub(crate) fn into_store(
     let entries: BTreeMap<_, _> = found.files.iter().zip(contents).map(entry).collect();
     let list = FileList::new(&origin, &entries)?;
     let claim = store.claim(list.id())?;
-    if claim.reserve(&list, &list.stored(), progress)?.is_empty() {
-        claim.complete()?;
+    if claim
+        .reserve(&list, &list.stored_indexes(), progress)?
+        .is_empty()
+    {
+        claim.mark_complete()?;
     }
     unnamed.release()?;
     Ok((list, claim))
 }
 
-fn origin(root: &Path, base: PathBuf) -> Origin {
+fn origin(root: &Path, base: PathBuf) -> ListOrigin {
     let roots = vec![Root {
         path: root.to_owned(),
         is_relative: false,
     }];
-    Origin { base, roots }
+    ListOrigin { base, roots }
 }
 
 /// Counts answers without data, and pauses that a server asks for, as `progress` of `work`.
@@ -125,12 +128,12 @@ fn download(
     root: &Path,
     claim: &Claim,
     progress: &Progress,
-) -> Result<Vec<Content>, ImagesError> {
-    let intake = Intake::new(claim)?;
+) -> Result<Vec<ContentId>, ImagesError> {
+    let intake = ObjectWriter::new(claim)?;
     let (store, files) = (claim.store(), &found.files);
     let stamps = store.stamps(&claim.id());
     let stamp = |file| stamp_of(found, root, file);
-    let is_there = |content: &Content| store.has(&content.digest);
+    let is_there = |content: &ContentId| store.has(&content.digest);
     let known_above = downloads_above(found, root, store);
     let known = |file| {
         stamps
@@ -138,7 +141,7 @@ fn download(
             .filter(is_there)
             .or_else(|| known_above(file))
     };
-    let known: Vec<Option<Content>> = files.iter().map(known).collect();
+    let known: Vec<Option<ContentId>> = files.iter().map(known).collect();
     let missing = files
         .iter()
         .zip(&known)
@@ -150,14 +153,14 @@ fn download(
         &Vec::from_iter(known.iter().flatten().copied()),
         missing_bytes,
     )?;
-    progress.begin(format!("downloading {}", root.display()), missing_bytes);
+    progress.start_stage(format!("downloading {}", root.display()), missing_bytes);
     let into = Destination {
         claim,
         intake: &intake,
         stamps: &stamps,
         progress,
     };
-    let contents = in_parallel(CONCURRENT_DOWNLOADS, files.len(), |index| {
+    let contents = parallel_map(CONCURRENT_DOWNLOADS, files.len(), |index| {
         let file = &files[index];
         let known = known[index].filter(is_there);
         known.map_or_else(|| into.download(found, file, stamp(file)), Ok)
@@ -174,7 +177,7 @@ fn downloads_above(
     found: &RemoteFiles,
     root: &Path,
     store: &Store,
-) -> impl Fn(&RemoteFile) -> Option<Content> {
+) -> impl Fn(&RemoteFile) -> Option<ContentId> {
     let folders = root.ancestors().skip(1);
     let above = Vec::from_iter(folders.map(|folder| {
         (
@@ -224,7 +227,7 @@ fn version_stamp(root: &Path, name: &str, version: &str, bytes: Option<u64>) -> 
 
 struct Destination<'a> {
     claim: &'a Claim,
-    intake: &'a Intake<'a>,
+    intake: &'a ObjectWriter<'a>,
     stamps: &'a Stamps,
     progress: &'a Progress,
 }
@@ -235,7 +238,7 @@ impl Destination<'_> {
         found: &RemoteFiles,
         file: &RemoteFile,
         stamp: Option<Stamp>,
-    ) -> Result<Content, ImagesError> {
+    ) -> Result<ContentId, ImagesError> {
         let object = match stamp.filter(|_| file.version.is_some()) {
             Some(stamp) => self
                 .intake
@@ -261,7 +264,7 @@ impl Destination<'_> {
 }
 
 struct Sink<'a> {
-    object: Partial,
+    object: PartialObject,
     to: &'a Destination<'a>,
     reserved_bytes: u64,
     failure: Option<InputError>,

@@ -1,7 +1,7 @@
 use std::fs;
 
 use convoy_common::spec::ImagesSpec;
-use convoy_inputs::Intake;
+use convoy_inputs::ObjectWriter;
 use image::{GrayImage, Luma};
 use serde_json::json;
 use tempfile::TempDir;
@@ -93,13 +93,15 @@ fn assert_travels(here: Folder, spec: &JobSpec, task: Option<&Task>, files: u64)
     let (there, list, progress) = (Folder::new(&[]), upload.list(), Progress::default());
     assert_eq!(list.totals().0, files, "{list:?}");
     let claim = there.store().claim(list.id()).unwrap();
-    let wanted = claim.reserve(list, &list.stored(), &progress).unwrap();
+    let wanted = claim
+        .reserve(list, &list.stored_indexes(), &progress)
+        .unwrap();
     let mut batches = Vec::new();
     upload.send(&wanted, |batch| {
         batches.push(batch);
         true
     });
-    Intake::new(&claim)
+    ObjectWriter::new(&claim)
         .unwrap()
         .receive(list, wanted, batches, &progress)
         .unwrap();

@@ -1,7 +1,8 @@
-//! Writes objects into a store: verified, made durable in groups, and only then named.
+//! Writes objects into the input store. Each is verified, fsynced as part of a group, and only then
+//! renamed to its final path.
 //!
-//! Partial files are never truncated or opened for appending. Should two processes share one in
-//! spite of lock and lease, they write the same bytes to the same offsets.
+//! Partial files are never truncated or opened for appending. If two processes share one despite
+//! the lock and the lease, they write the same bytes to the same offsets.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -17,47 +18,47 @@ use rustix::io::Errno;
 use crate::lease::{Lease, remove_if_present};
 use crate::stamps::copy;
 use crate::store::open_to_append;
-use crate::{Claim, Content, Digest, InputError, Progress, Store};
+use crate::{Claim, ContentId, Digest, InputError, Progress, Store};
 
-/// Written before it is made durable: little enough not to hold up others on the same disk.
+/// Bytes written between syncs; small enough not to stall other users of the disk.
 const GROUP_BYTES: u64 = 64 << 20;
-/// The same in files, of which an interrupted transfer has to read so many again.
+/// Files written between syncs. An interrupted transfer has to reread this many.
 const GROUP_FILES: usize = 4_096;
-/// Up to so many files are synced one by one. For more, syncing the whole file system is faster,
-/// although it waits for what others wrote too.
-const MAX_SINGLE_SYNCS: usize = 64;
+/// Above this many files, one `syncfs` is faster than individual fsyncs, although it also waits for
+/// other processes' writes.
+const MAX_INDIVIDUAL_SYNCS: usize = 64;
 
-/// The one transfer into a claim. Several threads may write to it.
+/// The exclusive transfer into a [`Claim`]. May be shared between threads.
 #[derive(Debug)]
-pub struct Intake<'a> {
+pub struct ObjectWriter<'a> {
     claim: &'a Claim,
     folder: PathBuf,
     _lease: Lease,
-    /// With an exclusive lock.
+    /// Holds an exclusive `flock`.
     _lock: File,
-    group: Mutex<Group>,
+    group: Mutex<SyncGroup>,
 }
 
+/// Verified objects that will be synced and published together.
 #[derive(Debug, Default)]
-struct Group {
-    objects: Vec<(PathBuf, Content)>,
+struct SyncGroup {
+    objects: Vec<(PathBuf, ContentId)>,
     bytes: u64,
-    /// Those of `objects` that the claim does not cover yet.
-    unclaimed: Vec<Content>,
-    /// Publishes the group before, while this one is written.
+    /// The `objects` that are not yet recorded in the claim.
+    unclaimed: Vec<ContentId>,
+    /// The thread that publishes the previous group while this one is written.
     publishing: Option<JoinHandle<Result<(), FileError>>>,
 }
 
 /// An object that is being written.
 #[derive(Debug)]
-pub struct Partial {
+pub struct PartialObject {
     path: PathBuf,
     file: File,
     hasher: Box<blake3::Hasher>,
 }
 
-impl Partial {
-    /// How much of it is there.
+impl PartialObject {
     #[must_use]
     pub fn written_bytes(&self) -> u64 {
         self.hasher.count()
@@ -66,21 +67,21 @@ impl Partial {
     /// As [`Write::write_all`], with an error that names the file.
     ///
     /// # Errors
-    /// If the disk refuses.
+    /// If the write fails.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), InputError> {
         let written = self.write_all(bytes);
         Ok(written.map_err(|source| FileError::new("write", &self.path, source))?)
     }
 
-    fn content(&self) -> Content {
-        Content {
+    fn content(&self) -> ContentId {
+        ContentId {
             digest: Digest(*self.hasher.finalize().as_bytes()),
             bytes: self.written_bytes(),
         }
     }
 }
 
-impl Write for Partial {
+impl Write for PartialObject {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let before = self.written_bytes();
         let written = self
@@ -98,13 +99,13 @@ impl Write for Partial {
     }
 }
 
-impl<'a> Intake<'a> {
+impl<'a> ObjectWriter<'a> {
     /// Waits until no other transfer into this claim runs.
     ///
     /// # Errors
     /// If the store can't be written.
     pub fn new(claim: &'a Claim) -> Result<Self, InputError> {
-        let folder = claim.incoming();
+        let folder = claim.incoming_folder();
         ensure_folder(&folder)?;
         let lock = open_to_append(&folder.join(".lock"))?;
         let _ = lock.lock();
@@ -117,68 +118,74 @@ impl<'a> Intake<'a> {
         })
     }
 
-    /// The store that it writes to.
     #[must_use]
     pub fn store(&self) -> &Store {
         self.claim.store()
     }
 
-    /// Begins an object from its first byte. `key` is its digest, where that is known.
+    /// Starts an object from scratch. `key` is its digest, if that is known.
     ///
     /// # Errors
-    /// If the file can't be made.
-    pub fn create(&self, key: &Digest) -> Result<Partial, InputError> {
+    /// If the file can't be created.
+    pub fn create(&self, key: &Digest) -> Result<PartialObject, InputError> {
         let path = self.folder.join(key.to_string());
         remove_if_present(&path)?;
         let file =
             File::create_new(&path).map_err(|source| FileError::new("create", &path, source))?;
         let hasher = Box::default();
-        Ok(Partial { path, file, hasher })
+        Ok(PartialObject { path, file, hasher })
     }
 
-    /// Continues an object after what an interrupted transfer left of it, if anything.
+    /// Continues an object at the end of the partial file from an interrupted transfer, if any.
     ///
     /// # Errors
-    /// If that can't be read.
-    pub fn resume(&self, key: &Digest, progress: &Progress) -> Result<Partial, InputError> {
+    /// If the partial file can't be read.
+    pub fn resume(&self, key: &Digest, progress: &Progress) -> Result<PartialObject, InputError> {
         self.reopen(key, |bytes| bytes, progress)
     }
 
-    /// As [`Intake::resume`] for an object that no digest will verify: of what is there, it keeps
-    /// only what is known to have reached the disk.
+    /// Like [`ObjectWriter::resume`], for an object without an expected digest: trusts only the
+    /// prefix that is known to have been synced.
     ///
     /// # Errors
-    /// As there.
-    pub fn resume_synced(&self, key: &Digest, progress: &Progress) -> Result<Partial, InputError> {
-        // Whatever lies well past a multiple was written after the sync there.
+    /// If the partial file can't be read.
+    pub fn resume_synced(
+        &self,
+        key: &Digest,
+        progress: &Progress,
+    ) -> Result<PartialObject, InputError> {
+        // Files are synced at each multiple of `GROUP_BYTES`. A length well past a multiple proves
+        // that its sync completed.
         let synced = |bytes: u64| bytes.saturating_sub(GROUP_BYTES / 4) / GROUP_BYTES * GROUP_BYTES;
         self.reopen(key, synced, progress)
     }
 
-    /// Continues at the offset that `kept` derives from the file's length.
+    /// Rehashes the partial file up to `resume_offset(length)` and continues from there.
     fn reopen(
         &self,
         key: &Digest,
-        kept: fn(u64) -> u64,
+        resume_offset: fn(u64) -> u64,
         progress: &Progress,
-    ) -> Result<Partial, InputError> {
+    ) -> Result<PartialObject, InputError> {
         let path = self.folder.join(key.to_string());
-        let failed = |source| FileError::new("open", &path, source);
+        let to_error = |source| FileError::new("open", &path, source);
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false);
-        let file = options.open(&path).map_err(failed)?;
-        let bytes = kept(file.metadata().map_err(failed)?.len());
+        let file = options.open(&path).map_err(to_error)?;
+        let bytes = resume_offset(file.metadata().map_err(to_error)?.len());
         let mut hasher = Box::<blake3::Hasher>::default();
-        let (mut prefix, mut hashing) = ((&file).take(bytes), Moving(&mut hasher, progress));
-        copy(&mut prefix, bytes, &mut hashing, &Progress::default()).map_err(failed)?;
-        Ok(Partial { path, file, hasher })
+        let (mut prefix, mut hashing) =
+            ((&file).take(bytes), ProgressHasher(&mut hasher, progress));
+        copy(&mut prefix, bytes, &mut hashing, &Progress::default()).map_err(to_error)?;
+        Ok(PartialObject { path, file, hasher })
     }
 
-    /// Takes an object that was reserved. If it is not `expected` it is deleted, and false returned.
+    /// Queues a reserved object for publishing. Deletes it and returns false if it does not match
+    /// `expected`.
     ///
     /// # Errors
     /// If earlier objects could not be made durable.
-    pub fn accept(&self, object: Partial, expected: Content) -> Result<bool, InputError> {
+    pub fn accept(&self, object: PartialObject, expected: ContentId) -> Result<bool, InputError> {
         if object.content() != expected {
             let _ = fs::remove_file(&object.path);
             return Ok(false);
@@ -187,11 +194,11 @@ impl<'a> Intake<'a> {
         Ok(true)
     }
 
-    /// Takes an object whose digest nobody knew, and adds it to the claim.
+    /// Queues an object whose digest was not known in advance, and adds it to the claim.
     ///
     /// # Errors
-    /// As [`Intake::accept`], and if the store is full.
-    pub fn accept_new(&self, object: Partial) -> Result<Content, InputError> {
+    /// As [`ObjectWriter::accept`], and if the store is full.
+    pub fn accept_new(&self, object: PartialObject) -> Result<ContentId, InputError> {
         let content = object.content();
         let mut group = self.group();
         group.unclaimed.push(content);
@@ -199,8 +206,8 @@ impl<'a> Intake<'a> {
         Ok(content)
     }
 
-    /// Returns when all accepted objects are on disk under their names. Also for a transfer that
-    /// broke off: the next one need not send them again.
+    /// Waits until all accepted objects are durably published. Call it after an interrupted
+    /// transfer too, so that they need not be sent again.
     ///
     /// # Errors
     /// If they could not be made durable.
@@ -210,7 +217,12 @@ impl<'a> Intake<'a> {
         group.wait()
     }
 
-    fn add(&self, group: &mut Group, path: PathBuf, content: Content) -> Result<(), InputError> {
+    fn add(
+        &self,
+        group: &mut SyncGroup,
+        path: PathBuf,
+        content: ContentId,
+    ) -> Result<(), InputError> {
         group.objects.push((path, content));
         group.bytes += content.bytes;
         match group.bytes >= GROUP_BYTES || group.objects.len() >= GROUP_FILES {
@@ -219,7 +231,7 @@ impl<'a> Intake<'a> {
         }
     }
 
-    fn publish(&self, group: &mut Group) -> Result<(), InputError> {
+    fn publish(&self, group: &mut SyncGroup) -> Result<(), InputError> {
         group.wait()?;
         if !group.unclaimed.is_empty() {
             self.claim.extend(&group.unclaimed, 0)?;
@@ -234,21 +246,21 @@ impl<'a> Intake<'a> {
         Ok(())
     }
 
-    fn group(&self) -> MutexGuard<'_, Group> {
+    fn group(&self) -> MutexGuard<'_, SyncGroup> {
         self.group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Intake<'_> {
+impl Drop for ObjectWriter<'_> {
     fn drop(&mut self) {
-        // The next transfer must not meet files that are being renamed.
+        // The next transfer must not start while files are still being renamed.
         if let Some(publishing) = self.group().publishing.take() {
             let _ = publishing.join();
         }
     }
 }
 
-impl Group {
+impl SyncGroup {
     fn wait(&mut self) -> Result<(), InputError> {
         let Some(publishing) = self.publishing.take() else {
             return Ok(());
@@ -259,10 +271,10 @@ impl Group {
     }
 }
 
-/// Counts what is written as moves without bytes.
-struct Moving<'a>(&'a mut blake3::Hasher, &'a Progress);
+/// Hashes data while ticking the progress, without counting the bytes as transferred.
+struct ProgressHasher<'a>(&'a mut blake3::Hasher, &'a Progress);
 
-impl Write for Moving<'_> {
+impl Write for ProgressHasher<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.1.advance(0).map_err(io::Error::other)?;
         self.0.write(bytes)
@@ -273,17 +285,23 @@ impl Write for Moving<'_> {
     }
 }
 
-/// Syncs the contents, gives the objects their names, and syncs those.
-fn publish(store: &Store, folder: &Path, objects: &[(PathBuf, Content)]) -> Result<(), FileError> {
+/// Syncs the objects, renames them to their final paths, and syncs the folders.
+fn publish(
+    store: &Store,
+    folder: &Path,
+    objects: &[(PathBuf, ContentId)],
+) -> Result<(), FileError> {
     sync(
         folder,
         objects.iter().map(|(path, _)| path.clone()).collect(),
     )?;
     let mut folders = std::collections::BTreeSet::new();
-    for (shared, content) in objects {
-        // Under this name no other process replaces the file after the check.
-        let path = &shared.with_extension(std::process::id().to_string());
-        fs::rename(shared, path).map_err(|source| FileError::new("rename", shared, source))?;
+    for (incoming_path, content) in objects {
+        // Move the file to a per-process name, so that no other process can replace it after the
+        // check.
+        let path = &incoming_path.with_extension(std::process::id().to_string());
+        fs::rename(incoming_path, path)
+            .map_err(|source| FileError::new("rename", incoming_path, source))?;
         if path
             .metadata()
             .is_ok_and(|file| file.len() != content.bytes)
@@ -292,30 +310,30 @@ fn publish(store: &Store, folder: &Path, objects: &[(PathBuf, Content)]) -> Resu
             let reason = io::Error::other("another process wrote to it; try again");
             return Err(FileError::new("store", path, reason));
         }
-        let name = store.object(&content.digest);
+        let name = store.object_path(&content.digest);
         let parent = name.parent().unwrap_or(folder).to_path_buf();
         if !folders.contains(&parent) {
             fs::create_dir_all(&parent)
                 .map_err(|error| FileError::new("create", &parent, error))?;
             folders.insert(parent);
         }
-        rename_new(path, &name).map_err(|source| FileError::new("rename", path, source))?;
+        rename_no_replace(path, &name).map_err(|source| FileError::new("rename", path, source))?;
     }
-    let above = folders
+    let objects_folder = folders
         .first()
         .and_then(|first| first.parent())
         .map(Path::to_path_buf);
-    sync(folder, folders.into_iter().chain(above).collect())
+    sync(folder, folders.into_iter().chain(objects_folder).collect())
 }
 
 fn sync(folder: &Path, paths: Vec<PathBuf>) -> Result<(), FileError> {
-    if paths.len() > MAX_SINGLE_SYNCS {
-        let synced = File::open(folder).and_then(|any| Ok(rustix::fs::syncfs(any)?));
+    if paths.len() > MAX_INDIVIDUAL_SYNCS {
+        let synced = File::open(folder).and_then(|handle| Ok(rustix::fs::syncfs(handle)?));
         return synced.map_err(|source| FileError::new("sync", folder, source));
     }
     for path in paths {
         match File::open(&path).and_then(|file| file.sync_all()) {
-            // Some network file systems refuse it for folders.
+            // Some network file systems don't support fsync on folders.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && path.is_dir() => {}
             synced => synced.map_err(|source| FileError::new("sync", &path, source))?,
         }
@@ -323,8 +341,8 @@ fn sync(folder: &Path, paths: Vec<PathBuf>) -> Result<(), FileError> {
     Ok(())
 }
 
-/// An object that is there stays: readers notice when an archive is replaced.
-fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+/// Keeps an existing object, because readers of an archive would notice its replacement.
+fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(Errno::EXIST) => fs::remove_file(from),
