@@ -77,7 +77,7 @@ pub(crate) fn prefetch(spec: &JobSpec) -> Result<(), convoy_hub::HubError> {
     if let Some(WeightsSource::Hub(address)) = &spec.model.init {
         let hub = convoy_hub::for_job(spec);
         hub.check_available(address)?;
-        convoy_hub::pinned_file(&hub, address, TransferBar::start(false).progress())?;
+        convoy_hub::pin_and_download(&hub, address, TransferBar::start(false).progress())?;
     }
     Ok(())
 }

@@ -183,7 +183,8 @@ impl Shipment<'_> {
         }
         let bar = TransferBar::start(self.how.plain);
         let progress = Arc::clone(bar.progress());
-        let found = run_on_thread(move || convoy_hub::pinned_file(&hub, &address, &progress)).await;
+        let found =
+            run_on_thread(move || convoy_hub::pin_and_download(&hub, &address, &progress)).await;
         drop(bar);
         match found {
             Ok((pinned, path)) => {

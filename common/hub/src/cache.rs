@@ -1,4 +1,5 @@
-//! Where downloads lie: `models--OWNER--NAME` with the files by their SHA-256, and for each commit links to its files.
+//! The Hugging Face download cache. Each repository has a folder `models--OWNER--NAME` with blobs
+//! named by their SHA-256 and, for each commit, symlinks to them.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,16 +10,15 @@ use convoy_common::spec::HubFile;
 use convoy_files::{FileError, ensure_folder};
 use convoy_stores::{Environment, HubClient};
 
-use crate::Found;
+use crate::FileMetadata;
 
-/// Digits of a commit.
+/// Length of a Git commit hash in hex.
 const COMMIT_DIGITS: usize = 40;
 
-/// The downloads of one user.
+/// The root of one user's cache.
 pub(crate) struct Cache(PathBuf);
 
-/// Those of one repository.
-pub(crate) struct Repository {
+pub(crate) struct RepositoryCache {
     folder: PathBuf,
     locks: PathBuf,
 }
@@ -33,22 +33,26 @@ pub(crate) fn is_hexadecimal(text: &str, digits: usize) -> bool {
 
 impl Cache {
     pub(crate) fn new(environment: &Environment) -> Self {
-        let usual = || HubClient::home(environment).join("hub");
-        Self(environment.path("HF_HUB_CACHE").unwrap_or_else(usual))
+        let default_path = || HubClient::home(environment).join("hub");
+        Self(
+            environment
+                .path("HF_HUB_CACHE")
+                .unwrap_or_else(default_path),
+        )
     }
 
     /// `name` is `OWNER/NAME`.
-    pub(crate) fn repository(&self, name: &str) -> Repository {
+    pub(crate) fn repository(&self, name: &str) -> RepositoryCache {
         let name = format!("models--{}", name.replace('/', "--"));
-        Repository {
+        RepositoryCache {
             folder: self.0.join(&name),
             locks: self.0.join(".locks").join(name),
         }
     }
 }
 
-impl Repository {
-    /// Where the file of the newest known commit of its revision lies, if it was downloaded.
+impl RepositoryCache {
+    /// The cached file at the latest known commit of its revision, if it was downloaded.
     pub(crate) fn find(&self, file: &HubFile) -> Option<PathBuf> {
         let path = self.path(&self.commit(&file.revision)?, file);
         path.is_file().then_some(path)
@@ -75,7 +79,7 @@ impl Repository {
         self.folder.join("blobs").join(sha256)
     }
 
-    /// Waits until no one else downloads this file. Hugging Face's tools take the same lock.
+    /// Blocks while another process downloads this blob. Hugging Face's tools take the same lock.
     pub(crate) fn lock(&self, sha256: &str) -> Result<File, FileError> {
         ensure_folder(&self.locks)?;
         let path = self.locks.join(format!("{sha256}.lock"));
@@ -85,25 +89,29 @@ impl Repository {
         Ok(file)
     }
 
-    /// Enters a downloaded file into its commit, and the commit as the newest of its revision.
-    pub(crate) fn publish(&self, file: &HubFile, found: &Found) -> Result<PathBuf, FileError> {
-        let link = self.path(&found.commit, file);
+    /// Links a downloaded blob into its commit's snapshot, and points the revision at that commit.
+    pub(crate) fn publish(
+        &self,
+        file: &HubFile,
+        metadata: &FileMetadata,
+    ) -> Result<PathBuf, FileError> {
+        let link = self.path(&metadata.commit, file);
         ensure_folder(link.parent().unwrap_or(&self.folder))?;
-        let up = "../".repeat(2 + file.path.matches('/').count());
-        let blob = format!("{up}blobs/{}", found.sha256);
+        let to_repository = "../".repeat(2 + file.path.matches('/').count());
+        let blob = format!("{to_repository}blobs/{}", metadata.sha256);
         match symlink(blob, &link) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 return Err(FileError::new("create", &link, error));
             }
             Ok(()) | Err(_) => {}
         }
-        self.record(&file.revision, &found.commit)?;
+        self.record(&file.revision, &metadata.commit)?;
         Ok(link)
     }
 
-    /// Where a file of a commit is, or would be.
+    /// The path of a file in a commit's snapshot; it may not exist.
     pub(crate) fn path(&self, commit: &str, file: &HubFile) -> PathBuf {
-        let commits = self.folder.join("snapshots");
-        commits.join(commit).join(Path::new(&file.path))
+        let snapshots = self.folder.join("snapshots");
+        snapshots.join(commit).join(Path::new(&file.path))
     }
 }

@@ -1,4 +1,4 @@
-//! The bytes of a file, checked against the length and the digest that the hub named.
+//! Downloads a file from the Hugging Face Hub and verifies its length and SHA-256.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -7,85 +7,90 @@ use std::path::Path;
 use convoy_stores::{HubClient, RemoteFile, StoreError, file_name, redacted};
 use sha2::{Digest, Sha256};
 
-use crate::{Found, HubError, Progress, Report};
+use crate::{DownloadProgress, FileMetadata, HubError, ProgressCallback};
 
-/// Writes the file to `path`, if all of it comes.
+/// Creates `path` only if the download is complete and verified.
 pub(crate) fn to_file(
     client: &HubClient,
-    found: &Found,
+    metadata: &FileMetadata,
     path: &Path,
-    report: Report<'_>,
+    on_progress: ProgressCallback<'_>,
 ) -> Result<(), HubError> {
     convoy_files::ensure_folder(path.parent().unwrap_or(path))?;
     let mut failure = None;
-    let written = convoy_files::create_new(path, |file| match copy(client, found, file, report) {
-        Ok(()) => Ok(()),
-        Err(HubError::Store(StoreError::Sink { source, .. })) => Err(source),
-        Err(error) => {
-            // Reported as what it is, not as a failure of the disk.
-            failure = Some(error);
-            Err(io::Error::other("the download failed"))
+    let written = convoy_files::create_new(path, |file| {
+        match copy_verified(client, metadata, file, on_progress) {
+            Ok(()) => Ok(()),
+            Err(HubError::Store(StoreError::Sink { source, .. })) => Err(source),
+            Err(error) => {
+                // Keep the real error, so that it is not reported as a disk failure.
+                failure = Some(error);
+                Err(io::Error::other("the download failed"))
+            }
         }
     });
     failure.map_or(Ok(()), Err)?;
     Ok(written.map(drop)?)
 }
 
-fn copy(
+fn copy_verified(
     client: &HubClient,
-    found: &Found,
+    metadata: &FileMetadata,
     file: &mut dyn Write,
-    report: Report<'_>,
+    on_progress: ProgressCallback<'_>,
 ) -> Result<(), HubError> {
-    let mut sink = Sink {
+    let mut sink = HashingSink {
         file,
-        report,
+        on_progress,
         hasher: Sha256::new(),
-        progress: Progress {
+        progress: DownloadProgress {
             bytes: 0,
-            total_bytes: found.bytes,
+            total_bytes: metadata.bytes,
         },
         is_cancelled: false,
     };
-    if (sink.report)(sink.progress).is_break() {
+    if (sink.on_progress)(sink.progress).is_break() {
         return Err(HubError::Cancelled);
     }
-    let wanted = RemoteFile {
-        name: file_name(&found.url)?,
+    let remote_file = RemoteFile {
+        name: file_name(&metadata.url)?,
         bytes: None,
         version: None,
     };
-    let read = client.open_parent(&found.url)?.read(&wanted, 0, &mut sink);
+    let read = client
+        .open_parent(&metadata.url)?
+        .read(&remote_file, 0, &mut sink);
     let bytes = sink.progress.bytes;
     if sink.is_cancelled {
         return Err(HubError::Cancelled);
     }
-    if bytes <= found.bytes {
+    // An oversized body makes the read fail; report that as a length mismatch below.
+    if bytes <= metadata.bytes {
         read?;
     }
     let mut sha256 = String::new();
     for byte in sink.hasher.finalize() {
         let _ = write!(sha256, "{byte:02x}");
     }
-    let reason = match (bytes == found.bytes, sha256 == found.sha256) {
+    let reason = match (bytes == metadata.bytes, sha256 == metadata.sha256) {
         (true, true) => return Ok(()),
-        (false, _) => format!("{bytes} bytes came instead of {}", found.bytes),
-        (true, false) => format!("its SHA-256 is {sha256} instead of {}", found.sha256),
+        (false, _) => format!("{bytes} bytes came instead of {}", metadata.bytes),
+        (true, false) => format!("its SHA-256 is {sha256} instead of {}", metadata.sha256),
     };
-    let url = redacted(&found.url);
-    Err(HubError::Refused { url, reason })
+    let url = redacted(&metadata.url);
+    Err(HubError::InvalidResponse { url, reason })
 }
 
-/// Hashes and counts what it writes, and fails at the first byte too many.
-struct Sink<'a, 'b> {
+/// Hashes and counts the bytes written, and fails once they exceed the expected length.
+struct HashingSink<'a, 'b> {
     file: &'a mut dyn Write,
-    report: Report<'b>,
+    on_progress: ProgressCallback<'b>,
     hasher: Sha256,
-    progress: Progress,
+    progress: DownloadProgress,
     is_cancelled: bool,
 }
 
-impl Write for Sink<'_, '_> {
+impl Write for HashingSink<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.progress.bytes += bytes.len() as u64;
         if self.progress.bytes > self.progress.total_bytes {
@@ -93,7 +98,7 @@ impl Write for Sink<'_, '_> {
         }
         self.file.write_all(bytes)?;
         self.hasher.update(bytes);
-        self.is_cancelled = (self.report)(self.progress).is_break();
+        self.is_cancelled = (self.on_progress)(self.progress).is_break();
         match self.is_cancelled {
             true => Err(io::Error::other("cancelled")),
             false => Ok(bytes.len()),

@@ -1,51 +1,36 @@
-//! Why weights can't be had.
+//! Errors of fetching weights from the Hugging Face Hub.
 
 use convoy_files::FileError;
 use convoy_stores::StoreError;
 
-/// A file of the hub can't be had.
 #[derive(Debug, thiserror::Error)]
 pub enum HubError {
-    /// The address names no file.
+    /// The address does not identify a file.
     #[error("{reason}")]
-    Address {
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// Nothing may be downloaded.
+    Address { reason: String },
+    /// The file is not cached, and offline mode is on.
     #[error(
         "{address} was never downloaded here, and HF_HUB_OFFLINE is set: unset it, or give the path of a file"
     )]
-    Offline {
-        /// As it was written.
-        address: String,
-    },
-    /// The hub did not answer, also after retries.
+    Offline { address: String },
+    /// The Hub did not respond, even after retries.
     #[error(
         "{0}; where there is no network, run `convoy validate SPEC` on a machine with internet that shares this home folder, or download the file elsewhere and give its path"
     )]
     Unreachable(StoreError),
     /// There is no such repository, revision or file.
     #[error("{url} does not exist: check the names of the repository, the revision and the file")]
-    Missing {
-        /// What was asked for.
-        url: String,
-    },
+    Missing { url: String },
     /// The hub denied the request, or the settings of this machine are wrong.
     #[error(transparent)]
     Store(StoreError),
-    /// The receiver of the progress ended the download.
+    /// The progress callback cancelled the download.
     #[error("the download was cancelled")]
     Cancelled,
-    /// Another answer came.
+    /// The metadata is incomplete, or the file is too large or fails verification.
     #[error("{url} can't be downloaded: {reason}")]
-    Refused {
-        /// What was asked for.
-        url: String,
-        /// What was wrong with the answer.
-        reason: String,
-    },
-    /// The disk did not take it.
+    InvalidResponse { url: String, reason: String },
+    /// Writing to the cache failed.
     #[error(transparent)]
     File(#[from] FileError),
 }

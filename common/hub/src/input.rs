@@ -1,4 +1,4 @@
-//! Weights of the Hub as an input of a job.
+//! Pins and downloads a job's starting weights from the Hugging Face Hub.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -9,29 +9,33 @@ use convoy_stores::Environment;
 
 use crate::{Hub, HubError};
 
-/// The Hub by the variables of this process and the job's `[env]`.
+/// A Hub configured by this process's environment, overridden by the job's `[env]`.
 #[must_use]
 pub fn for_job(spec: &JobSpec) -> Hub {
     Hub::new(Environment::from_process().overridden_by(spec.env.clone()))
 }
 
-/// The address with its commit, and where the file of that commit lies here.
+/// Returns the address pinned to a commit, and the local path of the file.
 ///
 /// # Errors
 /// If it can't be downloaded, or `progress` is cancelled.
-pub fn pinned_file(
+pub fn pin_and_download(
     hub: &Hub,
     address: &HubAddress,
     progress: &Progress,
 ) -> Result<(HubAddress, PathBuf), HubError> {
-    let what = format!("downloading {address}");
-    progress.start_stage(what.clone(), 0);
+    let description = format!("downloading {address}");
+    progress.start_stage(description.clone(), 0);
     let pinned = hub.pin(address)?;
-    let path = hub.download(&pinned, &mut |crate::Progress { bytes, total_bytes }| {
-        progress.mirror(&what, bytes, total_bytes);
-        progress
-            .advance(0)
-            .map_or(ControlFlow::Break(()), ControlFlow::Continue)
-    })?;
+    let path =
+        hub.download(&pinned, &mut |crate::DownloadProgress {
+                                        bytes,
+                                        total_bytes,
+                                    }| {
+            progress.mirror(&description, bytes, total_bytes);
+            progress
+                .advance(0)
+                .map_or(ControlFlow::Break(()), ControlFlow::Continue)
+        })?;
     Ok((pinned, path))
 }

@@ -1,6 +1,7 @@
-//! Weights from the Hugging Face Hub: downloaded once for each user of a machine, into the folder where Hugging Face's own tools look too.
+//! Downloads weights from the Hugging Face Hub into the per-user cache that Hugging Face's own
+//! tools share.
 //!
-//! **Invariant:** a file is there whole and with the SHA-256 that the hub names, or not at all.
+//! **Invariant:** a cached file is complete and has the SHA-256 that the Hub reported.
 
 mod cache;
 mod download;
@@ -17,46 +18,43 @@ use convoy_common::spec::{HubAddress, HubFile};
 use convoy_stores::{Description, Environment, HubClient};
 use http::HeaderMap;
 
-use cache::{Cache, Repository, is_commit, is_hexadecimal};
+use cache::{Cache, RepositoryCache, is_commit, is_hexadecimal};
 
 pub use error::HubError;
-pub use input::{for_job, pinned_file};
+pub use input::{for_job, pin_and_download};
 
 const SHA256_DIGITS: usize = 64;
 
-/// How far a download is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct DownloadProgress {
     /// Received so far. It never decreases.
     pub bytes: u64,
-    /// Of the whole file.
     pub total_bytes: u64,
 }
 
-/// Gets the progress before the first byte and after each piece, and may cancel the download. It
-/// is not called for a file that is in the cache.
-pub type Report<'a> = &'a mut dyn FnMut(Progress) -> ControlFlow<()>;
+/// Called before the first byte and after each chunk; `Break` cancels the download. Not called for
+/// cached files.
+pub type ProgressCallback<'a> = &'a mut dyn FnMut(DownloadProgress) -> ControlFlow<()>;
 
-/// A hub, and where its files are kept.
+/// A Hub client with its local cache.
 pub struct Hub {
     client: HubClient,
     cache: Cache,
-    /// Nothing is asked for; what was downloaded has to do.
+    /// Use only the cache and send no requests.
     is_offline: bool,
 }
 
-/// What the hub says about a file.
-struct Found {
-    /// Where its bytes are, of this very state.
+/// A file as described by the Hub's response headers.
+struct FileMetadata {
+    /// The download URL, pinned to `commit`.
     url: String,
-    /// The state of the repository that has it.
     commit: String,
     sha256: String,
     bytes: u64,
 }
 
 impl Hub {
-    /// As the variables of Hugging Face say.
+    /// Configured by the `HF_*` environment variables.
     #[must_use]
     pub fn new(environment: Environment) -> Self {
         Self {
@@ -66,25 +64,25 @@ impl Hub {
         }
     }
 
-    /// The address with the commit that its branch or tag means now. If the hub can't be reached or
-    /// `HF_HUB_OFFLINE` is set, that is the commit which the cache knows.
+    /// Resolves the address's branch or tag to its current commit. Uses the cached commit if the
+    /// Hub is unreachable or `HF_HUB_OFFLINE` is set.
     ///
     /// # Errors
-    /// If there is no such file, or neither the hub nor the cache can name the commit.
+    /// If the file does not exist, or neither the Hub nor the cache knows the commit.
     pub fn pin(&self, address: &HubAddress) -> Result<HubAddress, HubError> {
         let (file, repository) = self.locate(address)?;
-        let known = repository.commit(&file.revision);
-        let pinned = known.map(|commit| file.at_commit(&commit));
+        let cached = repository.commit(&file.revision);
+        let pinned = cached.map(|commit| file.at_commit(&commit));
         if is_commit(&file.revision) || self.is_offline {
-            return pinned.ok_or_else(|| offline(address));
+            return pinned.ok_or_else(|| offline_error(address));
         }
         let headers = match self.describe(&file, pinned.is_some()) {
-            Err(error @ HubError::Unreachable(_)) => return fall_back(pinned, error),
-            description => description?.headers,
+            Err(error @ HubError::Unreachable(_)) => return fall_back_to_cache(pinned, error),
+            hub_file_info => hub_file_info?.headers,
         };
-        let commit =
-            commit(&headers).ok_or_else(|| self.refused(&file, "the answer lacks the commit"))?;
-        // The cache keeps naming a commit whose file it has, for use without a network.
+        let commit = commit_header(&headers)
+            .ok_or_else(|| self.invalid_response(&file, "the answer lacks the commit"))?;
+        // Don't move the cached ref away from a commit whose file is available offline.
         let may_record =
             repository.find(&file).is_none() || repository.path(commit, &file).is_file();
         if may_record && let Err(error) = repository.record(&file.revision, commit) {
@@ -101,39 +99,44 @@ impl Hub {
         let (file, repository) = self.locate(address)?;
         match repository.find(&file) {
             Some(_) => Ok(()),
-            None if self.is_offline => Err(offline(address)),
+            None if self.is_offline => Err(offline_error(address)),
             None => self.describe(&file, true).map(drop),
         }
     }
 
-    /// Where the file lies, after downloading it if the cache lacks it.
+    /// Returns the file's path in the cache, downloading it if needed.
     ///
     /// # Errors
-    /// If it neither can be downloaded nor was before, or `report` cancels.
-    pub fn download(&self, address: &HubAddress, report: Report<'_>) -> Result<PathBuf, HubError> {
+    /// If the file is neither cached nor downloadable, or `on_progress` cancels.
+    pub fn download(
+        &self,
+        address: &HubAddress,
+        on_progress: ProgressCallback<'_>,
+    ) -> Result<PathBuf, HubError> {
         let (file, repository) = self.locate(address)?;
-        let known = repository.find(&file);
-        // What belongs to a commit never changes.
-        if self.is_offline || (known.is_some() && is_commit(&file.revision)) {
-            return known.ok_or_else(|| offline(address));
+        let cached = repository.find(&file);
+        // Commits are immutable, so their files need no revalidation.
+        if self.is_offline || (cached.is_some() && is_commit(&file.revision)) {
+            return cached.ok_or_else(|| offline_error(address));
         }
-        let found = match self.describe(&file, known.is_some()) {
-            Err(error @ HubError::Unreachable(_)) => return fall_back(known, error),
-            description => self.found(&file, &description?)?,
+        let metadata = match self.describe(&file, cached.is_some()) {
+            Err(error @ HubError::Unreachable(_)) => return fall_back_to_cache(cached, error),
+            hub_file_info => self.parse_metadata(&file, &hub_file_info?)?,
         };
-        if let Some(path) = known.filter(|path| *path == repository.path(&found.commit, &file)) {
+        if let Some(path) = cached.filter(|path| *path == repository.path(&metadata.commit, &file))
+        {
             return Ok(path);
         }
-        // Several processes may want it at once.
-        let _alone = repository.lock(&found.sha256)?;
-        let blob = repository.blob(&found.sha256);
+        // Other processes may be downloading the same file.
+        let _lock = repository.lock(&metadata.sha256)?;
+        let blob = repository.blob(&metadata.sha256);
         if !blob.is_file() {
-            download::to_file(&self.client, &found, &blob, report)?;
+            download::to_file(&self.client, &metadata, &blob, on_progress)?;
         }
-        Ok(repository.publish(&file, &found)?)
+        Ok(repository.publish(&file, &metadata)?)
     }
 
-    fn locate(&self, address: &HubAddress) -> Result<(HubFile, Repository), HubError> {
+    fn locate(&self, address: &HubAddress) -> Result<(HubFile, RepositoryCache), HubError> {
         let file = address
             .file()
             .map_err(|reason| HubError::Address { reason })?;
@@ -145,47 +148,61 @@ impl Hub {
         Ok(self.client.describe(&self.url(file), has_fallback)?)
     }
 
-    fn found(&self, file: &HubFile, description: &Description) -> Result<Found, HubError> {
-        let Description { address, headers } = description;
-        // Large files lie elsewhere: what is said of those goes first.
-        let either = |linked, own| text(headers, linked).or_else(|| text(headers, own));
-        let sha256 = either("x-linked-etag", "etag").unwrap_or_default();
+    fn parse_metadata(
+        &self,
+        file: &HubFile,
+        hub_file_info: &Description,
+    ) -> Result<FileMetadata, HubError> {
+        let Description { address, headers } = hub_file_info;
+        // Large files are stored externally and described by the `x-linked-*` headers, which take
+        // precedence.
+        let first_header = |linked, fallback| {
+            header_text(headers, linked).or_else(|| header_text(headers, fallback))
+        };
+        let sha256 = first_header("x-linked-etag", "etag").unwrap_or_default();
         let sha256 = sha256
             .trim_start_matches("W/")
             .trim_matches('"')
             .to_lowercase();
-        let bytes = either("x-linked-size", "content-length").and_then(|bytes| bytes.parse().ok());
-        match (bytes, commit(headers)) {
-            (Some(bytes), _) if bytes > MAX_MODEL_BYTES => Err(self.refused(
+        let bytes =
+            first_header("x-linked-size", "content-length").and_then(|bytes| bytes.parse().ok());
+        match (bytes, commit_header(headers)) {
+            (Some(bytes), _) if bytes > MAX_MODEL_BYTES => Err(self.invalid_response(
                 file,
                 &format!("it has {bytes} bytes, at most {MAX_MODEL_BYTES} are taken"),
             )),
-            (Some(bytes), Some(commit)) if is_hexadecimal(&sha256, SHA256_DIGITS) => Ok(Found {
-                // A branch may go on between two requests.
-                url: address.replacen(&resolve(&file.revision), &resolve(commit), 1),
-                commit: commit.to_owned(),
-                sha256,
-                bytes,
-            }),
-            _ => Err(self.refused(file, "the answer lacks commit, length or SHA-256")),
+            (Some(bytes), Some(commit)) if is_hexadecimal(&sha256, SHA256_DIGITS) => {
+                Ok(FileMetadata {
+                    // Use the commit, because the branch may move between requests.
+                    url: address.replacen(
+                        &resolve_segment(&file.revision),
+                        &resolve_segment(commit),
+                        1,
+                    ),
+                    commit: commit.to_owned(),
+                    sha256,
+                    bytes,
+                })
+            }
+            _ => Err(self.invalid_response(file, "the answer lacks commit, length or SHA-256")),
         }
     }
 
     fn url(&self, file: &HubFile) -> String {
-        let (hub, revision) = (self.client.endpoint(), resolve(&file.revision));
+        let (hub, revision) = (self.client.endpoint(), resolve_segment(&file.revision));
         format!("{hub}/{}{revision}{}", file.repository, file.path)
     }
 
-    fn refused(&self, file: &HubFile, reason: &str) -> HubError {
-        HubError::Refused {
+    fn invalid_response(&self, file: &HubFile, reason: &str) -> HubError {
+        HubError::InvalidResponse {
             url: convoy_stores::redacted(&self.url(file)),
             reason: reason.to_owned(),
         }
     }
 }
 
-/// Without a network the newest that is in the cache does, as for Hugging Face's own tools.
-fn fall_back<T>(cached: Option<T>, error: HubError) -> Result<T, HubError> {
+/// Uses the cached value when the Hub is unreachable, as Hugging Face's own tools do.
+fn fall_back_to_cache<T>(cached: Option<T>, error: HubError) -> Result<T, HubError> {
     let Some(cached) = cached else {
         return Err(error);
     };
@@ -193,21 +210,21 @@ fn fall_back<T>(cached: Option<T>, error: HubError) -> Result<T, HubError> {
     Ok(cached)
 }
 
-/// What stands between repository and file in an address.
-fn resolve(revision: &str) -> String {
+/// The part of a download URL between the repository and the file path.
+fn resolve_segment(revision: &str) -> String {
     format!("/resolve/{}/", revision.replace('/', "%2F"))
 }
 
-fn offline(address: &HubAddress) -> HubError {
+fn offline_error(address: &HubAddress) -> HubError {
     HubError::Offline {
         address: address.to_string(),
     }
 }
 
-fn commit(headers: &HeaderMap) -> Option<&str> {
-    text(headers, "x-repo-commit").filter(|commit| is_commit(commit))
+fn commit_header(headers: &HeaderMap) -> Option<&str> {
+    header_text(headers, "x-repo-commit").filter(|commit| is_commit(commit))
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }

@@ -1,4 +1,4 @@
-//! Against a hub of our own.
+//! Tests of downloading, caching and pinning against a scripted local HTTP server.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,46 +13,47 @@ use tempfile::TempDir;
 use super::*;
 
 const COMMIT: &str = "0123456789abcdef0123456789abcdef01234567";
-/// Of "weights".
+/// The hash of the string "weights".
 const SHA256: &str = "9a129038d9a00aed0cf6a7ea059ca50a813449061ab87848cf1a13eafdf33b2c";
 
-/// What it was asked, and what it says.
+/// The requests that the server received, and its canned responses.
 #[derive(Default)]
 struct Script {
-    asked: Vec<String>,
-    /// Status line and headers, then the body, by method and path.
-    answers: BTreeMap<String, (String, &'static str)>,
-    once: Vec<(String, (String, &'static str))>,
+    requests: Vec<String>,
+    /// Maps "METHOD path" to the status line with headers, and the body.
+    responses: BTreeMap<String, (String, &'static str)>,
+    one_shot: Vec<(String, (String, &'static str))>,
 }
 
-struct Stand {
+struct Fixture {
     hub: Hub,
     script: Arc<Mutex<Script>>,
     folder: TempDir,
     address: String,
 }
 
-fn answer(mut stream: TcpStream, script: &Mutex<Script>) {
+fn handle_request(mut stream: TcpStream, script: &Mutex<Script>) {
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
-    let request = lines.next().unwrap().unwrap();
+    let request_line = lines.next().unwrap().unwrap();
     let headers: Vec<String> = lines
         .map(Result::unwrap)
         .take_while(|line| !line.is_empty())
         .collect();
-    let asked = request.trim_end_matches(" HTTP/1.1").to_owned();
+    let request = request_line.trim_end_matches(" HTTP/1.1").to_owned();
     let mut script = script.lock().unwrap();
-    let answer = match script.once.iter().position(|(what, _)| *what == asked) {
-        Some(index) => Some(script.once.remove(index).1),
-        None => script.answers.get(&asked).cloned(),
+    let response = match script.one_shot.iter().position(|(key, _)| *key == request) {
+        Some(index) => Some(script.one_shot.remove(index).1),
+        None => script.responses.get(&request).cloned(),
     };
-    let token = headers
+    let has_token = headers
         .iter()
         .any(|header| header.contains("Bearer secret"));
-    script
-        .asked
-        .push(format!("{asked}{}", if token { " with token" } else { "" }));
+    script.requests.push(format!(
+        "{request}{}",
+        if has_token { " with token" } else { "" }
+    ));
     let (head, body) =
-        answer.unwrap_or_else(|| ("404 Not Found\r\ncontent-length: 0".to_owned(), ""));
+        response.unwrap_or_else(|| ("404 Not Found\r\ncontent-length: 0".to_owned(), ""));
     write!(stream, "HTTP/1.1 {head}\r\nconnection: close\r\n\r\n{body}").unwrap();
 }
 
@@ -66,22 +67,22 @@ fn hub(endpoint: &str, cache: &TempDir) -> Hub {
     Hub::new(Environment::from_variables(variables))
 }
 
-fn parsed(address: &str) -> HubAddress {
+fn hub_address(address: &str) -> HubAddress {
     match WeightsSource::from(PathBuf::from(address)) {
         WeightsSource::Hub(address) => address,
         WeightsSource::File(path) => panic!("{path:?} is a file"),
     }
 }
 
-impl Stand {
+impl Fixture {
     fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}/", listener.local_addr().unwrap());
         let script = Arc::new(Mutex::new(Script::default()));
-        let told = Arc::clone(&script);
+        let server_script = Arc::clone(&script);
         thread::spawn(move || {
             for stream in listener.incoming() {
-                answer(stream.unwrap(), &told);
+                handle_request(stream.unwrap(), &server_script);
             }
         });
         let folder = tempfile::tempdir().unwrap();
@@ -94,22 +95,22 @@ impl Stand {
         }
     }
 
-    fn say(&self, asked: &str, head: &str, body: &'static str) {
-        let answers = &mut self.script.lock().unwrap().answers;
-        answers.insert(asked.to_owned(), (head.to_owned(), body));
+    fn respond(&self, request: &str, head: &str, body: &'static str) {
+        let responses = &mut self.script.lock().unwrap().responses;
+        responses.insert(request.to_owned(), (head.to_owned(), body));
     }
 
-    /// A repository with one file.
+    /// Serves the repository `me/net` with one file.
     fn publish(&self, sha256: &str, bytes: usize) {
         let path = "/me/net/resolve/main/model.safetensors";
         let head = format!(
             "302 Found\r\nlocation: http://127.0.0.1:1/elsewhere\r\nx-repo-commit: {COMMIT}\r\nx-linked-etag: \"{sha256}\"\r\n\
              x-linked-size: {bytes}\r\ncontent-length: 0"
         );
-        self.say(&format!("HEAD {path}"), &head, "");
+        self.respond(&format!("HEAD {path}"), &head, "");
         let path = path.replace("main", COMMIT);
-        self.say(&format!("HEAD {path}"), &head, "");
-        self.say(
+        self.respond(&format!("HEAD {path}"), &head, "");
+        self.respond(
             &format!("GET {path}"),
             "200 OK\r\ncontent-length: 7",
             "weights",
@@ -119,32 +120,32 @@ impl Stand {
     fn download(&self, address: &str) -> Result<PathBuf, String> {
         let path = self
             .hub
-            .download(&parsed(address), &mut |_| ControlFlow::Continue(()));
+            .download(&hub_address(address), &mut |_| ControlFlow::Continue(()));
         path.map_err(|error| error.to_string())
     }
 
     fn pin(&self, address: &str) -> Result<String, HubError> {
-        Ok(self.hub.pin(&parsed(address))?.to_string())
+        Ok(self.hub.pin(&hub_address(address))?.to_string())
     }
 
-    /// An answer that goes before the lasting one.
-    fn say_once(&self, asked: &str, head: &str, body: &'static str) {
-        let once = &mut self.script.lock().unwrap().once;
-        once.push((asked.to_owned(), (head.to_owned(), body)));
+    /// Queues a one-shot response, which takes precedence over `respond`.
+    fn respond_once(&self, request: &str, head: &str, body: &'static str) {
+        let one_shot = &mut self.script.lock().unwrap().one_shot;
+        one_shot.push((request.to_owned(), (head.to_owned(), body)));
     }
 
-    fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut self.script.lock().unwrap().asked)
+    fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.script.lock().unwrap().requests)
     }
 }
 
 #[test]
-fn file_is_downloaded_once_and_lies_where_others_find_it() {
-    let stand = Stand::new();
-    stand.publish(SHA256, 7);
-    let path = stand.download("hf://me/net").unwrap();
+fn file_is_downloaded_once_into_the_standard_cache_layout() {
+    let fixture = Fixture::new();
+    fixture.publish(SHA256, 7);
+    let path = fixture.download("hf://me/net").unwrap();
     assert_eq!(fs::read(&path).unwrap(), b"weights");
-    let repository = stand.folder.path().join("models--me--net");
+    let repository = fixture.folder.path().join("models--me--net");
     assert_eq!(
         path,
         repository
@@ -156,60 +157,64 @@ fn file_is_downloaded_once_and_lies_where_others_find_it() {
         fs::read_to_string(repository.join("refs/main")).unwrap(),
         COMMIT
     );
-    let asked = "/me/net/resolve/main/model.safetensors with token";
-    let fetched = asked.replace("main", COMMIT);
+    let request = "/me/net/resolve/main/model.safetensors with token";
+    let fetched = request.replace("main", COMMIT);
     assert_eq!(
-        stand.asked(),
-        [format!("HEAD {asked}"), format!("GET {fetched}")]
+        fixture.take_requests(),
+        [format!("HEAD {request}"), format!("GET {fetched}")]
     );
 
-    assert_eq!(stand.download("hf://me/net").unwrap(), path);
+    assert_eq!(fixture.download("hf://me/net").unwrap(), path);
     assert_eq!(
-        stand.asked(),
-        [format!("HEAD {asked}")],
+        fixture.take_requests(),
+        [format!("HEAD {request}")],
         "only whether it is the newest"
     );
     assert_eq!(
-        stand.download(&format!("hf://me/net@{COMMIT}")).unwrap(),
+        fixture.download(&format!("hf://me/net@{COMMIT}")).unwrap(),
         path
     );
-    assert_eq!(stand.asked(), [""; 0], "a commit does not change");
+    assert_eq!(fixture.take_requests(), [""; 0], "a commit does not change");
 }
 
 #[test]
-fn file_that_was_downloaded_does_without_network() {
-    let mut stand = Stand::new();
-    stand.publish(SHA256, 7);
-    let path = stand.download("hf://me/net").unwrap();
-    let refusing = Stand::new();
-    let silent = "HEAD /me/net/resolve/main/model.safetensors";
-    refusing.say(silent, "no answer of HTTP", "");
-    stand.hub = hub(&refusing.address, &stand.folder);
-    assert_eq!(stand.download("hf://me/net").unwrap(), path);
-    assert_eq!(refusing.asked().len(), 1, "nobody waits for retries");
-    refusing.say(&silent.replace("net", "other"), "no answer of HTTP", "");
-    let error = stand.download("hf://me/other").unwrap_err();
+fn cached_file_is_used_without_a_network() {
+    let mut fixture = Fixture::new();
+    fixture.publish(SHA256, 7);
+    let path = fixture.download("hf://me/net").unwrap();
+    let broken = Fixture::new();
+    let head_request = "HEAD /me/net/resolve/main/model.safetensors";
+    broken.respond(head_request, "no answer of HTTP", "");
+    fixture.hub = hub(&broken.address, &fixture.folder);
+    assert_eq!(fixture.download("hf://me/net").unwrap(), path);
+    assert_eq!(broken.take_requests().len(), 1, "nobody waits for retries");
+    broken.respond(
+        &head_request.replace("net", "other"),
+        "no answer of HTTP",
+        "",
+    );
+    let error = fixture.download("hf://me/other").unwrap_err();
     assert!(
         error.contains("can't be reached") && error.contains("give its path"),
         "{error}"
     );
-    stand.hub = hub(&stand.address, &stand.folder);
-    let asked = "HEAD /me/net/resolve/main/model.safetensors";
-    stand.say(asked, "503 Service Unavailable\r\ncontent-length: 0", "");
+    fixture.hub = hub(&fixture.address, &fixture.folder);
+    let request = "HEAD /me/net/resolve/main/model.safetensors";
+    fixture.respond(request, "503 Service Unavailable\r\ncontent-length: 0", "");
     assert_eq!(
-        stand.download("hf://me/net").unwrap(),
+        fixture.download("hf://me/net").unwrap(),
         path,
         "nor a hub that is busy"
     );
-    stand.hub.is_offline = true;
-    assert_eq!(stand.download("hf://me/net").unwrap(), path);
-    let error = stand.download("hf://me/other").unwrap_err();
+    fixture.hub.is_offline = true;
+    assert_eq!(fixture.download("hf://me/net").unwrap(), path);
+    let error = fixture.download("hf://me/other").unwrap_err();
     assert!(error.contains("HF_HUB_OFFLINE"), "{error}");
 }
 
 #[test]
 fn damaged_and_short_files_leave_nothing() {
-    let stand = Stand::new();
+    let fixture = Fixture::new();
     for (sha256, bytes, reason) in [
         (SHA256.replace('9', "8"), 7, "its SHA-256 is"),
         (SHA256.to_owned(), 8, "7 bytes came instead of 8"),
@@ -220,97 +225,100 @@ fn damaged_and_short_files_leave_nothing() {
             "the answer lacks commit, length or SHA-256",
         ),
     ] {
-        stand.publish(&sha256, bytes);
-        let error = stand.download("hf://me/net").unwrap_err();
+        fixture.publish(&sha256, bytes);
+        let error = fixture.download("hf://me/net").unwrap_err();
         assert!(error.contains(reason), "{error}");
-        let blobs = stand.folder.path().join("models--me--net/blobs");
-        let left = fs::read_dir(blobs).map_or(0, Iterator::count);
-        assert_eq!(left, 0);
+        let blobs = fixture.folder.path().join("models--me--net/blobs");
+        let remaining = fs::read_dir(blobs).map_or(0, Iterator::count);
+        assert_eq!(remaining, 0);
     }
 }
 
 #[test]
-fn missing_and_renamed_repositories_are_told_apart() {
-    let stand = Stand::new();
-    let error = stand.download("hf://me/typo").unwrap_err();
+fn missing_private_and_renamed_repositories_are_distinguished() {
+    let fixture = Fixture::new();
+    let error = fixture.download("hf://me/typo").unwrap_err();
     assert!(error.contains("does not exist: check the names"), "{error}");
-    stand.say(
+    fixture.respond(
         "HEAD /me/private/resolve/main/model.safetensors",
         "401 Unauthorized\r\ncontent-length: 0",
         "",
     );
-    let error = stand.download("hf://me/private").unwrap_err();
+    let error = fixture.download("hf://me/private").unwrap_err();
     assert!(
         error.contains("that the token in HF_TOKEN is valid"),
         "{error}"
     );
-    stand.publish(SHA256, 7);
+    fixture.publish(SHA256, 7);
     let to = "/me/net/resolve/main/model.safetensors";
     let head = format!("307 Temporary Redirect\r\nlocation: {to}\r\ncontent-length: 0");
     let old = "/me/old/resolve/main/model.safetensors";
-    stand.say(&format!("HEAD {old}"), &head, "");
-    let path = stand.download("hf://me/old").unwrap();
+    fixture.respond(&format!("HEAD {old}"), &head, "");
+    let path = fixture.download("hf://me/old").unwrap();
     assert_eq!(fs::read(path).unwrap(), b"weights");
 }
 
 #[test]
-fn download_outlasts_a_rate_limit_and_a_break_and_reports_its_bytes() {
-    let stand = Stand::new();
-    stand.publish(SHA256, 7);
+fn download_survives_rate_limit_and_disconnect_and_reports_progress() {
+    let fixture = Fixture::new();
+    fixture.publish(SHA256, 7);
     let busy = "429 Too Many Requests\r\nretry-after: 0\r\ncontent-length: 0";
-    stand.say_once("HEAD /me/net/resolve/main/model.safetensors", busy, "");
+    fixture.respond_once("HEAD /me/net/resolve/main/model.safetensors", busy, "");
     let get = format!("GET /me/net/resolve/{COMMIT}/model.safetensors");
-    stand.say_once(&get, busy, "");
-    stand.say_once(&get, "200 OK\r\netag: \"x\"\r\ncontent-length: 7", "wei");
-    stand.say_once(
+    fixture.respond_once(&get, busy, "");
+    fixture.respond_once(&get, "200 OK\r\netag: \"x\"\r\ncontent-length: 7", "wei");
+    fixture.respond_once(
         &get,
         "206 Partial\r\ncontent-range: bytes 3-6/7\r\ncontent-length: 4",
         "ghts",
     );
     let mut reports = Vec::new();
-    let path = stand.hub.download(&parsed("hf://me/net"), &mut |progress| {
-        reports.push((progress.bytes, progress.total_bytes));
-        ControlFlow::Continue(())
-    });
+    let path = fixture
+        .hub
+        .download(&hub_address("hf://me/net"), &mut |progress| {
+            reports.push((progress.bytes, progress.total_bytes));
+            ControlFlow::Continue(())
+        });
     assert_eq!(fs::read(path.unwrap()).unwrap(), b"weights");
     assert_eq!(reports, [(0, 7), (3, 7), (7, 7)]);
 }
 
 #[test]
 fn cancelled_download_leaves_nothing() {
-    let stand = Stand::new();
-    stand.publish(SHA256, 7);
-    let outcome = stand.hub.download(
-        &parsed("hf://me/net"),
-        &mut |progress| match progress.bytes {
-            0 => ControlFlow::Continue(()),
-            _ => ControlFlow::Break(()),
-        },
-    );
+    let fixture = Fixture::new();
+    fixture.publish(SHA256, 7);
+    let outcome =
+        fixture.hub.download(
+            &hub_address("hf://me/net"),
+            &mut |progress| match progress.bytes {
+                0 => ControlFlow::Continue(()),
+                _ => ControlFlow::Break(()),
+            },
+        );
     assert!(matches!(outcome, Err(HubError::Cancelled)), "{outcome:?}");
-    let blobs = stand.folder.path().join("models--me--net/blobs");
+    let blobs = fixture.folder.path().join("models--me--net/blobs");
     assert_eq!(fs::read_dir(blobs).unwrap().count(), 0);
 }
 
 #[test]
-fn mirror_may_redirect_to_another_hub_which_does_not_get_its_token() {
-    let (mirror, other) = (Stand::new(), Stand::new());
+fn token_is_not_sent_on_a_redirect_to_another_hub() {
+    let (mirror, other) = (Fixture::new(), Fixture::new());
     other.publish(SHA256, 7);
     let path = "me/net/resolve/main/model.safetensors";
     let head = format!(
         "308 Moved\r\nlocation: {}{path}\r\ncontent-length: 0",
         other.address
     );
-    mirror.say(&format!("HEAD /{path}"), &head, "");
+    mirror.respond(&format!("HEAD /{path}"), &head, "");
     assert_eq!(
         fs::read(mirror.download("hf://me/net").unwrap()).unwrap(),
         b"weights"
     );
-    let has_token = |stand: &Stand| -> Vec<bool> {
-        stand
-            .asked()
+    let has_token = |fixture: &Fixture| -> Vec<bool> {
+        fixture
+            .take_requests()
             .iter()
-            .map(|asked| asked.ends_with("with token"))
+            .map(|request| request.ends_with("with token"))
             .collect()
     };
     assert_eq!(
@@ -321,54 +329,58 @@ fn mirror_may_redirect_to_another_hub_which_does_not_get_its_token() {
 
 #[test]
 fn branch_is_pinned_to_its_commit_also_without_the_hub() {
-    let mut stand = Stand::new();
-    stand.publish(SHA256, 7);
+    let mut fixture = Fixture::new();
+    fixture.publish(SHA256, 7);
     let pinned = format!("hf://me/net@{COMMIT}/model.safetensors");
-    assert_eq!(stand.pin("hf://me/net").unwrap(), pinned);
-    let path = stand.download(&pinned).unwrap();
-    stand.asked();
-    assert_eq!(stand.pin(&pinned).unwrap(), pinned);
-    assert_eq!(stand.asked(), [""; 0], "a commit is pinned already");
+    assert_eq!(fixture.pin("hf://me/net").unwrap(), pinned);
+    let path = fixture.download(&pinned).unwrap();
+    fixture.take_requests();
+    assert_eq!(fixture.pin(&pinned).unwrap(), pinned);
+    assert_eq!(
+        fixture.take_requests(),
+        [""; 0],
+        "a commit is pinned already"
+    );
 
     let (head, newer) = (
         "HEAD /me/net/resolve/main/model.safetensors",
         COMMIT.replace('0', "f"),
     );
-    stand.say_once(head, &format!("200 OK\r\nx-repo-commit: {newer}"), "");
+    fixture.respond_once(head, &format!("200 OK\r\nx-repo-commit: {newer}"), "");
     assert_eq!(
-        stand.pin("hf://me/net").unwrap(),
+        fixture.pin("hf://me/net").unwrap(),
         pinned.replace(COMMIT, &newer)
     );
-    stand.say(head, "503 Service Unavailable\r\ncontent-length: 0", "");
+    fixture.respond(head, "503 Service Unavailable\r\ncontent-length: 0", "");
     assert_eq!(
-        stand.pin("hf://me/net").unwrap(),
+        fixture.pin("hf://me/net").unwrap(),
         pinned,
         "the commit whose file is here"
     );
-    stand.hub.is_offline = true;
-    assert_eq!(stand.pin("hf://me/net").unwrap(), pinned);
-    assert_eq!(stand.download("hf://me/net").unwrap(), path);
+    fixture.hub.is_offline = true;
+    assert_eq!(fixture.pin("hf://me/net").unwrap(), pinned);
+    assert_eq!(fixture.download("hf://me/net").unwrap(), path);
     assert!(matches!(
-        stand.pin("hf://me/net@v2"),
+        fixture.pin("hf://me/net@v2"),
         Err(HubError::Offline { .. })
     ));
 }
 
 #[test]
 fn pull_request_is_a_revision() {
-    let stand = Stand::new();
-    stand.publish(SHA256, 7);
+    let fixture = Fixture::new();
+    fixture.publish(SHA256, 7);
     let head =
         format!("200 OK\r\nx-repo-commit: {COMMIT}\r\netag: \"{SHA256}\"\r\ncontent-length: 7");
-    stand.say(
+    fixture.respond(
         "HEAD /me/net/resolve/refs%2Fpr%2F3/model.safetensors",
         &head,
         "",
     );
     assert_eq!(
-        fs::read(stand.download("hf://me/net@refs/pr/3").unwrap()).unwrap(),
+        fs::read(fixture.download("hf://me/net@refs/pr/3").unwrap()).unwrap(),
         b"weights"
     );
-    let reference = stand.folder.path().join("models--me--net/refs/refs/pr/3");
+    let reference = fixture.folder.path().join("models--me--net/refs/refs/pr/3");
     assert_eq!(fs::read_to_string(reference).unwrap(), COMMIT);
 }

@@ -157,7 +157,7 @@ impl Inputs {
             WeightsSource::File(path) => self.import(&path, what, progress),
             WeightsSource::Hub(address) => {
                 let (pinned, path) =
-                    convoy_hub::pinned_file(&convoy_hub::for_job(spec), &address, progress)?;
+                    convoy_hub::pin_and_download(&convoy_hub::for_job(spec), &address, progress)?;
                 tracing::info!(%pinned, "the weights are pinned to a commit");
                 Ok(self.store().import(
                     &path,
