@@ -17,7 +17,7 @@ use convoy_coordinator::backup::Backup;
 use convoy_coordinator::recovery::archive_runs;
 use convoy_coordinator::{Coordinator, CoordinatorSettings};
 use convoy_files::FileError;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use tempfile::TempDir;
 
 use crate::commands::download_backup;
@@ -39,7 +39,7 @@ impl Archive {
     /// With all runs in `work_dir`. One that can't be read is left out with a warning.
     pub(crate) async fn open(work_dir: &Path) -> anyhow::Result<Self> {
         let readable = list(work_dir)?.into_iter().filter_map(|job| {
-            let warn = |error: &anyhow::Error| notice(format_args!("warning: {error:#}"));
+            let warn = |error: &anyhow::Error| eprint_line(format_args!("warning: {error:#}"));
             read(work_dir, &job).inspect_err(warn).ok()
         });
         Self::start(readable.collect()).await

@@ -100,7 +100,7 @@ pub(crate) fn block_on<T>(asking: impl Future<Output = anyhow::Result<T>>) -> an
 /// Prints the warnings of a job or a node.
 fn warn(warnings: &[String]) {
     for warning in warnings {
-        convoy_output::notice(format_args!(
+        convoy_output::eprint_line(format_args!(
             "warning: {}",
             convoy_cli::words::one_line(warning)
         ));

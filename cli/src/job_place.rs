@@ -7,7 +7,7 @@ use convoy_cli::arguments::Coordinators;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 
 use crate::archive::{self, Archive};
@@ -72,7 +72,7 @@ impl JobPlace {
         match (jobs.describe(id).await, local) {
             (Ok(view), _) => {
                 if local.is_some() {
-                    notice(format_args!(
+                    eprint_line(format_args!(
                         "note: this is job {id} of the cluster; add --work-dir {WORK_DIR} for the run of this machine"
                     ));
                 }

@@ -36,7 +36,7 @@ use anyhow::Context;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::Misuse;
 use convoy_cli::{result_file, summary};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::{cpus_per_slot, memory_limit_bytes};
 use convoy_telemetry::LogTarget;
 use tokio::runtime::Runtime;
@@ -165,7 +165,7 @@ fn mode(arguments: &RunArguments) -> anyhow::Result<Mode> {
         return Ok(Mode::Allocation(Box::new(launch)));
     };
     if let Some(step) = Step::from_env().filter(|step| step.task == 0 && step.tasks > 1) {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: with --workers, each of the {} tasks trains a job of its own; leave it out for one job on all",
             step.tasks
         ));

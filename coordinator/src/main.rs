@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     match run(&Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            convoy_output::notice(format_args!("error: {error:#}"));
+            convoy_output::eprint_line(format_args!("error: {error:#}"));
             convoy_documents::exit_code(&error)
         }
     }
@@ -75,7 +75,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     recovery::check_name(&config)?;
     if arguments.check {
         access.check_listen(config.listen.ip())?;
-        convoy_output::answer("the configuration is valid");
+        convoy_output::print_line("the configuration is valid");
         return Ok(());
     }
     let settings = CoordinatorSettings::from_file(&config, access, arguments.create_cluster);
@@ -100,7 +100,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
 
 fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<()> {
     let recovery::Recovered { name, cluster } = recovery::recover(config, source)?;
-    convoy_output::answer(format_args!(
+    convoy_output::print_line(format_args!(
         "recovered {} into {}, as a new cluster whose only coordinator is {}\n\
          put this line into its configuration, and into that of each coordinator that joins it; then start it as usual:\n\
          cluster = {name:?}",

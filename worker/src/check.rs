@@ -1,6 +1,6 @@
 //! `--check`: whether the program can run here, before a job depends on it.
 
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_torch::Processor;
 use serde_json::json;
 
@@ -42,6 +42,6 @@ pub(crate) fn check(processor: Processor) -> anyhow::Result<()> {
         "protocol_version": convoy_proto::PROTOCOL_VERSION,
         "libtorch": convoy_torch::library_version(),
     });
-    answer(facts);
+    print_line(facts);
     Ok(())
 }

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::{
     ShutdownRequest, ShutdownSignal, Signal, die_with_parent, listen_for_shutdown,
 };
@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // The agent passes on the last lines of this process, so that they must say everything.
-            notice(format_args!("error: {error:#}"));
+            eprint_line(format_args!("error: {error:#}"));
             out_of_memory::exit_code(&format!("{error:#}"))
         }
     }

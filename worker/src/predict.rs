@@ -163,7 +163,7 @@ impl<'a> Predictor<'a> {
             Some(file) => {
                 convoy_files::replace(file, |writer| Ok(serde_json::to_writer(writer, &warnings)?))?
             }
-            None => warnings.iter().for_each(convoy_output::notice),
+            None => warnings.iter().for_each(convoy_output::eprint_line),
         }
         if self.arguments.exchange == Some(Exchange::Calibration) {
             sources

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use convoy_client::InvalidEndpoints;
 use convoy_common::partition::PlanError;
 use convoy_common::spec::{SpecErrors, SpecTooLong, WorkerCountError};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 
 /// What was typed or written in the spec is wrong.
 pub const USAGE: u8 = 2;
@@ -29,7 +29,7 @@ impl Error for Misuse {}
 
 /// Prints the error and gives the exit code that goes with it.
 pub fn report(error: &anyhow::Error) -> ExitCode {
-    notice(format_args!("error: {}", text(error)));
+    eprint_line(format_args!("error: {}", text(error)));
     ExitCode::from(exit_code(error))
 }
 

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, stderr, stdin};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::sibling_binary;
 use convoy_setup::libtorch::{self, CURE, VERSION, wheels};
 use convoy_setup::{data_folder, installed, staging};
@@ -72,7 +72,7 @@ impl WorkerProgram {
 pub fn fetch_libtorch(folder: &Path) -> anyhow::Result<PathBuf> {
     let (_lock, place) = (staging::lock(folder)?, libtorch::place_in(folder));
     if installed::difference(&place, &wheels::identity()).is_some() {
-        notice(format_args!("downloading libtorch {VERSION} (544 MB)"));
+        eprint_line(format_args!("downloading libtorch {VERSION} (544 MB)"));
         wheels::fetch(&place)?;
     }
     Ok(place)
@@ -82,7 +82,7 @@ fn agrees(question: &str) -> bool {
     if !stdin().is_terminal() || !stderr().is_terminal() {
         return false;
     }
-    notice(question);
+    eprint_line(question);
     let answer = stdin().lines().next().and_then(Result::ok);
     answer.is_some_and(|answer| ["", "y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }

@@ -72,7 +72,7 @@ impl Launch {
             }
         };
         if nodes.max == 1 && slurm.as_ref().is_some_and(|step| step.absent_tasks > 0) {
-            convoy_output::notice(
+            convoy_output::eprint_line(
                 "warning: a shell of `srun --pty` is one task, so only this node is used; for all nodes, run `srun convoy ...` under salloc",
             );
         }

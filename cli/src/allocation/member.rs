@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use convoy_client::{Caller, CoordinatorAddress, CoordinatorsClient, Endpoints, JobsClient};
 use convoy_common::ids::NodeId;
 use convoy_coordinator::{Begin, Coordinator, CoordinatorSettings, ReplicaId};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_telemetry::LogTarget;
 use tokio::time::{sleep, timeout};
@@ -316,7 +316,7 @@ async fn wait_for_room(jobs: &JobsClient, launch: &Launch, met: &Met) -> anyhow:
             return Ok(name);
         }
         if !std::mem::replace(&mut has_said, true) {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "the run has all its {} nodes: this one waits until one is lost",
                 nodes.len()
             ));

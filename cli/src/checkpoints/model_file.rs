@@ -7,7 +7,7 @@ use convoy_checkpoint::{MANIFEST_FILE, WeightsFile};
 use convoy_cli::failure::sentence;
 use convoy_cli::words::printable;
 use convoy_common::spec::{JobSpec, WeightsSource};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use tempfile::TempDir;
 
 use super::{Checkpoint, job_named, no_choice};
@@ -38,7 +38,7 @@ impl ModelFile {
             if let Ok(file) = WeightsFile::open(model)
                 && let Some((job, step)) = file.metadata("job").zip(file.metadata("step"))
             {
-                notice(printable(&format!("model: job {job} after step {step}")));
+                eprint_line(printable(&format!("model: job {job} after step {step}")));
             }
             let path = model.clone();
             return Ok(Self {
@@ -48,7 +48,7 @@ impl ModelFile {
             });
         }
         let checkpoint = Checkpoint::find(model, *choice, place)?;
-        notice(format_args!("model: {checkpoint}"));
+        eprint_line(format_args!("model: {checkpoint}"));
         let folder = tempfile::tempdir().context("there is no room for the model")?;
         let path = folder.path().join("model.safetensors");
         checkpoint.export(&path, false)?;
@@ -96,7 +96,7 @@ pub(crate) fn resolve_init(
     let checkpoint = match found {
         Err(error) if !path.exists() => {
             // It may be a file on the nodes, and whoever needs that says if it is missing.
-            notice(format_args!(
+            eprint_line(format_args!(
                 "note: model.init is taken for a file: {}",
                 sentence(&error)
             ));
@@ -114,12 +114,12 @@ pub(crate) fn resolve_init(
     if !named.exists() {
         checkpoint.export(named, true)?;
     }
-    notice(format_args!(
+    eprint_line(format_args!(
         "model.init: {checkpoint}, kept as {}",
         named.display()
     ));
     if !checkpoint.manifest.is_final {
-        notice(
+        eprint_line(
             "warning: that job may train on; to resume this one or its sweep after that, put this file into model.init",
         );
     }

@@ -8,7 +8,7 @@ use convoy_checkpoint::{
 };
 use convoy_cli::words::{grouped, one_line};
 use convoy_common::ids::{Attempt, EpochIndex, Generation, JobId, Rank, StepIndex};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 
 use super::Checkpoint;
@@ -83,11 +83,11 @@ fn warn_unless_best(view: &v1::JobView, choice: CheckpointChoice) {
         .next_back()
         .filter(|_| choice.best)
     {
-        notice(format_args!("warning: {}", one_line(lost)));
+        eprint_line(format_args!("warning: {}", one_line(lost)));
     }
     let note = convoy_status::Job::from(view.clone()).best_not_kept;
     if let Some(note) = note.filter(|_| choice.best) {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: this is only the best kept checkpoint: {note}"
         ));
     }

@@ -49,7 +49,7 @@ impl Finding {
     /// Prints a warning unless all is well.
     pub(crate) fn warn(&self) {
         if self.severity != Severity::Ok {
-            convoy_output::notice(format_args!("warning: {}; {}", self.found, self.hint));
+            convoy_output::eprint_line(format_args!("warning: {}; {}", self.found, self.hint));
         }
     }
 }

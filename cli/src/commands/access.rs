@@ -10,7 +10,7 @@ use convoy_access::unix_seconds;
 use convoy_cli::Interrupts;
 use convoy_cli::failure::Misuse;
 use convoy_client::{AccountsClient, Caller, CoordinatorsClient};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 use super::block_on;
@@ -36,7 +36,7 @@ pub(crate) fn token(arguments: &TokenArguments) -> anyhow::Result<ExitCode> {
         ..request(arguments.read_only, arguments.hours)
     };
     let token = issue(&arguments.coordinators.caller()?, request)?;
-    answer(token.ok_or_else(|| {
+    print_line(token.ok_or_else(|| {
         let why = "a token needs `convoy login` first, or the cluster's key with --cluster-key; a cluster without a key needs no token";
         Misuse(why.to_owned())
     })?);
@@ -78,13 +78,13 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
     };
     if let Some(token) = issue(&caller, request(arguments.read_only, DASHBOARD_HOURS))? {
         // Not opened from here: on a machine of many, everybody can read the command lines of browsers.
-        answer(format_args!("{address}/?token={token}"));
+        print_line(format_args!("{address}/?token={token}"));
         return Ok(ExitCode::SUCCESS);
     }
     let link = format!("{address}/");
-    answer(&link);
+    print_line(&link);
     if is_watched && open_in_browser(&link) {
-        notice("opened in your browser");
+        eprint_line("opened in your browser");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -93,11 +93,11 @@ pub(crate) fn dashboard(arguments: &DashboardArguments) -> anyhow::Result<ExitCo
 async fn serve_runs(work_dir: &Path) -> anyhow::Result<ExitCode> {
     let mut interrupts = Interrupts::listen()?;
     let archive = Archive::open(work_dir).await?;
-    notice(format_args!(
+    eprint_line(format_args!(
         "showing the ended runs in {} until Ctrl-C",
         work_dir.display()
     ));
-    answer(archive.link(unix_seconds() + u64::from(DASHBOARD_HOURS) * 3_600));
+    print_line(archive.link(unix_seconds() + u64::from(DASHBOARD_HOURS) * 3_600));
     interrupts.next().await;
     archive.close().await;
     Ok(ExitCode::SUCCESS)

@@ -10,7 +10,7 @@ use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::ledger::{Audit, Contribution, Ledger};
 use convoy_common::spec::ForkSpec;
-use convoy_output::answer;
+use convoy_output::print_line;
 use serde::Serialize;
 
 use super::block_on;
@@ -25,8 +25,8 @@ pub(crate) fn audit(arguments: &AuditArguments) -> anyhow::Result<ExitCode> {
     let ledger = async |found: &FoundJob| audited(found.jobs.ledger(&found.id).await?);
     let (ledger, audit) = block_on(arguments.place.with_job(&arguments.job, ledger))?;
     match arguments.output {
-        OutputForm::Table => answer(table(&rows(&arguments.job, &ledger, &audit))),
-        OutputForm::Json => answer(serde_json::to_string_pretty(&Shown {
+        OutputForm::Table => print_line(table(&rows(&arguments.job, &ledger, &audit))),
+        OutputForm::Json => print_line(serde_json::to_string_pretty(&Shown {
             job: &arguments.job,
             clean: audit.is_clean(),
             verdict: verdict(&ledger, &audit),

@@ -7,7 +7,7 @@ use convoy_cli::result_file;
 use convoy_cli::words::grouped;
 use convoy_client::{BackupDownload, Caller};
 use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 /// Writes `file` once all of the backup is here and verified; until then an older one stays whole.
 pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow::Result<()> {
@@ -22,11 +22,11 @@ pub(super) async fn backup(caller: &Caller, file: &Path, stale: bool) -> anyhow:
     // Specs may have secrets in `[env]`.
     convoy_files::replace_private(file, |output| output.write_all(&bytes))?;
     if backup.authority.is_some() {
-        notice(
+        eprint_line(
             "it holds the key of the certificate authority: whoever reads it controls the cluster",
         );
     }
-    answer(format_args!(
+    print_line(format_args!(
         "saved {} to {} ({} bytes)",
         contents(&backup.cluster),
         file.display(),

@@ -13,7 +13,7 @@ use convoy_common::spec::{DataFiles, JobSpec, OnBroken};
 use convoy_common::task::Task;
 use convoy_data::{ContentCheck, DataError, Dataset, Defect, ImagesError, Sample, SampleId};
 use convoy_metrics::Tally;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::content_warnings::warnings;
@@ -39,7 +39,7 @@ pub(super) fn check_images(spec: &JobSpec) -> anyhow::Result<()> {
     if causes.is_empty() || on_broken == OnBroken::Skip && broken.can_be_skipped() {
         causes
             .iter()
-            .for_each(|cause| notice(format_args!("skipped: {cause}")));
+            .for_each(|cause| eprint_line(format_args!("skipped: {cause}")));
         return Ok(());
     }
     let empty = broken.empty_split.filter(|_| on_broken == OnBroken::Skip);
@@ -93,7 +93,7 @@ impl BrokenSamples {
         bar.finish_and_clear();
         warnings(&content.finish(), splits, data)
             .iter()
-            .for_each(notice);
+            .for_each(eprint_line);
         Self {
             files,
             unreadable,
@@ -115,14 +115,14 @@ impl BrokenSamples {
             paths
                 .iter()
                 .take(limit)
-                .for_each(|path| notice(format_args!("{path:?}")));
+                .for_each(|path| eprint_line(format_args!("{path:?}")));
             if paths.len() > limit {
-                notice(format_args!("and {} more", paths.len() - limit));
+                eprint_line(format_args!("and {} more", paths.len() - limit));
             }
-            notice(format_args!("    {}", printable(&defect.to_string())));
+            eprint_line(format_args!("    {}", printable(&defect.to_string())));
         }
         for error in self.unreadable.iter().take(limit) {
-            notice(printable(&error.to_string()));
+            eprint_line(printable(&error.to_string()));
         }
     }
 

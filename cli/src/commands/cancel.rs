@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use convoy_cli::words::one_line;
 use convoy_client::JobsClient;
 use convoy_common::ids::{InvalidId, JobId, UserName};
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_proto::v1;
 use convoy_status::JobState;
 
@@ -28,7 +28,7 @@ pub(crate) fn cancel(arguments: &CancelArguments) -> anyhow::Result<ExitCode> {
         };
         let ids = cancellation_order(open_jobs(&jobs, owner).await?)?;
         if ids.is_empty() {
-            answer(format_args!(
+            print_line(format_args!(
                 "no open job belongs to {owner}; `convoy ps` shows the owners"
             ));
         }

@@ -9,7 +9,7 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::display::table;
 use convoy_cli::result_file;
 use convoy_cli::words::{count, grouped, size};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_status::{Checkpoint, Job};
 use serde::Serialize;
 
@@ -67,16 +67,16 @@ pub(crate) fn ls(arguments: &LsArguments) -> anyhow::Result<ExitCode> {
     match arguments.output {
         OutputForm::Table => {
             let lines = Vec::from_iter(checkpoints.into_iter().map(line));
-            answer(list(&COLUMNS, false, &lines));
+            print_line(list(&COLUMNS, false, &lines));
         }
-        OutputForm::Json => answer(serde_json::to_string_pretty(&Checkpoints {
+        OutputForm::Json => print_line(serde_json::to_string_pretty(&Checkpoints {
             checkpoints,
             best_not_kept: job.best_not_kept.clone(),
         })?),
     }
     super::warn(&job.warnings);
     if let Some(note) = job.best_not_kept {
-        notice(format_args!("note: {note}"));
+        eprint_line(format_args!("note: {note}"));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -92,7 +92,7 @@ pub(crate) fn export(arguments: &ExportArguments) -> anyhow::Result<ExitCode> {
     if let Some(file) = &arguments.json {
         result_file::write(file, &report)?;
     }
-    answer(exported(&report));
+    print_line(exported(&report));
     warn_about_ending(&arguments.out);
     Ok(ExitCode::SUCCESS)
 }
@@ -115,7 +115,7 @@ pub(super) fn warn_about_ending(file: &Path) {
         .iter()
         .any(|other| ending.eq_ignore_ascii_case(other))
     {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: {} is a safetensors file, whatever its name says; `convoy export` writes .onnx and .pt2 files",
             file.display()
         ));
@@ -147,15 +147,15 @@ pub(crate) fn show(arguments: &ShowArguments) -> anyhow::Result<ExitCode> {
     if checkpoints::job_named(checkpoint).is_some() {
         let found = checkpoints::Checkpoint::find(checkpoint, *choice, place)?;
         let path = found.stored.folder().join(MANIFEST_FILE);
-        answer(table(&rows(&path, &found.manifest)));
-        answer(VERIFIED);
+        print_line(table(&rows(&path, &found.manifest)));
+        print_line(VERIFIED);
         return Ok(ExitCode::SUCCESS);
     }
     let path = checkpoints::manifest_in(checkpoint, *choice, place)?;
     let manifest = read_manifest(&path)?;
-    answer(table(&rows(&path, &manifest)));
+    print_line(table(&rows(&path, &manifest)));
     verify(path.parent().unwrap_or(Path::new(".")), &manifest)?;
-    answer(VERIFIED);
+    print_line(VERIFIED);
     Ok(ExitCode::SUCCESS)
 }
 

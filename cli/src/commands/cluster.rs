@@ -9,7 +9,7 @@ use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{grouped, one_line};
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, CoordinatorsClient, JobsClient};
 use convoy_common::ids::NodeId;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 use convoy_status::{Cluster, Coordinator, Standing};
@@ -43,20 +43,20 @@ async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()
             accounts
                 .change("revoke the join tokens", Change::RevokeJoinTokens(true))
                 .await?;
-            answer("all join tokens are revoked");
+            print_line("all join tokens are revoked");
         }
         ClusterRequest::RevokeNode { node } => revoke_node(caller, node).await?,
         ClusterRequest::Backup { file, stale } => backup(caller, file, *stale).await?,
         ClusterRequest::Status { output } => show(client.status().await?, *output)?,
         ClusterRequest::Add { id, address } => {
             client.add(*id, address).await?;
-            answer(format_args!(
+            print_line(format_args!(
                 "coordinator {id} is added; it votes as soon as it has caught up"
             ));
         }
         ClusterRequest::Remove { id } => {
             client.remove(*id).await?;
-            answer(format_args!(
+            print_line(format_args!(
                 "coordinator {id} is removed; stop it, and use its id for no other"
             ));
         }
@@ -68,11 +68,11 @@ async fn perform(caller: &Caller, command: &ClusterRequest) -> anyhow::Result<()
         } => {
             let limit = Duration::from_secs(*timeout_s);
             replace(client, *old, *new, address, limit).await?;
-            answer(format_args!("coordinator {new} has taken {old}'s place"));
+            print_line(format_args!("coordinator {new} has taken {old}'s place"));
         }
         ClusterRequest::TransferLeader { to } => {
             let leader = client.transfer_leader(*to).await?;
-            answer(format_args!("coordinator {leader} leads"));
+            print_line(format_args!("coordinator {leader} leads"));
         }
     }
     Ok(())
@@ -90,7 +90,7 @@ async fn replace(
     let mut waits_for = String::new();
     while let Some(next) = client.replace(old, new, address).await? {
         if next != waits_for {
-            notice(format_args!("waits for {next}"));
+            eprint_line(format_args!("waits for {next}"));
             waits_for = next;
         }
         if began.elapsed() > limit {
@@ -108,10 +108,10 @@ fn show(status: v1::StatusReply, output: OutputForm) -> anyhow::Result<()> {
     let cluster = Cluster::from(status);
     match output {
         OutputForm::Table => {
-            answer(headline(&cluster));
-            answer(list(&COLUMNS, false, &cluster.coordinators));
+            print_line(headline(&cluster));
+            print_line(list(&COLUMNS, false, &cluster.coordinators));
         }
-        OutputForm::Json => answer(serde_json::to_string_pretty(&cluster)?),
+        OutputForm::Json => print_line(serde_json::to_string_pretty(&cluster)?),
     }
     Ok(())
 }
@@ -147,12 +147,12 @@ async fn revoke_node(caller: &Caller, node: &NodeId) -> anyhow::Result<()> {
     AccountsClient::new(caller.clone())
         .change("revoke the node", Change::RevokeNode(node.to_string()))
         .await?;
-    answer(format_args!(
+    print_line(format_args!(
         "node {node} is revoked, and so are all join tokens"
     ));
     let nodes = JobsClient::new(caller.clone()).list_nodes().await?;
     if !nodes.iter().any(|known| known.node_id == node.as_str()) {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: `convoy nodes` lists no node {node}; check the spelling"
         ));
     }

@@ -8,7 +8,7 @@ use convoy_cli::words::{count, printable};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
 use convoy_data::{Files, ImagesError, Packing, Split, pack, spec_lines};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::broken_images::BrokenSamples;
@@ -28,7 +28,10 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     }
     let data: DataSpec = images.into();
     let (splits, unused) = spec_file::inspect_data(&data, None, task.as_ref(), true)?;
-    unused.iter().filter(|_| task.is_none()).for_each(notice);
+    unused
+        .iter()
+        .filter(|_| task.is_none())
+        .for_each(eprint_line);
     let names = splits.train.class_names().to_vec();
     let splits = Vec::from_iter(
         splits
@@ -38,11 +41,11 @@ pub(crate) fn check_data(arguments: &CheckArguments) -> anyhow::Result<ExitCode>
     let images: u64 = splits.iter().map(|(_, split)| split.len() as u64).sum();
     let broken = BrokenSamples::find(&splits, task.clone(), &data.files);
     broken.list(usize::MAX);
-    broken.causes(OnBroken::Fail).iter().for_each(notice);
+    broken.causes(OnBroken::Fail).iter().for_each(eprint_line);
     if task.is_none() {
-        answer(class_list(&names));
+        print_line(class_list(&names));
     }
-    answer(format_args!(
+    print_line(format_args!(
         "{} can be decoded, {} can't",
         count(images - broken.len() as u64, "image"),
         broken.len()
@@ -67,7 +70,7 @@ fn labelled_or_all(arguments: &CheckArguments) -> anyhow::Result<(ImagesSpec, Op
     if !is_unlabelled || !folder.is_dir() || convoy_data::image_files(folder)?.is_empty() {
         return Err(error);
     }
-    notice(
+    eprint_line(
         "note: the images have no one class each, so labels are not checked; `convoy validate` checks those of a spec",
     );
     let mut images = ImagesSpec::new(folder.clone(), None);
@@ -90,7 +93,7 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     print_guesses(&found);
     let classifier = Task::classifier([0; 3], 0);
     for warning in Files::default().warnings(&found.images, &classifier, Split::Train) {
-        notice(printable(&warning));
+        eprint_line(printable(&warning));
     }
     // It draws nothing where there is no terminal.
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
@@ -98,14 +101,14 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     bar.finish_and_clear();
     let splits = splits?;
     for split in &splits {
-        answer(format_args!(
+        print_line(format_args!(
             "{}: {} in {}",
             split.name,
             count(split.images(), "image"),
             count(split.shards.len() as u64, "shard")
         ));
         if split.unscaled > 0 {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "note: {} not scaled down, because JPEG would lose levels, bands or transparency",
                 count(split.unscaled, "image")
             ));
@@ -113,12 +116,12 @@ pub(crate) fn pack_data(arguments: &PackArguments) -> anyhow::Result<ExitCode> {
     }
     let out = arguments.out.canonicalize();
     let out = out.with_context(|| format!("cannot find {} again", arguments.out.display()))?;
-    answer("for the job spec:");
+    print_line("for the job spec:");
     for (key, files) in spec_lines(&out, &splits) {
-        answer(format_args!("{key} = {:?}", files.display().to_string()));
+        print_line(format_args!("{key} = {:?}", files.display().to_string()));
     }
     if *found.images.pixels != PixelsSpec::default() {
-        notice(
+        eprint_line(
             "note: these images need [data.pixels] too, as `convoy new` writes it for their folder",
         );
     }

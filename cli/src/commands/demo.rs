@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_setup::{data_folder, dataset};
 
 use crate::arguments::{DemoArguments, RunArguments};
@@ -22,7 +22,7 @@ pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
         None => {
             let folder = data_folder()?.join("fashion-mnist");
             if dataset::is_missing(&folder) {
-                notice("downloading Fashion-MNIST (31 MB)");
+                eprint_line("downloading Fashion-MNIST (31 MB)");
                 dataset::establish(&folder)?;
             }
             folder
@@ -33,7 +33,7 @@ pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
     convoy_files::replace(file, |writer| writer.write_all(text.as_bytes()))?;
     let mut words = vec!["run", SPEC, "--workers", "2", "--open"];
     words.extend(arguments.resume.then_some("--resume"));
-    notice(format_args!("convoy {}", words.join(" ")));
+    eprint_line(format_args!("convoy {}", words.join(" ")));
     crate::run::run(&RunArguments::try_parse_from(words)?)
 }
 

@@ -12,7 +12,7 @@ use convoy_cli::words::{duration_ms, grouped, one_line, printable, skipped_sampl
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::comparability_note;
 use convoy_common::scheduling::WorkerRange;
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_status::{Checkpoint, Job, Progress, StepTimes, Straggler, Worker};
 
 use super::block_on;
@@ -54,18 +54,18 @@ pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode
     match arguments.output {
         ListForm::Table => show(&job, false),
         ListForm::Wide => show(&job, true),
-        ListForm::Json => answer(serde_json::to_string_pretty(&job)?),
+        ListForm::Json => print_line(serde_json::to_string_pretty(&job)?),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn show(job: &Job, is_wide: bool) {
-    answer(table(&rows(job, now_unix_ms())));
+    print_line(table(&rows(job, now_unix_ms())));
     if !job.workers.is_empty() {
-        answer(list(&WORKERS, is_wide, &job.workers));
+        print_line(list(&WORKERS, is_wide, &job.workers));
     }
     if is_wide && job.workers.iter().any(|worker| worker.step_times.is_some()) {
-        answer("DATA to UPDATE: milliseconds of a step");
+        print_line("DATA to UPDATE: milliseconds of a step");
     }
 }
 

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::process::ExitCode;
 
 use convoy_cli::words::{count, one_line};
-use convoy_output::answer;
+use convoy_output::print_line;
 
 use crate::allocation::{Launch, LaunchFlags};
 use crate::arguments::DoctorArguments;
@@ -68,13 +68,13 @@ impl Report {
 
     /// Counts the problems; the exit code is 1 if there is one.
     fn finish(&self) -> ExitCode {
-        answer(count(self.problems, "problem"));
+        print_line(count(self.problems, "problem"));
         ExitCode::from(u8::from(self.problems > 0))
     }
 
     fn print(&self, verdict: &str, subject: &str, text: &str) {
         let line = format!("{verdict:<8}{subject:<10}{}", one_line(text));
-        answer(&line);
+        print_line(&line);
         self.lines.borrow_mut().extend([&line, "\n"]);
     }
 }

@@ -7,7 +7,7 @@ use anyhow::bail;
 use convoy_cli::words::one_line;
 use convoy_client::{Caller, JobsClient, NodesClient};
 use convoy_common::ids::NodeId;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_status::Node;
 
 use super::block_on;
@@ -38,7 +38,7 @@ pub(crate) fn drain(arguments: &DrainArguments) -> anyhow::Result<ExitCode> {
         }
         Ok(())
     })?;
-    answer(match (undo, wait) {
+    print_line(match (undo, wait) {
         (true, _) => format!("node {node} accepts workers again"),
         (false, true) => format!("node {node} is drained: it can be switched off"),
         (false, false) => format!(
@@ -70,7 +70,7 @@ async fn until_drained(caller: Caller, id: &NodeId) -> anyhow::Result<()> {
         view.warnings.clear();
         let next = one_line(&Node::from(view).reason);
         if next != waits_for {
-            notice(format_args!("waits for node {id}: {next}"));
+            eprint_line(format_args!("waits for node {id}: {next}"));
             waits_for = next;
         }
         tokio::time::sleep(LOOK_PERIOD).await;

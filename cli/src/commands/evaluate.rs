@@ -14,7 +14,7 @@ use convoy_cli::result_file;
 use convoy_cli::words::{count, grouped, percent, printable};
 use convoy_common::redaction::redacted_path;
 use convoy_common::trained::MetricResult;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
 
 use super::predict::predictor::{Results, classes, option};
@@ -120,7 +120,7 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
             redacted_path(&arguments.data).display()
         );
         result_file::write_text(file, &report::page(&title, &results)?)?;
-        notice(format_args!("the report is {}", file.display()));
+        eprint_line(format_args!("the report is {}", file.display()));
     }
     let code = results.exit_code();
     match results.is_classifier {
@@ -128,9 +128,9 @@ pub(crate) fn evaluate(arguments: &EvaluateArguments) -> anyhow::Result<ExitCode
         false => print_by_metric(&results, arguments.output)?,
     }
     for warning in &results.warnings {
-        notice(printable(warning));
+        eprint_line(printable(warning));
     }
-    overlap_warning(&results).iter().for_each(notice);
+    overlap_warning(&results).iter().for_each(eprint_line);
     Ok(code)
 }
 
@@ -165,11 +165,11 @@ fn print_by_metric(results: &Results, form: ResultForm) -> anyhow::Result<()> {
                 class_names,
                 metrics,
             };
-            answer(serde_json::to_string_pretty(&all)?);
+            print_line(serde_json::to_string_pretty(&all)?);
         }
         ResultForm::Table => {
-            answer(list(&BY_METRIC, false, &Vec::from_iter(lines)));
-            answer(format_args!("over {}", count(samples, "sample")));
+            print_line(list(&BY_METRIC, false, &Vec::from_iter(lines)));
+            print_line(format_args!("over {}", count(samples, "sample")));
         }
         ResultForm::Csv => {
             let mut sheet = Sheet::new(["metric", "class", "value"])?;
@@ -189,7 +189,7 @@ fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
     let [top1, top5, f1] = STANDARD.map(|name| metrics().find(|one| one.name == name)?.value);
     match form {
         ResultForm::Table => {
-            answer(list(&BY_CLASS, false, &by_class));
+            print_line(list(&BY_CLASS, false, &by_class));
             let unknown = || "unknown".to_owned();
             let [top1, top5, f1] = [top1, top5, f1].map(|one| one.map_or_else(unknown, percent));
             let images = count(images, "image");
@@ -199,10 +199,10 @@ fn print_by_class(results: &Results, form: ResultForm) -> anyhow::Result<()> {
                 let value = metric.value.map_or_else(unknown, decimal);
                 line += &format!(", {} {value}", printable(&metric.name));
             }
-            answer(line);
+            print_line(line);
         }
         ResultForm::Json => {
-            answer(serde_json::to_string_pretty(&ByClass {
+            print_line(serde_json::to_string_pretty(&ByClass {
                 images,
                 training_samples: results.training_samples,
                 warnings: &results.warnings,

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use convoy_cli::moment::utc;
 use convoy_cli::words::{count, one_line};
 use convoy_client::{EventBatch, EventReader, EventsFrom, JobsClient};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_status::Event;
 
 use super::block_on;
@@ -56,7 +56,7 @@ async fn show(jobs: &JobsClient, arguments: &EventsArguments) -> anyhow::Result<
 fn print(read: EventBatch, form: OutputForm) -> anyhow::Result<()> {
     let events: Vec<Event> = read.events.into_iter().map(Event::from).collect();
     if read.missed > 0 {
-        notice(format_args!(
+        eprint_line(format_args!(
             "{} before these, no longer kept",
             count(read.missed, "event")
         ));

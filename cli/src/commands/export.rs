@@ -19,7 +19,7 @@ use convoy_common::task::FieldKind;
 use convoy_common::trained::TrainedModel;
 use convoy_data::ImageReader;
 use convoy_network::{BuiltIn, Description, NetworkFile};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use serde_json::{Value, json};
 
 use super::block_on;
@@ -50,7 +50,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
         written = folder.path().join(format!("model.{ending}"));
         let plan = folder.path().join("plan.json");
         result_file::write(&plan, &self::plan(arguments, &file, &written)?)?;
-        notice(format_args!(
+        eprint_line(format_args!(
             "exporting with PyTorch{}",
             if arguments.int8 {
                 ", then calibrating and measuring"
@@ -81,15 +81,15 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
         bytes = std::io::copy(&mut File::open(&written)?, file)?;
         Ok(())
     })?;
-    answer(format_args!("{}: {}", out.display(), size(bytes)));
-    report.lines().for_each(|line| answer(printable(line)));
+    print_line(format_args!("{}: {}", out.display(), size(bytes)));
+    report.lines().for_each(|line| print_line(printable(line)));
     Ok(ExitCode::SUCCESS)
 }
 
 /// Refuses a model that diverged, as the Python program does for the other formats.
 fn check_outputs(model: &ModelFile) -> anyhow::Result<()> {
     if WorkerProgram::find().map_or(true, |worker| worker.lacks_libtorch()) {
-        notice("note: the model's outputs were not checked: that needs `convoy setup`");
+        eprint_line("note: the model's outputs were not checked: that needs `convoy setup`");
         return Ok(());
     }
     Results::compute(model, &["--probe".into()], &[])

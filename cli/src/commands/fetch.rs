@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use convoy_checkpoint::CheckpointError;
 use convoy_cli::result_file;
-use convoy_output::answer;
+use convoy_output::print_line;
 
 use super::block_on;
 use super::checkpoint::{exported, warn_about_ending};
@@ -19,7 +19,7 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
     let read = async |job: &FoundJob| of_job::read(job, arguments.choice, check).await;
     let checkpoint = block_on(arguments.place.with_job(&arguments.job, read))?;
     let out = out(arguments, checkpoint.manifest.step.0);
-    answer(exported(&checkpoint.export(&out, arguments.force)?));
+    print_line(exported(&checkpoint.export(&out, arguments.force)?));
     warn_about_ending(&out);
     Ok(ExitCode::SUCCESS)
 }

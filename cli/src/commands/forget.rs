@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use convoy_client::{JobsClient, NodesClient};
-use convoy_output::answer;
+use convoy_output::print_line;
 
 use super::block_on;
 use super::unknown::explained_node;
@@ -22,6 +22,6 @@ pub(crate) fn forget(arguments: &ForgetArguments) -> anyhow::Result<ExitCode> {
         }
     })?;
     super::warn(&warnings);
-    answer(format_args!("node {node} is forgotten"));
+    print_line(format_args!("node {node} is forgotten"));
     Ok(ExitCode::SUCCESS)
 }

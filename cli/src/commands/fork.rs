@@ -24,7 +24,7 @@ use convoy_common::inputs::InputKind;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource, check_message_size};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
 use super::queue::{check_range, warn_if_too_large};
@@ -141,13 +141,13 @@ async fn submit(arguments: &ForkArguments, parent: &FoundJob) -> anyhow::Result<
         folder: folder.path(),
         always_uploads: false,
         plain: arguments.plain,
-        say: &|line| notice(line),
+        say: &|line| eprint_line(line),
     };
     shipping.ship(&mut fork).await?;
     drop(folder);
     let spec_json = fork.to_json()?;
     check_message_size(&spec_json, workers.max.min(MAX_SLOTS))?;
-    notice(format_args!("fork: continues {checkpoint}"));
+    eprint_line(format_args!("fork: continues {checkpoint}"));
     hand_over(arguments, jobs, spec_json, workers.max, &request).await
 }
 
@@ -161,7 +161,7 @@ async fn hand_over(
     let started = Instant::now();
     let interrupts = arguments.wait.then(Interrupts::listen).transpose()?;
     let job = jobs.submit_with(spec_json, workers, request).await?;
-    answer(&job);
+    print_line(&job);
     warn_if_too_large(jobs, &job).await;
     let Some(interrupts) = interrupts else {
         return Ok(ExitCode::SUCCESS);

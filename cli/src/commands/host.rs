@@ -16,7 +16,7 @@ use convoy_cli::config_file::ConfigFile;
 use convoy_cli::failure::Misuse;
 use convoy_common::accounts::HostRole;
 use convoy_common::document::Document;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 
 pub(crate) use init::{create_cluster, init};
 pub(crate) use join::{add_coordinator, host_name, join};
@@ -147,7 +147,9 @@ impl Host {
     fn run(self) -> anyhow::Result<ExitCode> {
         let (program, file) = (&self.program, self.config.file());
         match self.start {
-            Start::ByItsOwner => notice(format_args!("restart {program} to use the credentials")),
+            Start::ByItsOwner => {
+                eprint_line(format_args!("restart {program} to use the credentials"))
+            }
             Start::Systemd => {
                 let is_new_state = self.found == Found::Nothing && self.state.exists();
                 let owned = [&self.credentials]
@@ -160,14 +162,14 @@ impl Host {
                 )?;
                 execute(Command::new("systemctl").args(["enable", "--quiet", program]))?;
                 execute(Command::new("systemctl").args(["restart", program]))?;
-                notice(format_args!(
+                eprint_line(format_args!(
                     "{program} runs with {}; `journalctl -u {program}` has its log",
                     file.display()
                 ));
             }
             Start::Foreground => {
                 let binary = convoy_process::sibling_binary(program)?;
-                notice(format_args!(
+                eprint_line(format_args!(
                     "{program} runs with {} until Ctrl-C; this command starts it again",
                     file.display()
                 ));

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::Interrupts;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use tokio::time::{Instant, sleep};
 
 use super::block_on;
@@ -65,7 +65,7 @@ async fn retry<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
             Err(error) => format!("{error:#}"),
         };
         if reason != said || Instant::now() >= next_notice {
-            notice(format_args!("waiting: {reason}"));
+            eprint_line(format_args!("waiting: {reason}"));
             (said, next_notice) = (reason, Instant::now() + NOTICE_PERIOD);
         }
         sleep(RETRY_PERIOD).await;

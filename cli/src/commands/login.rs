@@ -11,7 +11,7 @@ use convoy_cli::profile::{self, Login, MAX_TOKEN_BYTES};
 use convoy_cli::words::one_line;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, Endpoints};
 use convoy_common::limits::MAX_COORDINATORS;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
 use crate::arguments::LoginArguments;
@@ -47,7 +47,7 @@ pub(crate) fn login(arguments: &LoginArguments) -> anyhow::Result<ExitCode> {
         token: &token,
         cluster_key: None,
     })?;
-    answer(format_args!(
+    print_line(format_args!(
         "logged in as {} with the role {}; {saved}",
         one_line(&me.user),
         me.role.map_or_else(String::new, |role| role.to_string())
@@ -60,7 +60,7 @@ pub(super) fn read_token(typed: Option<&str>) -> anyhow::Result<Token> {
     let mut line = typed.unwrap_or_default().to_owned();
     if typed.is_none() {
         if stdin().is_terminal() {
-            notice("paste the token:");
+            eprint_line("paste the token:");
         }
         let mut lines = stdin().lock().take(MAX_TOKEN_BYTES).lines();
         let first = lines.find(|line| !line.as_ref().is_ok_and(|line| line.trim().is_empty()));

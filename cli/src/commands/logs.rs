@@ -10,7 +10,7 @@ use std::time::Duration;
 use convoy_cli::failure::FAILED;
 use convoy_client::{ClientError, JobsClient, LogFrom};
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_status::JobState;
 use tokio::time::{Instant, sleep};
@@ -138,7 +138,7 @@ impl<'a> Reading<'a> {
                 Err(nobody) if is_over => anyhow::bail!(nobody),
                 Err(nobody) => {
                     if nobody != waits_for {
-                        notice(&nobody);
+                        eprint_line(&nobody);
                         waits_for = nobody;
                     }
                 }
@@ -242,7 +242,7 @@ impl OneLog {
     fn fail(&mut self, why: String) {
         let is_said = matches!(&self.progress, Progress::Failed(said) if *said == why);
         if !is_said {
-            notice(format_args!("error: {why}"));
+            eprint_line(format_args!("error: {why}"));
         }
         self.progress = Progress::Failed(why);
     }

@@ -9,7 +9,7 @@ use anyhow::Context;
 use convoy_cli::words::printable;
 use convoy_common::spec::ModelName;
 use convoy_network::{NetworkError, NetworkFile, python_of, write_exporter};
-use convoy_output::answer;
+use convoy_output::print_line;
 
 use crate::arguments::NetworkArguments;
 
@@ -42,11 +42,11 @@ pub(crate) fn export_network(arguments: &NetworkArguments) -> anyhow::Result<Exi
         io::copy(&mut File::open(&written)?, writer).map(drop)
     })?;
     let out = out.display();
-    answer(format_args!(
+    print_line(format_args!(
         "{out}: {}; a training step gives the bits of PyTorch",
         printable(&file.summary())
     ));
-    answer(format_args!("next: convoy new FOLDER --network {out}"));
+    print_line(format_args!("next: convoy new FOLDER --network {out}"));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -101,7 +101,7 @@ fn write_python(name: ModelName, out: &Path) -> anyhow::Result<ExitCode> {
         | ModelName::Resnet101
         | ModelName::Resnet152 => "",
     };
-    answer(format_args!(
+    print_line(format_args!(
         "{shown} is {name}; when it is as you want it: convoy model export {shown} -o net.graph --classes N{images}"
     ));
     Ok(ExitCode::SUCCESS)

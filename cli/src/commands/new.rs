@@ -14,7 +14,7 @@ use convoy_common::redaction::redacted_path;
 use convoy_common::spec::{ImagesSpec, JobSpec, MasksSpec, OnBroken, TaskName, is_remote};
 use convoy_data::{Recognised, TaskData, image_files};
 use convoy_files::CreateOutcome;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use self::data_keys::DataKeys;
 use self::network::Lines;
@@ -84,24 +84,24 @@ pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
         JobSpec::parse(&text, &out.display().to_string())?;
     }
     write_new(&out, &text)?;
-    answer(format_args!(
+    print_line(format_args!(
         "{} has {} images; {}",
         out.display(),
         workload.splits(),
         class_list(&workload.class_names)
     ));
     if let Err(error) = starting_weights::prefetch(&first) {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: model.init is not downloaded yet: {error}"
         ));
     }
-    answer(next_steps(&out, &first, workers, min));
+    print_line(next_steps(&out, &first, workers, min));
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn print_guesses(found: &Recognised) {
     for note in &found.notes {
-        notice(format_args!("note: {}", printable(note)));
+        eprint_line(format_args!("note: {}", printable(note)));
     }
 }
 
@@ -188,12 +188,12 @@ fn report(found: &Recognised, workload: &Workload) {
         .layout
         .map(|layout| layout.name())
         .unwrap_or_default();
-    answer(format_args!(
+    print_line(format_args!(
         "layout {layout}: {}",
         printable(&found.evidence)
     ));
     print_guesses(found);
-    workload.notes.iter().for_each(notice);
+    workload.notes.iter().for_each(eprint_line);
 }
 
 fn write_new(out: &Path, text: &str) -> anyhow::Result<()> {

@@ -6,7 +6,7 @@ use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list, node_state};
 use convoy_cli::words::{grouped, heard, memory, one_line, percent_roughly, size};
 use convoy_client::JobsClient;
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_status::{Device, Node, NodePage};
 
 use super::block_on;
@@ -55,11 +55,11 @@ pub(crate) fn nodes(arguments: &NodesArguments) -> anyhow::Result<ExitCode> {
     let nodes = block_on(async { Ok(jobs.list_nodes().await?) })?;
     let nodes: Vec<Node> = nodes.into_iter().map(Node::from).collect();
     match arguments.output {
-        ListForm::Table => answer(list(&COLUMNS, false, &nodes)),
-        ListForm::Wide => answer(list(&COLUMNS, true, &nodes)),
+        ListForm::Table => print_line(list(&COLUMNS, false, &nodes)),
+        ListForm::Wide => print_line(list(&COLUMNS, true, &nodes)),
         ListForm::Json => {
             let next = None;
-            answer(serde_json::to_string_pretty(&NodePage { nodes, next })?);
+            print_line(serde_json::to_string_pretty(&NodePage { nodes, next })?);
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_output::answer;
+use convoy_output::print_line;
 
 use super::block_on;
 use super::queue::for_each_job;
@@ -37,7 +37,7 @@ pub(crate) fn resume(arguments: &ResumeArguments) -> anyhow::Result<ExitCode> {
     })?;
     let is_lost = !view.lost_checkpoints.is_empty();
     super::warn(&view.warnings);
-    answer(match from_start {
+    print_line(match from_start {
         true => format!("job {job} begins again from its first step"),
         false if is_lost && view.checkpoints.is_empty() => {
             format!("job {job} {}", convoy_cli::words::one_line(&view.reason))

@@ -13,7 +13,7 @@ use comfy_table::Cell;
 use convoy_cli::display::list::{Column, known, list};
 use convoy_cli::words::{percent, printable};
 use convoy_common::trained::{PredictedValue, SamplePrediction, ScoredLabel};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use serde::Serialize;
 
 use crate::arguments::{PredictArguments, PredictionForm, ResultForm};
@@ -87,11 +87,11 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
         PredictionForm::Table => print(ResultForm::Table)?,
         PredictionForm::Json => print(ResultForm::Json)?,
         PredictionForm::Csv => print(ResultForm::Csv)?,
-        PredictionForm::Coco => answer(coco::document(&results)),
+        PredictionForm::Coco => print_line(coco::document(&results)),
     }
     for (what, folder) in [("pictures", folder), ("masks", masks)] {
         if let Some(folder) = folder {
-            notice(format_args!("the {what} are in {}", folder.display()));
+            eprint_line(format_args!("the {what} are in {}", folder.display()));
         }
     }
     Ok(results.exit_code())
@@ -99,7 +99,7 @@ pub(crate) fn predict(arguments: &PredictArguments) -> anyhow::Result<ExitCode> 
 
 fn print_by_image(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Result<()> {
     match form {
-        ResultForm::Table => answer(list(&BY_IMAGE, false, samples)),
+        ResultForm::Table => print_line(list(&BY_IMAGE, false, samples)),
         ResultForm::Json => {
             let class = |one: &ScoredLabel| Class {
                 name: one.name.clone(),
@@ -137,7 +137,7 @@ fn print_by_target(samples: &[SamplePrediction], form: ResultForm) -> anyhow::Re
         ResultForm::Json => print_json(&Vec::from_iter(samples.iter().map(in_f32)))?,
         ResultForm::Table => {
             let lines = answers.map(|(file, name, said)| [file, name, summary(said)]);
-            answer(list(&BY_TARGET, false, &Vec::from_iter(lines)));
+            print_line(list(&BY_TARGET, false, &Vec::from_iter(lines)));
         }
         ResultForm::Csv => {
             let mut sheet = Sheet::new([
@@ -178,7 +178,7 @@ fn in_f32(sample: &SamplePrediction) -> SamplePrediction {
 
 fn print_json(predictions: &[impl Serialize]) -> anyhow::Result<()> {
     let all = BTreeMap::from([("predictions", predictions)]);
-    answer(serde_json::to_string_pretty(&all)?);
+    print_line(serde_json::to_string_pretty(&all)?);
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use convoy_cli::queue;
 use convoy_cli::words::{grouped, one_line, percent, rate};
 use convoy_client::JobsClient;
 use convoy_common::scheduling::Priority;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
 
 use super::block_on;
@@ -71,15 +71,15 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
     let jobs: Vec<JobSummary> = jobs.into_iter().map(JobSummary::from).collect();
     let by_user = queue::slots_by_user(&jobs).filter(|_| arguments.output != ListForm::Json);
     match arguments.output {
-        ListForm::Table => answer(table(jobs, false)),
-        ListForm::Wide => answer(table(jobs, true)),
+        ListForm::Table => print_line(table(jobs, false)),
+        ListForm::Wide => print_line(table(jobs, true)),
         ListForm::Json => {
             let next = None;
-            answer(serde_json::to_string_pretty(&JobPage { jobs, next })?);
+            print_line(serde_json::to_string_pretty(&JobPage { jobs, next })?);
         }
     }
     if let Some(by_user) = by_user {
-        notice(format_args!("slots by user: {by_user}"));
+        eprint_line(format_args!("slots by user: {by_user}"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -9,7 +9,7 @@ use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::JobSpec;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_status::{Usage, UserUsage};
 
 use super::block_on;
@@ -44,7 +44,7 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
             },
         )?;
         jobs.change(job, Some(*workers), None).await?;
-        answer(match workers.min {
+        print_line(match workers.min {
             Some(min) => format!("job {job} now asks for {min} to {} workers", workers.max),
             None => format!(
                 "job {job} now asks for {}",
@@ -66,7 +66,7 @@ pub(crate) fn priority(arguments: &PriorityArguments) -> anyhow::Result<ExitCode
             Err(error) => Err(explained(&jobs, job, error).await),
         }
     })?;
-    answer(format_args!("job {job} now has {priority} priority"));
+    print_line(format_args!("job {job} now has {priority} priority"));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
         match &arguments.command {
             QuotaCommand::Set { user, slots } => {
                 jobs.set_quota(user, *slots).await?;
-                answer(match slots {
+                print_line(match slots {
                     0 => format!("user {user} has no quota any more"),
                     _ => format!(
                         "user {user} is guaranteed {}",
@@ -89,8 +89,8 @@ pub(crate) fn quota(arguments: &QuotaArguments) -> anyhow::Result<ExitCode> {
             QuotaCommand::Ls { output } => {
                 let usage = Usage::from(jobs.usage().await?);
                 match output {
-                    OutputForm::Table => answer(list(&COLUMNS, false, &usage.users)),
-                    OutputForm::Json => answer(serde_json::to_string_pretty(&usage)?),
+                    OutputForm::Table => print_line(list(&COLUMNS, false, &usage.users)),
+                    OutputForm::Json => print_line(serde_json::to_string_pretty(&usage)?),
                 }
             }
         }
@@ -113,7 +113,7 @@ async fn warn_if_oversubscribed(jobs: &JobsClient) -> anyhow::Result<()> {
         .filter(|node| node.lost.is_none());
     let slots: u64 = nodes.map(|node| u64::from(node.slots)).sum();
     if quotas > slots {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: the quotas add up to {}, and the nodes have {slots}: they can't all be kept at once",
             count(quotas, "slot")
         ));
@@ -134,7 +134,7 @@ pub(super) async fn warn_if_too_large(jobs: &JobsClient, job: &JobId) {
             .scheduling
             .is_some_and(|scheduling| scheduling.never_fits)
     {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: job {job} {}",
             one_line(&view.reason)
         ));
@@ -149,7 +149,7 @@ pub(super) async fn for_each_job(
     let mut code = ExitCode::SUCCESS;
     for id in ids {
         match action(id).await {
-            Ok(line) => answer(line),
+            Ok(line) => print_line(line),
             Err(error) => {
                 code = convoy_cli::failure::report(&error);
                 // The others would each wait for the same timeout.

@@ -11,7 +11,7 @@ use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::WorkerRange;
 use convoy_common::spec::{JobSpec, check_message_size, is_remote};
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_proto::v1;
 
 use super::block_on;
@@ -56,7 +56,7 @@ pub(crate) fn resubmit(arguments: &ResubmitArguments) -> anyhow::Result<ExitCode
             check_uploads(&jobs, old, &spec).await?;
         }
         let job = jobs.submit_with(spec_json, workers.max, &request).await?;
-        answer(&job);
+        print_line(&job);
         warn_if_too_large(&jobs, &job).await;
         Ok(ExitCode::SUCCESS)
     })

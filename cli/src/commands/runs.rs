@@ -10,7 +10,7 @@ use convoy_cli::words::{grouped, printable};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::spec::{JobSpec, json_schema};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
 use serde_json::Value;
 
@@ -58,14 +58,14 @@ pub(crate) fn runs(arguments: &RunsArguments) -> anyhow::Result<ExitCode> {
         runs
     })?;
     match arguments.output {
-        OutputForm::Table if runs.is_empty() => notice(format_args!(
+        OutputForm::Table if runs.is_empty() => eprint_line(format_args!(
             "{} has no run that has ended; --work-dir names another folder",
             arguments.work_dir.display()
         )),
-        OutputForm::Table => answer(list(&COLUMNS, false, &runs)),
+        OutputForm::Table => print_line(list(&COLUMNS, false, &runs)),
         OutputForm::Json => {
             let jobs = runs.into_iter().map(|run| run.job).collect();
-            answer(serde_json::to_string_pretty(&JobPage { jobs, next: None })?);
+            print_line(serde_json::to_string_pretty(&JobPage { jobs, next: None })?);
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use convoy_cli::worker_program::{WorkerProgram, fetch_libtorch};
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_setup::libtorch::{self, VERSION};
 use convoy_setup::{SYSTEM_FOLDER, commands, data_folder};
 use rustix::fs::Mode;
@@ -35,6 +35,6 @@ pub(crate) fn setup(arguments: &SetupArguments) -> anyhow::Result<ExitCode> {
     };
     try_worker()
         .context("libtorch is there, but workers can't start; `convoy doctor` says more")?;
-    answer(format_args!("libtorch {VERSION} is in {}", place.display()));
+    print_line(format_args!("libtorch {VERSION} is in {}", place.display()));
     Ok(ExitCode::SUCCESS)
 }

@@ -18,7 +18,7 @@ use convoy_common::task::Task;
 use convoy_data::{
     BalancedEpochs, BatchMaker, BatchRequest, Dataset, Pipeline, SampleOrdering, Split, Transform,
 };
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use crate::arguments::{ShowDataArguments, SplitName};
 use tiles::Painter;
@@ -30,7 +30,7 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     let task = convoy_network::task_of(&spec.model).context("model.file can't be used")?;
     let (splits, notes) =
         spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), false)?;
-    notes.iter().for_each(notice);
+    notes.iter().for_each(eprint_line);
     let (name, dataset) = match arguments.split {
         SplitName::Train => ("training", splits.train),
         SplitName::Test => ("test", splits.test),
@@ -60,13 +60,15 @@ pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCod
     sheet::compose(&what, &tiles, &painter.legend()).save(&out)?;
     let augment = &spec.data.augment;
     if is_training && (augment.mixup > 0.0 || augment.cutmix > 0.0) {
-        notice("note: mixup and cutmix are not shown; they mix these images in the training step");
+        eprint_line(
+            "note: mixup and cutmix are not shown; they mix these images in the training step",
+        );
     }
     if dataset.shape().channels > 3 {
-        notice("note: the first three channels are shown as red, green and blue");
+        eprint_line("note: the first three channels are shown as red, green and blue");
     }
-    painter.unwritable_names().iter().for_each(notice);
-    answer(format_args!("wrote {}: {what}", out.display()));
+    painter.unwritable_names().iter().for_each(eprint_line);
+    print_line(format_args!("wrote {}: {what}", out.display()));
     Ok(ExitCode::SUCCESS)
 }
 

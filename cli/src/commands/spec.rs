@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use convoy_cli::spec_file::{self, Workload};
 use convoy_cli::words::{count, grouped, printable};
 use convoy_common::spec::{JobSpec, check_message_size, json_schema};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use super::broken_images::check_images;
 use crate::arguments::ValidateArguments;
@@ -32,7 +32,7 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
     } else {
         check_images(&spec)?;
         let workload = spec_file::check_data(&spec, true)?;
-        workload.notes.iter().for_each(notice);
+        workload.notes.iter().for_each(eprint_line);
         let weights = starting_weights::check(&spec, &workload)?;
         hash_local_data(&spec, workload.task.as_ref(), work_dir)?;
         (Some(workload), weights)
@@ -45,25 +45,25 @@ pub(crate) fn validate(arguments: &ValidateArguments) -> anyhow::Result<ExitCode
         .as_ref()
         .map_or_else(|| Known::without_data(&spec), Known::from_workload);
     let warning = shards::warning(&spec, known, workers);
-    warning.iter().for_each(notice);
+    warning.iter().for_each(eprint_line);
     let memory = workload
         .as_ref()
         .map(|workload| memory::check(arguments, &spec, workload));
     let memory = memory.transpose()?;
     let facts = facts(&spec, workload.as_ref());
-    answer(format_args!(
+    print_line(format_args!(
         "{} is valid: {facts}",
         arguments.spec.path.display()
     ));
     if let Some(names) = workload.map(|workload| workload.class_names)
         && names.len() > 1
     {
-        answer(class_list(&names));
+        print_line(class_list(&names));
     }
     if let Some(line) = weights {
-        answer(line);
+        print_line(line);
     }
-    memory.into_iter().flatten().for_each(answer);
+    memory.into_iter().flatten().for_each(print_line);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -89,7 +89,7 @@ pub(super) fn class_list(names: &[String]) -> String {
 
 /// Prints the schema.
 pub(crate) fn schema() -> anyhow::Result<ExitCode> {
-    answer(serde_json::to_string_pretty(&json_schema())?);
+    print_line(serde_json::to_string_pretty(&json_schema())?);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -18,7 +18,7 @@ use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::{DataFiles, JobSpec, check_message_size};
 use convoy_data::DataSource;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use super::block_on;
 use super::queue::{check_range, warn_if_too_large};
@@ -45,7 +45,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             folder: &folder,
             always_uploads: arguments.upload,
             plain: arguments.plain,
-            say: &|line| notice(line),
+            say: &|line| eprint_line(line),
         };
         let as_written = spec.clone();
         let shipped = shipping.ship(&mut spec).await?;
@@ -63,7 +63,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
             uses_batch_statistics: shipped.uses_batch_statistics,
         };
         let warning = shards::warning(&spec, known, workers);
-        warning.iter().for_each(notice);
+        warning.iter().for_each(eprint_line);
         let spec_json = spec.to_json()?;
         // As many as one agent may be told to run.
         check_message_size(&spec_json, arguments.workers.max.min(MAX_SLOTS))?;
@@ -72,7 +72,7 @@ pub(crate) fn submit(arguments: &SubmitArguments) -> anyhow::Result<ExitCode> {
         let job = jobs
             .submit_with(spec_json, arguments.workers.max, &request)
             .await?;
-        answer(&job);
+        print_line(&job);
         warn_if_too_large(&jobs, &job).await;
         match interrupts {
             None => Ok(ExitCode::SUCCESS),
@@ -120,9 +120,9 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, are_uploaded: bool) -> any
         return Ok(());
     };
     match spec_file::inspect_data(&spec.data, spec.model.classes, task.as_ref(), true) {
-        Ok((_, notes)) => notes.iter().for_each(notice),
+        Ok((_, notes)) => notes.iter().for_each(eprint_line),
         Err(error) if are_uploaded => return Err(error),
-        Err(error) => notice(format_args!("warning: on this machine, {error:#}")),
+        Err(error) => eprint_line(format_args!("warning: on this machine, {error:#}")),
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use convoy_cli::settings::Setting;
 use convoy_cli::words::count;
 use convoy_client::JobsClient;
 use convoy_common::spec::DataFiles;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use futures::{StreamExt, stream};
 use tokio::sync::watch;
 
@@ -52,7 +52,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
         .trials
         .is_some_and(|wanted| variants.len() < wanted as usize)
     {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: these values give only {}; a range between whole numbers has no fractions, and 0.0..1.0 has",
             count(variants.len() as u64, "trial")
         ));
@@ -67,7 +67,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
                 trained = &mut training => trained?,
                 interrupt = interrupts.next() => {
                     let trials = if arguments.submit { "submitted trials train on" } else { "saving the trials" };
-                    notice(format_args!("{}: {trials}; the same command continues the sweep", interrupt.reason()));
+                    eprint_line(format_args!("{}: {trials}; the same command continues the sweep", interrupt.reason()));
                     stopper.send_replace(true);
                     training.await?;
                     return Ok(interrupt.exit_code().into());
@@ -94,16 +94,18 @@ impl<'a> Sweep<'a> {
         match arguments.spec.read(&sweep.place())?.data.files {
             DataFiles::Images(images) if images.validation_split().is_some() => {}
             DataFiles::Images(_) => {
-                notice(format_args!(
+                eprint_line(format_args!(
                     "note: the spec has no validation split to rank by, so all trials get {HOLD_OUT}"
                 ));
                 sweep
                     .common
                     .push(HOLD_OUT.parse().map_err(anyhow::Error::msg)?);
             }
-            DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => notice(
-                "warning: this data.format has no validation split: the test split ranks the trials, so the best one's result is optimistic",
-            ),
+            DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
+                eprint_line(
+                    "warning: this data.format has no validation split: the test split ranks the trials, so the best one's result is optimistic",
+                )
+            }
         }
         if arguments.submit {
             let jobs = JobsClient::new(arguments.coordinators.caller()?);
@@ -121,7 +123,7 @@ impl<'a> Sweep<'a> {
 
     /// Checks all variants before any trains. Those that come to the same spec are one trial.
     async fn prepare(&self, variants: Vec<Vec<Setting>>) -> anyhow::Result<Vec<Trial>> {
-        notice(format_args!(
+        eprint_line(format_args!(
             "checking {}",
             count(variants.len() as u64, "trial")
         ));
@@ -135,7 +137,7 @@ impl<'a> Sweep<'a> {
             let trial = self.prepare_trial(&source, settings).await;
             let trial = trial.with_context(|| format!("the trial {named} can't be trained"))?;
             let is_new = |note: &&String| trials.iter().all(|other| !other.notes.contains(note));
-            trial.notes.iter().filter(is_new).for_each(notice);
+            trial.notes.iter().filter(is_new).for_each(eprint_line);
             if trials
                 .iter()
                 .all(|other| other.spec.name != trial.spec.name)
@@ -178,7 +180,7 @@ impl<'a> Sweep<'a> {
                 .max()
                 .unwrap_or(0);
             let (size, all) = (count(taking_part.len() as u64, "trial"), rounds.len());
-            notice(format_args!(
+            eprint_line(format_args!(
                 "round {round} of {all}: {size} up to epoch {epochs}"
             ));
             self.train_round(taking_part, &stop).await?;
@@ -211,7 +213,7 @@ impl<'a> Sweep<'a> {
             None => machine::advance(self.arguments, &self.common, trial, stop.clone()).await?,
         }
         if !*stop.borrow() {
-            notice(format_args!("  {}", ranking::progress(trial)));
+            eprint_line(format_args!("  {}", ranking::progress(trial)));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use convoy_cli::words::one_line;
 use convoy_client::{AccountsClient, Caller, CoordinatorAddress, JobsClient};
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::UserName;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 use convoy_status::JobState;
@@ -48,10 +48,10 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
             UserCommand::Add { name, role, days } => {
                 let token =
                     add_user(&accounts, fingerprint(&caller)?, (name, *role), *days).await?;
-                notice(format_args!(
+                eprint_line(format_args!(
                     "user {name} was added as {role}; send them this line, which is shown only once:"
                 ));
-                answer(login_line(&for_others(&caller).await, &token));
+                print_line(login_line(&for_others(&caller).await, &token));
             }
             UserCommand::Ls { output } => show(accounts.users().await?, *output)?,
             UserCommand::Revoke { name } => {
@@ -62,7 +62,7 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
                 accounts
                     .change("revoke the user", Change::RevokeUser(name.to_string()))
                     .await?;
-                answer(format_args!(
+                print_line(format_args!(
                     "user {name} is revoked, with all their tokens"
                 ));
                 print_open_jobs(&caller, name).await;
@@ -75,16 +75,16 @@ pub(crate) fn user(arguments: &UserArguments) -> anyhow::Result<ExitCode> {
 /// The revocation has succeeded, so a failure here is only a warning.
 async fn print_open_jobs(caller: &Caller, owner: &UserName) {
     match open_jobs(&JobsClient::new(caller.clone()), owner).await {
-        Ok(jobs) if jobs.is_empty() => answer("they have no open jobs"),
+        Ok(jobs) if jobs.is_empty() => print_line("they have no open jobs"),
         Ok(jobs) => {
-            answer("their jobs continue:");
+            print_line("their jobs continue:");
             for job in jobs {
                 let state = JobState::from(job.state());
-                answer(format_args!("  {} ({state})", job.job_id));
+                print_line(format_args!("  {} ({state})", job.job_id));
             }
-            answer(format_args!("`convoy cancel --owner {owner}` cancels them"));
+            print_line(format_args!("`convoy cancel --owner {owner}` cancels them"));
         }
-        Err(error) => notice(format_args!(
+        Err(error) => eprint_line(format_args!(
             "warning: their jobs continue, and can't be listed: {error}; try `convoy ps --owner {owner}`"
         )),
     }
@@ -103,10 +103,10 @@ pub(super) async fn print_join_token(
         hours,
     )
     .await?;
-    notice(format_args!(
+    eprint_line(format_args!(
         "within {hours} h, this makes any host a {role}:"
     ));
-    answer(join_line(&for_others(caller).await, &token));
+    print_line(join_line(&for_others(caller).await, &token));
     Ok(())
 }
 
@@ -206,8 +206,8 @@ fn show(users: Vec<v1::UserView>, output: OutputForm) -> anyhow::Result<()> {
     };
     let users: Vec<ListedUser> = users.into_iter().map(listed).collect();
     match output {
-        OutputForm::Table => answer(list(&COLUMNS, false, &users)),
-        OutputForm::Json => answer(serde_json::to_string_pretty(
+        OutputForm::Table => print_line(list(&COLUMNS, false, &users)),
+        OutputForm::Json => print_line(serde_json::to_string_pretty(
             &serde_json::json!({ "users": users }),
         )?),
     }

@@ -12,7 +12,7 @@ use convoy_cli::words::{self, grouped};
 use convoy_cli::{failure, result_file, summary};
 use convoy_common::ids::JobId;
 use convoy_common::summary::{Outcome, RunSummary, SkippedSteps};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 use super::ending::Ending;
@@ -57,12 +57,12 @@ pub(crate) fn conclude(
 ) -> anyhow::Result<ExitCode> {
     let summary = summary_of(job, &ending, wall);
     let written = summary_file.map_or(Ok(()), |file| result_file::write(file, &summary));
-    answer(table(&closing_rows(&summary, folder)));
+    print_line(table(&closing_rows(&summary, folder)));
     if let Some(warning) = skipped_warning(&summary) {
-        notice(format_args!("warning: {warning}"));
+        eprint_line(format_args!("warning: {warning}"));
     }
     if ending.outcome == Outcome::Failed {
-        notice(format_args!("error: {}", ending.reason));
+        eprint_line(format_args!("error: {}", ending.reason));
     }
     written?;
     Ok(ExitCode::from(exit_code(&ending)))
@@ -85,10 +85,10 @@ pub(crate) fn repeat(
 ) -> anyhow::Result<ExitCode> {
     let folder = current_dir().context("the working directory is gone")?;
     let job = finished.job.as_ref().map_or("the job", JobId::as_str);
-    notice(format_args!(
+    eprint_line(format_args!(
         "{job} finished before: there is nothing left to do"
     ));
-    answer(table(&closing_rows(finished, &folder)));
+    print_line(table(&closing_rows(finished, &folder)));
     summary_file.map_or(Ok(()), |file| result_file::write(file, finished))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -111,7 +111,7 @@ fn write_failure(
     let sentence = failure::sentence(error);
     let summary = summary::summarise(job, Outcome::Failed, sentence, &nothing, wall);
     if let Err(error) = result_file::write(file, &summary) {
-        notice(format_args!("error: {}", failure::text(&error)));
+        eprint_line(format_args!("error: {}", failure::text(&error)));
     }
 }
 

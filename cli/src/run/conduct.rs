@@ -202,7 +202,7 @@ pub(super) async fn archive(jobs: &JobsClient, checked: &Checked) {
     let (job, setup) = (checked.job(), &checked.setup);
     let kept = crate::archive::keep(jobs, job, &setup.work_dir, &setup.specs_from);
     if let Err(error) = kept.await {
-        convoy_output::notice(format_args!(
+        convoy_output::eprint_line(format_args!(
             "warning: `convoy runs` won't show {job}: {error:#}"
         ));
     }

@@ -14,7 +14,7 @@ use convoy_client::upload_network;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::WorkerBounds;
 use convoy_common::summary::Outcome;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::force_exit_after;
 use tokio::time::sleep;
 
@@ -264,7 +264,7 @@ async fn submit(checked: &Checked, member: &mut Member, screen: &Screen) -> anyh
 async fn wait_for_submission(checked: &Checked, member: &Member) -> anyhow::Result<()> {
     let (jobs, job, began) = (member.jobs(), checked.job(), Instant::now());
     if member.launch.slurm.is_none() {
-        notice(format_args!(
+        eprint_line(format_args!(
             "node {} takes part in job {job}; another node shows its progress",
             member.node()
         ));

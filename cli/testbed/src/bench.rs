@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use convoy_cli::Interrupts;
 use convoy_client::Caller;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::Spawner;
 
 pub use arguments::BenchCommand;
@@ -94,7 +94,7 @@ async fn until_interrupted(
     tokio::select! {
         measured = measure => measured.map(|()| ExitCode::SUCCESS),
         interrupt = interrupts.next() => {
-            notice(interrupt.reason());
+            eprint_line(interrupt.reason());
             Ok(ExitCode::from(interrupt.exit_code()))
         }
     }

@@ -42,7 +42,7 @@ use convoy_cli::{Interrupt, Interrupts};
 use convoy_common::ids::JobId;
 use convoy_common::scenario::{Scenario, ScenarioChecks};
 use convoy_common::scheduling::JobRequest;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
 pub use self::arguments::ChaosArguments;
@@ -77,7 +77,7 @@ pub fn chaos(arguments: &ChaosArguments) -> anyhow::Result<ExitCode> {
             }
             interrupt = interrupts.next() => interrupt,
         };
-        notice(format_args!(
+        eprint_line(format_args!(
             "{}: ending all faults; press Ctrl-C again to leave them to their own ends",
             interrupt.reason()
         ));
@@ -256,8 +256,8 @@ impl Stage {
             weights: weights.as_deref(),
             checks: &checks,
         };
-        answer(report.faults_table());
-        answer(report.checks_table());
+        print_line(report.faults_table());
+        print_line(report.checks_table());
         if let Some(file) = &arguments.json {
             result_file::write(file, &report.json())?;
         }
@@ -281,7 +281,7 @@ impl Stage {
             && !matches!(played, Ok(true))
         {
             own.keep_files();
-            notice(format_args!(
+            eprint_line(format_args!(
                 "the files of the cluster stay in {}",
                 own.folder().display()
             ));
@@ -308,10 +308,10 @@ impl Stage {
             Ok(None) => {}
             Ok(Some(job)) => {
                 if let Err(error) = conductor.jobs.cancel(&job, reason).await {
-                    notice(format_args!("job {job} goes on: {error}"));
+                    eprint_line(format_args!("job {job} goes on: {error}"));
                 }
             }
-            Err(error) => notice(error),
+            Err(error) => eprint_line(error),
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use tokio::time::sleep;
 
 use crate::timeline::UnixMicros;
@@ -64,7 +64,7 @@ impl Drop for Folder {
             return;
         }
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "{} could not be removed: {error}",
                 self.path.display()
             ));

@@ -1,16 +1,16 @@
-//! Standard output and standard error. Whoever reads them may stop at any time (`convoy schema | head`), and a log that
-//! they go to may fill its disk; neither is an error of ours, and `println!` would panic.
+//! Prints lines to stdout and stderr, ignoring write errors. `println!` would panic on a closed
+//! pipe (`convoy schema | head`) or a full disk.
 
 use std::fmt::Display;
 use std::io::{Write, stderr, stdout};
 
-/// A line on standard output: what was asked for.
-pub fn answer(line: impl Display) {
+/// Prints a line of a command's result to stdout.
+pub fn print_line(line: impl Display) {
     drop(writeln!(stdout(), "{line}"));
 }
 
-/// A line on standard error: what happens meanwhile, and what went wrong.
-pub fn notice(line: impl Display) {
+/// Prints a progress or error message to stderr.
+pub fn eprint_line(line: impl Display) {
     drop(writeln!(stderr(), "{line}"));
 }
 

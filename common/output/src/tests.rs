@@ -1,43 +1,43 @@
-//! This test binary started again, with outputs that take nothing.
+//! Re-executes this test binary with an unwritable stderr to check that printing does not panic.
 
 use std::fs::OpenOptions;
 use std::process::{Command, Stdio};
 
-use crate::{answer, notice};
+use crate::{eprint_line, print_line};
 
-const ROLE: &str = "CONVOY_OUTPUT_TEST_ROLE";
+const ROLE_VARIABLE: &str = "CONVOY_OUTPUT_TEST_ROLE";
 
-/// Not a test of its own: what the children of the others run.
+/// Not a real test: the entry point of the child process.
 #[test]
 fn role_in_a_child() {
-    if std::env::var_os(ROLE).is_some() {
-        answer("a line");
-        notice("a line");
+    if std::env::var_os(ROLE_VARIABLE).is_some() {
+        print_line("a line");
+        eprint_line("a line");
     }
 }
 
-fn speaks_to(out: Stdio, err: Stdio) {
-    let ended = Command::new(std::env::current_exe().unwrap())
+fn assert_child_succeeds(out: Stdio, err: Stdio) {
+    let status = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
             "tests::role_in_a_child",
             "--nocapture",
             "--quiet",
         ])
-        .env(ROLE, "speaker")
+        .env(ROLE_VARIABLE, "speaker")
         .stdout(out)
         .stderr(err)
         .status()
         .unwrap();
-    // The harness of the tests has words of its own, which it must be able to say.
-    assert!(ended.success(), "{ended}");
+    // `out` must be writable, because the test harness prints to it.
+    assert!(status.success(), "{status}");
 }
 
 #[test]
-fn a_reader_that_is_gone_and_a_full_disk_are_no_errors() {
+fn closed_pipe_and_full_disk_do_not_panic() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    speaks_to(Stdio::null(), writer.into());
+    assert_child_succeeds(Stdio::null(), writer.into());
     let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-    speaks_to(Stdio::null(), full.into());
+    assert_child_succeeds(Stdio::null(), full.into());
 }

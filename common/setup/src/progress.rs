@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// Often enough to look alive; reading a folder of a few files costs microseconds.
@@ -74,7 +74,7 @@ impl Display {
             self.bar.set_position(bytes);
         } else if Instant::now() >= *line_due {
             *line_due += LINE_EVERY;
-            notice(format_args!(
+            eprint_line(format_args!(
                 "    {} of {} MB",
                 bytes / 1_000_000,
                 self.total_bytes / 1_000_000

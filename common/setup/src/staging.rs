@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process;
 
 use anyhow::{Context, Result, bail};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 
 /// Names of unfinished folders begin so; the next run removes them.
 const PREFIX: &str = ".partial-";
@@ -21,7 +21,7 @@ pub fn lock(folder: &Path) -> Result<Lock> {
     let path = folder.join(".lock");
     let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     if file.try_lock().is_err() {
-        notice(format_args!(
+        eprint_line(format_args!(
             "    waiting for another download to finish with {}",
             folder.display()
         ));

@@ -43,7 +43,7 @@ impl Failure {
         tracing::error!(reason, "this coordinator can't go on");
         match self {
             Self::Abort => {
-                convoy_output::notice(format_args!("error: {reason}"));
+                convoy_output::eprint_line(format_args!("error: {reason}"));
                 std::process::abort();
             }
             Self::Tell(told) => {

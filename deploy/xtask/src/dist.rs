@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_setup::staging::Staging;
 use convoy_setup::{commands, libtorch};
 
@@ -100,7 +100,7 @@ pub(crate) fn run(
                 place.display()
             );
             fs::rename(file.path(), &place)?;
-            notice(format_args!(
+            eprint_line(format_args!(
                 "    {}: {:.1} MB",
                 workspace.shown(&place),
                 bytes as f64 / 1e6
@@ -156,7 +156,7 @@ fn pack_image(
     steps.run("image", "the programs with libtorch", || {
         let archive = image.pack(out)?;
         let megabytes = fs::metadata(&archive)?.len() / 1_000_000;
-        notice(format_args!(
+        eprint_line(format_args!(
             "    {}: {megabytes} MB",
             workspace.shown(&archive)
         ));

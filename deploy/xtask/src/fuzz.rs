@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Context, Result, bail};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
@@ -85,7 +85,7 @@ fn fuzz_all(workspace: &Workspace, targets: &[String], seconds: u32) -> Result<(
     let next = || rest.lock().unwrap_or_else(PoisonError::into_inner).next();
     let work = || {
         while let Some(target) = next() {
-            notice(format_args!("    {target}"));
+            eprint_line(format_args!("    {target}"));
             if let Err(error) = fuzz(workspace, target, seconds) {
                 // The others begin no more.
                 while next().is_some() {}

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_setup::commands;
 
 use crate::steps::{Ending, Steps};
@@ -86,7 +86,7 @@ pub(crate) fn advisories(workspace: &Workspace, steps: &mut Steps) -> Result<()>
                 &mut cargo_deny(workspace, &folder, FETCH_ADVISORIES),
                 "cargo-deny fetch",
             ) {
-                notice(format_args!("    {error:#}"));
+                eprint_line(format_args!("    {error:#}"));
                 return Ok(Ending::NotRun(
                     "the advisory database cannot be reached".to_owned(),
                 ));

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_setup::commands;
 
 use crate::steps::Steps;
@@ -144,7 +144,7 @@ fn main() -> ExitCode {
     match result.and(written) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            notice(format_args!("error: {error:#}"));
+            eprint_line(format_args!("error: {error:#}"));
             commands::exit_code_of(&error)
         }
     }

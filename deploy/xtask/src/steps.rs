@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use serde_json::json;
 
 use crate::timed_tests::{Outcome, TimedTest};
@@ -56,7 +56,7 @@ impl Steps {
         what: &str,
         work: impl FnOnce(&mut Vec<TimedTest>) -> Result<Ending>,
     ) -> Result<()> {
-        notice(format_args!("==> {name}: {what}"));
+        eprint_line(format_args!("==> {name}: {what}"));
         let begun = Instant::now();
         let mut tests = Vec::new();
         let result = work(&mut tests);
@@ -68,7 +68,7 @@ impl Steps {
             Err(_) => ("FAILED", String::new()),
         };
         if !note.is_empty() {
-            notice(format_args!("    {outcome}: {note}"));
+            eprint_line(format_args!("    {outcome}: {note}"));
         }
         self.done.push(Step {
             name,
@@ -85,9 +85,9 @@ impl Steps {
         if self.done.is_empty() {
             return;
         }
-        notice("");
+        eprint_line("");
         for line in self.table() {
-            notice(line);
+            eprint_line(line);
         }
     }
 

@@ -4,7 +4,7 @@ use std::env;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_setup::commands;
 
 use crate::steps::Ending;
@@ -65,7 +65,7 @@ fn provide(programs: &[Program]) -> Result<Ending> {
             packages.join(" ")
         );
     }
-    notice(format_args!("    installing {}", packages.join(" ")));
+    eprint_line(format_args!("    installing {}", packages.join(" ")));
     install(&packages)?;
     Ok(Ending::Done)
 }

@@ -23,7 +23,7 @@ fn begin() {
     let variable = |name| std::env::var(name).unwrap_or_default();
     let Some(target) = target(&variable("CONVOY_FUZZ_TARGET")) else {
         for target in &TARGETS {
-            convoy_output::answer(target.name);
+            convoy_output::print_line(target.name);
         }
         return;
     };

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use fuzz_targets::{TARGETS, target};
 
 const USAGE: &str = "\
@@ -16,7 +16,7 @@ fn main() -> ExitCode {
     match act(&words) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            notice(format_args!("error: {error:#}"));
+            eprint_line(format_args!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -26,7 +26,7 @@ fn act(words: &[&str]) -> Result<()> {
     match words {
         ["list"] => {
             for target in &TARGETS {
-                answer(format_args!("{}: {}", target.name, target.promise));
+                print_line(format_args!("{}: {}", target.name, target.promise));
             }
             Ok(())
         }
@@ -42,7 +42,7 @@ fn run(name: &str, files: &[&str]) -> Result<()> {
     for file in files {
         let bytes = std::fs::read(file).with_context(|| format!("cannot read {file}"))?;
         target.run(&bytes);
-        notice(format_args!("{file}: {name} keeps its promise"));
+        eprint_line(format_args!("{file}: {name} keeps its promise"));
     }
     Ok(())
 }

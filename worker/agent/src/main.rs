@@ -45,7 +45,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Parser;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::{
     ShutdownRequest, ShutdownSignal, Signal, SignalDebouncer, Spawner, die_with_parent,
     listen_for_shutdown,
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
     match run(Arguments::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            notice(format_args!("convoy-agent: {error:#}"));
+            eprint_line(format_args!("convoy-agent: {error:#}"));
             convoy_documents::exit_code(&error)
         }
     }
@@ -84,7 +84,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         ..Settings::of(config, Spawner::start()?)?
     };
     if only_checks {
-        convoy_output::answer("the configuration is valid");
+        convoy_output::print_line("the configuration is valid");
         return Ok(());
     }
     if let Some(folder) = specs_from {

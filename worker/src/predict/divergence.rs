@@ -4,7 +4,7 @@
 use anyhow::ensure;
 use convoy_common::order::SplitMix64;
 use convoy_common::trained::PredictReply;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_training::model::{ModelError, StartError};
 
 use super::{PredictArguments, Predictor};
@@ -20,7 +20,7 @@ struct Diverged;
 pub(super) fn probe(arguments: &PredictArguments) -> anyhow::Result<()> {
     match Predictor::load(arguments).and_then(|predictor| predictor.check_on_noise()) {
         Err(error) if error.is::<Diverged>() => return Err(error),
-        Err(error) => notice(format_args!(
+        Err(error) => eprint_line(format_args!(
             "note: the model's outputs were not checked: {error}"
         )),
         Ok(()) => {}

@@ -13,7 +13,7 @@ use convoy_data::{
     Choices, DataError, Dataset, Files, ImageReader, ImagesError, Recognised, Split, TaskDataset,
     image_files, labelled_images,
 };
-use convoy_output::notice;
+use convoy_output::eprint_line;
 
 use super::{Exchange, PredictArguments};
 
@@ -188,7 +188,7 @@ fn table(
     };
     let (spec, split) = measured(path, wanted, &task, model)?;
     if ![&MasksSpec::default(), &model.images.masks].contains(&&*spec.masks) {
-        notice(
+        eprint_line(
             "note: masks are read by [data.masks] of this spec, which is not that of the model's training",
         );
     }
@@ -224,7 +224,7 @@ fn measured(
     let is_named =
         found.images.labels.class_names.is_some() && !found.images.masks.palette.is_empty();
     if !is_named && ![&model.images.masks, &MasksSpec::default()].contains(&&*found.images.masks) {
-        notice(
+        eprint_line(
             "warning: these masks look unlike those of training, and are read as those were; a job spec in --data can have its own [data.masks]",
         );
     }
@@ -236,7 +236,7 @@ fn measured(
     }
     let is_unused = |note: &&String| note.contains("data.masks.") || note.contains("data.pixels.");
     for note in found.notes.iter().filter(|note| !is_unused(note)) {
-        notice(format_args!("note: {note}"));
+        eprint_line(format_args!("note: {note}"));
     }
     test_split(path, found)
 }
@@ -263,7 +263,7 @@ fn test_split(path: &Path, found: Recognised) -> anyhow::Result<(ImagesSpec, Spl
         .unwrap_or(test);
     let subset = found.images.labels.test_subset.as_ref();
     let subset = subset.map(|name| format!(" ({name})")).unwrap_or_default();
-    notice(format_args!(
+    eprint_line(format_args!(
         "note: {shown} has splits: measuring {}{subset}; name another with --data",
         within(test).display()
     ));

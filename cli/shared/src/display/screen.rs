@@ -4,7 +4,7 @@ use std::io::{IsTerminal, stderr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
@@ -63,8 +63,8 @@ impl Screen {
             return;
         }
         match &self.progress {
-            ProgressView::Live(bar) => bar.suspend(|| notice(line)),
-            ProgressView::Plain(_) => notice(line),
+            ProgressView::Live(bar) => bar.suspend(|| eprint_line(line)),
+            ProgressView::Plain(_) => eprint_line(line),
         }
     }
 

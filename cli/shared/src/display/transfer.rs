@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use convoy_inputs::Progress;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::words::printable;
@@ -77,7 +77,7 @@ fn show(progress: &Progress, stopped: &mpsc::Receiver<()>, is_live: bool) {
             bar.set_message(text);
         } else if last_line.elapsed() >= period {
             (period, last_line) = (MAX_LINE_PERIOD.min(2 * period), Instant::now());
-            notice(text);
+            eprint_line(text);
         }
     }
     bar.inspect(ProgressBar::finish_and_clear);

@@ -9,7 +9,7 @@ use convoy_client::inputs::{RemoteStore, STALL_TIMEOUT, TransferError};
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::limits::INPUT_COPIES;
 use convoy_inputs::{MissingFiles, PinnedFiles, Progress};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -48,7 +48,7 @@ struct Upload<'a> {
 pub(super) async fn explaining_interrupts<T>(work: impl Future<Output = T>) -> T {
     before_ending(|interrupt: Interrupt| {
         if IS_UPLOADING.load(Ordering::SeqCst) {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "\n{}: no job was submitted; the same command continues the upload, or an admin's `convoy prune` frees it",
                 interrupt.reason()
             ));
@@ -192,7 +192,7 @@ impl Upload<'_> {
                 return Err(Failure::Final(why));
             }
             let (kind, why) = (self.kind, crate::words::one_line(&why));
-            convoy_output::notice(format_args!(
+            convoy_output::eprint_line(format_args!(
                 "warning: only one node keeps the {kind} until another has room: {why}"
             ));
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use convoy_access::{ClusterKey, Role};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -110,7 +110,7 @@ impl Waiting {
             .is_none_or(|step| step.task + 1 == step.tasks);
         if speaks && Instant::now() >= self.next_notice {
             self.next_notice = Instant::now() + NOTICE_PERIOD;
-            notice(format_args!("waiting for the rendezvous: {obstacle}"));
+            eprint_line(format_args!("waiting for the rendezvous: {obstacle}"));
         }
         Ok(())
     }

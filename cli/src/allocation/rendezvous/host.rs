@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use convoy_access::{ClusterKey, Role};
 use convoy_client::random_u64;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::mpsc;
@@ -209,7 +209,7 @@ async fn wait(
         }
         if now >= next_notice {
             next_notice = now + NOTICE_PERIOD;
-            notice(format_args!(
+            eprint_line(format_args!(
                 "waiting for nodes: {nodes} of {} are here",
                 launch.nodes
             ));
@@ -271,7 +271,7 @@ fn start(
     }
     for finding in placement::assess(launch, &hellos, &mut seats) {
         match finding.subject == placement::NETWORK && finding.severity == Severity::Ok {
-            true => notice(&finding.found),
+            true => eprint_line(&finding.found),
             false => finding.warn(),
         }
     }

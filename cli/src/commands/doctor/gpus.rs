@@ -15,7 +15,7 @@ use anyhow::Context;
 use convoy_cli::words::{count, percent};
 use convoy_cli::{Interrupts, result_file};
 use convoy_common::summary::{Outcome, RunSummary};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use serde_json::Value;
 
 use super::{Report, libraries};
@@ -38,7 +38,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<ExitCode> {
     let deadline = Instant::now() + convoy_process::STARTUP_TIMEOUT.get() + TRAINING_TIMEOUT;
     let (mut report, mut logs) = (Report::default(), String::new());
     let mut interrupt = None;
-    notice("checking driver, libraries and kernels");
+    eprint_line("checking driver, libraries and kernels");
     match libraries::check(&mut report, Some(deadline)) {
         Some(gpus) => crate::commands::block_on(async {
             let mut trial = Trial::prepare(gpus, deadline, Interrupts::listen()?)?;
@@ -60,7 +60,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<ExitCode> {
     }
     let code = report.finish();
     result_file::write_text(file, &report_file::text(&report.lines.borrow(), &logs))?;
-    answer(format_args!("the report is in {}", file.display()));
+    print_line(format_args!("the report is in {}", file.display()));
     Ok(interrupt.map_or(code, |interrupt| ExitCode::from(interrupt.exit_code())))
 }
 

@@ -15,7 +15,7 @@ use convoy_common::accounts::{HostRole, Role};
 use convoy_common::config::CoordinatorConfig;
 use convoy_common::ids::UserName;
 use convoy_coordinator::{Begin, CertificateSettings, Coordinator, CoordinatorSettings};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 
 use super::{Found, Host, Start, system_key};
 use crate::arguments::{InitArguments, JOIN_TOKEN_HOURS};
@@ -49,7 +49,7 @@ pub(crate) fn init(arguments: &InitArguments, cluster: &Coordinators) -> anyhow:
         host.move_coordinator(&arguments.host)?;
     }
     if host.found == Found::Credentials {
-        notice(
+        eprint_line(
             "this host is a coordinator already; `convoy cluster token node` prints a line for other hosts",
         );
         return host.run();
@@ -111,7 +111,7 @@ fn check_names(host: &mut Host, arguments: &InitArguments) -> anyhow::Result<()>
         match fs::read_to_string(host.credentials.join(FIRST_ADMIN_FILE)) {
             Ok(first) => ensure!(first == admin.as_str(), Misuse(hint)),
             // Older builds kept no record, and their line must still start the coordinator.
-            Err(_) => notice(format_args!("warning: {hint} if there is no such user")),
+            Err(_) => eprint_line(format_args!("warning: {hint} if there is no such user")),
         }
     }
     Ok(())
@@ -209,8 +209,8 @@ fn show(
     };
     let admin = admin(arguments);
     match profile::save(&login) {
-        Ok(saved) => notice(format_args!("you are logged in as {admin}; {saved}")),
-        Err(error) => notice(format_args!(
+        Ok(saved) => eprint_line(format_args!("you are logged in as {admin}; {saved}")),
+        Err(error) => eprint_line(format_args!(
             "warning: you are not logged in here: {error:#}"
         )),
     }
@@ -219,7 +219,7 @@ fn show(
         (None, true) => " --systemd",
         (None, false) => "",
     };
-    answer(format_args!(
+    print_line(format_args!(
         "On each further coordinator (three in all tolerate the loss of one), within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
          On each host that trains, within {JOIN_TOKEN_HOURS} hours:\n\n    {}{flag}\n\n\
          To work as {admin} on another machine, and here once further coordinators have joined (shown only once):\n\n    {}\n",

@@ -15,7 +15,7 @@ use convoy_common::accounts::HostRole;
 use convoy_common::config::{AgentConfig, CoordinatorConfig};
 use convoy_common::limits::{MAX_COORDINATORS, MAX_SLOTS};
 use convoy_coordinator::CertificateSettings;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_proto::v1::join_reply::Credentials as Issued;
 use convoy_status::Standing;
@@ -117,7 +117,7 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
     let reply = match exchange(arguments, token, &request).await {
         Ok(reply) => Some(reply),
         Err(error) if is_member => {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "node {name} keeps the certificate that it has: {error}"
             ));
             None
@@ -139,12 +139,12 @@ async fn join_node(host: &mut Host, arguments: &JoinArguments, token: Token) -> 
             bail!(OTHER_ROLE)
         };
         match Identity::write_node(&host.credentials, &key, &signed.chain, signed.lifetime_s) {
-            Ok(_) => notice(format_args!(
+            Ok(_) => eprint_line(format_args!(
                 "this host is node {name} of cluster {}",
                 reply.cluster
             )),
             // On a full or read-only disk it must still start, to serve its checkpoints.
-            Err(_) if is_member => notice(format_args!(
+            Err(_) if is_member => eprint_line(format_args!(
                 "node {name} keeps the certificate that it has, as {} can't be written to",
                 host.credentials.display()
             )),
@@ -164,7 +164,7 @@ fn store_typed_address(
         // Without an answer the typed address may be wrong, so the others stay.
         let others = reply.map_or(known, |reply| members(reply).into_values().collect());
         set_coordinators(host, typed, &others);
-        notice(format_args!(
+        eprint_line(format_args!(
             "added {} to `coordinators` in {}",
             typed,
             host.config.file().display()
@@ -289,7 +289,7 @@ async fn join_coordinator(
         )
         .await?;
     }
-    notice(format_args!(
+    eprint_line(format_args!(
         "this host is coordinator {} of cluster {}",
         config.id, config.cluster
     ));
@@ -309,7 +309,7 @@ async fn update_peer(
     let caller = as_coordinator(arguments, Authority::read(&host.credentials)?)?;
     let coordinators = CoordinatorsClient::new(caller);
     let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, coordinators.local_status()).await else {
-        notice(format_args!(
+        eprint_line(format_args!(
             "warning: no coordinator of this cluster answers at {typed}, so it is not stored: if one has moved there, start it and run this again"
         ));
         return Ok(());
@@ -317,7 +317,7 @@ async fn update_peer(
     let all = convoy_status::Cluster::from(status).coordinators;
     if let Some(moved) = all.iter().find(|one| one.address == typed.to_string()) {
         host.save_address(config, moved.id, typed)?;
-        notice(format_args!("coordinator {} is at {typed}", moved.id));
+        eprint_line(format_args!("coordinator {} is at {typed}", moved.id));
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use convoy_cli::failure::Misuse;
 use convoy_cli::profile;
 use convoy_client::CoordinatorAddress;
 use convoy_common::config::CoordinatorConfig;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 
 use super::{Found, Host, Start, is_empty, text};
 use crate::arguments::{DEFAULT_PORT, HostOptions};
@@ -126,14 +126,14 @@ impl Host {
         self.config.set("advertised_address", new.to_string());
         self.save_address(&config, id, &new)?;
         if new != old {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "coordinator {id} moves from {old} to {new}: run `convoy join {new}` on each other coordinator, or if there is none, on each node"
             ));
             let authority = fingerprint_in(&self.credentials);
             if let Some(Err(error)) =
                 authority.map(|own| profile::move_coordinator(own, &old, &new))
             {
-                notice(format_args!("warning: run `convoy login {new}`: {error:#}"));
+                eprint_line(format_args!("warning: run `convoy login {new}`: {error:#}"));
             }
         }
         Ok(())

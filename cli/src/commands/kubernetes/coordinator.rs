@@ -21,7 +21,7 @@ use convoy_common::accounts::HostRole;
 use convoy_common::config::CoordinatorConfig;
 use convoy_coordinator::recovery::recover;
 use convoy_coordinator::{Begin, CertificateSettings};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use serde::{Deserialize, Serialize};
 
 use super::recovery::{close_inbox, received_backup};
@@ -187,7 +187,7 @@ async fn create(
         entries.push((RECOVERED_NAME, name));
     }
     secret.update(&entries, &notes)?;
-    notice(format_args!("created the cluster {}", config.cluster));
+    eprint_line(format_args!("created the cluster {}", config.cluster));
     Ok(membership)
 }
 
@@ -211,7 +211,7 @@ async fn join(
     let id = AccountsClient::new(caller).reserve_coordinator().await?;
     add_coordinator(&coordinators, id, &pod.address).await?;
     peers.insert(id, pod.address.clone());
-    notice(format_args!("joins the cluster as coordinator {id}"));
+    eprint_line(format_args!("joins the cluster as coordinator {id}"));
     Ok(Membership {
         id,
         peers,

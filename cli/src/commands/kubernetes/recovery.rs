@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use convoy_coordinator::backup::{Backup, MAX_BACKUP_BYTES, contents};
-use convoy_output::answer;
+use convoy_output::print_line;
 
 /// In the pod's folder. It exists only while the pod accepts a backup.
 const INBOX: &str = "recovery";
@@ -33,7 +33,7 @@ pub(super) fn receive(dir: &Path) -> anyhow::Result<()> {
         "this backup has no certificate authority: the chart needs one taken with an admin's token"
     );
     convoy_files::replace_private(&dir.join(INBOX).join(BACKUP), |file| file.write_all(&bytes))?;
-    answer(format_args!(
+    print_line(format_args!(
         "received {}; this pod's log shows the recovery",
         contents(&backup.cluster)
     ));

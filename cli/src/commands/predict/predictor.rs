@@ -12,7 +12,7 @@ use convoy_common::task::LABEL;
 use convoy_common::trained::{
     MetricResult, PredictReply, PredictedValue, Review, SamplePrediction, ScoredLabel,
 };
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::Spawner;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -91,7 +91,7 @@ impl Results {
         for sample in &self.samples {
             if let Some(reason) = &sample.error {
                 let (file, reason) = (printable(&sample.file_name), printable(reason));
-                notice(format_args!("{file} is left out: {reason}"));
+                eprint_line(format_args!("{file} is left out: {reason}"));
                 code = ExitCode::FAILURE;
             }
         }

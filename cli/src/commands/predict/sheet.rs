@@ -1,6 +1,6 @@
 //! Results as CSV, for spreadsheets.
 
-use convoy_output::answer;
+use convoy_output::print_line;
 
 /// Lines of a table.
 pub(in crate::commands) struct Sheet(csv::Writer<Vec<u8>>);
@@ -28,7 +28,7 @@ impl Sheet {
 
     pub(in crate::commands) fn print(self) -> anyhow::Result<()> {
         let bytes = self.0.into_inner()?;
-        answer(String::from_utf8_lossy(&bytes).trim_end_matches('\n'));
+        print_line(String::from_utf8_lossy(&bytes).trim_end_matches('\n'));
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use convoy_common::accounts::Role;
 use convoy_common::ids::JobId;
 use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_NAMED_JOBS};
 use convoy_common::nearest;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_status::JobState;
 
@@ -53,7 +53,7 @@ pub(super) async fn remove(
             count(selected.len() as u64, "job"),
             count(nodes.len() as u64, "node"),
         );
-        notice(format_args!("going through {jobs} on {nodes}"));
+        eprint_line(format_args!("going through {jobs} on {nodes}"));
     }
     if !options.dry_run {
         for id in selected.iter().filter(|id| known.contains_key(*id)) {
@@ -214,7 +214,7 @@ impl NodeCleaning<'_> {
         let node = &self.node;
         match self.ask(&[]).await {
             Ok(reply) => report.add_uploads(node, reply.uploads.unwrap_or_default()),
-            Err(error) => notice(format_args!(
+            Err(error) => eprint_line(format_args!(
                 "node {node} keeps any abandoned uploads: {error}"
             )),
         }

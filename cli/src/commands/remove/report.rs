@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 use convoy_cli::words::{count, one_line, size};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
 /// Stands in the place of a job id.
@@ -52,12 +52,12 @@ impl Report {
                 name(group.kind()),
                 one_line(&group.folder),
             );
-            answer(format_args!(
+            print_line(format_args!(
                 "{job}: {verb} {bytes} of {kind} in {folder}{on}"
             ));
         }
         for note in &files.notes {
-            notice(format_args!("{job}{on}: {}", one_line(note)));
+            eprint_line(format_args!("{job}{on}: {}", one_line(note)));
         }
         for error in &files.errors {
             self.fail(&format!("{job}{on}: {error}"));
@@ -85,7 +85,7 @@ impl Report {
     /// Records that something stays which should go.
     pub(super) fn fail(&mut self, why: &str) {
         self.failures += 1;
-        notice(one_line(why));
+        eprint_line(one_line(why));
     }
 
     /// Prints the sums; fails if anything did.
@@ -94,14 +94,14 @@ impl Report {
         let (has_uploads, bytes) = (self.jobs.remove(UPLOADS), size(self.freed_bytes));
         let jobs = count(self.jobs.len() as u64, "job");
         match (self.jobs.is_empty(), has_uploads) {
-            (true, false) => answer(format_args!("{verb} nothing")),
-            (true, true) => answer(format_args!("{verb} {bytes} of {UPLOADS}")),
-            (false, false) => answer(format_args!("{verb} {bytes} of {jobs}")),
-            (false, true) => answer(format_args!("{verb} {bytes} of {jobs} and of {UPLOADS}")),
+            (true, false) => print_line(format_args!("{verb} nothing")),
+            (true, true) => print_line(format_args!("{verb} {bytes} of {UPLOADS}")),
+            (false, false) => print_line(format_args!("{verb} {bytes} of {jobs}")),
+            (false, true) => print_line(format_args!("{verb} {bytes} of {jobs} and of {UPLOADS}")),
         }
         if self.kept_bytes > 0 {
             let kept = size(self.kept_bytes);
-            answer(format_args!(
+            print_line(format_args!(
                 "{kept} of final models stay; --models deletes them"
             ));
         }

@@ -11,7 +11,7 @@ use convoy_cleanup::names::{COORDINATOR_FOLDER, INPUTS_FOLDER};
 use convoy_common::ids::JobId;
 use convoy_files::FileError;
 use convoy_inputs::Store;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1::{FileGroup, FileKind, JobFiles};
 
 use super::{Report, Selection};
@@ -139,7 +139,7 @@ fn remove_run(
     let lock = match examine(folder, options.unfinished)? {
         Run::Removable(lock) => lock,
         Run::Refused(why) => {
-            notice(format_args!("skipped: {why}"));
+            eprint_line(format_args!("skipped: {why}"));
             return Ok(false);
         }
     };

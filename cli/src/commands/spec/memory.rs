@@ -9,7 +9,7 @@ use convoy_cli::words::{one_line, printable};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::memory::{MemoryEstimate, MemoryQuery};
 use convoy_common::spec::JobSpec;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 
 use crate::arguments::ValidateArguments;
 
@@ -32,7 +32,7 @@ pub(super) fn check(
     let estimate = match ask(arguments, spec, workload) {
         Ok(estimate) => estimate,
         Err(error) => {
-            notice(printable(&format!(
+            eprint_line(printable(&format!(
                 "warning: its memory can't be estimated: {error:#}"
             )));
             return Ok(Vec::new());
@@ -42,11 +42,11 @@ pub(super) fn check(
         Some(shortage) if shortage.is_certain => {
             bail!("the job does not fit: {}", shortage.message)
         }
-        Some(shortage) => notice(format_args!("warning: {}", shortage.message)),
+        Some(shortage) => eprint_line(format_args!("warning: {}", shortage.message)),
         None => {}
     }
     if arguments.gpus && estimate.device_bytes.is_none() {
-        notice(
+        eprint_line(
             "note: this machine has no GPU to compare the estimate with: add --device-memory GB",
         );
     }

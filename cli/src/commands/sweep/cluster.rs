@@ -14,7 +14,7 @@ use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{JobSpec, check_message_size};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_status::{Job, JobState, JobSummary};
 use tokio::sync::watch;
 
@@ -79,7 +79,7 @@ impl Queue {
             plain: true,
             say: &|line| {
                 if self.printed.borrow_mut().insert(line.to_owned()) {
-                    notice(line);
+                    eprint_line(line);
                 }
             },
         };
@@ -169,7 +169,7 @@ impl Queue {
                     .as_ref()
                     .is_some_and(|known| known.state == JobState::Paused);
                 if job.state == JobState::Paused && !was_paused {
-                    notice(printable(&format!("  waiting for {id}: {}", job.reason)));
+                    eprint_line(printable(&format!("  waiting for {id}: {}", job.reason)));
                 }
                 trial.job = Some(job);
                 if trial.has_finished_round() {

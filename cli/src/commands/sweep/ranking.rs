@@ -7,7 +7,7 @@ use comfy_table::presets::NOTHING;
 use convoy_cli::settings::Setting;
 use convoy_cli::words::{count, grouped, one_line, printable};
 use convoy_common::metrics;
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_status::Metric;
 use serde::Serialize;
 
@@ -78,7 +78,7 @@ pub(super) fn progress(trial: &Trial) -> String {
 pub(super) fn print(trials: &[Trial], form: OutputForm) -> anyhow::Result<()> {
     let rows = Vec::from_iter(trials.iter().map(Row::new));
     if form == OutputForm::Json {
-        answer(serde_json::to_string_pretty(&BTreeMap::from([(
+        print_line(serde_json::to_string_pretty(&BTreeMap::from([(
             "trials", rows,
         )]))?);
         return Ok(());
@@ -104,11 +104,11 @@ pub(super) fn print(trials: &[Trial], form: OutputForm) -> anyhow::Result<()> {
         cells.push(row.job.unwrap_or("-").to_owned());
         table.add_row(cells);
     }
-    answer(table);
+    print_line(table);
     let whole = trials
         .iter()
         .filter_map(|trial| trial.job.as_ref()?.progress.as_ref());
-    answer(format_args!(
+    print_line(format_args!(
         "{} trained {} of their {} steps",
         count(rows.len() as u64, "trial"),
         grouped(rows.iter().map(|row| row.steps).sum()),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::json;
@@ -64,11 +64,11 @@ pub(super) async fn run(arguments: &AllreduceArguments, spawner: &Spawner) -> an
     for processes in &arguments.processes {
         let from = rows.len();
         let mut contenders = start(spawner, *processes, report.python()).await?;
-        notice(format_args!("{processes} processes: ready"));
+        eprint_line(format_args!("{processes} processes: ready"));
         for bytes in &arguments.sizes.0 {
             let rounds = arguments.common.rounds.get();
             rows.push(measure(&mut contenders, *processes, *bytes, rounds).await?);
-            notice(format_args!(
+            eprint_line(format_args!(
                 "{processes} processes, {}: done",
                 size_text(*bytes)
             ));
@@ -77,7 +77,7 @@ pub(super) async fn run(arguments: &AllreduceArguments, spawner: &Spawner) -> an
             facts.push(group.facts());
             group.end().await?;
         }
-        answer(format_args!(
+        print_line(format_args!(
             "\nall-reduce in place between {processes} processes on loopback\n{}",
             table::table(&rows[from..])
         ));

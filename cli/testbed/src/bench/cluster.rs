@@ -12,7 +12,7 @@ use convoy_client::{Caller, JobWatch, JobsClient, RemovalsClient};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use tokio::time::timeout;
 
@@ -132,7 +132,7 @@ impl Runner {
                 && view.reason != said
             {
                 said.clone_from(&view.reason);
-                notice(format_args!("job {}: {}", job.id, one_line(&said)));
+                eprint_line(format_args!("job {}: {}", job.id, one_line(&said)));
             }
         }
         Ok(job)
@@ -146,7 +146,7 @@ impl Runner {
         };
         let removed = timeout(CLEAN_UP_TIMEOUT, self.remove(&job)).await;
         if let Err(error) = removed.context("it took too long").flatten() {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "warning: job {job} was not removed: {error:#}; run `convoy cancel {job}` and `convoy rm {job}`"
             ));
         }

@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::{Spawner, raise_open_files};
 use serde::Serialize;
 use serde_json::json;
@@ -107,10 +107,10 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     for case in cases(arguments) {
         rows.push(measure(&contenders, case, arguments).await?);
     }
-    answer(table::rows(&rows));
+    print_line(table::rows(&rows));
     let gaps = kill(&mut contenders, arguments.kills, spawner).await?;
     if arguments.kills > 0 {
-        answer(table::gaps(&gaps));
+        print_line(table::gaps(&gaps));
     }
     // It would only take time from the others.
     drop(contenders.etcd.take());
@@ -119,12 +119,12 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
     if arguments.agents > 0 {
         let (count, ours) = (arguments.agents as usize, &mut contenders.ours);
         let figures = storm::measure(ours, count, spawner).await?;
-        answer(table::storm(&figures));
+        print_line(table::storm(&figures));
         storm = Some(figures);
         ours.cancel_all().await?;
         let watched = Duration::from_secs(u64::from(arguments.watch_s));
         let figures = agents::measure(ours, count, watched).await?;
-        answer(table::agents(&figures));
+        print_line(table::agents(&figures));
         agents = Some(figures);
     }
     report.write(json!({
@@ -172,7 +172,7 @@ async fn start(
         let mut clients = contenders.clients(place, everyone, 1).await?;
         load::turn(&mut clients, Work::Write, Duration::ZERO).await?;
     }
-    notice("all members are up");
+    eprint_line("all members are up");
     Ok(contenders)
 }
 
@@ -198,7 +198,7 @@ async fn measure(
         }
     }
     let mut measured = measured.into_iter();
-    notice(format_args!("{}: done", table::name(case)));
+    eprint_line(format_args!("{}: done", table::name(case)));
     Ok(Row {
         what: match case.work {
             Work::Write => "write",
@@ -219,7 +219,7 @@ async fn kill(contenders: &mut Contenders, kills: u32, spawner: &Spawner) -> any
         if let Some(etcd) = &mut contenders.etcd {
             gaps.etcd.push(gap::of_etcd(etcd, spawner).await?);
         }
-        notice(format_args!("{number} of {kills} leaders killed"));
+        eprint_line(format_args!("{number} of {kills} leaders killed"));
     }
     Ok(gaps)
 }
@@ -266,7 +266,7 @@ impl Contenders {
             match load::turn(clients, case.work, length).await {
                 Ok(turn) => return Ok(turn),
                 Err(error) if tries < TRIES => {
-                    notice(format_args!("{}: once more: {error:#}", table::name(case)));
+                    eprint_line(format_args!("{}: once more: {error:#}", table::name(case)));
                     clients.clear();
                     tries += 1;
                 }

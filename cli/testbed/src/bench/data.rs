@@ -9,7 +9,7 @@ use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
 use convoy_data::{Choices, Packing, Pipeline, SampleOrdering, Transform, pack, spec_lines};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -104,9 +104,9 @@ pub(super) async fn run(arguments: &DataArguments, spawner: &Spawner) -> anyhow:
             let rate = pass.images as f64 / pass.seconds;
             outcomes[place].images_per_second.push(rate);
         }
-        notice(format_args!("round {} done", round + 1));
+        eprint_line(format_args!("round {} done", round + 1));
     }
-    answer(table(&outcomes));
+    print_line(table(&outcomes));
     report.write(json!({ "benchmark": "data", "threads": arguments.threads, "outcomes": outcomes }))
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use convoy_cli::words::count;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::{Signal, Spawner, signal_process};
 use serde::Serialize;
 use serde_json::json;
@@ -87,7 +87,7 @@ pub(super) async fn run(arguments: &GoodputArguments, spawner: &Spawner) -> anyh
         let until = (u64::from(kills) * (u64::from(round) + 1)).div_ceil(u64::from(rounds)) as u32;
         measured.push(measure(&mut job, spawner, done..until, every).await?);
         done = until;
-        notice(format_args!(
+        eprint_line(format_args!(
             "{done} of {}",
             count(u64::from(kills), "kill")
         ));
@@ -96,7 +96,7 @@ pub(super) async fn run(arguments: &GoodputArguments, spawner: &Spawner) -> anyh
     let timeline = Timeline::of(job.steps().look()?);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let figures = Figures::of(&timeline, &measured, &after, cores);
-    answer(table(&figures));
+    print_line(table(&figures));
     report.write(json!({
         "benchmark": "goodput",
         "workers": WORKERS,

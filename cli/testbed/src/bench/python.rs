@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::{Child, Signal, Spawner};
 
 use super::arguments::PythonArguments;
@@ -105,7 +105,7 @@ impl Python {
             self.program == own.join("bin/python"),
             "{program} has no {package} {version}: install it there, or leave PyTorch out with --without-python"
         );
-        notice(format_args!("first use: installing {package} {version}"));
+        eprint_line(format_args!("first use: installing {package} {version}"));
         let requirement = format!("{package}=={version}");
         install_into(spawner, &own, &[&requirement, companion]).await?;
         let found = found().await?;
@@ -131,7 +131,7 @@ impl Python {
 }
 
 async fn install(spawner: &Spawner, folder: &Path) -> anyhow::Result<()> {
-    notice(format_args!(
+    eprint_line(format_args!(
         "first use: installing PyTorch {TORCH} and NumPy into {} (several GB); --python names one that is there already, \
          --without-python leaves it out",
         folder.display()

@@ -12,7 +12,7 @@ use convoy_cli::words::grouped;
 use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
 use convoy_common::scheduling::JobRequest;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Resize;
 use serde::Serialize;
@@ -105,7 +105,7 @@ pub(super) async fn run(arguments: &QueueArguments) -> anyhow::Result<()> {
         .filter(|(queue, _)| 10 * queue >= 9 * figures.longest_queue);
     let mut decisions_ms = Vec::from_iter(longest.map(|(_, ms)| *ms));
     decisions_ms.sort_by(f64::total_cmp);
-    answer(table(&figures, &entries, &decisions_ms));
+    print_line(table(&figures, &entries, &decisions_ms));
     report.write(json!({"benchmark": "queue", "slots": arguments.slots, "figures": figures, "decisions_ms": decisions_ms}))
 }
 
@@ -150,7 +150,7 @@ async fn replay(entries: &[Entry], arguments: &QueueArguments) -> anyhow::Result
         }
         if reported.elapsed() >= REPORT_PERIOD {
             reported = Instant::now();
-            notice(format_args!(
+            eprint_line(format_args!(
                 "{} of {} jobs have ended",
                 grouped(figures.minutes.len() as u64),
                 grouped(entries.len() as u64)

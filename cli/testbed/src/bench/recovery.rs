@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use convoy_cli::words::{count, one_line};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::json;
@@ -155,22 +155,22 @@ pub(super) async fn run(arguments: &RecoveryArguments, spawner: &Spawner) -> any
         )
         .await?;
     if arguments.kills > 0 {
-        answer(table::disturbed("a worker is killed (SIGKILL)", &killed));
-        table::joined(&killed).into_iter().for_each(answer);
+        print_line(table::disturbed("a worker is killed (SIGKILL)", &killed));
+        table::joined(&killed).into_iter().for_each(print_line);
     }
     let silenced = turns
         .all(Disturbance::Silenced, arguments.silences, &[SILENCE_MS])
         .await?;
     if arguments.silences > 0 {
         let what = format!("a worker falls silent (SIGSTOP), which all bear for {SILENCE_MS} ms");
-        answer(table::disturbed(&what, &silenced));
+        print_line(table::disturbed(&what, &silenced));
     }
     let cut = turns.cuts(arguments.cuts).await?;
     let mut leaders = None;
     if arguments.leader_kills > 0 {
         let folder = turns.below.join("leaders");
         let figures = leaders::measure(turns.stage(&folder), arguments.leader_kills).await?;
-        answer(table::leaders(&figures));
+        print_line(table::leaders(&figures));
         leaders = Some(figures);
     }
     report.write(json!({
@@ -212,7 +212,7 @@ impl Turns<'_> {
             Err(error) => {
                 let reason = format!("{error:#}").replace('\n', " ");
                 let reason = one_line(&reason);
-                notice(format_args!(
+                eprint_line(format_args!(
                     "cut links are left out, which need root and `ip`: {reason}"
                 ));
                 return Ok(Vec::new());
@@ -226,7 +226,7 @@ impl Turns<'_> {
         let what = format!(
             "a worker's machine is cut off, which all bear for {SILENCE_MS} ms (torchrun is left out: its workers share one)"
         );
-        answer(table::disturbed(&what, &cut));
+        print_line(table::disturbed(&what, &cut));
         Ok(cut)
     }
 
@@ -250,7 +250,7 @@ impl Turns<'_> {
                 self.round(&mut rows[place], &places).await?;
             }
             let done = u64::from(done(times, round, self.rounds));
-            notice(format_args!("{} of {times}", count(done, "disturbance")));
+            eprint_line(format_args!("{} of {times}", count(done, "disturbance")));
         }
         Ok(rows)
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use convoy_cli::result_file;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ impl Report {
     /// The same for contenders that are no scripts.
     pub(super) fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let mut report = Self::of_cluster(rounds, file)?;
-        notice(report.machine.insert(Machine::look()).summary());
+        eprint_line(report.machine.insert(Machine::look()).summary());
         Ok(report)
     }
 
@@ -72,7 +72,7 @@ impl Report {
             "torch": self.python.as_ref().map(|_| Python::torch()),
         });
         result_file::write(file, &figures)?;
-        answer(format_args!("every time is in {}", file.display()));
+        print_line(format_args!("every time is in {}", file.display()));
         Ok(())
     }
 }

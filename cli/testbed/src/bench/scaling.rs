@@ -13,7 +13,7 @@ use convoy_cli::result_file;
 use convoy_cli::words::{count, grouped, percent_roughly, rate};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::spec::JobSpec;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use serde::Serialize;
 use serde_json::json;
@@ -97,7 +97,7 @@ pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> an
             Duration::from_secs(arguments.seconds),
         )
         .await?;
-        notice(format_args!(
+        eprint_line(format_args!(
             "{}: {}",
             count(point.workers.into(), "worker"),
             rate(point.images_per_second)
@@ -111,11 +111,11 @@ pub(super) async fn run(arguments: &ScalingArguments, runner: &mut Runner) -> an
             .map(|points| Vec::from_iter(points.iter().map(|point| point.images_per_second))),
     );
     let points = medians(rounds);
-    answer(table(&points));
+    print_line(table(&points));
     if let Some(file) = &arguments.plot {
         let svg = plot::draw(&points, &spec.name);
         convoy_files::replace(file, |file| file.write_all(svg.as_bytes()))?;
-        answer(format_args!("the plot is in {}", file.display()));
+        print_line(format_args!("the plot is in {}", file.display()));
     }
     report.write(json!({
         "benchmark": "scaling",
@@ -147,7 +147,7 @@ async fn prepare(
     spec.training.epochs = spec.training.epochs.max(MIN_EPOCHS);
     let folder = convoy_documents::base_folder(&arguments.spec)?;
     runner
-        .ship(&mut spec, &folder, &|line| notice(line))
+        .ship(&mut spec, &folder, &|line| eprint_line(line))
         .await?;
     Ok(spec)
 }

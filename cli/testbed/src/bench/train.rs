@@ -10,7 +10,7 @@ use std::path::absolute;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use convoy_cli::worker_program::WorkerProgram;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ pub(super) async fn run(arguments: &TrainArguments, spawner: &Spawner) -> anyhow
     for workload in workloads {
         for workers in &arguments.workers {
             let case = measure(arguments, spawner, report.python(), &workload, *workers).await?;
-            answer(format_args!("\n{}", table::table(&case)));
+            print_line(format_args!("\n{}", table::table(&case)));
             cases.push(case);
         }
     }
@@ -155,7 +155,7 @@ async fn measure(
     let steps = arguments.steps.unwrap_or(default_steps);
     let mut groups =
         Groups::start(spawner, python, workload, arguments, workers, &contenders).await?;
-    notice(format_args!(
+    eprint_line(format_args!(
         "{} with {workers} workers: ready",
         workload.name()
     ));
@@ -167,7 +167,7 @@ async fn measure(
             let answers = groups.turn(place, &turn).await?;
             outcome.add(answers);
         }
-        notice(format_args!("round {} done", round + 1));
+        eprint_line(format_args!("round {} done", round + 1));
     }
     for (index, outcome) in outcomes.iter_mut().enumerate().filter(|_| arguments.memory) {
         outcome.peak_bytes = groups.peak_bytes(index);

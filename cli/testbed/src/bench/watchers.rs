@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use convoy_output::answer;
+use convoy_output::print_line;
 use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::json;
@@ -69,7 +69,7 @@ pub(super) async fn run(arguments: &WatchersArguments, spawner: &Spawner) -> any
     let medians = |turns: &[Turn]| turns.iter().map(median).collect::<Vec<f64>>();
     let slower = Interval::of_ratios(&medians(watched), &medians(alone));
     let slower = slower.context("no step was measured")?;
-    answer(table(alone, watched, slower));
+    print_line(table(alone, watched, slower));
     report.write(json!({
         "benchmark": "watchers",
         "workers": arguments.workers,

@@ -11,7 +11,7 @@ use convoy_cli::summary::completed_epochs;
 use convoy_client::{Caller, ChaosClient, CoordinatorsClient, JobsClient};
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scenario::{Action, Scenario};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
@@ -116,7 +116,7 @@ impl Conductor {
         let healed = self.own.as_mut().map_or(Ok(()), |own| own.heal(None));
         if let Err(error) = healed.and(self.mend().await) {
             let reason = failure::sentence(&error);
-            notice(format_args!(
+            eprint_line(format_args!(
                 "what could not be mended ends by itself: {reason}"
             ));
         }

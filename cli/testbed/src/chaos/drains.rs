@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use convoy_client::JobsClient;
 use convoy_common::ids::NodeId;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -44,7 +44,7 @@ impl Drains {
     /// Lets all take workers again, and tells of those that don't.
     pub(super) async fn end_all(&mut self, jobs: &JobsClient) {
         for (node, reason) in self.end(jobs, self.nodes()).await {
-            notice(format_args!(
+            eprint_line(format_args!(
                 "node {node} stays drained: {reason}; `convoy drain {node} --undo` ends that"
             ));
         }

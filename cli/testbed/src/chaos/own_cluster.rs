@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::scenario::{Action, ClusterSize, Scenario};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::Spawner;
 use tokio::time::{Instant, interval};
 
@@ -226,7 +226,7 @@ impl OwnCluster {
         for (ended, error) in ended {
             let is_new = !self.restarts.contains_key(&ended);
             if is_new && !self.expected.remove(&ended) {
-                notice(format_args!("{error}"));
+                eprint_line(format_args!("{error}"));
                 self.crashes.push(error.to_string());
             }
             let due = *self
@@ -239,12 +239,12 @@ impl OwnCluster {
             self.restarts.remove(&ended);
             match &ended {
                 Ended::Agent(name) => {
-                    notice(format_args!("the agent of {name} is started again"));
+                    eprint_line(format_args!("the agent of {name} is started again"));
                     let agent = self.start_agent(name)?;
                     self.agents.insert(name.clone(), agent);
                 }
                 Ended::Coordinator(place) => {
-                    notice(format_args!("coordinator {} is started again", place + 1));
+                    eprint_line(format_args!("coordinator {} is started again", place + 1));
                     self.coordinators.start_again(&self.spawner, *place)?;
                 }
             }

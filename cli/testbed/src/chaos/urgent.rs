@@ -5,7 +5,7 @@ use std::time::Duration;
 use convoy_client::{ClientError, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, Priority};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_status::JobState;
 use tokio::time::Instant;
 
@@ -92,7 +92,7 @@ impl UrgentJobs {
         };
         match jobs.cancel(job, REASON).await {
             Err(error) if error.is_connection_loss() => {
-                notice(format_args!("job {job} goes on: {error}"))
+                eprint_line(format_args!("job {job} goes on: {error}"))
             }
             Ok(()) | Err(_) => self.open = None,
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow};
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_data::synthetic::write_idx_dataset;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::{Signal, signal_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -198,7 +198,7 @@ std = [0.25]
             tokio::select! {
                 ended = child.wait() => return Ok(ended.map(drop)?),
                 _ = progress.tick() => {
-                    notice(format_args!("{activity}: {} s", began.elapsed().as_secs()));
+                    eprint_line(format_args!("{activity}: {} s", began.elapsed().as_secs()));
                     // `convoy chaos` removes them when it succeeds.
                     collect_logs(self.folder.path(), &mut self.logs);
                 }

@@ -11,7 +11,7 @@ use convoy_client::LogFrom;
 use convoy_common::ids::{Incarnation, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::spec::{AllreduceBenchmark, AllreduceReport, JobSpec};
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -72,7 +72,7 @@ pub(in crate::bench) async fn run(
         }
     }
     let (used, summary) = (nodes(&job.view), links::Summary::new(&links));
-    answer(format_args!(
+    print_line(format_args!(
         "\nall-reduce in place between {} on {}, over {transport}; bandwidths in GB/s\n{}\n{summary}",
         count(workers.into(), "worker"),
         count(used.len() as u64, "node"),
@@ -145,7 +145,7 @@ async fn read_results(runner: &Runner, job: &mut Training) -> anyhow::Result<Vec
             .flat_map(serde_json::from_slice)
         {
             if let AllreduceReport::Size { bytes, .. } = result {
-                notice(format_args!("{}: done", size_text(bytes)));
+                eprint_line(format_args!("{}: done", size_text(bytes)));
             }
             results.push(result);
         }

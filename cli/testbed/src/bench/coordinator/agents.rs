@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use convoy_client::{JobsClient, random_u64};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_proto::v1::agent_directive::Directive;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::agents_client::AgentsClient;
@@ -67,7 +67,7 @@ pub(super) async fn measure(
     let begin = Instant::now();
     let _sessions = attach_all(address, agents, 1, |stream| listen(stream, told.clone())).await?;
     let attach_seconds = begin.elapsed().as_secs_f64();
-    notice(format_args!("{agents} agents are attached"));
+    eprint_line(format_args!("{agents} agents are attached"));
     // What their arrival left to do is done by then.
     sleep(HEARTBEAT_PERIOD).await;
     let (from, before) = (Instant::now(), leader.usage()?);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use convoy_client::JobsClient;
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
@@ -51,7 +51,7 @@ pub(super) async fn run(
         sessions.push(agents::attach_all(address, nodes, SLOTS, ignore).await?);
         clusters.push(ours);
     }
-    notice(format_args!("submitting {} jobs", nodes + waiting));
+    eprint_line(format_args!("submitting {} jobs", nodes + waiting));
     let submit = |_| async {
         let jobs = JobsClient::new(clusters[1].caller());
         jobs.submit(spec_json(SLOTS), SLOTS).await.map(drop)
@@ -70,7 +70,7 @@ pub(super) async fn run(
             "an agent lost its session, as when the leader changes"
         );
     }
-    answer(table(&latencies_us, nodes, waiting));
+    print_line(table(&latencies_us, nodes, waiting));
     report.write(json!({
         "benchmark": "coordinator with a queue",
         "nodes": nodes,

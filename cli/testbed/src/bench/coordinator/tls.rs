@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use convoy_output::{answer, notice};
+use convoy_output::{eprint_line, print_line};
 use convoy_process::Spawner;
 use serde::Serialize;
 use serde_json::json;
@@ -55,13 +55,13 @@ pub(super) async fn run(arguments: &CoordinatorArguments, spawner: &Spawner) -> 
         what: "no write after the leader is killed".to_owned(),
         plaintext_and_tls_us: gaps,
     });
-    answer(ratios(&rows));
+    print_line(ratios(&rows));
     // The cluster in plaintext would only take time from the other.
     let secured = clusters.into_iter().next_back();
     let mut storm = None;
     if let Some(mut ours) = secured.filter(|_| arguments.agents > 0) {
         let figures = storm::measure(&mut ours, arguments.agents as usize, spawner).await?;
-        answer(table::storm(&figures));
+        print_line(table::storm(&figures));
         storm = Some(figures);
     }
     report.write(json!({
@@ -90,7 +90,7 @@ async fn measure(
             times[index].extend((round > 0).then_some(1e6 / turn.rate));
         }
     }
-    notice(format_args!("{}: done", table::name(case)));
+    eprint_line(format_args!("{}: done", table::name(case)));
     Ok(Row {
         what: format!("{}, for each answer", table::name(case)),
         plaintext_and_tls_us: times,

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::Spawner;
 use serde_json::json;
 
@@ -190,7 +190,7 @@ impl Torchft {
         self.lighthouse.check()?;
         for (place, replica) in self.replicas.iter_mut().enumerate() {
             if let Err(ended) = replica.check() {
-                notice(format_args!("started again: {ended:#}"));
+                eprint_line(format_args!("started again: {ended:#}"));
                 *replica = self.scripts.replica(spawner, place)?;
             }
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -67,7 +67,7 @@ pub(super) async fn measure(stage: Stage<'_>, kills: u32) -> anyhow::Result<Figu
         job.coordinators.kill(leader)?;
         sleep(WINDOW).await;
         job.coordinators.restart(stage.spawner, leader).await?;
-        notice(format_args!("{number} of {kills} leaders killed"));
+        eprint_line(format_args!("{number} of {kills} leaders killed"));
     }
     let coordinator_waits = waits(&job).await?;
     let timeline = Timeline::of(job.steps().look()?);

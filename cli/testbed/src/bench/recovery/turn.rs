@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_cli::words::one_line;
 use convoy_client::random_u64;
-use convoy_output::notice;
+use convoy_output::eprint_line;
 use convoy_process::{Signal, Spawner, signal_process};
 use serde::Serialize;
 use tokio::time::sleep;
@@ -113,7 +113,7 @@ pub(super) async fn turn(
     };
     if let Some(error) = &failed {
         let reason = format!("{error:#}");
-        notice(format_args!("{}: {}", contender.name(), one_line(&reason)));
+        eprint_line(format_args!("{}: {}", contender.name(), one_line(&reason)));
     }
     let judged = places.iter().enumerate().take(times.len().max(1));
     Ok(Outcome {
