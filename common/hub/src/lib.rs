@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use convoy_common::limits::MAX_MODEL_BYTES;
 use convoy_common::spec::{HubAddress, HubFile};
-use convoy_stores::{Description, Environment, HubClient};
+use convoy_stores::{Environment, HubClient, HubFileInfo};
 use http::HeaderMap;
 
 use cache::{Cache, RepositoryCache, is_commit, is_hexadecimal};
@@ -59,7 +59,7 @@ impl Hub {
     pub fn new(environment: Environment) -> Self {
         Self {
             cache: Cache::new(&environment),
-            is_offline: environment.is_on("HF_HUB_OFFLINE"),
+            is_offline: environment.is_enabled("HF_HUB_OFFLINE"),
             client: HubClient::new(environment),
         }
     }
@@ -144,16 +144,16 @@ impl Hub {
         Ok((file, repository))
     }
 
-    fn describe(&self, file: &HubFile, has_fallback: bool) -> Result<Description, HubError> {
+    fn describe(&self, file: &HubFile, has_fallback: bool) -> Result<HubFileInfo, HubError> {
         Ok(self.client.describe(&self.url(file), has_fallback)?)
     }
 
     fn parse_metadata(
         &self,
         file: &HubFile,
-        hub_file_info: &Description,
+        hub_file_info: &HubFileInfo,
     ) -> Result<FileMetadata, HubError> {
-        let Description { address, headers } = hub_file_info;
+        let HubFileInfo { address, headers } = hub_file_info;
         // Large files are stored externally and described by the `x-linked-*` headers, which take
         // precedence.
         let first_header = |linked, fallback| {

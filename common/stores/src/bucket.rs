@@ -1,4 +1,5 @@
-//! Folders in buckets, by the part of S3's protocol that Google Cloud Storage speaks too.
+//! Lists and reads a folder in an S3 or Google Cloud Storage bucket, using the subset of the S3 API
+//! that both support.
 
 mod aws;
 mod aws_credentials;
@@ -14,10 +15,12 @@ use std::sync::{Mutex, Once, PoisonError};
 use ureq::Body;
 use ureq::http::{Method, Response};
 
-use crate::address::{Cloud, encoded, encoded_path, relative_name};
-use crate::client::{self, Client, header_text, is_answer, is_denial, read_body, status_failure};
-use crate::error::Failure;
-use crate::retry::{Attempts, MAX_ATTEMPTS};
+use crate::address::{Cloud, relative_name, url_encode, url_encode_path};
+use crate::client::{
+    self, Client, header_text, is_access_denied, is_file_response, read_body, status_failure,
+};
+use crate::error::AttemptError;
+use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
 use crate::{Environment, RemoteFile, StoreError};
 use aws::Aws;
@@ -28,10 +31,10 @@ pub(crate) use aws::BucketUrl;
 
 /// A page has 1,000 keys of up to 1 KiB, each byte of which may be escaped as six.
 const MAX_PAGE_BYTES: u64 = 16 << 20;
-/// 20 million files, more than all of ImageNet, whose names take some GB of memory.
+/// 20 million files: more than all of ImageNet. Their names take a few GB of memory.
 const MAX_PAGES: usize = 20_000;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
-/// S3's errors about credentials that have the status 400.
+/// Credential errors that S3 reports with status 400.
 const CREDENTIAL_ERRORS: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
 
 /// A folder in a bucket.
@@ -39,9 +42,9 @@ pub(crate) struct Bucket {
     client: Client,
     service: Service,
     name: String,
-    /// Of the keys in the folder: empty, or with a slash at its end.
+    /// The folder's key prefix: empty, or ending with a slash.
     prefix: String,
-    /// Keys with `//` or `/./`, which no path can have, by the names that they were given.
+    /// Maps normalized file names to their keys, for keys that contain `//` or `/./`.
     irregular_keys: Mutex<HashMap<String, String>>,
     searched_irregular_keys: Once,
 }
@@ -57,7 +60,7 @@ impl Bucket {
         name: &str,
         folder: &str,
         environment: &Environment,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, AttemptError> {
         match cloud {
             Cloud::Aws => Ok(Self::on_aws(Aws::new(environment)?, name, folder)),
             Cloud::Google => {
@@ -68,8 +71,11 @@ impl Bucket {
         }
     }
 
-    pub(crate) fn from_url(url: &BucketUrl, environment: &Environment) -> Result<Self, Failure> {
-        let aws = Aws::new(environment)?.at(url);
+    pub(crate) fn from_url(
+        url: &BucketUrl,
+        environment: &Environment,
+    ) -> Result<Self, AttemptError> {
+        let aws = Aws::new(environment)?.with_url(url);
         Ok(Self::on_aws(aws, &url.bucket, &url.folder))
     }
 
@@ -104,15 +110,15 @@ impl Bucket {
         )
     }
 
-    pub(crate) fn get(&self, name: &str, range: Range) -> Result<Response<Body>, Failure> {
+    pub(crate) fn get(&self, name: &str, range: Range) -> Result<Response<Body>, AttemptError> {
         let key = self.irregular_key(name);
         let key = key.unwrap_or_else(|| format!("{}{name}", self.prefix));
-        self.send(&format!("/{}", encoded_path(&key)), range)
+        self.send(&format!("/{}", url_encode_path(&key)), range)
     }
 
-    /// Whether a name stands for an irregular key. The first call lists the folder to find out.
+    /// Whether `name` is in `irregular_keys`. The first call lists the folder to fill that map.
     pub(crate) fn find_irregular_key(&self, name: &str) -> bool {
-        // Without a listing the file stays missing, which the caller reports.
+        // If listing fails, the caller reports the file as missing.
         self.searched_irregular_keys
             .call_once(|| drop(self.list("", None)));
         self.irregular_key(name).is_some()
@@ -126,41 +132,43 @@ impl Bucket {
         keys.get(name).cloned()
     }
 
-    /// The files whose names begin with `start`: all, or those on the first `pages`.
+    /// Lists the files whose names start with `name_prefix`, reading at most `max_pages` if given.
     pub(crate) fn list(
         &self,
-        start: &str,
-        pages: Option<usize>,
+        name_prefix: &str,
+        max_pages: Option<usize>,
     ) -> Result<Vec<RemoteFile>, StoreError> {
         let address = self.address();
-        let refused = |reason: String| Failure::Refused(reason).at(&address, 1);
+        let invalid_listing =
+            |reason: String| AttemptError::InvalidResponse(reason).into_error(&address, 1);
         let mut files = BTreeMap::new();
         let mut token = None;
         for number in 1..=MAX_PAGES {
-            let page =
-                Attempts::new(&address, MAX_ATTEMPTS).run(|| self.page(start, token.as_deref()))?;
+            let page = Retrier::new(&address, MAX_ATTEMPTS)
+                .run(|| self.page(name_prefix, token.as_deref()))?;
             for (key, bytes, version) in page.objects {
                 self.insert(&mut files, key, bytes, version);
             }
-            if page.next.is_none() || pages == Some(number) {
+            if page.next.is_none() || max_pages == Some(number) {
                 return Ok(files.into_values().collect());
             }
             if page.next == token {
-                return Err(refused("its listing repeats a page".to_owned()));
+                return Err(invalid_listing("its listing repeats a page".to_owned()));
             }
             token = page.next;
         }
-        Err(refused(format!(
+        Err(invalid_listing(format!(
             "its listing has more than {MAX_PAGES} pages; name a folder with fewer files"
         )))
     }
 
-    fn page(&self, start: &str, token: Option<&str>) -> Result<Page, Failure> {
-        let token = token.map(|token| format!("continuation-token={}&", encoded(token)));
-        let prefix = encoded(&format!("{}{start}", self.prefix));
+    fn page(&self, name_prefix: &str, token: Option<&str>) -> Result<Page, AttemptError> {
+        let token = token.map(|token| format!("continuation-token={}&", url_encode(token)));
+        let prefix = url_encode(&format!("{}{name_prefix}", self.prefix));
         let query = format!("?{}list-type=2&prefix={prefix}", token.unwrap_or_default());
         let mut response = self.send(&query, Range::ALL)?;
-        Page::parse(&read_body(response.body_mut(), MAX_PAGE_BYTES)?).map_err(Failure::Refused)
+        Page::parse(&read_body(response.body_mut(), MAX_PAGE_BYTES)?)
+            .map_err(AttemptError::InvalidResponse)
     }
 
     fn insert(
@@ -170,14 +178,14 @@ impl Bucket {
         bytes: u64,
         version: Option<String>,
     ) {
-        // Consoles mark folders by keys that end with a slash.
-        let Some(written) = key
+        // Skip the folder markers that web consoles create: keys that end with a slash.
+        let Some(raw_name) = key
             .strip_prefix(&self.prefix)
             .filter(|_| !key.ends_with('/'))
         else {
             return;
         };
-        let Ok(name) = relative_name(written.trim_start_matches('/')) else {
+        let Ok(name) = relative_name(raw_name.trim_start_matches('/')) else {
             tracing::warn!(
                 bucket = self.name,
                 ?key,
@@ -185,7 +193,7 @@ impl Bucket {
             );
             return;
         };
-        let is_regular = name == written;
+        let is_regular = name == raw_name;
         if files.contains_key(&name) {
             tracing::warn!(
                 bucket = self.name,
@@ -214,10 +222,10 @@ impl Bucket {
         );
     }
 
-    /// A signed request for `target`, which follows the address of the bucket. It is sent once more
-    /// if the bucket is in another region, and once more with credentials that were loaded again.
-    fn send(&self, target: &str, range: Range) -> Result<Response<Body>, Failure> {
-        let (mut has_moved, mut has_reloaded) = (false, false);
+    /// Sends a signed GET for the bucket's URL plus `target`. Retries once if the bucket is in
+    /// another region, and once with reloaded credentials.
+    fn send(&self, target: &str, range: Range) -> Result<Response<Body>, AttemptError> {
+        let (mut changed_region, mut has_reloaded) = (false, false);
         loop {
             let unsigned = |bucket: String| {
                 client::request(Method::GET, &format!("{bucket}{target}"), range, None)
@@ -234,38 +242,40 @@ impl Bucket {
             };
             let mut response = self.client.send(request)?;
             let status = response.status();
-            if is_answer(status) {
+            if is_file_response(status) {
                 return Ok(response);
             }
             let body = read_body(response.body_mut(), MAX_ERROR_BYTES).unwrap_or_default();
             let error = ErrorBody::parse(&body);
-            let named = header_text(response.headers(), "x-amz-bucket-region");
-            if let (Service::Aws(aws), Some(named)) =
-                (&self.service, named.or(error.region.as_deref()))
-                && !has_moved
-                && region.as_deref() != Some(named)
+            let reported_region = header_text(response.headers(), "x-amz-bucket-region");
+            if let (Service::Aws(aws), Some(reported_region)) =
+                (&self.service, reported_region.or(error.region.as_deref()))
+                && !changed_region
+                && region.as_deref() != Some(reported_region)
             {
-                aws.move_to(named);
-                has_moved = true;
+                aws.set_region(reported_region);
+                changed_region = true;
                 continue;
             }
             let code = error.code.as_deref();
-            if !is_denial(status) && !code.is_some_and(|code| CREDENTIAL_ERRORS.contains(&code)) {
+            if !is_access_denied(status)
+                && !code.is_some_and(|code| CREDENTIAL_ERRORS.contains(&code))
+            {
                 return Err(status_failure(&response, code));
             }
             if has_reloaded {
                 let code = code.unwrap_or(status.as_str());
-                let advice = match &self.service {
-                    Service::Aws(aws) => aws.advice(),
-                    Service::Google(google) => google.advice(),
+                let hint = match &self.service {
+                    Service::Aws(aws) => aws.access_denied_hint(),
+                    Service::Google(google) => google.access_denied_hint(),
                 };
-                return Err(Failure::Forbidden(format!(
-                    "the answer is {code}; {advice}"
+                return Err(AttemptError::Forbidden(format!(
+                    "the answer is {code}; {hint}"
                 )));
             }
             match &self.service {
-                Service::Aws(aws) => aws.credentials.expire(),
-                Service::Google(google) => google.credentials.expire(),
+                Service::Aws(aws) => aws.credentials.invalidate(),
+                Service::Google(google) => google.credentials.invalidate(),
             }
             has_reloaded = true;
         }

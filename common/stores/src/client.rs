@@ -1,4 +1,5 @@
-//! Single HTTP requests: connections, proxies, certificates, and what a status means.
+//! The blocking HTTP client for buckets and web servers: proxies, root certificates, timeouts, and
+//! the classification of failures.
 
 use std::fs;
 use std::io::{self, Read};
@@ -11,51 +12,54 @@ use ureq::http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody, Body, Proxy};
 
-use crate::error::{Failure, one_line};
+use crate::error::{AttemptError, one_line};
 use crate::proxy::Proxies;
 use crate::transfer::Range;
 use crate::{Environment, retry};
 
-/// A firewall that drops packets costs this for each attempt.
+/// Each attempt takes this long behind a firewall that drops packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// For any next bytes on a connection.
-const TIMEOUT: Duration = Duration::from_secs(60);
-/// For a metadata service, which is near or absent. AWS's own tools wait as long.
+/// Applies to each read and write.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Short, because a metadata service is either local or absent. AWS's own tools use the same value.
 const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
-/// More than threads download at once, so that small files need no handshake each.
+/// Exceeds the number of download threads, so that small files reuse connections.
 const MAX_IDLE_CONNECTIONS: usize = 64;
-/// Each names a file of certificate authorities that are trusted beside the system's.
+/// Variables that name CA bundles to trust in addition to the system's roots.
 const CA_BUNDLES: [&str; 3] = ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
 
-/// Sends requests, and follows no redirect. Clones share their connections.
+/// Does not follow redirects. Clones share the connection pools.
 #[derive(Clone)]
 pub(crate) struct Client {
     proxies: Proxies,
     http: Agent,
     https: Agent,
     direct: Agent,
-    has_contact: Arc<AtomicBool>,
+    got_response: Arc<AtomicBool>,
     /// For a whole request, from the DNS lookup to the last byte.
     pub(crate) request_timeout: Option<Duration>,
 }
 
 impl Client {
     /// `bundle` is the `ca_bundle` of an AWS profile.
-    pub(crate) fn new(environment: &Environment, bundle: Option<PathBuf>) -> Result<Self, Failure> {
+    pub(crate) fn new(
+        environment: &Environment,
+        bundle: Option<PathBuf>,
+    ) -> Result<Self, AttemptError> {
         let roots = root_certificates(environment, bundle)?;
-        let agent = |proxy| agent(roots.clone(), proxy, CONNECT_TIMEOUT, TIMEOUT);
+        let agent = |proxy| agent(roots.clone(), proxy, CONNECT_TIMEOUT, IDLE_TIMEOUT);
         Ok(Self {
             proxies: environment.proxies.clone(),
             http: agent(environment.proxies.http.clone()),
             https: agent(environment.proxies.https.clone()),
             direct: agent(None),
             request_timeout: None,
-            has_contact: Arc::default(),
+            got_response: Arc::default(),
         })
     }
 
-    /// For the metadata service of an instance or a container, which no proxy reaches.
+    /// A client for the instance or container metadata service, which a proxy can't reach.
     pub(crate) fn for_metadata() -> Self {
         let roots = RootCerts::PlatformVerifier;
         let direct = agent(roots, None, METADATA_CONNECT_TIMEOUT, METADATA_TIMEOUT);
@@ -65,15 +69,15 @@ impl Client {
             https: direct.clone(),
             direct,
             request_timeout: None,
-            has_contact: Arc::default(),
+            got_response: Arc::default(),
         }
     }
 
-    /// The answer, whatever its status.
+    /// Returns the response, even if it has an error status.
     pub(crate) fn send(
         &self,
         mut request: Request<impl AsSendBody>,
-    ) -> Result<Response<Body>, Failure> {
+    ) -> Result<Response<Body>, AttemptError> {
         let host = request.uri().host().unwrap_or_default();
         #[cfg(test)]
         assert_eq!(host, "127.0.0.1", "tests talk to their own servers only");
@@ -89,23 +93,25 @@ impl Client {
         let response = agent
             .run(request)
             .map_err(|error| self.connection_failure(agent, &error))?;
-        self.has_contact.store(true, Ordering::Relaxed);
+        self.got_response.store(true, Ordering::Relaxed);
         Ok(response)
     }
 
-    fn connection_failure(&self, agent: &Agent, error: &ureq::Error) -> Failure {
+    fn connection_failure(&self, agent: &Agent, error: &ureq::Error) -> AttemptError {
         let mut reason = one_line(&error.to_string());
         if agent.config().proxy().is_some() {
             reason += " (through a proxy, which must allow CONNECT to this port; list the host in no_proxy to bypass it)";
         }
-        lasting_failure(error).unwrap_or_else(|| match self.has_contact.load(Ordering::Relaxed) {
-            true => Failure::transient(reason),
-            false => Failure::NoContact(reason),
+        permanent_failure(error).unwrap_or_else(|| {
+            match self.got_response.load(Ordering::Relaxed) {
+                true => AttemptError::transient(reason),
+                false => AttemptError::NeverConnected(reason),
+            }
         })
     }
 }
 
-/// The cryptography of our HTTPS clients.
+/// The rustls provider for Convoy's HTTPS clients.
 #[must_use]
 pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     #[expect(
@@ -131,7 +137,7 @@ fn agent(roots: RootCerts, proxy: Option<Proxy>, connect: Duration, idle: Durati
         .timeout_per_read(Some(idle))
         .timeout_per_write(Some(idle))
         .user_agent(concat!("convoy/", env!("CARGO_PKG_VERSION")))
-        // Lengths, ranges and digests are those of the plain bytes.
+        // Lengths, ranges and digests must refer to the unencoded bytes.
         .accept_encoding("identity");
     config.build().into()
 }
@@ -139,7 +145,7 @@ fn agent(roots: RootCerts, proxy: Option<Proxy>, connect: Duration, idle: Durati
 fn root_certificates(
     environment: &Environment,
     profile_bundle: Option<PathBuf>,
-) -> Result<RootCerts, Failure> {
+) -> Result<RootCerts, AttemptError> {
     let mut roots = Vec::new();
     let mut bundles = Vec::from(CA_BUNDLES.map(|name| (name, environment.path(name))));
     bundles.push(("ca_bundle of the AWS profile", profile_bundle));
@@ -147,20 +153,20 @@ fn root_certificates(
         let Some(path) = path else {
             continue;
         };
-        let wrong = |reason: &str| {
-            Failure::Settings(format!(
+        let invalid = |reason: &str| {
+            AttemptError::Settings(format!(
                 "{setting} names {path:?}: {reason}; name a PEM file of certificates, or unset it"
             ))
         };
-        let pem = fs::read(&path).map_err(|error| wrong(&error.to_string()))?;
+        let pem = fs::read(&path).map_err(|error| invalid(&error.to_string()))?;
         let before = roots.len();
         for item in parse_pem(&pem) {
-            if let PemItem::Certificate(root) = item.map_err(|error| wrong(&error.to_string()))? {
+            if let PemItem::Certificate(root) = item.map_err(|error| invalid(&error.to_string()))? {
                 roots.push(root);
             }
         }
         if roots.len() == before {
-            return Err(wrong("it contains no certificate"));
+            return Err(invalid("it contains no certificate"));
         }
     }
     if roots.is_empty() {
@@ -175,7 +181,7 @@ fn root_certificates(
     Ok(RootCerts::Specific(Arc::new(roots)))
 }
 
-fn lasting_failure(error: &ureq::Error) -> Option<Failure> {
+fn permanent_failure(error: &ureq::Error) -> Option<AttemptError> {
     let is_certificate = |error: &io::Error| {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
         matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
@@ -190,25 +196,27 @@ fn lasting_failure(error: &ureq::Error) -> Option<Failure> {
             }
             false => "name the server's certificate authority",
         };
-        return Some(Failure::Refused(format!(
+        return Some(AttemptError::InvalidResponse(format!(
             "{error}; {hint} in AWS_CA_BUNDLE or REQUESTS_CA_BUNDLE"
         )));
     }
-    // These would quote the query.
+    // Replace the messages of these errors, which would leak the URL's query.
     matches!(error, ureq::Error::BadUri(_) | ureq::Error::Http(_)).then(invalid_request)
 }
 
-fn invalid_request() -> Failure {
-    Failure::Refused("the address or a credential has characters that HTTP does not allow".into())
+fn invalid_request() -> AttemptError {
+    AttemptError::InvalidResponse(
+        "the address or a credential has characters that HTTP does not allow".into(),
+    )
 }
 
-/// A request without a body. `authorization` is the value of that header.
+/// Builds a request without a body. `authorization` is the value of the `Authorization` header.
 pub(crate) fn request(
     method: Method,
     url: &str,
     range: Range,
     authorization: Option<&str>,
-) -> Result<Request<()>, Failure> {
+) -> Result<Request<()>, AttemptError> {
     let mut request = Request::builder().method(method).uri(url);
     if let Some(range) = range.header() {
         request = request.header(header::RANGE, range);
@@ -223,38 +231,38 @@ pub(crate) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a 
     headers.get(name)?.to_str().ok()
 }
 
-/// Whether the answer is about the bytes of a file, if only to say that it has none in the range.
-pub(crate) fn is_answer(status: StatusCode) -> bool {
+/// Whether the response describes the file. 416 does: the range is past the file's end.
+pub(crate) fn is_file_response(status: StatusCode) -> bool {
     status.is_success() || status == StatusCode::RANGE_NOT_SATISFIABLE
 }
 
-pub(crate) fn is_denial(status: StatusCode) -> bool {
+pub(crate) fn is_access_denied(status: StatusCode) -> bool {
     [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&status)
 }
 
-/// What a status other than success or a denial means. `code` is the bucket's name for the error.
-pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> Failure {
+/// Classifies a status other than success or access denied. `code` is the bucket's error code.
+pub(crate) fn status_failure(response: &Response<Body>, code: Option<&str>) -> AttemptError {
     let status = response.status();
     let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
     let reason = format!("the answer is {status}{code}");
     match status.as_u16() {
-        404 | 410 => Failure::Missing,
-        408 | 429 | 500 | 502..=504 | 520..=524 => Failure::Transient {
+        404 | 410 => AttemptError::Missing,
+        408 | 429 | 500 | 502..=504 | 520..=524 => AttemptError::Transient {
             reason,
             wait: retry::requested_wait(status, response.headers(), SystemTime::now()),
         },
-        _ => Failure::Refused(reason),
+        _ => AttemptError::InvalidResponse(reason),
     }
 }
 
-/// The whole body of an answer that is not a file.
-pub(crate) fn read_body(body: &mut Body, max_bytes: u64) -> Result<Vec<u8>, Failure> {
+/// Reads a whole response body into memory. Not for file downloads.
+pub(crate) fn read_body(body: &mut Body, max_bytes: u64) -> Result<Vec<u8>, AttemptError> {
     let mut bytes = Vec::new();
     let read = body.as_reader().take(max_bytes + 1).read_to_end(&mut bytes);
-    read.map_err(|error| Failure::transient(error.to_string()))?;
+    read.map_err(|error| AttemptError::transient(error.to_string()))?;
     if bytes.len() as u64 > max_bytes {
         let reason = format!("the answer has more than {max_bytes} bytes");
-        return Err(Failure::Refused(reason));
+        return Err(AttemptError::InvalidResponse(reason));
     }
     Ok(bytes)
 }

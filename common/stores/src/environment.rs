@@ -1,4 +1,5 @@
-//! The variables that configure access, as a value, so that tests need not change their own.
+//! A snapshot of the environment variables that configure remote access. It is passed as a value,
+//! so tests need not modify the process environment.
 
 use std::collections::HashMap;
 use std::env;
@@ -15,7 +16,6 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// That of this process.
     #[must_use]
     pub fn from_process() -> Self {
         let variables = env::vars_os().filter_map(|(name, value)| {
@@ -29,7 +29,7 @@ impl Environment {
         }
     }
 
-    /// These variables alone: the home folder is `HOME` among them, and there is no proxy.
+    /// Uses only `variables`. The home folder comes from their `HOME`, and no proxy is used.
     pub fn from_variables(variables: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut variables: HashMap<String, String> = variables.into_iter().collect();
         variables.retain(|_, value| !value.trim().is_empty());
@@ -40,18 +40,17 @@ impl Environment {
         }
     }
 
-    /// With these variables on top, as the `[env]` of a job has them. The proxy stays.
+    /// Applies overrides, such as a job's `[env]`. The proxy settings are not changed.
     #[must_use]
     pub fn overridden_by(self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
-        let all = Self::from_variables(self.variables.into_iter().chain(variables));
+        let merged = Self::from_variables(self.variables.into_iter().chain(variables));
         Self {
-            home: all.home.or(self.home),
+            home: merged.home.or(self.home),
             proxies: self.proxies,
-            variables: all.variables,
+            variables: merged.variables,
         }
     }
 
-    /// The value of a variable.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.variables.get(name).map(String::as_str)
@@ -59,12 +58,12 @@ impl Environment {
 
     /// Whether a variable is `1`, `on`, `yes` or `true`.
     #[must_use]
-    pub fn is_on(&self, name: &str) -> bool {
+    pub fn is_enabled(&self, name: &str) -> bool {
         let value = self.get(name).unwrap_or_default().trim().to_lowercase();
         ["1", "on", "y", "yes", "true"].contains(&&*value)
     }
 
-    /// The path in a variable, with the home folder for a leading `~`.
+    /// The path in a variable, with a leading `~` expanded.
     #[must_use]
     pub fn path(&self, name: &str) -> Option<PathBuf> {
         self.get(name).map(|path| self.expand_home(path))
@@ -78,7 +77,7 @@ impl Environment {
     }
 
     /// The value of the first of these variables that is set.
-    pub(crate) fn first(&self, names: &[&str]) -> Option<&str> {
+    pub(crate) fn first_set(&self, names: &[&str]) -> Option<&str> {
         names.iter().find_map(|name| self.get(name))
     }
 

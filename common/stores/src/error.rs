@@ -1,11 +1,10 @@
-//! Why a remote file can't be read.
+//! Errors of reading files from buckets and web servers.
 
 use std::io;
 use std::time::Duration;
 
 /// A file in a bucket or on a web server can't be read. Addresses are [redacted](crate::redacted).
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say what the fields are")]
 pub enum StoreError {
     /// The address can't be parsed.
     #[error("{address} is no address of a bucket or web server: {reason}")]
@@ -17,55 +16,55 @@ pub enum StoreError {
     #[error(
         "{address}: a web server does not list its files; name a manifest, or shards as train-{{0000..0127}}.tar"
     )]
-    Unlisted { address: String },
+    NotListable { address: String },
     /// The file or the bucket does not exist.
     #[error("{address}: there is no such file; check the address, and that this node may read it")]
     Missing { address: String },
-    /// The server wants other credentials. S3 also answers so for a missing file, to a client that
-    /// may not list the bucket.
+    /// Access was denied. S3 also returns this for a missing file if the client may not list the
+    /// bucket.
     #[error("{address}: access is denied: {reason}")]
     Forbidden { address: String, reason: String },
-    /// Every attempt failed in a way that may pass.
+    /// Every attempt failed with a transient error.
     #[error("{address} can't be reached ({attempts} attempts): {reason}")]
     Unreachable {
         address: String,
         attempts: usize,
         reason: String,
     },
-    /// The answer is of no use, and another attempt would get the same.
+    /// The response is unusable, and a retry would not help.
     #[error("{address} can't be downloaded: {reason}")]
-    Refused { address: String, reason: String },
-    /// The file is no longer the version that was asked for. What was read of it is of no use.
+    InvalidResponse { address: String, reason: String },
+    /// The file is no longer the requested version. Bytes already read must be discarded.
     #[error("{address} has changed: {difference}; restore it, or submit the job again")]
     Changed { address: String, difference: String },
-    /// The sink of a read failed, with this error.
+    /// Writing to the caller's sink failed.
     #[error("cannot store {address}: {source}")]
     Sink { address: String, source: io::Error },
-    /// A name leads out of its folder.
+    /// A file name escapes its folder.
     #[error("{name:?} is no name of a file below its manifest")]
     Name { name: String },
 }
 
-/// Why one attempt failed. [`Failure::at`] adds the address.
+/// Why one attempt failed. [`AttemptError::into_error`] adds the address.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum AttemptError {
     /// Another attempt may succeed, after `wait` if the server asked for that.
     Transient {
         reason: String,
         wait: Option<Duration>,
     },
-    /// No server has answered this client yet: more likely a wrong host or a machine without a
-    /// network than a fault that passes.
-    NoContact(String),
+    /// This client has never received a response, so a wrong host or a missing network is more
+    /// likely than a transient fault.
+    NeverConnected(String),
     Settings(String),
     Missing,
     Forbidden(String),
-    Refused(String),
+    InvalidResponse(String),
     Changed(String),
     Sink(io::Error),
 }
 
-impl Failure {
+impl AttemptError {
     pub(crate) fn transient(reason: impl Into<String>) -> Self {
         Self::Transient {
             reason: reason.into(),
@@ -73,18 +72,20 @@ impl Failure {
         }
     }
 
-    pub(crate) fn at(self, address: &str, attempts: usize) -> StoreError {
+    pub(crate) fn into_error(self, address: &str, attempts: usize) -> StoreError {
         let address = crate::redacted(address);
         match self {
-            Self::Transient { reason, .. } | Self::NoContact(reason) => StoreError::Unreachable {
-                address,
-                attempts,
-                reason,
-            },
+            Self::Transient { reason, .. } | Self::NeverConnected(reason) => {
+                StoreError::Unreachable {
+                    address,
+                    attempts,
+                    reason,
+                }
+            }
             Self::Settings(reason) => StoreError::Settings { address, reason },
             Self::Missing => StoreError::Missing { address },
             Self::Forbidden(reason) => StoreError::Forbidden { address, reason },
-            Self::Refused(reason) => StoreError::Refused { address, reason },
+            Self::InvalidResponse(reason) => StoreError::InvalidResponse { address, reason },
             Self::Changed(difference) => StoreError::Changed {
                 address,
                 difference,
@@ -94,10 +95,16 @@ impl Failure {
     }
 }
 
-/// Text from a server or another program, as one line of limited length.
+/// Sanitizes text from a server or another program into one line of limited length.
 pub(crate) fn one_line(text: &str) -> String {
     const MAX_CHARACTERS: usize = 300;
-    let printable = |symbol: char| if symbol.is_control() { ' ' } else { symbol };
-    let symbols = text.trim().chars().take(MAX_CHARACTERS);
-    symbols.map(printable).collect()
+    let printable = |character: char| {
+        if character.is_control() {
+            ' '
+        } else {
+            character
+        }
+    };
+    let characters = text.trim().chars().take(MAX_CHARACTERS);
+    characters.map(printable).collect()
 }

@@ -1,4 +1,5 @@
-//! The Hugging Face Hub as a web server: where it is, and who gets its token.
+//! HTTP access to the Hugging Face Hub: its endpoint, file metadata, and which hosts receive the
+//! user's token.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,16 +11,17 @@ use url::Url;
 
 use crate::address::Location;
 use crate::client::header_text;
-use crate::error::Failure;
-use crate::retry::{Attempts, MAX_ATTEMPTS};
+use crate::error::AttemptError;
+use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
-use crate::web::Browser;
+use crate::web::WebClient;
 use crate::{Environment, Remote, StoreError};
 
 const HUB: &str = "https://huggingface.co";
-/// The Hub's short name. The hosts that large files are redirected to need no token, and get none.
+/// The Hub's short domain. The storage hosts that large files redirect to don't need or get the
+/// token.
 const HUB_ALIAS: &str = "https://hf.co";
-/// For an answer that the caller can do without. The firewalls of compute nodes often drop packets.
+/// For requests whose caller has a fallback. Firewalls on compute nodes often drop packets.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The user's token, and the hosts that may see it.
@@ -35,10 +37,10 @@ impl HubToken {
         let hubs = [HUB, HUB_ALIAS]
             .into_iter()
             .chain(environment.get("HF_ENDPOINT"));
-        let in_variable = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"]
+        let from_variable = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"]
             .into_iter()
             .find_map(|name| Some((environment.get(name)?.trim().to_owned(), name.to_owned())));
-        let in_file = || {
+        let from_file = || {
             let path = environment.path("HF_TOKEN_PATH");
             let path = path.unwrap_or_else(|| HubClient::home(environment).join("token"));
             let token = fs::read_to_string(&path).ok()?.trim().to_owned();
@@ -48,11 +50,11 @@ impl HubToken {
             origins: hubs
                 .filter_map(|hub| Some(Url::parse(hub).ok()?.origin()))
                 .collect(),
-            token: in_variable.or_else(in_file),
+            token: from_variable.or_else(from_file),
         }
     }
 
-    /// Scheme, host and port all count.
+    /// Compares scheme, host and port.
     pub(crate) fn is_hub(&self, url: &Url) -> bool {
         self.origins.contains(&url.origin())
     }
@@ -62,8 +64,7 @@ impl HubToken {
         Some(format!("Bearer {token}"))
     }
 
-    /// The cure for a denial by the Hub.
-    pub(crate) fn advice(&self, headers: &HeaderMap) -> String {
+    pub(crate) fn access_denied_hint(&self, headers: &HeaderMap) -> String {
         let is_gated = header_text(headers, "x-error-code") == Some("GatedRepo");
         match (&self.token, is_gated) {
             (None, true) => {
@@ -80,11 +81,11 @@ impl HubToken {
     }
 }
 
-/// The Hub's answer about a file.
-pub struct Description {
-    /// Where the answer came from, after renames. Not redacted.
+/// The Hub's response to a `HEAD` request for a file.
+pub struct HubFileInfo {
+    /// The final URL, after redirects. Not redacted.
     pub address: String,
-    /// With commit, digest and size.
+    /// These contain the commit, digest and size.
     pub headers: HeaderMap,
 }
 
@@ -100,7 +101,7 @@ impl HubClient {
         Self { environment }
     }
 
-    /// The folder of Hugging Face's tools.
+    /// The Hugging Face home folder (`HF_HOME`).
     #[must_use]
     pub fn home(environment: &Environment) -> PathBuf {
         environment.path("HF_HOME").unwrap_or_else(|| {
@@ -110,35 +111,35 @@ impl HubClient {
         })
     }
 
-    /// The address of the Hub, without a slash at its end.
+    /// The Hub's URL, without a trailing slash.
     #[must_use]
     pub fn endpoint(&self) -> &str {
         let endpoint = self.environment.get("HF_ENDPOINT");
         endpoint.unwrap_or(HUB).trim_end_matches('/')
     }
 
-    /// The headers with which the Hub describes a file. Redirects of renamed repositories and of
-    /// mirrors are followed, but not the last one to where the bytes are: that host knows neither
-    /// commit nor digest. A caller that `has_fallback` gets the first failure within seconds.
+    /// Fetches a file's metadata headers. Follows redirects for renamed repositories and mirrors,
+    /// but not the final one to the storage host, which knows neither the commit nor the digest.
+    /// With `has_fallback`, makes a single attempt with a short timeout.
     ///
     /// # Errors
     /// If the Hub can't be reached, does not have the file, or denies it.
-    pub fn describe(&self, address: &str, has_fallback: bool) -> Result<Description, StoreError> {
+    pub fn describe(&self, address: &str, has_fallback: bool) -> Result<HubFileInfo, StoreError> {
         let Location::Web(url) = Location::parse(address)? else {
             let reason = "HF_ENDPOINT must begin with https:// or http://".to_owned();
-            return Err(Failure::Settings(reason).at(address, 0));
+            return Err(AttemptError::Settings(reason).into_error(address, 0));
         };
-        let mut browser =
-            Browser::new(&self.environment).map_err(|failure| failure.at(address, 0))?;
-        browser.client.request_timeout = has_fallback.then_some(FALLBACK_TIMEOUT);
-        let is_description = |response: &Response<Body>| {
+        let mut web_client = WebClient::new(&self.environment)
+            .map_err(|attempt_error| attempt_error.into_error(address, 0))?;
+        web_client.client.request_timeout = has_fallback.then_some(FALLBACK_TIMEOUT);
+        let has_metadata = |response: &Response<Body>| {
             let text = |name| header_text(response.headers(), name);
             text("x-repo-commit").is_some() && !text("location").is_some_and(is_on_same_host)
         };
-        let attempts = Attempts::new(address, if has_fallback { 1 } else { MAX_ATTEMPTS });
+        let retrier = Retrier::new(address, if has_fallback { 1 } else { MAX_ATTEMPTS });
         let (url, response) =
-            attempts.run(|| browser.follow(&Method::HEAD, &url, Range::ALL, is_description))?;
-        Ok(Description {
+            retrier.run(|| web_client.follow(&Method::HEAD, &url, Range::ALL, has_metadata))?;
+        Ok(HubFileInfo {
             address: url.into(),
             headers: response.into_parts().0.headers,
         })

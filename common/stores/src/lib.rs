@@ -1,6 +1,6 @@
 //! Blocking access to files in buckets (`s3://`, `gs://`) and on web servers.
 //!
-//! Credentials are found where the tools of AWS, Google and Hugging Face find them.
+//! Credentials are read from the same sources as in the AWS, Google and Hugging Face tools.
 //!
 //! **Invariant:** a read delivers the bytes of one version of a file, each once, or fails.
 //!
@@ -20,11 +20,11 @@ mod tests;
 mod transfer;
 mod web;
 
-/// The parsers of what servers send, for the fuzzer.
+/// Response parsers, exported for fuzzing.
 pub mod parsers {
     pub use crate::bucket::listing::{ErrorBody, Page};
     pub use crate::retry::requested_wait;
-    pub use crate::transfer::Head;
+    pub use crate::transfer::ResponseHead;
 }
 
 pub use address::{file_name, relative_name};
@@ -32,6 +32,6 @@ pub use client::crypto_provider;
 pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;
-pub use hub::{Description, HubClient};
+pub use hub::{HubClient, HubFileInfo};
 pub use remote::{Remote, RemoteFile};
 pub use retry::activity;

@@ -1,7 +1,9 @@
-//! The proxy variables, with the meaning that they have for curl.
+//! Interprets the proxy environment variables (`http_proxy`, `no_proxy` and so on) the way curl
+//! does.
 //!
-//! ureq has one proxy for both schemes, and matches neither subdomains nor ranges. hyper-util's
-//! matcher lacks the wildcards that ureq accepts, and its `*` does not cover IP addresses.
+//! Existing libraries fall short. ureq has one proxy for both schemes and matches neither
+//! subdomains nor IP ranges. hyper-util lacks the wildcards that ureq accepts, and its `*` does not
+//! match IP addresses.
 
 use std::net::IpAddr;
 
@@ -19,9 +21,9 @@ pub(crate) struct Proxies {
 
 impl Proxies {
     pub(crate) fn new(environment: &Environment) -> Self {
-        let get = |name: &str| environment.first(&[name, &name.to_uppercase()]);
+        let get = |name: &str| environment.first_set(&[name, &name.to_uppercase()]);
         let proxy = |name| {
-            // Unlike curl: set-ups with only `http_proxy` rely on it for https too.
+            // Unlike curl, fall back to `http_proxy` for https, because some setups rely on that.
             let address = get(name).or(get("all_proxy")).or(get("http_proxy"))?;
             let proxy = Proxy::new(address.trim()).ok()?;
             // ureq is built without SOCKS, and would panic.
@@ -38,11 +40,11 @@ impl Proxies {
     pub(crate) fn bypasses(&self, host: &str) -> bool {
         let host = host.trim_matches(['[', ']', '.']).to_lowercase();
         let mut entries = self.no_proxy.split(',').flat_map(str::split_whitespace);
-        is_local(&host) || entries.any(|entry| covers(entry, &host))
+        is_local(&host) || entries.any(|entry| entry_matches(entry, &host))
     }
 }
 
-fn covers(entry: &str, host: &str) -> bool {
+fn entry_matches(entry: &str, host: &str) -> bool {
     let name = entry.trim_matches(['[', ']', '.']);
     let is_listed = match (host.parse::<IpAddr>(), name.parse::<IpNet>()) {
         (Ok(address), Ok(range)) => range.contains(&address),
@@ -54,7 +56,7 @@ fn covers(entry: &str, host: &str) -> bool {
         || (entry.ends_with(['*', '.']) && host.starts_with(entry.trim_end_matches('*')))
 }
 
-/// Whether a proxy would reach another machine under this name than we do.
+/// Whether `host` is loopback or link-local, so that a proxy would reach the wrong machine.
 fn is_local(host: &str) -> bool {
     match host.parse() {
         Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_link_local(),

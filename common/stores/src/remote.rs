@@ -1,4 +1,5 @@
-//! A folder in a bucket or on a web server.
+//! The crate's entry point: lists, stats and reads the files of a folder in a bucket or on a web
+//! server.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -10,23 +11,23 @@ use ureq::http::Response;
 
 use crate::address::{Location, relative_name, split_last};
 use crate::bucket::Bucket;
-use crate::error::Failure;
+use crate::error::AttemptError;
 use crate::transfer::{self, Range};
 use crate::web::WebFolder;
 use crate::{Environment, StoreError, redacted};
 
-/// Requests at a time, where each of many files needs one.
+/// The parallelism of `stat_all`.
 const CONCURRENT_REQUESTS: usize = 8;
-/// A page of a listing describes 1,000 files. Where fewer than this many of them are wanted, the
-/// folder is mostly about something else.
+/// A listing page has 1,000 files. If fewer than this many per page are wanted, the folder mostly
+/// holds other files and is not worth listing further.
 const MIN_WANTED_PER_PAGE: usize = 100;
-/// Pages that are worth listing for any number of files.
+/// This many pages are listed however few files are wanted.
 const MIN_PAGES: usize = 10;
 
-/// A folder in a bucket or on a web server. Threads may share it, and then share its connections
-/// and credentials. Every request blocks, and is repeated while its failure may pass.
+/// A folder in a bucket or on a web server. It can be shared between threads, along with its
+/// connections and credentials. Requests block, and transient failures are retried.
 pub struct Remote {
-    /// Redacted, without a slash at its end.
+    /// Redacted, without a trailing slash.
     address: String,
     folder: Folder,
 }
@@ -39,7 +40,8 @@ enum Folder {
 /// A file of a [`Remote`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteFile {
-    /// Decoded and relative to the folder, with `/` between its parts. No part is empty, `.` or `..`.
+    /// Decoded and relative to the folder, with `/` between its parts. No part is empty, `.` or
+    /// `..`.
     pub name: String,
     /// Its size, if it is known.
     pub bytes: Option<u64>,
@@ -48,8 +50,9 @@ pub struct RemoteFile {
 }
 
 impl Remote {
-    /// The folder at `address`. No request is sent yet. A web address with a query, as a presigned
-    /// one, names a file unless its path ends with a slash, and is opened as by [`Self::open_parent`].
+    /// Opens the folder at `address` without sending a request. A URL with a query, such as a
+    /// presigned one, is treated as a file (see [`Self::open_parent`]) unless its path ends with a
+    /// slash.
     ///
     /// # Errors
     /// If the address can't be parsed, or the settings of this machine are wrong.
@@ -57,7 +60,7 @@ impl Remote {
         Self::open_with(address, &Environment::from_process())
     }
 
-    /// [`Self::open`] with other variables than those of this process.
+    /// Like [`Self::open`], with an explicit environment.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -66,8 +69,9 @@ impl Remote {
         Self::new(address, is_file, environment)
     }
 
-    /// The folder that holds the file at `address`, whose name is [`file_name`](crate::file_name).
-    /// A signature for that file is sent for it alone; any other query is sent for all files.
+    /// Opens the folder containing the file at `address`, whose name is
+    /// [`file_name`](crate::file_name). A query that signs this file is sent only for this file;
+    /// any other query is sent for all files.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -75,7 +79,7 @@ impl Remote {
         Self::new(address, true, &Environment::from_process())
     }
 
-    /// [`Self::open_parent`] with other variables than those of this process.
+    /// Like [`Self::open_parent`], with an explicit environment.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -88,15 +92,15 @@ impl Remote {
         is_file: bool,
         environment: &Environment,
     ) -> Result<Self, StoreError> {
-        let failed = |failure: Failure| failure.at(address, 0);
+        let to_error = |attempt_error: AttemptError| attempt_error.into_error(address, 0);
         let (address, folder) = match Location::parse(address)? {
             Location::Bucket { cloud, bucket, key } => {
                 let key = if is_file { split_last(&key).0 } else { &key };
-                let bucket = Bucket::new(cloud, &bucket, key, environment).map_err(failed)?;
+                let bucket = Bucket::new(cloud, &bucket, key, environment).map_err(to_error)?;
                 (bucket.address(), Folder::Bucket(Box::new(bucket)))
             }
             Location::Web(url) => {
-                let web = WebFolder::new(url, is_file, environment).map_err(failed)?;
+                let web = WebFolder::new(url, is_file, environment).map_err(to_error)?;
                 (redacted(web.address()), Folder::Web(Box::new(web)))
             }
         };
@@ -118,14 +122,14 @@ impl Remote {
         self.list_starting_with("")
     }
 
-    /// Those of [`Self::list`] whose names begin with `prefix`.
+    /// Like [`Self::list`], limited to names that start with `prefix`.
     ///
     /// # Errors
     /// As [`Self::list`].
     pub fn list_starting_with(&self, prefix: &str) -> Result<Vec<RemoteFile>, StoreError> {
         match &self.folder {
             Folder::Bucket(bucket) => bucket.list(prefix, None),
-            Folder::Web(_) => Err(StoreError::Unlisted {
+            Folder::Web(_) => Err(StoreError::NotListable {
                 address: self.address.clone(),
             }),
         }
@@ -134,7 +138,7 @@ impl Remote {
     /// Size and version of a file.
     ///
     /// # Errors
-    /// If the name leads out of the folder, or the file is missing or can't be read.
+    /// If the name escapes the folder, or the file is missing or can't be read.
     pub fn stat(&self, name: &str) -> Result<RemoteFile, StoreError> {
         let name = relative_name(name)?;
         transfer::stat(&self.file_address(&name), name.clone(), &|range| {
@@ -142,10 +146,10 @@ impl Remote {
         })
     }
 
-    /// [`Self::stat`] of each name, several at a time, in the order of the names.
+    /// Runs [`Self::stat`] for all names concurrently and returns the results in order.
     ///
     /// # Errors
-    /// That of the first name that fails.
+    /// The error of the first name that fails.
     pub fn stat_all(&self, names: &[String]) -> Result<Vec<RemoteFile>, StoreError> {
         let next = AtomicUsize::new(0);
         let work = || {
@@ -174,48 +178,48 @@ impl Remote {
         results.into_values().collect()
     }
 
-    /// The files of these names, sorted and each once, without a request for each: sizes and
-    /// versions are known only as far as a short listing has them, and a file may be missing.
+    /// A cheaper [`Self::stat_all`] that uses one bounded listing and returns the files sorted and
+    /// deduplicated. Files not in that listing have no size or version, and may not exist.
     ///
     /// # Errors
-    /// If a name leads out of the folder, or the bucket can't be reached.
+    /// If a name escapes the folder, or the bucket can't be reached.
     pub fn describe(&self, names: &[String]) -> Result<Vec<RemoteFile>, StoreError> {
         let mut files = BTreeMap::new();
         for name in names {
             let name = relative_name(name)?;
-            let unknown = RemoteFile {
+            let placeholder = RemoteFile {
                 name: name.clone(),
                 bytes: None,
                 version: None,
             };
-            files.insert(name, unknown);
+            files.insert(name, placeholder);
         }
         if let (Folder::Bucket(bucket), Some(first), Some(last)) =
             (&self.folder, files.keys().next(), files.keys().next_back())
         {
-            let shared = first.chars().zip(last.chars()).take_while(|(a, b)| a == b);
-            let prefix: String = shared.map(|(symbol, _)| symbol).collect();
+            let common = first.chars().zip(last.chars()).take_while(|(a, b)| a == b);
+            let prefix: String = common.map(|(character, _)| character).collect();
             let pages = MIN_PAGES + files.len() / MIN_WANTED_PER_PAGE;
             let listed = match bucket.list(&prefix, Some(pages)) {
                 Err(StoreError::Forbidden { .. }) => Vec::new(),
                 listed => listed?,
             };
             for file in listed {
-                if let Some(wanted) = files.get_mut(&file.name) {
-                    *wanted = file;
+                if let Some(entry) = files.get_mut(&file.name) {
+                    *entry = file;
                 }
             }
         }
         Ok(files.into_values().collect())
     }
 
-    /// Writes the file from `offset` to its end to `sink`, and continues by itself after a break.
-    /// An error of the sink ends it, which is how a caller cancels. Of a file without a version,
-    /// nothing shows whether the bytes before `offset` have changed.
+    /// Streams the file from `offset` into `sink`, resuming after broken connections. To cancel,
+    /// return an error from the sink. If the file has no version, changes before `offset` can't be
+    /// detected.
     ///
     /// # Errors
-    /// [`StoreError::Changed`] if size or version are no longer those of `file`,
-    /// [`StoreError::Sink`] with the error of the sink, or why the file can't be read.
+    /// [`StoreError::Changed`] if the size or version no longer matches `file`,
+    /// [`StoreError::Sink`] if the sink fails, or any download error.
     pub fn read(
         &self,
         file: &RemoteFile,
@@ -224,8 +228,9 @@ impl Remote {
     ) -> Result<(), StoreError> {
         let name = relative_name(&file.name)?;
         let get = |range| match (self.get(&name, range), &self.folder) {
-            // Only a listed file has a size, and another process may have listed it.
-            (Err(Failure::Missing), Folder::Bucket(bucket))
+            // A known size means that the file was listed, perhaps by another process, so its real
+            // key may differ from the normalized name.
+            (Err(AttemptError::Missing), Folder::Bucket(bucket))
                 if file.bytes.is_some() && bucket.find_irregular_key(&name) =>
             {
                 bucket.get(&name, range)
@@ -235,7 +240,7 @@ impl Remote {
         transfer::read(&self.file_address(&name), file, offset, &get, sink)
     }
 
-    fn get(&self, name: &str, range: Range) -> Result<Response<Body>, Failure> {
+    fn get(&self, name: &str, range: Range) -> Result<Response<Body>, AttemptError> {
         match &self.folder {
             Folder::Bucket(bucket) => bucket.get(name, range),
             Folder::Web(web) => web.get(name, range),

@@ -1,4 +1,4 @@
-//! When a failed request is sent again.
+//! Retries failed HTTP requests with exponential backoff, honoring waits that the server requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -7,56 +7,56 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use ureq::http::{HeaderMap, StatusCode};
 
 use crate::client::header_text;
-use crate::error::Failure;
+use crate::error::AttemptError;
 use crate::{StoreError, redacted};
 
-/// Attempts in a row that bring nothing. With the delays below they last 25 to 50 seconds.
+/// Consecutive attempts without progress. With the delays below they take 25 to 50 seconds.
 pub(crate) const MAX_ATTEMPTS: usize = 9;
-/// The same while no server has answered: 1.5 to 3 seconds.
-const MAX_FIRST_ATTEMPTS: usize = 5;
-/// It doubles with each attempt, and up to as much again is added at random, so that the nodes of
-/// a cluster do not return together.
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-/// From here on somebody wonders why nothing happens.
-const NOTICEABLE_DELAY: Duration = Duration::from_secs(2);
+/// The limit until a server has responded for the first time: 1.5 to 3 seconds.
+const MAX_INITIAL_ATTEMPTS: usize = 5;
+/// Doubles with each attempt. Up to 100 % jitter is added, so that a cluster's nodes don't retry
+/// together.
+const INITIAL_DELAY: Duration = Duration::from_millis(100);
+/// Delays of this length or more are logged as warnings.
+const WARN_DELAY: Duration = Duration::from_secs(2);
 /// The longest wait that a server can ask for. The Hub counts requests in windows of 5 minutes.
 const MAX_REQUESTED_WAIT: Duration = Duration::from_secs(310);
 
 static ACTIVITY: AtomicU64 = AtomicU64::new(0);
 
-/// Grows with every request of this process that is answered, and during pauses that a server asks
-/// for: a long listing and a rate limit can be told from a stall.
+/// A process-wide counter that grows with successful requests and during server-requested waits. It
+/// distinguishes a long listing or a rate limit from a stall.
 #[must_use]
 pub fn activity() -> u64 {
     ACTIVITY.load(Ordering::Relaxed)
 }
 
-/// The attempts of one operation.
-pub(crate) struct Attempts<'a> {
+/// The retry state of one operation.
+pub(crate) struct Retrier<'a> {
     address: &'a str,
-    max: usize,
-    failed: usize,
+    max_attempts: usize,
+    failures: usize,
     delays: ExponentialBackoff,
 }
 
-impl<'a> Attempts<'a> {
-    pub(crate) fn new(address: &'a str, max: usize) -> Self {
+impl<'a> Retrier<'a> {
+    pub(crate) fn new(address: &'a str, max_attempts: usize) -> Self {
         let delays = ExponentialBuilder::new()
-            .with_min_delay(FIRST_DELAY)
-            .with_max_times(max)
+            .with_min_delay(INITIAL_DELAY)
+            .with_max_times(max_attempts)
             .with_jitter();
         Self {
             address,
-            max,
-            failed: 0,
+            max_attempts,
+            failures: 0,
             delays: delays.build(),
         }
     }
 
-    /// Calls `attempt` until it succeeds, fails for good, or has failed too often.
+    /// Calls `attempt` until it succeeds, fails permanently, or runs out of attempts.
     pub(crate) fn run<T>(
         mut self,
-        mut attempt: impl FnMut() -> Result<T, Failure>,
+        mut attempt: impl FnMut() -> Result<T, AttemptError>,
     ) -> Result<T, StoreError> {
         loop {
             match attempt() {
@@ -64,30 +64,32 @@ impl<'a> Attempts<'a> {
                     ACTIVITY.fetch_add(1, Ordering::Relaxed);
                     return Ok(value);
                 }
-                Err(failure) => self.wait_after(failure)?,
+                Err(attempt_error) => self.back_off(attempt_error)?,
             }
         }
     }
 
-    /// Returns when the next attempt is due, or with the error if there is none.
-    pub(crate) fn wait_after(&mut self, failure: Failure) -> Result<(), StoreError> {
-        self.failed += 1;
-        let (reason, wait, max) = match &failure {
-            Failure::Transient { reason, wait } => (&**reason, *wait, self.max),
-            Failure::NoContact(reason) => (&**reason, None, self.max.min(MAX_FIRST_ATTEMPTS)),
-            Failure::Settings(_)
-            | Failure::Missing
-            | Failure::Forbidden(_)
-            | Failure::Refused(_)
-            | Failure::Changed(_)
-            | Failure::Sink(_) => ("", None, 0),
+    /// Sleeps until the next attempt, or returns the error if it must not be retried.
+    pub(crate) fn back_off(&mut self, attempt_error: AttemptError) -> Result<(), StoreError> {
+        self.failures += 1;
+        let (reason, wait, max_attempts) = match &attempt_error {
+            AttemptError::Transient { reason, wait } => (&**reason, *wait, self.max_attempts),
+            AttemptError::NeverConnected(reason) => {
+                (&**reason, None, self.max_attempts.min(MAX_INITIAL_ATTEMPTS))
+            }
+            AttemptError::Settings(_)
+            | AttemptError::Missing
+            | AttemptError::Forbidden(_)
+            | AttemptError::InvalidResponse(_)
+            | AttemptError::Changed(_)
+            | AttemptError::Sink(_) => ("", None, 0),
         };
-        if self.failed >= max {
-            return Err(failure.at(self.address, self.failed));
+        if self.failures >= max_attempts {
+            return Err(attempt_error.into_error(self.address, self.failures));
         }
-        let delay = self.delays.next().unwrap_or(FIRST_DELAY) + wait.unwrap_or_default();
+        let delay = self.delays.next().unwrap_or(INITIAL_DELAY) + wait.unwrap_or_default();
         let (address, delay_ms) = (redacted(self.address), delay.as_millis());
-        match delay >= NOTICEABLE_DELAY {
+        match delay >= WARN_DELAY {
             true => tracing::warn!(%address, reason, delay_ms, "a request will be sent again"),
             false => tracing::debug!(%address, reason, delay_ms, "a request will be sent again"),
         }
@@ -102,8 +104,8 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// How long the server wants to be left alone: by `Retry-After` (RFC 9110, 10.2.3), or by the `t`
-/// of `RateLimit`, with which the Hub says when its window ends.
+/// The wait that the server requests, from `Retry-After` (RFC 9110, 10.2.3) or from the `t`
+/// parameter of `RateLimit`, which is the time left in the Hugging Face Hub's window.
 #[must_use]
 pub fn requested_wait(
     status: StatusCode,
@@ -119,7 +121,7 @@ pub fn requested_wait(
                 .ok()
         })
     });
-    // The Hub sends this header with every answer, also when the limit is far.
+    // The Hub sends this header with every response, even far below the limit.
     let limit =
         header_text(headers, "ratelimit").filter(|_| status == StatusCode::TOO_MANY_REQUESTS);
     let window = limit.and_then(|text| {

@@ -1,4 +1,4 @@
-//! Against servers of our own on loopback. No test reads the environment of its process.
+//! Shared helpers for tests against local HTTP servers. No test reads the process environment.
 
 mod buckets;
 mod certificates;
@@ -16,22 +16,23 @@ thread_local! {
     pub(crate) static DELAYS: RefCell<Vec<Duration>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Only these variables, with metadata services switched off unless they say otherwise.
+/// An environment with only these variables. Metadata services are disabled unless overridden.
 fn environment(variables: &[(&str, &str)]) -> Environment {
-    let off = [
+    let metadata_disabled = [
         ("AWS_EC2_METADATA_DISABLED", "true"),
         ("NO_GCE_CHECK", "true"),
     ];
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    Environment::from_variables(off.iter().map(owned)).overridden_by(variables.iter().map(owned))
+    Environment::from_variables(metadata_disabled.iter().map(owned))
+        .overridden_by(variables.iter().map(owned))
 }
 
 fn open(address: &str, variables: &[(&str, &str)]) -> Remote {
     Remote::new(address, false, &environment(variables)).unwrap()
 }
 
-/// A file of which only the name is known, as a manifest lists it.
-fn named(name: &str) -> RemoteFile {
+/// A file with unknown size and version, as listed in a manifest.
+fn file_named(name: &str) -> RemoteFile {
     RemoteFile {
         name: name.to_owned(),
         bytes: None,
@@ -46,7 +47,7 @@ fn read(remote: &Remote, file: &RemoteFile, offset: u64) -> Result<String, Store
 }
 
 #[track_caller]
-fn assert_says(error: &impl ToString, expected: &str) {
+fn assert_contains(error: &impl ToString, expected: &str) {
     let message = error.to_string();
     assert!(message.contains(expected), "{message}");
 }

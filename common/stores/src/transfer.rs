@@ -1,8 +1,9 @@
-//! The bytes of one file, in one request as long as its connection lasts.
+//! Downloads one file over HTTP, resuming with range requests when the connection breaks and
+//! detecting if the file changes meanwhile.
 //!
-//! Only `GET` is used: a presigned address is valid for one method, and some servers know no other.
-//! Versions are compared here and not by `If-Match`, which no weak ETag satisfies and which simple
-//! servers ignore.
+//! Only `GET` is used, because a presigned URL is valid for one method and some servers support no
+//! other. Versions are compared locally, because `If-Match` never matches a weak ETag and simple
+//! servers ignore it.
 
 use std::io::{self, Read, Write};
 
@@ -11,13 +12,13 @@ use ureq::Body;
 use ureq::http::{HeaderMap, Response, StatusCode};
 
 use crate::client::header_text;
-use crate::error::{Failure, one_line};
-use crate::retry::{Attempts, MAX_ATTEMPTS};
+use crate::error::{AttemptError, one_line};
+use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::{RemoteFile, StoreError};
 
 const BUFFER_BYTES: usize = 128 << 10;
 
-/// The bytes that a request asks for. A server may send all instead.
+/// The requested byte range. A server may send the whole file instead.
 #[derive(Clone, Copy)]
 pub(crate) enum Range {
     From(u64),
@@ -36,25 +37,25 @@ impl Range {
     }
 }
 
-/// Sends one request for a file. Its answer is a success, or 416.
-pub(crate) type Get<'a> = &'a dyn Fn(Range) -> Result<Response<Body>, Failure>;
+/// Sends one request for a file. An `Ok` response has a success status or 416.
+pub(crate) type GetFn<'a> = &'a dyn Fn(Range) -> Result<Response<Body>, AttemptError>;
 
-/// What the head of an answer says about its file.
-pub struct Head {
-    /// The offset of the body in the file; none if the range begins behind the file's end.
+/// File metadata parsed from a response's status and headers.
+pub struct ResponseHead {
+    /// The body's offset in the file; `None` if the range starts past the end.
     start: Option<u64>,
-    /// Of the whole file.
+    /// The size of the whole file.
     bytes: Option<u64>,
-    /// The ETag, then the modification time, as far as there are any.
+    /// The ETag, then the modification time, if present.
     versions: Vec<String>,
     /// Google decompresses an object that is stored with `Content-Encoding: gzip`. Its listed size
     /// is the compressed one.
     is_transcoded: bool,
 }
 
-impl Head {
+impl ResponseHead {
     /// # Errors
-    /// If the answer does not say which bytes of the file it has.
+    /// If the response does not identify which bytes it contains.
     pub fn parse(status: StatusCode, headers: &HeaderMap) -> Result<Self, String> {
         let text = |name| header_text(headers, name);
         let number = |text: &str| text.trim().parse::<u64>().ok();
@@ -67,16 +68,23 @@ impl Head {
             StatusCode::RANGE_NOT_SATISFIABLE => (None, total.and_then(number)),
             StatusCode::PARTIAL_CONTENT => {
                 let start = span.and_then(|span| number(span.split_once('-')?.0));
-                let unplaced = || "a part came without its offset".to_owned();
-                (Some(start.ok_or_else(unplaced)?), total.and_then(number))
+                let missing_offset = || "a part came without its offset".to_owned();
+                (
+                    Some(start.ok_or_else(missing_offset)?),
+                    total.and_then(number),
+                )
             }
             _ => return Err(format!("the answer is {status}")),
         };
-        let versions = [text("etag").map(etag), text("last-modified").map(one_line)];
+        let versions = [
+            text("etag").map(normalize_etag),
+            text("last-modified").map(one_line),
+        ];
         let versions = versions.into_iter().flatten();
         let is_transcoded = text("x-goog-stored-content-encoding") == Some("gzip")
             && text("content-encoding") != Some("gzip");
-        // Those of a 416 may belong to its error page. A transcoded answer may lack the listed ETag.
+        // The headers of a 416 may describe its error page. A transcoded response may lack the
+        // listed ETag.
         let has_versions = start.is_some() && (!is_transcoded || text("etag").is_some());
         Ok(Self {
             start,
@@ -89,27 +97,28 @@ impl Head {
     }
 }
 
-/// An ETag as a version. Servers mark it as weak in some answers only, and listings may lack its
-/// quotes.
-pub(crate) fn etag(text: &str) -> String {
+/// Strips `W/` and quotes, because servers mark an ETag as weak only in some responses, and
+/// listings may omit the quotes.
+pub(crate) fn normalize_etag(text: &str) -> String {
     one_line(text.trim().trim_start_matches("W/").trim_matches('"'))
 }
 
-/// Size and version of a file, from the answer to a request for its first byte.
-pub(crate) fn stat(address: &str, name: String, get: Get<'_>) -> Result<RemoteFile, StoreError> {
-    let head = Attempts::new(address, MAX_ATTEMPTS).run(|| {
+/// Gets a file's size and version by requesting its first byte.
+pub(crate) fn stat(address: &str, name: String, get: GetFn<'_>) -> Result<RemoteFile, StoreError> {
+    let head = Retrier::new(address, MAX_ATTEMPTS).run(|| {
         let mut response = get(Range::FirstByte)?;
         if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
             response = get(Range::ALL)?;
         }
-        // A connection is used again only if its answer was read to the end.
+        // Drain the body, so that the connection can be reused.
         if response.status() == StatusCode::PARTIAL_CONTENT {
             let _ = io::copy(
                 &mut response.body_mut().as_reader().take(2),
                 &mut io::sink(),
             );
         }
-        Head::parse(response.status(), response.headers()).map_err(Failure::Refused)
+        ResponseHead::parse(response.status(), response.headers())
+            .map_err(AttemptError::InvalidResponse)
     })?;
     Ok(RemoteFile {
         name,
@@ -118,12 +127,12 @@ pub(crate) fn stat(address: &str, name: String, get: Get<'_>) -> Result<RemoteFi
     })
 }
 
-/// Writes the file from `offset` on to `sink`. Attempts count only while they bring nothing.
+/// Streams the file from `offset` into `sink`. Any progress resets the retry limit.
 pub(crate) fn read(
     address: &str,
     file: &RemoteFile,
     offset: u64,
-    get: Get<'_>,
+    get: GetFn<'_>,
     sink: &mut dyn Write,
 ) -> Result<(), StoreError> {
     if file.bytes == Some(offset) {
@@ -132,122 +141,131 @@ pub(crate) fn read(
     let mut transfer = Transfer {
         bytes: file.bytes,
         version: file.version.clone(),
-        first: offset,
-        next: offset,
-        unversioned: None,
+        start_offset: offset,
+        next_offset: offset,
+        delivered_hash: None,
     };
-    let mut attempts = Attempts::new(address, MAX_ATTEMPTS);
+    let mut retrier = Retrier::new(address, MAX_ATTEMPTS);
     loop {
-        let before = transfer.next;
+        let before = transfer.next_offset;
         match transfer.attempt(get, sink) {
             Ok(()) => return Ok(()),
-            Err(Failure::Transient { .. }) if transfer.next > before => {
-                attempts = Attempts::new(address, MAX_ATTEMPTS);
+            Err(AttemptError::Transient { .. }) if transfer.next_offset > before => {
+                retrier = Retrier::new(address, MAX_ATTEMPTS);
             }
-            Err(failure) => attempts.wait_after(failure)?,
+            Err(attempt_error) => retrier.back_off(attempt_error)?,
         }
     }
 }
 
-/// How far a read is, and what it knows of its file.
+/// The state of a download across attempts.
 struct Transfer {
     bytes: Option<u64>,
     version: Option<String>,
-    /// The offsets of the first byte that the sink got, and of the next that it gets.
-    first: u64,
-    next: u64,
-    /// Of what the sink got, if the server names no version. After a break those bytes are
-    /// requested again and compared, since nothing else shows that the file is still the same.
-    unversioned: Option<Digest>,
+    /// The sink has received the bytes `start_offset..next_offset`.
+    start_offset: u64,
+    next_offset: u64,
+    /// A hash of the delivered bytes, kept only if the server reports no version. On resume these
+    /// bytes are downloaded again and compared, as the only way to detect a change.
+    delivered_hash: Option<Digest>,
 }
 
 impl Transfer {
-    fn attempt(&mut self, get: Get<'_>, sink: &mut dyn Write) -> Result<(), Failure> {
-        let from = match self.unversioned {
-            Some(_) => self.first,
-            None => self.next,
+    fn attempt(&mut self, get: GetFn<'_>, sink: &mut dyn Write) -> Result<(), AttemptError> {
+        let from = match self.delivered_hash {
+            Some(_) => self.start_offset,
+            None => self.next_offset,
         };
         let mut response = get(Range::From(from))?;
-        let head = Head::parse(response.status(), response.headers()).map_err(Failure::Refused)?;
+        let head = ResponseHead::parse(response.status(), response.headers())
+            .map_err(AttemptError::InvalidResponse)?;
         self.check(&head)?;
         let Some(start) = head.start else {
-            return match self.bytes == Some(self.next) {
+            return match self.bytes == Some(self.next_offset) {
                 true => Ok(()),
-                false => Err(Failure::Changed(format!("it ends before byte {from}"))),
+                false => Err(AttemptError::Changed(format!("it ends before byte {from}"))),
             };
         };
-        let Some(unwanted) = from.checked_sub(start) else {
+        let Some(skip_bytes) = from.checked_sub(start) else {
             let reason = format!("bytes from {start} on came instead of those from {from} on");
-            return Err(Failure::Refused(reason));
+            return Err(AttemptError::InvalidResponse(reason));
         };
         let mut body = response.body_mut().as_reader();
-        skip(&mut body, unwanted, |_| {})?;
-        if let Some(delivered) = &self.unversioned {
-            let mut again = Digest::new(&SHA256);
-            skip(&mut body, self.next - from, |bytes| again.update(bytes))?;
-            if again.finish().as_ref() != delivered.clone().finish().as_ref() {
-                return Err(Failure::Changed("its first bytes differ now".to_owned()));
+        skip(&mut body, skip_bytes, |_| {})?;
+        if let Some(delivered) = &self.delivered_hash {
+            let mut rehash = Digest::new(&SHA256);
+            skip(&mut body, self.next_offset - from, |bytes| {
+                rehash.update(bytes)
+            })?;
+            if rehash.finish().as_ref() != delivered.clone().finish().as_ref() {
+                return Err(AttemptError::Changed(
+                    "its first bytes differ now".to_owned(),
+                ));
             }
         }
         self.deliver(&mut body, sink)
     }
 
-    /// Compares an answer with what is known of the file, and learns the rest from it.
-    fn check(&mut self, head: &Head) -> Result<(), Failure> {
+    /// Checks a response against the known size and version, and records them if they were unknown.
+    fn check(&mut self, head: &ResponseHead) -> Result<(), AttemptError> {
         if head.is_transcoded {
             self.bytes = None;
         }
-        if let (Some(expected), Some(found)) = (self.bytes, head.bytes)
-            && expected != found
+        if let (Some(expected), Some(actual)) = (self.bytes, head.bytes)
+            && expected != actual
         {
-            let difference = format!("it had {expected} bytes and has {found}");
-            return Err(Failure::Changed(difference));
+            let difference = format!("it had {expected} bytes and has {actual}");
+            return Err(AttemptError::Changed(difference));
         }
-        if let (Some(expected), Some(found)) = (&self.version, head.versions.first())
+        if let (Some(expected), Some(actual)) = (&self.version, head.versions.first())
             && !head.versions.contains(expected)
         {
-            let difference = format!("its version was {expected:?} and is {found:?}");
-            return Err(Failure::Changed(difference));
+            let difference = format!("its version was {expected:?} and is {actual:?}");
+            return Err(AttemptError::Changed(difference));
         }
         self.bytes = self.bytes.or(head.bytes);
-        if let Some(bytes) = self.bytes.filter(|bytes| *bytes < self.next) {
-            let difference = format!("it has {bytes} bytes, and {} were read", self.next);
-            return Err(Failure::Changed(difference));
+        if let Some(bytes) = self.bytes.filter(|bytes| *bytes < self.next_offset) {
+            let difference = format!("it has {bytes} bytes, and {} were read", self.next_offset);
+            return Err(AttemptError::Changed(difference));
         }
         self.version = self.version.take().or(head.versions.first().cloned());
-        if head.versions.is_empty() && self.next == self.first {
-            self.unversioned = Some(Digest::new(&SHA256));
+        if head.versions.is_empty() && self.next_offset == self.start_offset {
+            self.delivered_hash = Some(Digest::new(&SHA256));
         }
         Ok(())
     }
 
-    fn deliver(&mut self, body: &mut dyn Read, sink: &mut dyn Write) -> Result<(), Failure> {
+    fn deliver(&mut self, body: &mut dyn Read, sink: &mut dyn Write) -> Result<(), AttemptError> {
         drain(body, |chunk| {
-            let end = self.next.saturating_add(chunk.len() as u64);
+            let end = self.next_offset.saturating_add(chunk.len() as u64);
             if let Some(bytes) = self.bytes.filter(|bytes| end > *bytes) {
-                return Err(Failure::Changed(format!(
+                return Err(AttemptError::Changed(format!(
                     "it had {bytes} bytes and has more"
                 )));
             }
-            sink.write_all(chunk).map_err(Failure::Sink)?;
-            if let Some(delivered) = &mut self.unversioned {
+            sink.write_all(chunk).map_err(AttemptError::Sink)?;
+            if let Some(delivered) = &mut self.delivered_hash {
                 delivered.update(chunk);
             }
-            self.next = end;
+            self.next_offset = end;
             Ok(())
         })?;
         match self.bytes {
-            Some(bytes) if self.next < bytes => Err(Failure::transient(format!(
+            Some(bytes) if self.next_offset < bytes => Err(AttemptError::transient(format!(
                 "the answer ended after {} of {bytes} bytes",
-                self.next
+                self.next_offset
             ))),
             Some(_) | None => Ok(()),
         }
     }
 }
 
-/// Reads exactly `count` bytes that the sink does not get.
-fn skip(body: &mut dyn Read, count: u64, mut inspect: impl FnMut(&[u8])) -> Result<(), Failure> {
+/// Reads exactly `count` bytes, passing them to `inspect` instead of the sink.
+fn skip(
+    body: &mut dyn Read,
+    count: u64,
+    mut inspect: impl FnMut(&[u8]),
+) -> Result<(), AttemptError> {
     if count == 0 {
         return Ok(());
     }
@@ -258,21 +276,21 @@ fn skip(body: &mut dyn Read, count: u64, mut inspect: impl FnMut(&[u8])) -> Resu
     })?;
     match part.limit() {
         0 => Ok(()),
-        _ => Err(Failure::transient("the answer ended early")),
+        _ => Err(AttemptError::transient("the answer ended early")),
     }
 }
 
 fn drain(
     body: &mut dyn Read,
-    mut take: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    mut on_chunk: impl FnMut(&[u8]) -> Result<(), AttemptError>,
+) -> Result<(), AttemptError> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         match body.read(&mut buffer) {
             Ok(0) => return Ok(()),
-            Ok(count) => take(&buffer[..count])?,
+            Ok(count) => on_chunk(&buffer[..count])?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Failure::transient(error.to_string())),
+            Err(error) => return Err(AttemptError::transient(error.to_string())),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Folders on web servers: redirects, presigned queries, and which host gets which credential.
+//! Reads the files of a folder on an HTTP(S) server. Handles redirects and presigned URLs, and
+//! decides which credential each host receives.
 
 use std::sync::OnceLock;
 
@@ -9,16 +10,18 @@ use ureq::http::{Method, Response};
 use url::{Position, Url};
 
 use crate::Environment;
-use crate::address::{decoded, encoded_path, relative_name, split_last};
+use crate::address::{relative_name, split_last, url_decode, url_encode_path};
 use crate::bucket::{Bucket, BucketUrl};
-use crate::client::{self, Client, header_text, is_answer, is_denial, status_failure};
-use crate::error::Failure;
+use crate::client::{
+    self, Client, header_text, is_access_denied, is_file_response, status_failure,
+};
+use crate::error::AttemptError;
 use crate::hub::HubToken;
 use crate::transfer::Range;
 
-/// A renamed repository on a mirror of the Hub takes three.
+/// A renamed repository on a Hugging Face Hub mirror needs three redirects.
 const MAX_REDIRECTS: usize = 10;
-/// Parameters of signatures that are valid for one file: S3's and Google's, new and old.
+/// Query parameters of signatures that cover a single file: S3's and Google's, new and old.
 const FILE_SIGNATURES: [&str; 4] = [
     "x-amz-signature",
     "awsaccesskeyid",
@@ -26,100 +29,107 @@ const FILE_SIGNATURES: [&str; 4] = [
     "googleaccessid",
 ];
 
-/// Follows redirects, and decides anew for each host what it may see.
-pub(crate) struct Browser {
+/// An HTTP client that follows redirects and chooses the credentials for each host separately.
+pub(crate) struct WebClient {
     pub(crate) client: Client,
     hub: HubToken,
 }
 
-impl Browser {
-    pub(crate) fn new(environment: &Environment) -> Result<Self, Failure> {
+impl WebClient {
+    pub(crate) fn new(environment: &Environment) -> Result<Self, AttemptError> {
         Ok(Self {
             client: Client::new(environment, None)?,
             hub: HubToken::new(environment),
         })
     }
 
-    /// The answer at the end of the redirects, or the first redirect that `is_final`, with the
-    /// address that gave it.
+    /// Follows redirects until there are no more or `is_final` accepts one. Returns the last URL
+    /// and its response.
     pub(crate) fn follow(
         &self,
         method: &Method,
-        first: &Url,
+        original_url: &Url,
         range: Range,
         is_final: impl Fn(&Response<Body>) -> bool,
-    ) -> Result<(Url, Response<Body>), Failure> {
-        let mut url = first.clone();
+    ) -> Result<(Url, Response<Body>), AttemptError> {
+        let mut url = original_url.clone();
         for _ in 0..=MAX_REDIRECTS {
-            let password = basic_authorization(first).filter(|_| url.origin() == first.origin());
-            let authorization = password.or_else(|| self.hub.authorization(&url));
+            let basic_auth =
+                basic_authorization(original_url).filter(|_| url.origin() == original_url.origin());
+            let authorization = basic_auth.or_else(|| self.hub.authorization(&url));
             let target = &url[Position::BeforeHost..Position::AfterQuery];
             let target = format!("{}://{target}", url.scheme());
             let request =
                 client::request(method.clone(), &target, range, authorization.as_deref())?;
             let response = self.client.send(request)?;
             let status = response.status();
-            if is_answer(status) || (status.is_redirection() && is_final(&response)) {
+            if is_file_response(status) || (status.is_redirection() && is_final(&response)) {
                 return Ok((url, response));
             }
-            if is_denial(status) {
-                let advice = self.advice(&url, first, &response);
-                return Err(Failure::Forbidden(format!(
-                    "the answer is {status}; {advice}"
+            if is_access_denied(status) {
+                let hint = self.denial_hint(&url, original_url, &response);
+                return Err(AttemptError::Forbidden(format!(
+                    "the answer is {status}; {hint}"
                 )));
             }
             match header_text(response.headers(), "location").filter(|_| status.is_redirection()) {
-                Some(location) => url = redirect(&url, location)?,
+                Some(location) => url = redirect_target(&url, location)?,
                 None => return Err(status_failure(&response, None)),
             }
         }
         let reason = format!("it is redirected more than {MAX_REDIRECTS} times");
-        Err(Failure::Refused(reason))
+        Err(AttemptError::InvalidResponse(reason))
     }
 
-    fn advice(&self, url: &Url, first: &Url, response: &Response<Body>) -> String {
+    fn denial_hint(&self, url: &Url, original_url: &Url, response: &Response<Body>) -> String {
         if self.hub.is_hub(url) {
-            return self.hub.advice(response.headers());
+            return self.hub.access_denied_hint(response.headers());
         }
-        let advice = match (first.query(), basic_authorization(first)) {
+        let hint = match (original_url.query(), basic_authorization(original_url)) {
             (Some(_), _) => "if the address is presigned, it may have expired: sign it again",
             (None, Some(_)) => "check the user and the password in the address",
             (None, None) => {
                 "check the address; a private file needs a presigned one, s3:// or gs://"
             }
         };
-        advice.to_owned()
+        hint.to_owned()
     }
 }
 
-fn redirect(from: &Url, location: &str) -> Result<Url, Failure> {
+fn redirect_target(from: &Url, location: &str) -> Result<Url, AttemptError> {
     let is_safe = |to: &Url| to.scheme() == "https" || to.scheme() == from.scheme();
     let to = from.join(location).ok().filter(is_safe);
-    to.ok_or_else(|| Failure::Refused("it is redirected to an address without https".to_owned()))
+    to.ok_or_else(|| {
+        AttemptError::InvalidResponse("it is redirected to an address without https".to_owned())
+    })
 }
 
 fn basic_authorization(url: &Url) -> Option<String> {
     let (user, password) = (url.username(), url.password().unwrap_or_default());
-    let pair = format!("{}:{}", decoded(user), decoded(password));
+    let pair = format!("{}:{}", url_decode(user), url_decode(password));
     (pair != ":").then(|| format!("Basic {}", BASE64_STANDARD.encode(pair)))
 }
 
 /// A folder on a web server.
 pub(crate) struct WebFolder {
-    browser: Browser,
-    /// With the query that is valid for all its files.
+    client: WebClient,
+    /// Includes the query string if that is valid for every file in the folder.
     folder: Url,
-    /// The file that the address named, and that address: a signature covers its exact spelling.
+    /// Name and original URL of the file, if the URL named one. A signature covers the exact URL.
     file: Option<(String, Url)>,
-    /// The same folder as a part of a bucket, which is tried with credentials after a denial.
-    in_bucket: Option<(BucketUrl, Environment)>,
-    /// Set once the bucket has answered.
+    /// The folder's bucket URL, tried with credentials if anonymous access is denied.
+    bucket_fallback: Option<(BucketUrl, Environment)>,
+    /// Set once a request through `bucket_fallback` has succeeded.
     bucket: OnceLock<Bucket>,
 }
 
 impl WebFolder {
-    /// The folder at `url`, or the one around it if it `is_file`.
-    pub(crate) fn new(url: Url, is_file: bool, environment: &Environment) -> Result<Self, Failure> {
+    /// The folder at `url`, or its parent folder if `is_file`.
+    pub(crate) fn new(
+        url: Url,
+        is_file: bool,
+        environment: &Environment,
+    ) -> Result<Self, AttemptError> {
         let mut folder = url.clone();
         let mut file = None;
         if is_file {
@@ -128,35 +138,36 @@ impl WebFolder {
             if has_file_signature(&url) {
                 folder.set_query(None);
             }
-            file = relative_name(&decoded(name))
+            file = relative_name(&url_decode(name))
                 .ok()
                 .map(|name| (name, url.clone()));
         }
-        let is_bare = url.query().is_none() && basic_authorization(&url).is_none();
-        let in_bucket = BucketUrl::parse(&folder, environment).filter(|_| is_bare);
+        let has_no_credentials = url.query().is_none() && basic_authorization(&url).is_none();
+        let bucket_fallback = BucketUrl::parse(&folder, environment).filter(|_| has_no_credentials);
         Ok(Self {
-            browser: Browser::new(environment)?,
-            in_bucket: in_bucket.map(|bucket| (bucket, environment.clone())),
+            client: WebClient::new(environment)?,
+            bucket_fallback: bucket_fallback.map(|bucket| (bucket, environment.clone())),
             bucket: OnceLock::new(),
             folder,
             file,
         })
     }
 
-    /// Not redacted.
+    /// The folder's URL. Credentials in it are not redacted.
     pub(crate) fn address(&self) -> &str {
         self.folder.as_str()
     }
 
-    pub(crate) fn get(&self, name: &str, range: Range) -> Result<Response<Body>, Failure> {
+    pub(crate) fn get(&self, name: &str, range: Range) -> Result<Response<Body>, AttemptError> {
         if let Some(bucket) = self.bucket.get() {
             return bucket.get(name, range);
         }
         let public = self
-            .browser
+            .client
             .follow(&Method::GET, &self.url(name), range, |_| false)
             .map(|(_, response)| response);
-        let (Err(Failure::Forbidden(_)), Some((url, environment))) = (&public, &self.in_bucket)
+        let (Err(AttemptError::Forbidden(_)), Some((url, environment))) =
+            (&public, &self.bucket_fallback)
         else {
             return public;
         };
@@ -168,9 +179,9 @@ impl WebFolder {
                 let _ = self.bucket.set(bucket);
                 Ok(response)
             }
-            // Credentials that nobody asked for must not turn a denial into another error.
-            Err(Failure::Settings(_) | Failure::Refused(_)) => public,
-            Err(failure) => Err(failure),
+            // The user did not ask for the fallback, so its errors must not hide the denial.
+            Err(AttemptError::Settings(_) | AttemptError::InvalidResponse(_)) => public,
+            Err(attempt_error) => Err(attempt_error),
         }
     }
 
@@ -180,15 +191,16 @@ impl WebFolder {
         }
         let mut url = self.folder.clone();
         let folder = self.folder.path().trim_end_matches('/');
-        url.set_path(&format!("{folder}/{}", encoded_path(name)));
+        url.set_path(&format!("{folder}/{}", url_encode_path(name)));
         url
     }
 }
 
-/// Other queries go with every file of the folder: `?download=true`, or the token of a container.
+/// Whether the query is valid for one file only. Other queries, such as `?download=true` or a
+/// container token, are sent for every file of the folder.
 fn has_file_signature(url: &Url) -> bool {
     url.query_pairs().any(|(name, value)| {
-        // Azure's signed resource is a blob.
+        // Azure: `sr=b` means that the signed resource is a single blob.
         FILE_SIGNATURES.contains(&&*name.to_lowercase()) || (name == "sr" && value.starts_with('b'))
     })
 }

@@ -3,7 +3,7 @@
 use std::path::{Component, Path};
 use std::time::{Duration, SystemTime};
 
-use convoy_stores::parsers::{ErrorBody, Head, Page, requested_wait};
+use convoy_stores::parsers::{ErrorBody, Page, ResponseHead, requested_wait};
 use convoy_stores::{file_name, redacted, relative_name};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
@@ -32,7 +32,7 @@ pub(crate) fn answer(bytes: &[u8]) {
         StatusCode::PARTIAL_CONTENT,
         StatusCode::RANGE_NOT_SATISFIABLE,
     ] {
-        let _ = Head::parse(status, &headers);
+        let _ = ResponseHead::parse(status, &headers);
     }
     let wait = requested_wait(
         StatusCode::TOO_MANY_REQUESTS,

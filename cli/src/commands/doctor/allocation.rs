@@ -61,7 +61,7 @@ pub(super) fn check(mut launch: Launch, work_dir: &Path) -> anyhow::Result<Optio
 
 fn hub() -> Finding {
     let environment = Environment::from_process();
-    if environment.is_on("HF_HUB_OFFLINE") {
+    if environment.is_enabled("HF_HUB_OFFLINE") {
         return Finding::new("Hub", "not used, as HF_HUB_OFFLINE is set");
     }
     let client = HubClient::new(environment);

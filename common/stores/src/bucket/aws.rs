@@ -1,4 +1,4 @@
-//! S3 and the stores that imitate it: endpoint, region and signature.
+//! Endpoint and region selection and request signing for S3 and compatible stores.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -7,16 +7,16 @@ use reqsign_core::Context;
 use ureq::http::{HeaderValue, Request};
 use url::Url;
 
-use super::aws_credentials::Search;
+use super::aws_credentials::CredentialChain;
 use super::aws_profiles::Profiles;
-use super::credentials::{self, Credentials};
+use super::credentials::{self, CredentialCache};
 use super::platform;
 use crate::Environment;
-use crate::address::{decoded, is_plain};
+use crate::address::{is_safe_name, url_decode};
 use crate::client::Client;
-use crate::error::Failure;
+use crate::error::AttemptError;
 
-/// Where the first request goes if no region is configured. Its answer names the right one.
+/// Used for the first request if no region is configured. The response names the correct region.
 const DEFAULT_REGION: &str = "us-east-1";
 const ENDPOINT_VARIABLES: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 const SKIP_SIGNATURE: &str = "AWS_SKIP_SIGNATURE";
@@ -27,29 +27,30 @@ pub(super) struct Aws {
     pub(super) client: Client,
     /// None for AWS itself.
     endpoint: Option<String>,
-    /// The bucket is a part of the host, not of the path. An endpoint includes it already.
+    /// The bucket is part of the host name rather than the path. A custom endpoint already includes
+    /// it.
     is_virtual_hosted: bool,
-    /// The profile asks for the bucket before the host of the endpoint.
+    /// The profile's `addressing_style` asks to prepend the bucket to the endpoint's host.
     prepends_bucket: bool,
-    /// Roles are assumed there, wherever the bucket is.
+    /// The region in which roles are assumed, regardless of the bucket's region.
     configured_region: String,
     bucket_region: Mutex<String>,
-    pub(super) credentials: Credentials<Credential>,
+    pub(super) credentials: CredentialCache<Credential>,
 }
 
 impl Aws {
-    pub(super) fn new(environment: &Environment) -> Result<Self, Failure> {
-        let profiles = Profiles::load(environment).map_err(Failure::Settings)?;
-        let region = environment.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
+    pub(super) fn new(environment: &Environment) -> Result<Self, AttemptError> {
+        let profiles = Profiles::load(environment).map_err(AttemptError::Settings)?;
+        let region = environment.first_set(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         let region = region
             .or(profiles.get(&profiles.selected, "region"))
             .unwrap_or(DEFAULT_REGION);
-        if !is_plain(region) {
+        if !is_safe_name(region) {
             let reason = format!("{region:?} is no region; write one as {DEFAULT_REGION}");
-            return Err(Failure::Settings(reason));
+            return Err(AttemptError::Settings(reason));
         }
         let endpoint = environment
-            .first(&ENDPOINT_VARIABLES)
+            .first_set(&ENDPOINT_VARIABLES)
             .or(profiles.s3_setting("endpoint_url"));
         let style = profiles.s3_setting("addressing_style").unwrap_or_default();
         let bundle = profiles.get(&profiles.selected, "ca_bundle");
@@ -60,19 +61,19 @@ impl Aws {
             environment: environment.clone(),
             context: platform::context(environment, &client),
             client,
-            endpoint: endpoint.map(checked_endpoint).transpose()?,
-            is_virtual_hosted: environment.is_on("AWS_VIRTUAL_HOSTED_STYLE_REQUEST"),
+            endpoint: endpoint.map(parse_endpoint).transpose()?,
+            is_virtual_hosted: environment.is_enabled("AWS_VIRTUAL_HOSTED_STYLE_REQUEST"),
             prepends_bucket: style.trim_matches(['"', '\'']).starts_with("virtual"),
             configured_region: region.to_owned(),
             bucket_region: Mutex::new(region.to_owned()),
-            credentials: Credentials::new(),
+            credentials: CredentialCache::new(),
         })
     }
 
-    /// With the endpoint that a web address names, instead of the configured one.
-    pub(super) fn at(self, url: &BucketUrl) -> Self {
+    /// Uses the endpoint and region of `url` instead of the configured ones.
+    pub(super) fn with_url(self, url: &BucketUrl) -> Self {
         if let Some(region) = &url.region {
-            self.move_to(region);
+            self.set_region(region);
         }
         Self {
             endpoint: url.endpoint.clone(),
@@ -89,8 +90,8 @@ impl Aws {
             .clone()
     }
 
-    pub(super) fn move_to(&self, region: &str) {
-        if is_plain(region) {
+    pub(super) fn set_region(&self, region: &str) {
+        if is_safe_name(region) {
             *self
                 .bucket_region
                 .lock()
@@ -98,7 +99,7 @@ impl Aws {
         }
     }
 
-    /// The address of a bucket, without a slash at its end.
+    /// The bucket's URL, without a trailing slash.
     pub(super) fn url(&self, bucket: &str, region: &str) -> String {
         let china = if region.starts_with("cn-") { ".cn" } else { "" };
         let host = format!("s3.{region}.amazonaws.com{china}");
@@ -117,12 +118,12 @@ impl Aws {
         &self,
         mut request: Request<()>,
         region: &str,
-    ) -> Result<Request<()>, Failure> {
-        if self.environment.is_on(SKIP_SIGNATURE) {
+    ) -> Result<Request<()>, AttemptError> {
+        if self.environment.is_enabled(SKIP_SIGNATURE) {
             return Ok(request);
         }
-        let search = || {
-            let search = Search {
+        let credential_chain = || {
+            let credential_chain = CredentialChain {
                 environment: &self.environment,
                 context: &self.context,
                 profiles: Profiles::load(&self.environment)?,
@@ -130,12 +131,12 @@ impl Aws {
             };
             let hint =
                 |reason| format!("{reason} (a public bucket needs only {SKIP_SIGNATURE}=true)");
-            search.run().map_err(hint)
+            credential_chain.resolve().map_err(hint)
         };
-        let Some(credential) = self.credentials.get(search)? else {
+        let Some(credential) = self.credentials.get(credential_chain)? else {
             return Ok(request);
         };
-        if self.environment.is_on("AWS_REQUEST_PAYER")
+        if self.environment.is_enabled("AWS_REQUEST_PAYER")
             || self.environment.get("AWS_REQUEST_PAYER") == Some("requester")
         {
             let payer = HeaderValue::from_static("requester");
@@ -149,13 +150,12 @@ impl Aws {
         )
     }
 
-    /// The cure for a denial.
-    pub(super) fn advice(&self) -> String {
+    pub(super) fn access_denied_hint(&self) -> String {
         match self.credentials.source() {
             Some(source) => format!(
                 "the credentials of {source} must be valid and allow s3:GetObject and s3:ListBucket; for a public bucket set {SKIP_SIGNATURE}=true"
             ),
-            None if self.environment.is_on(SKIP_SIGNATURE) => {
+            None if self.environment.is_enabled(SKIP_SIGNATURE) => {
                 format!("it is not public: unset {SKIP_SIGNATURE}")
             }
             None => "it is not public, and this machine has no credentials: run `aws configure`, or set AWS_PROFILE or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned(),
@@ -172,7 +172,7 @@ fn virtual_host(endpoint: &str, bucket: &str) -> Option<String> {
     (is_label && has_domain).then(|| endpoint.replacen("://", &format!("://{bucket}."), 1))
 }
 
-pub(super) fn checked_endpoint(endpoint: &str) -> Result<String, Failure> {
+pub(super) fn parse_endpoint(endpoint: &str) -> Result<String, AttemptError> {
     let is_usable = |url: &Url| {
         ["http", "https"].contains(&url.scheme())
             && url.query().is_none()
@@ -180,14 +180,14 @@ pub(super) fn checked_endpoint(endpoint: &str) -> Result<String, Failure> {
     };
     match Url::parse(endpoint).ok().filter(is_usable) {
         Some(url) => Ok(url.as_str().trim_end_matches('/').to_owned()),
-        None => Err(Failure::Settings(format!(
+        None => Err(AttemptError::Settings(format!(
             "the endpoint {:?} is not of the form https://HOST[:PORT]",
             crate::redacted(endpoint)
         ))),
     }
 }
 
-/// A folder in a bucket, as its web address names it.
+/// A bucket and folder parsed from an HTTP(S) URL.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BucketUrl {
     /// None for AWS itself.
@@ -198,19 +198,21 @@ pub(crate) struct BucketUrl {
 }
 
 impl BucketUrl {
-    /// Recognises S3, Cloudflare's R2 and the endpoint in the variables. No other host gets a
-    /// signature.
+    /// Recognizes S3, Cloudflare R2 and the endpoint configured in the environment. Requests to
+    /// other hosts are never signed.
     pub(crate) fn parse(url: &Url, environment: &Environment) -> Option<Self> {
-        let (host, path) = (url.host_str()?, decoded(url.path().trim_matches('/')));
-        let in_path = path.split_once('/').unwrap_or((&path, ""));
+        let (host, path) = (url.host_str()?, url_decode(url.path().trim_matches('/')));
+        let path_style = path.split_once('/').unwrap_or((&path, ""));
         let origin = Some(url.origin().ascii_serialization());
-        let configured = environment.first(&ENDPOINT_VARIABLES).map(checked_endpoint);
+        let configured = environment
+            .first_set(&ENDPOINT_VARIABLES)
+            .map(parse_endpoint);
         let (endpoint, region, (bucket, folder)) = if configured.and_then(Result::ok) == origin {
-            (origin, None, in_path)
+            (origin, None, path_style)
         } else if url.scheme() != "https" {
             return None;
         } else if host.ends_with(".r2.cloudflarestorage.com") {
-            (origin, Some("auto"), in_path)
+            (origin, Some("auto"), path_style)
         } else {
             let service = host.strip_suffix(".amazonaws.com")?;
             let (service, region) = match service.rsplit_once('.') {
@@ -218,11 +220,11 @@ impl BucketUrl {
                 Some(_) | None => (service, None),
             };
             match service {
-                "s3" => (None, region, in_path),
+                "s3" => (None, region, path_style),
                 _ => (None, region, (service.strip_suffix(".s3")?, &*path)),
             }
         };
-        is_plain(bucket).then(|| Self {
+        is_safe_name(bucket).then(|| Self {
             endpoint,
             region: region.map(str::to_owned),
             bucket: bucket.to_owned(),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn only_hosts_of_buckets_are_taken_for_buckets() {
+    fn only_known_bucket_hosts_are_recognized() {
         let parse = |host: &str, path: &str| {
             let url = Url::parse(&format!("https://{host}/{path}")).unwrap();
             let url = BucketUrl::parse(&url, &Environment::from_variables([]))?;

@@ -1,7 +1,8 @@
-//! The search for AWS credentials, in the order of AWS's own tools.
+//! The AWS credential provider chain, in the same order as in AWS's own tools.
 //!
-//! reqsign talks to each source. Its default chain is not used: it goes on to the instance's role
-//! when a profile fails, and its roles take only keys and SSO as their source.
+//! reqsign implements the individual providers. Its default chain is not used, because it falls
+//! back to the instance role when a profile fails, and can assume roles only from static keys or
+//! SSO.
 
 use reqsign_aws_v4::{
     AssumeRoleCredentialProvider, AssumeRoleWithWebIdentityCredentialProvider, Credential,
@@ -11,27 +12,27 @@ use reqsign_aws_v4::{
 use reqsign_core::{Context, Signer};
 
 use super::aws_profiles::Profiles;
-use super::credentials::{Found, Identity, provide};
+use super::credentials::{Identity, LookupResult, query_provider};
 use super::platform;
 use crate::Environment;
 
-/// Roles that are assumed one after another. More are a cycle.
-const MAX_ROLES: usize = 8;
-/// What the owner of a role sees in the audit log, unless the profile names a session.
+/// A longer chain of assumed roles is treated as a cycle.
+const MAX_ROLE_DEPTH: usize = 8;
+/// The default role session name, which appears in audit logs.
 const SESSION_NAME: &str = "convoy";
 
-/// One search. The files are read anew for each.
-pub(super) struct Search<'a> {
+/// One credential lookup. The profile files are reread for each lookup.
+pub(super) struct CredentialChain<'a> {
     pub(super) environment: &'a Environment,
     pub(super) context: &'a Context,
     pub(super) profiles: Profiles,
-    /// Of the service that issues the credentials of roles.
+    /// The region of the STS endpoint used to assume roles.
     pub(super) sts_region: &'a str,
 }
 
-impl Search<'_> {
-    pub(super) fn run(&self) -> Found<Credential> {
-        let sources: [&dyn Fn() -> Found<Credential>; 5] = [
+impl CredentialChain<'_> {
+    pub(super) fn resolve(&self) -> LookupResult<Credential> {
+        let sources: [&dyn Fn() -> LookupResult<Credential>; 5] = [
             &|| self.variables(),
             &|| self.web_identity_in_variables(),
             &|| self.profile(&self.profiles.selected, 0),
@@ -44,11 +45,13 @@ impl Search<'_> {
             .transpose()
     }
 
-    fn variables(&self) -> Found<Credential> {
+    fn variables(&self) -> LookupResult<Credential> {
         let get = |name| self.environment.get(name);
-        let token = self.environment.first(&["AWS_SESSION_TOKEN", "AWS_TOKEN"]);
+        let token = self
+            .environment
+            .first_set(&["AWS_SESSION_TOKEN", "AWS_TOKEN"]);
         let source = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-        keys(
+        static_keys(
             get("AWS_ACCESS_KEY_ID"),
             get("AWS_SECRET_ACCESS_KEY"),
             token,
@@ -56,7 +59,7 @@ impl Search<'_> {
         )
     }
 
-    fn web_identity_in_variables(&self) -> Found<Credential> {
+    fn web_identity_in_variables(&self) -> LookupResult<Credential> {
         let get = |name| self.environment.get(name);
         let (Some(role), Some(file)) = (get("AWS_ROLE_ARN"), get("AWS_WEB_IDENTITY_TOKEN_FILE"))
         else {
@@ -76,40 +79,38 @@ impl Search<'_> {
         file: &str,
         session: Option<&str>,
         source: &str,
-    ) -> Found<Credential> {
+    ) -> LookupResult<Credential> {
         let provider =
             AssumeRoleWithWebIdentityCredentialProvider::with_config(role.to_owned(), file.into())
                 .with_role_session_name(session.unwrap_or(SESSION_NAME).to_owned())
                 .with_region(self.sts_region.to_owned())
                 .with_regional_sts_endpoint();
-        provide(&provider, self.context, source)
+        query_provider(&provider, self.context, source)
     }
 
-    /// `roles` were passed on the way to this profile.
-    fn profile(&self, name: &str, roles: usize) -> Found<Credential> {
+    /// `depth` is the number of `source_profile` links followed to reach this profile.
+    fn profile(&self, name: &str, depth: usize) -> LookupResult<Credential> {
         let get = |key| self.profiles.get(name, key);
         let source = format!("the AWS profile {name:?}");
         let id = get("aws_access_key_id");
-        // As the source of a role, a profile with keys stands for them, so that it can be its own.
-        if let Some(role) = get("role_arn").filter(|_| roles == 0 || id.is_none()) {
-            return self.role(name, role, roles, &source);
+        // In a source profile, static keys take precedence over the role, so a profile can be its
+        // own source.
+        if let Some(role) = get("role_arn").filter(|_| depth == 0 || id.is_none()) {
+            return self.assume_role(name, role, depth, &source);
         }
         if get("sso_account_id").or(get("sso_role_name")).is_some() {
             let provider = SSOCredentialProvider::new().with_profile(name);
-            return provide(&provider, self.context, &source)
+            return query_provider(&provider, self.context, &source)
                 .map_err(|reason| format!("{reason}; run `aws sso login --profile {name}`"));
         }
         if let Some(command) = get("credential_process").filter(|_| id.is_none()) {
             let provider = ProcessCredentialProvider::new().with_command(command);
-            return provide(&provider, self.context, &source);
+            return query_provider(&provider, self.context, &source);
         }
         if get("login_session").is_some() && id.is_none() {
-            return Err(format!(
-                "{source} uses `aws login`; {}",
-                export_advice(name)
-            ));
+            return Err(format!("{source} uses `aws login`; {}", export_hint(name)));
         }
-        keys(
+        static_keys(
             id,
             get("aws_secret_access_key"),
             get("aws_session_token"),
@@ -117,15 +118,21 @@ impl Search<'_> {
         )
     }
 
-    fn role(&self, name: &str, role: &str, roles: usize, source: &str) -> Found<Credential> {
+    fn assume_role(
+        &self,
+        name: &str,
+        role: &str,
+        depth: usize,
+        source: &str,
+    ) -> LookupResult<Credential> {
         let get = |key| self.profiles.get(name, key);
-        if roles >= MAX_ROLES {
+        if depth >= MAX_ROLE_DEPTH {
             return Err(format!("{source}: its source_profile leads in a circle"));
         }
         if get("mfa_serial").is_some() {
             return Err(format!(
                 "{source} asks for an MFA code; {}",
-                export_advice(name)
+                export_hint(name)
             ));
         }
         let session = get("role_session_name");
@@ -133,7 +140,7 @@ impl Search<'_> {
             return self.web_identity(role, file, session, source);
         }
         let caller = match (get("source_profile"), get("credential_source")) {
-            (Some(profile), None) => self.profile(profile, roles + 1)?,
+            (Some(profile), None) => self.profile(profile, depth + 1)?,
             (None, Some("Environment")) => self.variables()?,
             (None, Some("EcsContainer")) => self.container()?,
             (None, Some("Ec2InstanceMetadata")) => self.instance(),
@@ -162,15 +169,15 @@ impl Search<'_> {
             provider = provider.with_external_id(id.to_owned());
         }
         if let Some(seconds) = get("duration_seconds") {
-            let wrong = |_| format!("{source}: duration_seconds is no whole number");
-            provider = provider.with_duration_seconds(seconds.parse().map_err(wrong)?);
+            let invalid = |_| format!("{source}: duration_seconds is no whole number");
+            provider = provider.with_duration_seconds(seconds.parse().map_err(invalid)?);
         }
-        provide(&provider, self.context, source)
+        query_provider(&provider, self.context, source)
     }
 
-    /// ECS and EKS name their service in a variable; without one nothing is sent.
-    fn container(&self) -> Found<Credential> {
-        provide(
+    /// ECS and EKS set a variable with the endpoint; without it, no request is sent.
+    fn container(&self) -> LookupResult<Credential> {
+        query_provider(
             &ECSCredentialProvider::new(),
             self.context,
             "the role of this container",
@@ -178,31 +185,31 @@ impl Search<'_> {
     }
 
     fn instance(&self) -> Option<Identity<Credential>> {
-        if self.environment.is_on("AWS_EC2_METADATA_DISABLED") {
+        if self.environment.is_enabled("AWS_EC2_METADATA_DISABLED") {
             return None;
         }
         let mut provider = IMDSv2CredentialProvider::new();
         let endpoints = ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"];
-        if let Some(endpoint) = self.environment.first(&endpoints) {
+        if let Some(endpoint) = self.environment.first_set(&endpoints) {
             provider = provider.with_endpoint(endpoint.trim_end_matches('/'));
         }
-        if self.environment.is_on("AWS_IMDSV1_FALLBACK") {
+        if self.environment.is_enabled("AWS_IMDSV1_FALLBACK") {
             provider = provider.with_imdsv1_fallback();
         }
         let context = platform::for_metadata(self.context);
-        let found = provide(&provider, &context, "the role of this instance");
-        found
+        let result = query_provider(&provider, &context, "the role of this instance");
+        result
             .inspect_err(|reason| tracing::debug!(%reason, "the instance has no role"))
             .ok()?
     }
 }
 
-fn keys(
+fn static_keys(
     id: Option<&str>,
     secret: Option<&str>,
     token: Option<&str>,
     source: &str,
-) -> Found<Credential> {
+) -> LookupResult<Credential> {
     match (id, secret) {
         (Some(id), Some(secret)) => Ok(Some(Identity {
             credential: Credential {
@@ -220,7 +227,7 @@ fn keys(
     }
 }
 
-fn export_advice(profile: &str) -> String {
+fn export_hint(profile: &str) -> String {
     format!(
         "use another profile with `credential_process = aws configure export-credentials --profile {profile}`"
     )

@@ -1,4 +1,4 @@
-//! The profiles in `~/.aws/config` and `~/.aws/credentials`.
+//! Reads the profiles in `~/.aws/config` and `~/.aws/credentials`.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use ini::{Ini, ParseOption, Properties};
 use super::platform::read_limited;
 use crate::Environment;
 
-/// Both files. One that can't be read counts as empty, as for AWS's own tools.
+/// A file that can't be opened counts as empty, as in AWS's own tools.
 pub(super) struct Profiles {
     config: Ini,
     credentials: Ini,
@@ -17,18 +17,22 @@ pub(super) struct Profiles {
 }
 
 impl Profiles {
-    /// Fails if a file is malformed, or if a profile is named that neither has.
+    /// Fails if a file is malformed, or if the requested profile is in neither file.
     pub(super) fn load(environment: &Environment) -> Result<Self, String> {
-        let path = |variable, usual| environment.path(variable).or(environment.in_home(usual));
+        let path = |variable, default_path| {
+            environment
+                .path(variable)
+                .or(environment.in_home(default_path))
+        };
         let config = path("AWS_CONFIG_FILE", ".aws/config");
         let credentials = path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
-        let named = environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
+        let requested = environment.first_set(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"]);
         let profiles = Self {
             config: read(config.as_ref())?,
             credentials: read(credentials.as_ref())?,
-            selected: named.unwrap_or("default").to_owned(),
+            selected: requested.unwrap_or("default").to_owned(),
         };
-        match named {
+        match requested {
             Some(name) if name != "default" && profiles.sections(name).next().is_none() => {
                 Err(format!(
                     "there is no AWS profile {name:?} in {:?} or {:?}; add it, or unset AWS_PROFILE",
@@ -42,11 +46,12 @@ impl Profiles {
 
     pub(super) fn get(&self, profile: &str, key: &str) -> Option<&str> {
         let mut pairs = self.sections(profile).flat_map(Properties::iter);
-        let found = pairs.find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_empty());
-        found.map(|(_, value)| value)
+        let entry = pairs.find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_empty());
+        entry.map(|(_, value)| value)
     }
 
-    /// A setting of the selected profile: in its `services`, under its `s3`, or for all services.
+    /// Looks up a setting of the selected profile: in its `services` section, then in its `s3`
+    /// block, then at its top level.
     pub(super) fn s3_setting(&self, name: &str) -> Option<&str> {
         let get = |key| self.get(&self.selected, key);
         let services =
@@ -62,7 +67,7 @@ impl Profiles {
         nested.or(get(name))
     }
 
-    /// In the order of precedence.
+    /// The profile's sections, in order of precedence.
     fn sections(&self, profile: &str) -> impl Iterator<Item = &Properties> + use<'_> {
         let sections = [
             self.credentials.section(Some(profile)),
@@ -86,7 +91,7 @@ fn read(path: Option<&PathBuf>) -> Result<Ini, String> {
         enabled_indented_mutiline_value: true,
         ..ParseOption::default()
     };
-    // The parser's own message may quote a key.
+    // Omit the parser's message, which may quote a secret.
     Ini::load_from_str_opt(&String::from_utf8_lossy(&bytes), options)
         .map_err(|error| format!("{path:?} is malformed near line {}", error.line))
 }

@@ -1,4 +1,5 @@
-//! The credentials of a bucket: loaded for its first request, and again before they expire.
+//! Caches a bucket's credentials: they are loaded for the first request and refreshed before they
+//! expire.
 
 use std::error::Error;
 use std::iter;
@@ -9,19 +10,19 @@ use reqsign_core::time::Timestamp;
 use reqsign_core::{Context, ProvideCredential, SignRequest, SigningCredential};
 use ureq::http::Request;
 
-use crate::error::{Failure, one_line};
+use crate::error::{AttemptError, one_line};
 
-/// A credential, and where it was found, in words for messages.
+/// A credential, with a description of its source for error messages.
 pub(super) struct Identity<K> {
     pub(super) credential: K,
     pub(super) source: String,
 }
 
-/// The outcome of a search. A source that is configured and fails is an error, never a reason to
-/// try the next one: that would read the bucket as somebody else.
-pub(super) type Found<K> = Result<Option<Identity<K>>, String>;
+/// `Ok(None)` if a source is not configured. A configured source that fails is an error, because
+/// falling back would access the bucket under another identity.
+pub(super) type LookupResult<K> = Result<Option<Identity<K>>, String>;
 
-pub(super) struct Credentials<K>(Mutex<State<K>>);
+pub(super) struct CredentialCache<K>(Mutex<State<K>>);
 
 struct State<K> {
     /// None for anonymous requests.
@@ -29,7 +30,7 @@ struct State<K> {
     is_current: bool,
 }
 
-impl<K: SigningCredential> Credentials<K> {
+impl<K: SigningCredential> CredentialCache<K> {
     pub(super) fn new() -> Self {
         Self(Mutex::new(State {
             identity: None,
@@ -37,40 +38,45 @@ impl<K: SigningCredential> Credentials<K> {
         }))
     }
 
-    /// The credential to sign with, if there is any. Other threads wait while one searches.
-    pub(super) fn get(&self, search: impl FnOnce() -> Found<K>) -> Result<Option<K>, Failure> {
+    /// The credential to sign with, if any. Other threads wait while one runs `lookup`.
+    pub(super) fn get(
+        &self,
+        lookup: impl FnOnce() -> LookupResult<K>,
+    ) -> Result<Option<K>, AttemptError> {
         let mut state = self.lock();
         let previous = state
             .identity
             .as_ref()
-            .map(|known| known.credential.clone());
+            .map(|cached| cached.credential.clone());
         if state.is_current && previous.as_ref().is_none_or(K::is_valid) {
             return Ok(previous);
         }
-        match (search(), previous) {
+        match (lookup(), previous) {
             (Ok(Some(identity)), _) => state.identity = Some(identity),
             (Ok(None), None) => {}
-            (Err(reason), None) => return Err(Failure::Settings(reason)),
-            // A source that worked before may be down for a moment.
+            (Err(reason), None) => return Err(AttemptError::Settings(reason)),
+            // Keep the unexpired credential: its source may be briefly unavailable.
             (_, Some(previous)) if previous.is_valid_at(Timestamp::now()) => {}
-            (Ok(None), Some(_)) => return Err(Failure::transient("the credentials have expired")),
-            (Err(reason), Some(_)) => return Err(Failure::transient(reason)),
+            (Ok(None), Some(_)) => {
+                return Err(AttemptError::transient("the credentials have expired"));
+            }
+            (Err(reason), Some(_)) => return Err(AttemptError::transient(reason)),
         }
         state.is_current = true;
         Ok(state
             .identity
             .as_ref()
-            .map(|known| known.credential.clone()))
+            .map(|cached| cached.credential.clone()))
     }
 
-    /// Makes the next request search again: keys in files are rotated without notice.
-    pub(super) fn expire(&self) {
+    /// Forces a new lookup for the next request, because keys in files are rotated without notice.
+    pub(super) fn invalidate(&self) {
         self.lock().is_current = false;
     }
 
     pub(super) fn source(&self) -> Option<String> {
         let state = self.lock();
-        state.identity.as_ref().map(|known| known.source.clone())
+        state.identity.as_ref().map(|cached| cached.source.clone())
     }
 
     fn lock(&self) -> MutexGuard<'_, State<K>> {
@@ -78,15 +84,15 @@ impl<K: SigningCredential> Credentials<K> {
     }
 }
 
-/// What one of reqsign's providers finds.
-pub(super) fn provide<P: ProvideCredential>(
+/// Runs a reqsign provider synchronously and labels the result with `source`.
+pub(super) fn query_provider<P: ProvideCredential>(
     provider: &P,
     context: &Context,
     source: &str,
-) -> Found<P::Credential> {
-    let found = block_on(provider.provide_credential(context));
-    let found = found.map_err(|error| format!("{source}: {}", with_causes(&error)))?;
-    Ok(found.map(|credential| Identity {
+) -> LookupResult<P::Credential> {
+    let result = block_on(provider.provide_credential(context));
+    let result = result.map_err(|error| format!("{source}: {}", with_causes(&error)))?;
+    Ok(result.map(|credential| Identity {
         credential,
         source: source.to_owned(),
     }))
@@ -97,14 +103,14 @@ pub(super) fn sign<S: SignRequest>(
     context: &Context,
     request: Request<()>,
     credential: &S::Credential,
-) -> Result<Request<()>, Failure> {
+) -> Result<Request<()>, AttemptError> {
     let (mut parts, ()) = request.into_parts();
     let signed = block_on(signer.sign_request(context, &mut parts, Some(credential), None));
     signed.map_err(|error| {
         let reason = format!("the request can't be signed: {}", with_causes(&error));
         match error.is_retryable() {
-            true => Failure::transient(reason),
-            false => Failure::Settings(reason),
+            true => AttemptError::transient(reason),
+            false => AttemptError::Settings(reason),
         }
     })?;
     Ok(Request::from_parts(parts, ()))

@@ -1,4 +1,5 @@
-//! Google Cloud Storage: endpoint and application default credentials.
+//! Endpoint selection and request signing for Google Cloud Storage, with application default
+//! credentials.
 
 use reqsign_core::Context;
 use reqsign_google::{
@@ -7,12 +8,12 @@ use reqsign_google::{
 };
 use ureq::http::Request;
 
-use super::aws::checked_endpoint;
-use super::credentials::{self, Credentials, Found, provide};
+use super::aws::parse_endpoint;
+use super::credentials::{self, CredentialCache, LookupResult, query_provider};
 use super::platform;
 use crate::Environment;
 use crate::client::Client;
-use crate::error::Failure;
+use crate::error::AttemptError;
 
 const ENDPOINT: &str = "https://storage.googleapis.com";
 const SKIP_SIGNATURE: &str = "GOOGLE_SKIP_SIGNATURE";
@@ -27,38 +28,41 @@ pub(super) struct Google {
     environment: Environment,
     context: Context,
     endpoint: String,
-    /// It keeps the token that it gets for the key of a service account.
+    /// Reused, because it caches the token obtained for a service account key.
     signer: RequestSigner,
-    pub(super) credentials: Credentials<Credential>,
+    pub(super) credentials: CredentialCache<Credential>,
 }
 
 impl Google {
-    pub(super) fn new(environment: &Environment, client: &Client) -> Result<Self, Failure> {
-        let endpoint = match environment.first(&["GOOGLE_BASE_URL", "STORAGE_EMULATOR_HOST"]) {
-            Some(host) if !host.contains("://") => checked_endpoint(&format!("http://{host}"))?,
-            endpoint => checked_endpoint(endpoint.unwrap_or(ENDPOINT))?,
+    pub(super) fn new(environment: &Environment, client: &Client) -> Result<Self, AttemptError> {
+        let endpoint = match environment.first_set(&["GOOGLE_BASE_URL", "STORAGE_EMULATOR_HOST"]) {
+            Some(host) if !host.contains("://") => parse_endpoint(&format!("http://{host}"))?,
+            endpoint => parse_endpoint(endpoint.unwrap_or(ENDPOINT))?,
         };
         Ok(Self {
             environment: environment.clone(),
             context: platform::context(environment, client),
             endpoint,
             signer: RequestSigner::new("storage"),
-            credentials: Credentials::new(),
+            credentials: CredentialCache::new(),
         })
     }
 
-    /// The address of a bucket, without a slash at its end.
+    /// The bucket's URL, without a trailing slash.
     pub(super) fn url(&self, bucket: &str) -> String {
         format!("{}/{bucket}", self.endpoint)
     }
 
     /// Leaves the request anonymous if there are no credentials, which a public bucket accepts.
-    pub(super) fn sign(&self, request: Request<()>) -> Result<Request<()>, Failure> {
-        if self.environment.is_on(SKIP_SIGNATURE) {
+    pub(super) fn sign(&self, request: Request<()>) -> Result<Request<()>, AttemptError> {
+        if self.environment.is_enabled(SKIP_SIGNATURE) {
             return Ok(request);
         }
         let hint = |reason| format!("{reason} (a public bucket needs only {SKIP_SIGNATURE}=true)");
-        match self.credentials.get(|| self.search().map_err(hint))? {
+        match self
+            .credentials
+            .get(|| self.find_credentials().map_err(hint))?
+        {
             Some(credential) => {
                 credentials::sign(&self.signer, &self.context, request, &credential)
             }
@@ -66,10 +70,10 @@ impl Google {
         }
     }
 
-    fn search(&self) -> Found<Credential> {
+    fn find_credentials(&self) -> LookupResult<Credential> {
         let (environment, context) = (&self.environment, &self.context);
         if let Some(token) = environment.get("GOOGLE_BEARER_TOKEN") {
-            return provide(
+            return query_provider(
                 &TokenCredentialProvider::new(token),
                 context,
                 "GOOGLE_BEARER_TOKEN",
@@ -77,39 +81,40 @@ impl Google {
         }
         if let Some(json) = environment.get("GOOGLE_SERVICE_ACCOUNT_KEY") {
             let provider = StaticCredentialProvider::new(json);
-            return provide(&provider, context, "GOOGLE_SERVICE_ACCOUNT_KEY");
+            return query_provider(&provider, context, "GOOGLE_SERVICE_ACCOUNT_KEY");
         }
         let gcloud = environment
             .path("CLOUDSDK_CONFIG")
             .or(environment.in_home(".config/gcloud"));
         let login = gcloud.map(|folder| folder.join("application_default_credentials.json"));
-        let named = FILE_VARIABLES
+        let configured = FILE_VARIABLES
             .iter()
             .find_map(|variable| environment.path(variable));
-        if let Some(path) = named.or(login.filter(|path| path.is_file())) {
+        if let Some(path) = configured.or(login.filter(|path| path.is_file())) {
             let provider = FileCredentialProvider::new(path.to_string_lossy());
-            return provide(&provider, context, &format!("{path:?}"));
+            return query_provider(&provider, context, &format!("{path:?}"));
         }
-        if environment.is_on("NO_GCE_CHECK") {
+        if environment.is_enabled("NO_GCE_CHECK") {
             return Ok(None);
         }
         let (provider, context) = (
             VmMetadataCredentialProvider::new(),
             platform::for_metadata(context),
         );
-        provide(&provider, &context, "the service account of this instance").or_else(|reason| {
-            tracing::debug!(%reason, "the instance has no service account");
-            Ok(None)
-        })
+        query_provider(&provider, &context, "the service account of this instance").or_else(
+            |reason| {
+                tracing::debug!(%reason, "the instance has no service account");
+                Ok(None)
+            },
+        )
     }
 
-    /// The cure for a denial.
-    pub(super) fn advice(&self) -> String {
+    pub(super) fn access_denied_hint(&self) -> String {
         match self.credentials.source() {
             Some(source) => format!(
                 "the credentials of {source} must be valid and allow storage.objects.get and storage.objects.list; for a public bucket set {SKIP_SIGNATURE}=true"
             ),
-            None if self.environment.is_on(SKIP_SIGNATURE) => {
+            None if self.environment.is_enabled(SKIP_SIGNATURE) => {
                 format!("it is not public: unset {SKIP_SIGNATURE}")
             }
             None => "it is not public, and this machine has no credentials: run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS".to_owned(),

@@ -1,19 +1,19 @@
-//! The XML of buckets: pages of `ListObjectsV2`, and errors.
+//! Parses the XML responses of buckets: `ListObjectsV2` pages and errors.
 
 use serde::Deserialize;
 
-use crate::address::is_plain;
+use crate::address::is_safe_name;
 use crate::error::one_line;
-use crate::transfer::etag;
+use crate::transfer::normalize_etag;
 
-/// The longest name of an error or a region that is believed.
-const MAX_WORD_BYTES: usize = 64;
+/// Longer error codes and region names are ignored.
+const MAX_NAME_BYTES: usize = 64;
 
-/// A part of a listing.
+/// One page of a listing.
 pub struct Page {
-    /// Key, size and version of each.
+    /// The key, size and version of each object.
     pub objects: Vec<(String, u64, Option<String>)>,
-    /// The token that asks for the next page.
+    /// The continuation token for the next page.
     pub next: Option<String>,
 }
 
@@ -42,7 +42,7 @@ struct Object {
 
 impl Page {
     /// # Errors
-    /// If it is no listing, or one that can't be continued.
+    /// If the XML is not a listing, or is truncated without a continuation token.
     pub fn parse(xml: &[u8]) -> Result<Self, String> {
         let Document::ListBucketResult(listing) =
             quick_xml::de::from_reader(xml).map_err(|error| {
@@ -56,7 +56,7 @@ impl Page {
             return Err("the listing breaks off: the server lacks ListObjectsV2".to_owned());
         }
         let objects = listing.contents.into_iter().map(|object| {
-            let version = object.e_tag.as_deref().map(etag);
+            let version = object.e_tag.as_deref().map(normalize_etag);
             (
                 object.key,
                 object.size,
@@ -70,25 +70,26 @@ impl Page {
     }
 }
 
-/// What may be shown of an error. Its other elements quote the signature and the session token.
+/// The parts of an error response that are safe to show. Other elements quote the signature and the
+/// session token.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ErrorBody {
     /// Such as `AccessDenied`.
     pub code: Option<String>,
-    /// That of the bucket, if the request was signed for another.
+    /// The bucket's region, if the request was signed for a different one.
     pub region: Option<String>,
 }
 
 impl ErrorBody {
-    /// Empty if it is no such XML.
+    /// Both fields are `None` if the XML can't be parsed.
     #[must_use]
     pub fn parse(xml: &[u8]) -> Self {
         let Self { code, region } = quick_xml::de::from_reader(xml).unwrap_or_default();
-        let is_word = |text: &String| is_plain(text) && text.len() <= MAX_WORD_BYTES;
+        let is_valid_name = |text: &String| is_safe_name(text) && text.len() <= MAX_NAME_BYTES;
         Self {
-            code: code.filter(is_word),
-            region: region.filter(is_word),
+            code: code.filter(is_valid_name),
+            region: region.filter(is_valid_name),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! What reqsign needs from its host: files, HTTP, programs and cryptography.
+//! Implements the traits through which the reqsign crate reads files, sends HTTP requests, runs
+//! programs and does cryptography.
 //!
-//! Its functions are `async`, but these block, so that no runtime is needed.
+//! The trait methods are `async`, but these implementations block, so no runtime is needed.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -23,14 +24,14 @@ use ureq::http::{Method, Request, Response};
 
 use crate::Environment;
 use crate::client::{Client, read_body, status_failure};
-use crate::error::Failure;
-use crate::retry::Attempts;
+use crate::error::AttemptError;
+use crate::retry::Retrier;
 
-/// Of a file, an answer or the output of a program with credentials. They have a few kilobytes.
+/// Limits a credential file, response or program output, normally a few kilobytes.
 const MAX_BYTES: u64 = 4 << 20;
-/// For a service that issues credentials.
+/// Attempts per request to a credential service.
 const MAX_ATTEMPTS: usize = 5;
-/// For a `credential_process`, which may wait for somebody to log in.
+/// Long, because a `credential_process` may wait for the user to log in.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 const PROCESS_POLL: Duration = Duration::from_millis(10);
 
@@ -50,7 +51,7 @@ pub(super) fn context(environment: &Environment, client: &Client) -> Context {
         })
 }
 
-/// For asking a metadata service that most machines don't have.
+/// A context that fails fast, because many machines have no instance metadata service.
 pub(super) fn for_metadata(context: &Context) -> Context {
     context.clone().with_http_send(Http {
         client: Client::for_metadata(),
@@ -72,14 +73,15 @@ impl fmt::Debug for Http {
 impl HttpSend for Http {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
         let address = request.uri().to_string();
-        let response = Attempts::new(&address, self.attempts).run(|| {
+        let response = Retrier::new(&address, self.attempts).run(|| {
             let (parts, body) = request.clone().into_parts();
             let response = match parts.method {
                 Method::GET => self.client.send(Request::from_parts(parts, ())),
                 _ => self.client.send(Request::from_parts(parts, &body[..])),
             }?;
-            if let failure @ Failure::Transient { .. } = status_failure(&response, None) {
-                return Err(failure);
+            if let attempt_error @ AttemptError::Transient { .. } = status_failure(&response, None)
+            {
+                return Err(attempt_error);
             }
             let (parts, mut body) = response.into_parts();
             Ok(Response::from_parts(
@@ -126,7 +128,10 @@ fn run(program: &str, arguments: &[&str], timeout: Duration) -> io::Result<Comma
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    let (stdout, stderr) = (collect(child.stdout.take()), collect(child.stderr.take()));
+    let (stdout, stderr) = (
+        read_in_background(child.stdout.take()),
+        read_in_background(child.stderr.take()),
+    );
     let timed_out = || io::Error::other(format!("it did not end within {timeout:?}"));
     let status = loop {
         if let Some(status) = child.try_wait()? {
@@ -141,8 +146,8 @@ fn run(program: &str, arguments: &[&str], timeout: Duration) -> io::Result<Comma
     };
     // A child of the program may hold the pipes open.
     let output = |pipe: Receiver<_>| {
-        let left = deadline.saturating_duration_since(Instant::now());
-        pipe.recv_timeout(left).map_err(|_| timed_out())?
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        pipe.recv_timeout(remaining).map_err(|_| timed_out())?
     };
     Ok(CommandOutput {
         status: status.code().unwrap_or(-1),
@@ -155,40 +160,40 @@ fn run(program: &str, arguments: &[&str], timeout: Duration) -> io::Result<Comma
     })
 }
 
-fn collect(pipe: Option<impl Read + Send + 'static>) -> Receiver<io::Result<Vec<u8>>> {
+fn read_in_background(pipe: Option<impl Read + Send + 'static>) -> Receiver<io::Result<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(pipe.map_or(Ok(Vec::new()), read_limited)));
     receiver
 }
 
 impl CryptoProvider for Host {
-    /// Names the file in which `aws sso login` keeps its token.
+    /// Used for the file name under which `aws sso login` caches its token.
     fn sha1(&self, input: &[u8]) -> Result<[u8; 20]> {
-        array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input))
+        to_array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input))
     }
 
     fn sha256(&self, input: &[u8]) -> Result<[u8; 32]> {
-        array(digest::digest(&digest::SHA256, input))
+        to_array(digest::digest(&digest::SHA256, input))
     }
 
     fn hmac_sha1(&self, key: &[u8], input: &[u8]) -> Result<[u8; 20]> {
-        array(hmac::sign(
+        to_array(hmac::sign(
             &hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key),
             input,
         ))
     }
 
     fn hmac_sha256(&self, key: &[u8], input: &[u8]) -> Result<[u8; 32]> {
-        array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), input))
+        to_array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), input))
     }
 
-    /// Proves the identity of one of Google's service accounts.
+    /// Used to authenticate Google service accounts.
     fn rsa_pkcs1v15_sha256_sign(&self, pem: &[u8], message: &[u8]) -> Result<Vec<u8>> {
-        let wrong = || Error::credential_invalid("the private key is no RSA key in PEM");
-        let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| wrong())?;
+        let invalid = || Error::credential_invalid("the private key is no RSA key in PEM");
+        let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| invalid())?;
         let der = key.secret_der();
         let key = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der));
-        let key = key.map_err(|_| wrong())?;
+        let key = key.map_err(|_| invalid())?;
         let mut signature = vec![0; key.public().modulus_len()];
         let signed = key.sign(
             &RSA_PKCS1_SHA256,
@@ -196,12 +201,12 @@ impl CryptoProvider for Host {
             message,
             &mut signature,
         );
-        signed.map_err(|_| wrong())?;
+        signed.map_err(|_| invalid())?;
         Ok(signature)
     }
 }
 
-fn array<const N: usize>(digest: impl AsRef<[u8]>) -> Result<[u8; N]> {
+fn to_array<const N: usize>(digest: impl AsRef<[u8]>) -> Result<[u8; N]> {
     let bytes = digest.as_ref().try_into();
     bytes.map_err(|_| Error::unexpected("a digest has the wrong length"))
 }

@@ -1,23 +1,22 @@
-//! Buckets: listings, regions, endpoints, and public access.
+//! Tests of bucket listings, regions, endpoints and anonymous access against a fake S3 server.
 
 use std::thread;
 
 use super::server::{Reply, Request, Server};
-use super::{assert_says, environment, named, open, read};
-use crate::address::decoded;
+use super::{assert_contains, environment, file_named, open, read};
+use crate::address::url_decode;
 use crate::{Remote, StoreError};
 
-const KEYS: [(&str, &str); 2] = [
+const CREDENTIALS: [(&str, &str); 2] = [
     ("AWS_ACCESS_KEY_ID", "id"),
     ("AWS_SECRET_ACCESS_KEY", "secret"),
 ];
-/// Keys on one page of a listing.
-const PAGE: usize = 2;
+const PAGE_SIZE: usize = 2;
 
-/// The bucket `bucket` with these sorted keys. Each file contains its key.
-fn bucket(request: &Request, keys: &[&str]) -> Reply {
+/// Serves a bucket named `bucket` with these sorted keys. Each file's content is its key.
+fn bucket_reply(request: &Request, keys: &[&str]) -> Reply {
     let Some(query) = request.target.strip_prefix("/bucket?") else {
-        let key = decoded(request.target.strip_prefix("/bucket/").unwrap());
+        let key = url_decode(request.target.strip_prefix("/bucket/").unwrap());
         return match keys.contains(&&*key) {
             true => Reply::file(request, &key),
             false => Reply::new(404, "<Error><Code>NoSuchKey</Code></Error>"),
@@ -27,7 +26,7 @@ fn bucket(request: &Request, keys: &[&str]) -> Reply {
         query
             .split('&')
             .find_map(|pair| pair.strip_prefix(name))
-            .map(decoded)
+            .map(url_decode)
     };
     let prefix = parameter("prefix=").unwrap();
     let first = parameter("continuation-token=").map_or(0, |token| token[2..].parse().unwrap());
@@ -42,9 +41,9 @@ fn bucket(request: &Request, keys: &[&str]) -> Reply {
             "<Contents><Key>{key}</Key><ETag>&quot;v1&quot;</ETag><Size>{size}</Size></Contents>"
         )
     };
-    let mut xml: String = keys.iter().take(PAGE).map(object).collect();
-    if keys.len() > PAGE {
-        let next = first + PAGE;
+    let mut xml: String = keys.iter().take(PAGE_SIZE).map(object).collect();
+    if keys.len() > PAGE_SIZE {
+        let next = first + PAGE_SIZE;
         xml += &format!(
             "<IsTruncated>true</IsTruncated><NextContinuationToken>+/{next}</NextContinuationToken>"
         );
@@ -76,7 +75,7 @@ fn public_bucket_is_listed_page_by_page_and_read_by_several_threads() {
         "my photos2/other.jpg",
     ];
     for address in ["s3://bucket/my photos", "gs://bucket/my%20photos/"] {
-        let server = Server::new(|request| bucket(request, &FILES));
+        let server = Server::new(|request| bucket_reply(request, &FILES));
         let remote = open_at(&server, address, &[]);
         let files = remote.list().unwrap();
         let keys: Vec<_> = files
@@ -97,27 +96,29 @@ fn public_bucket_is_listed_page_by_page_and_read_by_several_threads() {
 }
 
 #[test]
-fn keys_that_are_no_paths_get_names_that_are_and_another_process_can_read_them() {
+fn irregular_keys_are_normalized_and_readable_by_a_fresh_client() {
     const FILES: [&str; 6] = ["p/../x", "p/./dot", "p//lead", "p/a//b", "p/c//d", "p/c/d"];
-    let server = Server::new(|request| bucket(request, &FILES));
-    let files = open_at(&server, "s3://bucket/p", &KEYS).list().unwrap();
-    let another = open_at(&server, "s3://bucket/p", &KEYS);
-    let found: Vec<_> = files
+    let server = Server::new(|request| bucket_reply(request, &FILES));
+    let files = open_at(&server, "s3://bucket/p", &CREDENTIALS)
+        .list()
+        .unwrap();
+    let fresh_remote = open_at(&server, "s3://bucket/p", &CREDENTIALS);
+    let contents: Vec<_> = files
         .iter()
-        .map(|file| format!("{} {}", file.name, read(&another, file, 0).unwrap()))
+        .map(|file| format!("{} {}", file.name, read(&fresh_remote, file, 0).unwrap()))
         .collect();
     assert_eq!(
-        found,
+        contents,
         ["a/b p/a//b", "c/d p/c/d", "dot p/./dot", "lead p//lead"]
     );
 }
 
 #[test]
-fn files_of_a_manifest_get_their_sizes_from_a_listing_if_there_may_be_one() {
+fn describe_takes_sizes_from_a_listing_if_permitted() {
     let names = ["b/2", "./b/1", "b/2", "b/gone"].map(str::to_owned);
     for (may_list, expected) in [(true, [Some(3), Some(3), None]), (false, [None; 3])] {
         let server = Server::new(move |request| match may_list {
-            true => bucket(request, &["a/1", "b/1", "b/2", "b/3"]),
+            true => bucket_reply(request, &["a/1", "b/1", "b/2", "b/3"]),
             false => Reply::new(403, ""),
         });
         let files = open_at(&server, "s3://bucket", &[])
@@ -137,7 +138,7 @@ fn files_of_a_manifest_get_their_sizes_from_a_listing_if_there_may_be_one() {
 }
 
 #[test]
-fn listing_that_is_none_or_incomplete_is_an_error() {
+fn invalid_or_incomplete_listing_is_an_error() {
     for (xml, expected) in [
         ("<html><body>Log in</body></html>", "no listing"),
         (
@@ -150,7 +151,7 @@ fn listing_that_is_none_or_incomplete_is_an_error() {
         ),
     ] {
         let server = Server::new(move |_| Reply::new(200, xml));
-        assert_says(
+        assert_contains(
             &open_at(&server, "s3://bucket", &[]).list().unwrap_err(),
             expected,
         );
@@ -158,9 +159,9 @@ fn listing_that_is_none_or_incomplete_is_an_error() {
 }
 
 #[test]
-fn region_of_the_bucket_is_learned_from_its_first_answer() {
+fn bucket_region_is_learned_from_the_first_response() {
     let redirects: [fn() -> Reply; 2] = [
-        || Reply::new(301, "").with("x-amz-bucket-region", "eu-west-1"),
+        || Reply::new(301, "").with_header("x-amz-bucket-region", "eu-west-1"),
         || {
             Reply::new(
                 400,
@@ -174,18 +175,18 @@ fn region_of_the_bucket_is_learned_from_its_first_answer() {
                 .header("authorization")
                 .contains("/eu-west-1/s3/aws4_request")
             {
-                true => bucket(request, &["a"]),
+                true => bucket_reply(request, &["a"]),
                 false => redirect(),
             }
         });
-        let remote = open_at(&server, "s3://bucket", &KEYS);
+        let remote = open_at(&server, "s3://bucket", &CREDENTIALS);
         assert_eq!(read(&remote, &remote.list().unwrap()[0], 0).unwrap(), "a");
         assert_eq!(server.requests().len(), 3);
     }
 }
 
 #[test]
-fn denial_names_the_credentials_and_the_cure_but_no_signature() {
+fn access_denied_error_has_the_credential_source_and_a_hint_but_no_signature() {
     let server = Server::new(|request| {
         let signature = request.header("authorization");
         Reply::new(
@@ -193,36 +194,47 @@ fn denial_names_the_credentials_and_the_cure_but_no_signature() {
             &format!("<Error><Code>AccessDenied</Code><Message>{signature}</Message></Error>"),
         )
     });
-    let skipping = [KEYS[0], KEYS[1], ("AWS_SKIP_SIGNATURE", "true")];
+    let skip_signature = [
+        CREDENTIALS[0],
+        CREDENTIALS[1],
+        ("AWS_SKIP_SIGNATURE", "true"),
+    ];
     for (address, variables, expected) in [
         (
             "s3://bucket",
-            &KEYS[..],
+            &CREDENTIALS[..],
             "AccessDenied; the credentials of AWS_ACCESS_KEY_ID",
         ),
         ("s3://bucket", &[], "no credentials: run `aws configure`"),
-        ("s3://bucket", &skipping, "unset AWS_SKIP_SIGNATURE"),
+        ("s3://bucket", &skip_signature, "unset AWS_SKIP_SIGNATURE"),
         ("gs://bucket", &[], "no credentials: run `gcloud auth"),
     ] {
         let error = open_at(&server, address, variables).stat("a").unwrap_err();
         assert!(matches!(error, StoreError::Forbidden { .. }), "{error}");
-        assert_says(&error, expected);
+        assert_contains(&error, expected);
         assert!(!error.to_string().contains("Signature="), "{error}");
     }
 }
 
 #[test]
-fn web_address_of_a_bucket_is_signed_only_after_a_denial_and_only_for_the_known_endpoint() {
+fn http_url_is_signed_only_after_a_denial_and_only_for_the_known_endpoint() {
     let private = || {
         Server::new(|request| match request.header("authorization") {
             "" if request.target.contains("private") => Reply::new(403, ""),
-            _ => bucket(request, &["p/private", "p/public"]),
+            _ => bucket_reply(request, &["p/private", "p/public"]),
         })
     };
-    let (server, stranger) = (private(), private());
-    let remote = open_at(&server, &format!("{}/bucket/p", server.address), &KEYS);
+    let (server, unknown_server) = (private(), private());
+    let remote = open_at(
+        &server,
+        &format!("{}/bucket/p", server.address),
+        &CREDENTIALS,
+    );
     for name in ["public", "private", "private"] {
-        assert_eq!(read(&remote, &named(name), 0).unwrap(), format!("p/{name}"));
+        assert_eq!(
+            read(&remote, &file_named(name), 0).unwrap(),
+            format!("p/{name}")
+        );
     }
     let signed: Vec<_> = server
         .headers("authorization")
@@ -230,16 +242,20 @@ fn web_address_of_a_bucket_is_signed_only_after_a_denial_and_only_for_the_known_
         .map(|value| !value.is_empty())
         .collect();
     assert_eq!(signed, [false, false, true, true]);
-    let remote = open_at(&server, &format!("{}/bucket/p", stranger.address), &KEYS);
+    let remote = open_at(
+        &server,
+        &format!("{}/bucket/p", unknown_server.address),
+        &CREDENTIALS,
+    );
     assert!(remote.stat("private").is_err());
-    assert_eq!(stranger.headers("authorization"), [""]);
+    assert_eq!(unknown_server.headers("authorization"), [""]);
 }
 
 #[test]
-fn wrong_addresses_and_settings_are_named() {
+fn errors_identify_invalid_addresses_and_settings() {
     for (address, variable, expected) in [
-        ("s3:///", KEYS[0], "the name of a bucket consists of"),
-        ("s3://bucket/a?b", KEYS[0], "a bucket takes no query"),
+        ("s3:///", CREDENTIALS[0], "the name of a bucket consists of"),
+        ("s3://bucket/a?b", CREDENTIALS[0], "a bucket takes no query"),
         ("s3://bucket", ("AWS_REGION", "a/b"), "\"a/b\" is no region"),
         (
             "s3://bucket",
@@ -252,7 +268,7 @@ fn wrong_addresses_and_settings_are_named() {
             "there is no AWS profile \"typo\"",
         ),
     ] {
-        assert_says(
+        assert_contains(
             &Remote::new(address, false, &environment(&[variable])).unwrap_err(),
             expected,
         );
@@ -265,13 +281,13 @@ fn object_that_google_decompresses_may_outgrow_its_listed_size() {
     for absent in ["", "content-length", "etag"] {
         let server = Server::new(move |request| {
             let reply = Reply::new(200, CONTENT)
-                .with("x-goog-stored-content-encoding", "gzip")
-                .with("etag", "W/\"v1\"")
-                .with("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")
-                .without(absent);
+                .with_header("x-goog-stored-content-encoding", "gzip")
+                .with_header("etag", "W/\"v1\"")
+                .with_header("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")
+                .without_header(absent);
             match request.number {
-                0 => bucket(request, &["a.csv"]),
-                1 if absent != "content-length" => reply.cut(9),
+                0 => bucket_reply(request, &["a.csv"]),
+                1 if absent != "content-length" => reply.truncate_body(9),
                 _ => reply,
             }
         });
@@ -282,9 +298,9 @@ fn object_that_google_decompresses_may_outgrow_its_listed_size() {
 }
 
 #[test]
-fn bucket_in_the_host_is_listed_at_the_root_path() {
+fn virtual_hosted_bucket_is_listed_at_the_root_path() {
     let style = [("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true")];
-    for keys in [&KEYS[..], &[]] {
+    for keys in [&CREDENTIALS[..], &[]] {
         let server = Server::new(|_| Reply::new(200, "<ListBucketResult/>"));
         open_at(&server, "s3://bucket/p", &[keys, &style].concat())
             .list()

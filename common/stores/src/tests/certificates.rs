@@ -1,4 +1,4 @@
-//! HTTPS servers with certificates of their own.
+//! Tests of custom CA bundles against HTTPS servers with self-signed certificates.
 
 use std::fs;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::server::{Reply, Server};
-use super::{assert_says, environment, named, open, read};
+use super::{assert_contains, environment, file_named, open, read};
 use crate::Remote;
 
 const CONTENT: &str = "0123456789";
@@ -26,7 +26,7 @@ fn serve(is_ca: IsCa) -> (Server, String) {
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], key);
     let config = Arc::new(config.unwrap());
-    let server = Server::over(
+    let server = Server::with_transport(
         "https",
         move |stream| {
             Box::new(StreamOwned::new(
@@ -35,7 +35,7 @@ fn serve(is_ca: IsCa) -> (Server, String) {
             ))
         },
         |request| match &*request.target {
-            "/plain" => Reply::new(302, "").with("location", "http://127.0.0.1/a.tar"),
+            "/plain" => Reply::new(302, "").with_header("location", "http://127.0.0.1/a.tar"),
             _ => Reply::file(request, CONTENT),
         },
     );
@@ -43,7 +43,7 @@ fn serve(is_ca: IsCa) -> (Server, String) {
 }
 
 #[test]
-fn own_certificate_authority_is_trusted_when_a_variable_names_it() {
+fn ca_bundle_from_the_environment_is_trusted() {
     let (server, pem) = serve(IsCa::NoCa);
     let bundle = tempfile::NamedTempFile::new().unwrap();
     let path = bundle.path().to_str().unwrap();
@@ -52,18 +52,18 @@ fn own_certificate_authority_is_trusted_when_a_variable_names_it() {
         false,
         &environment(&[("AWS_CA_BUNDLE", path)]),
     );
-    assert_says(&empty.unwrap_err(), "contains no certificate");
+    assert_contains(&empty.unwrap_err(), "contains no certificate");
     fs::write(path, pem).unwrap();
     for variable in ["AWS_CA_BUNDLE", "REQUESTS_CA_BUNDLE"] {
         let remote = open(&server.address, &[(variable, path)]);
-        assert_eq!(read(&remote, &named("a.tar"), 0).unwrap(), CONTENT);
-        assert_says(
+        assert_eq!(read(&remote, &file_named("a.tar"), 0).unwrap(), CONTENT);
+        assert_contains(
             &remote.stat("plain").unwrap_err(),
             "to an address without https",
         );
     }
     let untrusted = open(&server.address, &[]).stat("a.tar").unwrap_err();
-    assert_says(&untrusted, "certificate authority in AWS_CA_BUNDLE");
+    assert_contains(&untrusted, "certificate authority in AWS_CA_BUNDLE");
 }
 
 /// Reads a file with a profile whose `ca_bundle` contains `pem`.
@@ -82,7 +82,7 @@ fn read_with_profile(server: &Server, pem: &str) -> Result<String, crate::StoreE
     ]);
     read(
         &Remote::open_with("s3://bucket", &environment)?,
-        &named("a.tar"),
+        &file_named("a.tar"),
         0,
     )
 }
@@ -92,11 +92,11 @@ fn ca_bundle_of_the_profile_is_trusted() {
     let (server, pem) = serve(IsCa::ExplicitNoCa);
     assert_eq!(read_with_profile(&server, &pem).unwrap(), CONTENT);
     let error = read_with_profile(&server, "").unwrap_err();
-    assert_says(&error, "ca_bundle of the AWS profile names");
+    assert_contains(&error, "ca_bundle of the AWS profile names");
 }
 
 #[test]
 fn server_certificate_that_is_marked_as_an_authority_is_explained() {
     let (server, pem) = serve(IsCa::Ca(BasicConstraints::Unconstrained));
-    assert_says(&read_with_profile(&server, &pem).unwrap_err(), "CA:FALSE");
+    assert_contains(&read_with_profile(&server, &pem).unwrap_err(), "CA:FALSE");
 }

@@ -1,20 +1,20 @@
-//! Whose credentials a request to a bucket carries. One server is the bucket and every service
-//! that issues credentials.
+//! Tests of which credentials sign a bucket request. One fake server acts as the bucket and as all
+//! credential services.
 
 use std::fs;
 
 use tempfile::TempDir;
 
 use super::server::{Reply, Request, Server};
-use super::{assert_says, environment, named, read};
+use super::{assert_contains, environment, file_named, read};
 use crate::{Remote, StoreError};
 
-const FAR: &str = "2999-01-01T00:00:00Z";
+const FAR_FUTURE: &str = "2999-01-01T00:00:00Z";
 const ROLE: &str = "role_arn = arn:aws:iam::123456789012:role/reader";
-/// STS issues no shorter ids.
-const ROLE_ID: &str = "role_assumed_by_";
+/// Long enough to be a valid STS access key id.
+const ROLE_KEY_PREFIX: &str = "role_assumed_by_";
 
-/// A home folder, and the services that its files and variables name.
+/// A temporary home folder, and the fake server that its configuration points to.
 struct Machine {
     home: TempDir,
     server: Server,
@@ -35,12 +35,12 @@ fn json_credentials(id: &str, expiration: &str) -> String {
     )
 }
 
-/// The bucket answers with the caller's name as the content of each file.
-fn services(request: &Request) -> Reply {
-    let sts = |action: &str, by: &str| {
+/// Serves the credential endpoints, and the file `who`, whose content is the caller's identity.
+fn fake_services(request: &Request) -> Reply {
+    let sts = |action: &str, assumed_by: &str| {
         format!(
-            "<{action}Response><{action}Result><Credentials><AccessKeyId>{ROLE_ID}{by}</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>\
-             <SessionToken>session</SessionToken><Expiration>{FAR}</Expiration></Credentials></{action}Result></{action}Response>"
+            "<{action}Response><{action}Result><Credentials><AccessKeyId>{ROLE_KEY_PREFIX}{assumed_by}</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>\
+             <SessionToken>session</SessionToken><Expiration>{FAR_FUTURE}</Expiration></Credentials></{action}Result></{action}Response>"
         )
     };
     let body = match request.target.split('?').next().unwrap() {
@@ -53,9 +53,9 @@ fn services(request: &Request) -> Reply {
         "/sso" if request.header("x-amz-sso_bearer_token") == "login" => {
             r#"{"roleCredentials":{"accessKeyId":"sso","secretAccessKey":"secret","sessionToken":"t","expiration":32000000000000}}"#.to_owned()
         }
-        "/container" => json_credentials("container", FAR),
+        "/container" => json_credentials("container", FAR_FUTURE),
         "/latest/api/token" | "/latest/meta-data/iam/security-credentials/" => "node".to_owned(),
-        "/latest/meta-data/iam/security-credentials/node" => json_credentials("instance", FAR),
+        "/latest/meta-data/iam/security-credentials/node" => json_credentials("instance", FAR_FUTURE),
         "/computeMetadata/v1/instance/service-accounts/default/token" => {
             r#"{"access_token":"instance","expires_in":3600}"#.to_owned()
         }
@@ -71,7 +71,7 @@ impl Machine {
     fn new() -> Self {
         Self {
             home: tempfile::tempdir().unwrap(),
-            server: Server::new(services),
+            server: Server::new(fake_services),
         }
     }
 
@@ -101,10 +101,10 @@ impl Machine {
     }
 
     fn caller(&self, scheme: &str, variables: &[(&str, &str)]) -> Result<String, StoreError> {
-        read(&self.open(scheme, variables)?, &named("who"), 0)
+        read(&self.open(scheme, variables)?, &file_named("who"), 0)
     }
 
-    /// On a machine whose instance has a role too.
+    /// The identity used with `profile` when an instance role is also available.
     fn caller_of_profile(&self, profile: &str) -> Result<String, StoreError> {
         self.caller(
             "s3",
@@ -121,7 +121,7 @@ fn keys(id: &str) -> String {
 }
 
 #[test]
-fn variables_go_before_profiles_and_those_before_container_and_instance() {
+fn precedence_is_environment_then_profile_then_container_then_instance() {
     let machine = Machine::new();
     let mut variables = Vec::new();
     assert_eq!(machine.caller("s3", &variables).unwrap(), "");
@@ -156,7 +156,7 @@ fn variables_go_before_profiles_and_those_before_container_and_instance() {
     variables.push(("AWS_ROLE_ARN", ROLE.trim_start_matches("role_arn = ")));
     assert_eq!(
         machine.caller("s3", &variables).unwrap(),
-        format!("{ROLE_ID}pod")
+        format!("{ROLE_KEY_PREFIX}pod")
     );
     variables.extend([
         ("AWS_ACCESS_KEY_ID", "variables"),
@@ -166,7 +166,7 @@ fn variables_go_before_profiles_and_those_before_container_and_instance() {
 }
 
 #[test]
-fn profile_names_region_and_endpoint() {
+fn profile_sets_region_and_endpoint() {
     let machine = Machine::new();
     let endpoint = format!("endpoint_url = {}", machine.server.address);
     for setting in [
@@ -178,7 +178,7 @@ fn profile_names_region_and_endpoint() {
         let config = machine.write("elsewhere", &config);
         let variables = [("AWS_ENDPOINT_URL", ""), ("AWS_CONFIG_FILE", &config)];
         assert_eq!(machine.caller("s3", &variables).unwrap(), "me");
-        assert_says(
+        assert_contains(
             machine.server.headers("authorization").last().unwrap(),
             "/fr-par/s3/",
         );
@@ -186,14 +186,14 @@ fn profile_names_region_and_endpoint() {
 }
 
 #[test]
-fn profiles_use_programs_sso_and_roles_from_any_source() {
+fn profiles_support_credential_process_sso_and_assumed_roles() {
     let machine = Machine::new();
-    let output = machine.write("my output", &json_credentials("program", FAR));
+    let output = machine.write("my output", &json_credentials("program", FAR_FUTURE));
     let token = machine.write("token", "pod");
     // The SHA-1 of the session's name.
     machine.write(
         ".aws/sso/cache/d033e22ae348aeb5660fc2140aec35850c4da997.json",
-        &format!(r#"{{"accessToken":"login","expiresAt":"{FAR}"}}"#),
+        &format!(r#"{{"accessToken":"login","expiresAt":"{FAR_FUTURE}"}}"#),
     );
     let config = [
         format!("[profile program]\ncredential_process = cat \"{output}\""),
@@ -222,7 +222,7 @@ fn profiles_use_programs_sso_and_roles_from_any_source() {
     ] {
         assert_eq!(
             machine.caller_of_profile(profile).unwrap(),
-            ROLE_ID.repeat(roles) + origin
+            ROLE_KEY_PREFIX.repeat(roles) + origin
         );
     }
     assert_eq!(
@@ -233,11 +233,11 @@ fn profiles_use_programs_sso_and_roles_from_any_source() {
             .unwrap(),
         "session"
     );
-    assert_says(&machine.server.targets().concat(), "ExternalId=shared");
+    assert_contains(&machine.server.targets().concat(), "ExternalId=shared");
 }
 
 #[test]
-fn profile_that_fails_is_an_error_and_never_becomes_the_instance() {
+fn failing_profile_does_not_fall_back_to_the_instance_role() {
     let machine = Machine::new();
     for (profile, expected) in [
         ("credential_process = false", "credential process failed"),
@@ -262,7 +262,7 @@ fn profile_that_fails_is_an_error_and_never_becomes_the_instance() {
     ] {
         machine.write(".aws/config", &format!("[profile p]\n{profile}\n"));
         let error = machine.caller_of_profile("p").unwrap_err();
-        assert_says(&error, expected);
+        assert_contains(&error, expected);
         assert!(
             !error
                 .to_string()
@@ -275,7 +275,7 @@ fn profile_that_fails_is_an_error_and_never_becomes_the_instance() {
 }
 
 #[test]
-fn credentials_are_kept_until_they_are_about_to_expire_or_are_refused() {
+fn credentials_are_cached_until_near_expiry_or_rejected() {
     let machine = Machine::new();
     let output = machine.write("output", "");
     machine.write(
@@ -287,16 +287,19 @@ fn credentials_are_kept_until_they_are_about_to_expire_or_are_refused() {
     let remote = machine.open("s3", &[]).unwrap();
     let caller_after = |id, expiration| {
         machine.write("output", &json_credentials(id, expiration));
-        read(&remote, &named("who"), 0)
+        read(&remote, &file_named("who"), 0)
     };
     assert_eq!(caller_after("first", &soon).unwrap(), "first");
-    assert_says(&caller_after("revoked", FAR).unwrap_err(), "ExpiredToken");
-    assert_eq!(caller_after("rotated", FAR).unwrap(), "rotated");
-    assert_eq!(caller_after("unused", FAR).unwrap(), "rotated");
+    assert_contains(
+        &caller_after("revoked", FAR_FUTURE).unwrap_err(),
+        "ExpiredToken",
+    );
+    assert_eq!(caller_after("rotated", FAR_FUTURE).unwrap(), "rotated");
+    assert_eq!(caller_after("unused", FAR_FUTURE).unwrap(), "rotated");
 }
 
 #[test]
-fn google_takes_a_federated_identity_before_the_instance_whose_server_can_be_switched_off() {
+fn google_prefers_federated_identity_to_the_optional_metadata_server() {
     let machine = Machine::new();
     assert_eq!(machine.caller("gs", &[]).unwrap(), "");
     assert_eq!(
@@ -304,8 +307,11 @@ fn google_takes_a_federated_identity_before_the_instance_whose_server_can_be_swi
         ["/bucket/who"],
         "metadata is switched off"
     );
-    let on = [("NO_GCE_CHECK", "false")];
-    assert_eq!(machine.caller("gs", &on).unwrap(), "Bearer instance");
+    let metadata_enabled = [("NO_GCE_CHECK", "false")];
+    assert_eq!(
+        machine.caller("gs", &metadata_enabled).unwrap(),
+        "Bearer instance"
+    );
     let (token, address) = (machine.write("token", "pod"), &machine.server.address);
     let account = format!(
         r#"{{"type":"external_account","audience":"a","subject_token_type":"jwt","token_url":"{address}/google-sts","credential_source":{{"file":"{token}"}}}}"#
@@ -314,8 +320,17 @@ fn google_takes_a_federated_identity_before_the_instance_whose_server_can_be_swi
         ".config/gcloud/application_default_credentials.json",
         &account,
     );
-    assert_eq!(machine.caller("gs", &on).unwrap(), "Bearer federated");
+    assert_eq!(
+        machine.caller("gs", &metadata_enabled).unwrap(),
+        "Bearer federated"
+    );
     let broken = machine.write("broken.json", "{}");
-    let error = machine.caller("gs", &[on[0], ("GOOGLE_APPLICATION_CREDENTIALS", &broken)]);
-    assert_says(&error.unwrap_err(), "broken.json");
+    let error = machine.caller(
+        "gs",
+        &[
+            metadata_enabled[0],
+            ("GOOGLE_APPLICATION_CREDENTIALS", &broken),
+        ],
+    );
+    assert_contains(&error.unwrap_err(), "broken.json");
 }

@@ -1,4 +1,4 @@
-//! An HTTP server whose answers a test writes.
+//! A minimal HTTP server for tests, which records requests and replies through a closure.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -8,7 +8,7 @@ use std::thread;
 
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// How many came before it.
+    /// The zero-based index of this request.
     pub(super) number: usize,
     pub(super) method: String,
     /// Path and query, as they were sent.
@@ -18,7 +18,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Empty if there is none.
+    /// Empty if the header is absent.
     pub(super) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
@@ -42,31 +42,31 @@ impl Reply {
     /// The requested range of a file, with the ETag `"v1"`.
     pub(super) fn file(request: &Request, content: &str) -> Self {
         let Some(range) = request.header("range").strip_prefix("bytes=") else {
-            return Self::new(200, content).with("etag", "\"v1\"");
+            return Self::new(200, content).with_header("etag", "\"v1\"");
         };
         let (first, last) = range.split_once('-').unwrap();
         let (first, total): (usize, _) = (first.parse().unwrap(), content.len());
         if first >= total {
-            return Self::new(416, "").with("content-range", &format!("bytes */{total}"));
+            return Self::new(416, "").with_header("content-range", &format!("bytes */{total}"));
         }
         let last = last.parse().unwrap_or(total - 1);
         Self::new(206, &content[first..=last])
-            .with("etag", "\"v1\"")
-            .with("content-range", &format!("bytes {first}-{last}/{total}"))
+            .with_header("etag", "\"v1\"")
+            .with_header("content-range", &format!("bytes {first}-{last}/{total}"))
     }
 
-    pub(super) fn with(mut self, name: &'static str, value: &str) -> Self {
+    pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {
         self.headers.insert(name, value.to_owned());
         self
     }
 
-    pub(super) fn without(mut self, name: &str) -> Self {
+    pub(super) fn without_header(mut self, name: &str) -> Self {
         self.headers.remove(name);
         self
     }
 
-    /// The connection breaks after so many bytes of the body.
-    pub(super) fn cut(mut self, bytes: usize) -> Self {
+    /// Simulates a connection that breaks after `bytes` of the body.
+    pub(super) fn truncate_body(mut self, bytes: usize) -> Self {
         self.body.truncate(bytes);
         self
     }
@@ -76,18 +76,18 @@ pub(super) trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
 pub(super) struct Server {
-    /// Without a slash at its end.
+    /// The base URL, without a trailing slash.
     pub(super) address: String,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
 impl Server {
     pub(super) fn new(reply: impl Fn(&Request) -> Reply + Send + 'static) -> Self {
-        Self::over("http", |stream| Box::new(stream), reply)
+        Self::with_transport("http", |stream| Box::new(stream), reply)
     }
 
     /// `wrap` puts a layer such as TLS around each connection.
-    pub(super) fn over(
+    pub(super) fn with_transport(
         scheme: &str,
         wrap: impl Fn(TcpStream) -> Box<dyn Stream> + Send + 'static,
         reply: impl Fn(&Request) -> Reply + Send + 'static,
@@ -109,7 +109,7 @@ impl Server {
         self.requests.lock().unwrap().clone()
     }
 
-    /// One header of each request so far.
+    /// The value of header `name` in each request so far.
     pub(super) fn headers(&self, name: &str) -> Vec<String> {
         let requests = self.requests();
         requests
@@ -133,7 +133,7 @@ fn serve(
 ) -> io::Result<()> {
     let mut reader = BufReader::new(&mut *stream);
     let mut lines = (&mut reader).lines();
-    let first = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+    let request_line = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
     let lines = lines
         .map_while(Result::ok)
         .take_while(|line| !line.is_empty());
@@ -141,7 +141,7 @@ fn serve(
         let (name, value) = line.split_once(": ")?;
         Some((name.to_lowercase(), value.to_owned()))
     });
-    let mut words = first.split(' ').map(str::to_owned);
+    let mut words = request_line.split(' ').map(str::to_owned);
     let mut request = Request {
         number: log.lock().unwrap().len(),
         method: words.next().unwrap(),

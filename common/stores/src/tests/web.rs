@@ -1,10 +1,11 @@
-//! Web servers: transfers, presigned addresses, redirects, and the Hub's token.
+//! Tests of downloads from web servers: resuming, retries, presigned URLs, redirects and the
+//! Hugging Face token.
 
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
 use super::server::{Reply, Request, Server};
-use super::{DELAYS, assert_says, environment, named, open, read};
+use super::{DELAYS, assert_contains, environment, file_named, open, read};
 use crate::retry::MAX_ATTEMPTS;
 use crate::{Remote, RemoteFile, StoreError, file_name};
 
@@ -22,7 +23,7 @@ fn open_parent(address: &str) -> Remote {
 }
 
 #[test]
-fn file_is_described_and_read_from_any_offset_without_head() {
+fn stat_and_read_at_any_offset_use_only_get() {
     let (server, remote) = serve(|request| Reply::file(request, CONTENT));
     let file = remote.stat("./cats//a b+%.jpg").unwrap();
     let expected = RemoteFile {
@@ -37,7 +38,7 @@ fn file_is_described_and_read_from_any_offset_without_head() {
             CONTENT[offset..]
         );
         assert_eq!(
-            read(&remote, &named(&file.name), offset as u64).unwrap(),
+            read(&remote, &file_named(&file.name), offset as u64).unwrap(),
             CONTENT[offset..]
         );
     }
@@ -54,10 +55,10 @@ fn file_is_described_and_read_from_any_offset_without_head() {
 }
 
 #[test]
-fn empty_file_has_no_first_byte_and_is_found() {
+fn empty_file_supports_stat_and_read() {
     let (_server, remote) = serve(|request| Reply::file(request, ""));
     assert_eq!(remote.stat("empty").unwrap().bytes, Some(0));
-    assert_eq!(read(&remote, &named("empty"), 0).unwrap(), "");
+    assert_eq!(read(&remote, &file_named("empty"), 0).unwrap(), "");
 }
 
 #[test]
@@ -65,18 +66,18 @@ fn large_file_takes_one_request() {
     let content = CONTENT.repeat(2 << 20);
     let served = content.clone();
     let (server, remote) = serve(move |request| Reply::file(request, &served));
-    assert!(read(&remote, &named("large.tar"), 0).unwrap() == content);
+    assert!(read(&remote, &file_named("large.tar"), 0).unwrap() == content);
     assert_eq!(server.requests().len(), 1);
 }
 
 #[test]
-fn broken_transfer_continues_as_long_as_it_advances_also_with_a_weak_etag() {
+fn transfer_resumes_while_it_progresses_even_with_a_weak_etag() {
     let content = CONTENT.repeat(3);
     let served = content.clone();
     let (server, remote) = serve(move |request| match request.number % 2 {
         0 => Reply::file(request, &served)
-            .with("etag", "W/\"v1\"")
-            .cut(2),
+            .with_header("etag", "W/\"v1\"")
+            .truncate_body(2),
         _ => Reply::new(503, ""),
     });
     let file = remote.stat("a.tar").unwrap();
@@ -89,8 +90,8 @@ fn broken_transfer_continues_as_long_as_it_advances_also_with_a_weak_etag() {
 fn server_without_ranges_and_lengths_is_read() {
     let (_server, remote) = serve(|_| {
         Reply::new(200, CONTENT)
-            .without("content-length")
-            .with("last-modified", DATE)
+            .without_header("content-length")
+            .with_header("last-modified", DATE)
     });
     let file = remote.stat("a.tar").unwrap();
     assert_eq!((file.bytes, file.version.as_deref()), (None, Some(DATE)));
@@ -108,36 +109,36 @@ fn server_without_ranges_and_lengths_is_read() {
         bytes: Some(9),
         ..file
     };
-    assert_says(
+    assert_contains(
         &read(&remote, &shorter, 0).unwrap_err(),
         "had 9 bytes and has more",
     );
 }
 
 #[test]
-fn answer_in_chunks_that_breaks_off_is_not_taken_for_the_whole_file() {
+fn truncated_chunked_response_is_retried() {
     const CHUNKS: &str = "4\r\n0123\r\n6\r\n456789\r\n0\r\n\r\n";
     for cut in 0..CHUNKS.len() {
         let (_server, remote) = serve(move |request| {
-            let reply = Reply::new(200, CHUNKS).without("content-length");
-            let reply = reply.with("transfer-encoding", "chunked");
+            let reply = Reply::new(200, CHUNKS).without_header("content-length");
+            let reply = reply.with_header("transfer-encoding", "chunked");
             if request.number == 0 {
-                reply.cut(cut)
+                reply.truncate_body(cut)
             } else {
                 reply
             }
         });
-        let content = read(&remote, &named("a.tar"), 0).unwrap();
+        let content = read(&remote, &file_named("a.tar"), 0).unwrap();
         assert_eq!(content, CONTENT, "cut after {cut} bytes");
     }
 }
 
 #[test]
 fn parts_of_two_versions_are_never_joined() {
-    type Second = fn(&Request) -> Reply;
-    let seconds: [(Second, &str); 3] = [
+    type SecondReply = fn(&Request) -> Reply;
+    let cases: [(SecondReply, &str); 3] = [
         (
-            |request| Reply::file(request, "abcdefghij").with("etag", "\"v2\""),
+            |request| Reply::file(request, "abcdefghij").with_header("etag", "\"v2\""),
             "was \"v1\" and is \"v2\"",
         ),
         (
@@ -149,32 +150,39 @@ fn parts_of_two_versions_are_never_joined() {
             "had 10 bytes and has 2",
         ),
     ];
-    for (second, difference) in seconds {
+    for (second_reply, difference) in cases {
         let (_server, remote) = serve(move |request| match request.number {
-            0 => Reply::file(request, CONTENT).cut(4),
-            _ => second(request),
+            0 => Reply::file(request, CONTENT).truncate_body(4),
+            _ => second_reply(request),
         });
         let mut bytes = Vec::new();
-        let error = remote.read(&named("a.tar"), 0, &mut bytes).unwrap_err();
+        let error = remote
+            .read(&file_named("a.tar"), 0, &mut bytes)
+            .unwrap_err();
         assert!(matches!(error, StoreError::Changed { .. }), "{error}");
-        assert_says(&error, difference);
+        assert_contains(&error, difference);
         assert_eq!(bytes, b"0123");
     }
 }
 
 #[test]
-fn file_without_a_version_is_compared_after_a_break() {
+fn unversioned_file_is_compared_when_resuming() {
     for (second, expected) in [(CONTENT, Some(CONTENT)), ("abcdefghij", None)] {
         let (_server, remote) = serve(move |request| match request.number {
-            0 => Reply::file(request, CONTENT).without("etag").cut(4),
-            _ => Reply::file(request, second).without("etag"),
+            0 => Reply::file(request, CONTENT)
+                .without_header("etag")
+                .truncate_body(4),
+            _ => Reply::file(request, second).without_header("etag"),
         });
-        assert_eq!(read(&remote, &named("a.tar"), 0).ok().as_deref(), expected);
+        assert_eq!(
+            read(&remote, &file_named("a.tar"), 0).ok().as_deref(),
+            expected
+        );
     }
 }
 
 #[test]
-fn failures_that_may_pass_are_tried_a_limited_number_of_times_and_others_once() {
+fn only_transient_failures_are_retried_up_to_a_limit() {
     for (status, requests, message) in [
         (
             503,
@@ -187,13 +195,16 @@ fn failures_that_may_pass_are_tried_a_limited_number_of_times_and_others_once() 
         (204, 1, "the answer is 204"),
     ] {
         let (server, remote) = serve(move |_| Reply::new(status, ""));
-        assert_says(&read(&remote, &named("a.tar"), 0).unwrap_err(), message);
+        assert_contains(
+            &read(&remote, &file_named("a.tar"), 0).unwrap_err(),
+            message,
+        );
         assert_eq!(server.requests().len(), requests);
     }
 }
 
 #[test]
-fn wait_that_a_server_asks_for_is_kept_up_to_a_limit() {
+fn server_requested_wait_is_honored_up_to_a_limit() {
     let tomorrow = httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(86_400));
     for (status, name, value, seconds) in [
         (429, "ratelimit", "\"resolvers\";r=0;t=217", 217),
@@ -203,20 +214,20 @@ fn wait_that_a_server_asks_for_is_kept_up_to_a_limit() {
     ] {
         let value = value.to_owned();
         let (_server, remote) = serve(move |request| match request.number {
-            0 => Reply::new(status, "").with(name, &value),
+            0 => Reply::new(status, "").with_header(name, &value),
             _ => Reply::file(request, CONTENT),
         });
-        assert_eq!(read(&remote, &named("a.tar"), 0).unwrap(), CONTENT);
+        assert_eq!(read(&remote, &file_named("a.tar"), 0).unwrap(), CONTENT);
         let delays: Vec<u64> = DELAYS.take().iter().map(Duration::as_secs).collect();
         assert_eq!(delays, [seconds]);
     }
 }
 
 #[test]
-fn error_of_the_sink_ends_the_read_and_comes_back() {
+fn sink_error_aborts_the_read_and_is_returned() {
     let (server, remote) = serve(|request| Reply::file(request, CONTENT));
     let error = remote
-        .read(&named("a.tar"), 0, &mut &mut [0; 3][..])
+        .read(&file_named("a.tar"), 0, &mut &mut [0; 3][..])
         .unwrap_err();
     assert!(
         matches!(error, StoreError::Sink { source, .. } if source.kind() == io::ErrorKind::WriteZero)
@@ -225,7 +236,7 @@ fn error_of_the_sink_ends_the_read_and_comes_back() {
 }
 
 #[test]
-fn signature_goes_with_its_file_as_it_was_spelled_and_other_queries_with_all() {
+fn file_signature_is_sent_verbatim_for_that_file_and_other_queries_for_all() {
     for (query, sibling) in [
         (
             "X-Amz-Credential=a%2Fb&X-Amz-Signature=secret",
@@ -240,8 +251,8 @@ fn signature_goes_with_its_file_as_it_was_spelled_and_other_queries_with_all() {
         let address = format!("{}{target}", server.address);
         let (remote, name) = (open_parent(&address), file_name(&address).unwrap());
         assert_eq!(name, "my list+1.csv");
-        read(&remote, &named(&name), 0).unwrap();
-        read(&remote, &named("b.jpg"), 0).unwrap();
+        read(&remote, &file_named(&name), 0).unwrap();
+        read(&remote, &file_named("b.jpg"), 0).unwrap();
         assert_eq!(server.targets(), [&*target, sibling]);
     }
 }
@@ -252,21 +263,21 @@ fn no_error_shows_a_signature_or_a_password() {
         |request| Reply::new(403, &request.target),
         |request| Reply::new(404, &request.target),
         |request| Reply::new(500, &request.target),
-        |request| Reply::new(302, "").with("location", &request.target),
-        |_| Reply::new(302, "").with("location", "ftp://127.0.0.1/a?sig=secret"),
-        |request| Reply::file(request, CONTENT).cut(0),
+        |request| Reply::new(302, "").with_header("location", &request.target),
+        |_| Reply::new(302, "").with_header("location", "ftp://127.0.0.1/a?sig=secret"),
+        |request| Reply::file(request, CONTENT).truncate_body(0),
     ];
     for reply in replies {
         let server = Server::new(reply);
         let address = server.address.replace("//", "//me:secret@");
         let remote = open_parent(&format!("{address}/a.tar?sig=secret"));
         let errors = (
-            read(&remote, &named("a.tar"), 0).unwrap_err(),
+            read(&remote, &file_named("a.tar"), 0).unwrap_err(),
             remote.list().unwrap_err(),
         );
-        assert_says(&errors.0, &format!("{}/a.tar", server.address));
-        let shown = format!("{remote:?} {errors:?}");
-        assert!(!shown.contains("secret"), "{shown}");
+        assert_contains(&errors.0, &format!("{}/a.tar", server.address));
+        let debug_text = format!("{remote:?} {errors:?}");
+        assert!(!debug_text.contains("secret"), "{debug_text}");
     }
     for address in [
         "https://me:secret/1@example.com/a",
@@ -274,13 +285,13 @@ fn no_error_shows_a_signature_or_a_password() {
         "ftp://me:secret@x/",
     ] {
         let error = Remote::new(address, false, &environment(&[])).unwrap_err();
-        assert_says(&error, "is no address of a bucket");
+        assert_contains(&error, "is no address of a bucket");
         assert!(!error.to_string().contains("secret"), "{error}");
     }
 }
 
 #[test]
-fn names_that_lead_out_of_the_folder_are_refused_without_a_request() {
+fn path_traversal_is_rejected_without_a_request() {
     let (server, remote) = serve(|request| Reply::file(request, CONTENT));
     for name in ["../secret", "a/../../b", "/etc/passwd", "", "."] {
         assert!(
@@ -288,7 +299,7 @@ fn names_that_lead_out_of_the_folder_are_refused_without_a_request() {
             "{name}"
         );
         assert!(matches!(
-            read(&remote, &named(name), 0),
+            read(&remote, &file_named(name), 0),
             Err(StoreError::Name { .. })
         ));
     }
@@ -296,15 +307,15 @@ fn names_that_lead_out_of_the_folder_are_refused_without_a_request() {
 }
 
 #[test]
-fn token_and_password_stay_with_their_host() {
+fn token_and_password_are_not_sent_to_other_hosts() {
     let storage = Server::new(|request| Reply::file(request, CONTENT));
     let target = format!("{}/blob?sig=1", storage.address);
-    let hub = Server::new(move |_| Reply::new(302, "").with("location", &target));
+    let hub = Server::new(move |_| Reply::new(302, "").with_header("location", &target));
     let variables = [("HF_ENDPOINT", &*hub.address), ("HF_TOKEN", "secret")];
     let with_password = hub.address.replace("//", "//me:p%40ss@");
     for address in [&hub.address, &with_password, &storage.address] {
         assert_eq!(
-            read(&open(address, &variables), &named("a.tar"), 3).unwrap(),
+            read(&open(address, &variables), &file_named("a.tar"), 3).unwrap(),
             CONTENT[3..]
         );
     }
@@ -316,8 +327,8 @@ fn token_and_password_stay_with_their_host() {
 }
 
 #[test]
-fn denial_by_the_hub_says_whether_a_token_was_sent() {
-    let hub = Server::new(|_| Reply::new(403, "").with("x-error-code", "GatedRepo"));
+fn hub_denial_reports_whether_a_token_was_sent() {
+    let hub = Server::new(|_| Reply::new(403, "").with_header("x-error-code", "GatedRepo"));
     let home = tempfile::tempdir().unwrap();
     let token = home.path().join("elsewhere");
     fs::write(&token, "secret\n").unwrap();
@@ -329,11 +340,11 @@ fn denial_by_the_hub_says_whether_a_token_was_sent() {
         );
         remote.stat("a.tar").unwrap_err()
     };
-    assert_says(
+    assert_contains(
         &denial(("HF_TOKEN", "")),
         "gated: accept its terms on its page, and set HF_TOKEN",
     );
-    assert_says(
+    assert_contains(
         &denial(("HF_TOKEN_PATH", "~/elsewhere")),
         &format!("the token in {token:?}"),
     );
