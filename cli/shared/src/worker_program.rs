@@ -6,7 +6,7 @@ use std::process::Command;
 
 use convoy_output::eprint_line;
 use convoy_process::sibling_binary;
-use convoy_setup::libtorch::{self, CURE, VERSION, wheels};
+use convoy_setup::libtorch::{self, SETUP_HINT, VERSION, wheels};
 use convoy_setup::{data_folder, installed, staging};
 
 /// The worker beside this program.
@@ -37,7 +37,7 @@ impl WorkerProgram {
         );
         anyhow::ensure!(
             agrees(&question),
-            "libtorch {VERSION} was not found: {CURE}"
+            "libtorch {VERSION} was not found: {SETUP_HINT}"
         );
         fetch_libtorch(&folder)?;
         Self::find()
@@ -70,8 +70,8 @@ impl WorkerProgram {
 
 /// Into a data folder, unless it is there and whole. Returns where it is.
 pub fn fetch_libtorch(folder: &Path) -> anyhow::Result<PathBuf> {
-    let (_lock, place) = (staging::lock(folder)?, libtorch::place_in(folder));
-    if installed::difference(&place, &wheels::identity()).is_some() {
+    let (_lock, place) = (staging::lock(folder)?, libtorch::install_path(folder));
+    if installed::find_mismatch(&place, &wheels::identity()).is_some() {
         eprint_line(format_args!("downloading libtorch {VERSION} (544 MB)"));
         wheels::fetch(&place)?;
     }

@@ -23,7 +23,7 @@ pub(crate) fn demo(arguments: &DemoArguments) -> anyhow::Result<ExitCode> {
             let folder = data_folder()?.join("fashion-mnist");
             if dataset::is_missing(&folder) {
                 eprint_line("downloading Fashion-MNIST (31 MB)");
-                dataset::establish(&folder)?;
+                dataset::ensure_installed(&folder)?;
             }
             folder
         }

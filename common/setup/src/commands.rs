@@ -1,4 +1,4 @@
-//! Other programs: run with their output shown or captured, and errors that say how to repeat them.
+//! Runs external programs, with errors that include the command line needed to reproduce a failure.
 
 use std::fmt;
 use std::io;
@@ -8,76 +8,81 @@ use std::process::{Command, ExitCode, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, bail};
 
-/// Lines of a failed program's output that an error repeats; enough for pip's and apt's reasons.
-const SHOWN_LINES: usize = 12;
+/// Lines of a failed program's output to include in the error; enough for pip and apt.
+const ERROR_TAIL_LINES: usize = 12;
 
-/// Another program's failure that this one passes on with the same exit code.
+/// A child program failed, and this program should exit with the same code.
 #[derive(Debug)]
-pub struct PassedOn {
-    /// What failed and how.
+pub struct ChildExitError {
     pub reason: String,
     /// 1 to 255.
     pub code: u8,
 }
 
-impl fmt::Display for PassedOn {
+impl fmt::Display for ChildExitError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.reason)
     }
 }
 
-impl std::error::Error for PassedOn {}
+impl std::error::Error for ChildExitError {}
 
-/// The exit code for an error: that of the program it came from, else 1.
+/// The code of a [`ChildExitError`], or 1 for any other error.
 pub fn exit_code_of(error: &anyhow::Error) -> ExitCode {
     error
-        .downcast_ref::<PassedOn>()
-        .map_or(ExitCode::FAILURE, |passed| ExitCode::from(passed.code))
+        .downcast_ref::<ChildExitError>()
+        .map_or(ExitCode::FAILURE, |child_error| {
+            ExitCode::from(child_error.code)
+        })
 }
 
-/// Runs a program that prints for itself; an error names the command that repeats it.
+/// Runs a program without capturing its output. `subject` names the step in errors.
 pub fn run(command: &mut Command, subject: &str) -> Result<()> {
     let status = command
         .status()
-        .with_context(|| not_started(command, subject))?;
-    conclude(status, command, subject)
+        .with_context(|| spawn_error_message(command, subject))?;
+    check_status(status, command, subject)
 }
 
-/// An error where a program did not end well, with the command that repeats it.
-pub fn conclude(status: ExitStatus, command: &Command, subject: &str) -> Result<()> {
+/// Turns a failed exit status into an error that includes the command line.
+pub fn check_status(status: ExitStatus, command: &Command, subject: &str) -> Result<()> {
     if status.success() {
         return Ok(());
     }
     bail!(
         "{subject} failed ({}); to repeat only this:\n  {}",
-        how(status),
-        line(command)
+        describe_status(status),
+        command_line(command)
     )
 }
 
-/// Runs a program and returns what it printed to stdout; an error ends with the last lines of both streams.
+/// Runs a program and returns what it printed to stdout; an error ends with the last lines of both
+/// streams.
 pub fn capture(command: &mut Command, subject: &str) -> Result<String> {
     let output = command
         .stdin(Stdio::null())
         .output()
-        .with_context(|| not_started(command, subject))?;
+        .with_context(|| spawn_error_message(command, subject))?;
     let stdout = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
         return Ok(stdout.into_owned());
     }
-    let all = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
-    let lines: Vec<&str> = all.lines().filter(|line| !line.trim().is_empty()).collect();
-    let last = &lines[lines.len().saturating_sub(SHOWN_LINES)..];
+    let combined = format!("{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    let lines: Vec<&str> = combined
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
+    let last = &lines[lines.len().saturating_sub(ERROR_TAIL_LINES)..];
     bail!(
         "{subject} failed ({}): {}\n    {}",
-        how(output.status),
-        line(command),
+        describe_status(output.status),
+        command_line(command),
         last.join("\n    ")
     )
 }
 
-/// Whether a program can be started and ends well; its output is of no interest.
-pub fn works(program: &str, arguments: &[&str]) -> bool {
+/// Whether a program starts and exits successfully. Its output is discarded.
+pub fn succeeds(program: &str, arguments: &[&str]) -> bool {
     let mut command = Command::new(program);
     command
         .args(arguments)
@@ -88,7 +93,7 @@ pub fn works(program: &str, arguments: &[&str]) -> bool {
 }
 
 /// "exit code 3" or "killed by signal 9".
-pub fn how(status: ExitStatus) -> String {
+pub fn describe_status(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
         (None, Some(signal)) => format!("killed by signal {signal}"),
@@ -97,7 +102,7 @@ pub fn how(status: ExitStatus) -> String {
 }
 
 /// The exit code a shell would show for `status`.
-pub fn shell_code(status: ExitStatus) -> u8 {
+pub fn shell_exit_code(status: ExitStatus) -> u8 {
     let code = status
         .code()
         .or_else(|| status.signal().map(|signal| 128 + signal))
@@ -105,50 +110,49 @@ pub fn shell_code(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(1)
 }
 
-/// The command as one would type it, set variables in front.
-pub fn line(command: &Command) -> String {
+/// Formats the command for a shell, preceded by the environment variables that it sets.
+pub fn command_line(command: &Command) -> String {
     let mut words: Vec<String> = Vec::new();
     for (name, value) in command.get_envs() {
         if let Some(value) = value {
             words.push(format!(
                 "{}={}",
                 name.to_string_lossy(),
-                quoted(&value.to_string_lossy())
+                shell_quote(&value.to_string_lossy())
             ));
         }
     }
     let program = Path::new(command.get_program());
-    let shown = if program.file_name().is_some_and(|name| name == "cargo") {
+    let program_name = if program.file_name().is_some_and(|name| name == "cargo") {
         "cargo".to_owned()
     } else {
         program.display().to_string()
     };
-    words.push(quoted(&shown));
+    words.push(shell_quote(&program_name));
     words.extend(
         command
             .get_args()
-            .map(|argument| quoted(&argument.to_string_lossy())),
+            .map(|argument| shell_quote(&argument.to_string_lossy())),
     );
     words.join(" ")
 }
 
-fn quoted(word: &str) -> String {
-    let plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@,+%".contains(letter);
-    if !word.is_empty() && word.chars().all(plain) {
+fn shell_quote(word: &str) -> String {
+    let is_safe = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@,+%".contains(letter);
+    if !word.is_empty() && word.chars().all(is_safe) {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-/// What to say where a program can't even be started.
-pub fn not_started(command: &Command, subject: &str) -> String {
+pub fn spawn_error_message(command: &Command, subject: &str) -> String {
     format!(
         "{subject}: cannot start {}",
         command.get_program().to_string_lossy()
     )
 }
 
-/// Whether the error says that the program itself is missing.
+/// Whether the error means that the program was not found.
 pub fn is_missing_program(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<io::Error>()
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_capture_shows_the_reason_the_program_gave() {
+    fn failed_capture_includes_the_programs_output() {
         let error = capture(
             &mut shell("echo no route to host >&2; exit 7"),
             "the download",
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_run_names_the_command_that_repeats_it() {
+    fn failed_run_includes_the_command_line() {
         let mut command = shell("exit 3");
         command.env("BINARIES", "/a b");
         let text = run(&mut command, "unit tests").unwrap_err().to_string();
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_program_is_told_from_a_failing_one() {
+    fn missing_program_is_distinguished_from_a_failing_one() {
         let missing = capture(&mut Command::new("no-such-program-here"), "x").unwrap_err();
         assert!(is_missing_program(&missing));
         assert!(!is_missing_program(
@@ -197,9 +201,9 @@ mod tests {
 
     #[test]
     fn exit_code_of_a_killed_program_is_the_one_shells_show() {
-        assert_eq!(shell_code(shell("exit 4").status().unwrap()), 4);
+        assert_eq!(shell_exit_code(shell("exit 4").status().unwrap()), 4);
         assert_eq!(
-            shell_code(shell("kill -TERM $$").status().unwrap()),
+            shell_exit_code(shell("kill -TERM $$").status().unwrap()),
             128 + 15
         );
     }

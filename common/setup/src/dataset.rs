@@ -1,6 +1,7 @@
-//! Fashion-MNIST, from Debian's package where there is one and from its authors elsewhere.
+//! Downloads the demo dataset, Fashion-MNIST, from Debian's package or else from its authors'
+//! repository.
 //!
-//! The two pack the same bytes differently, so what is checked is what comes out of them.
+//! The two sources compress the files differently, so hashes are checked after decompression.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -19,54 +20,54 @@ const PACKAGE: &str = "dataset-fashion-mnist";
 const UPSTREAM: &str =
     "https://raw.githubusercontent.com/zalandoresearch/fashion-mnist/master/data/fashion";
 const DOWNLOAD_BYTES: u64 = 30_900_000;
-/// The package, its unpacked files and the kept ones.
-const ROOM_BYTES: u64 = 120_000_000;
+/// Space for the package, its unpacked content and the installed files.
+const REQUIRED_SPACE_BYTES: u64 = 120_000_000;
 const IDENTITY: &str = "Fashion-MNIST, as published";
 
-struct Part {
+struct DatasetFile {
     name: &'static str,
-    /// Of the decompressed stream, IDX header included.
+    /// The decompressed size, including the IDX header.
     bytes: u64,
-    /// Of the decompressed stream.
+    /// The hash of the decompressed content.
     sha256: &'static str,
 }
 
-const PARTS: [Part; 4] = [
-    Part {
+const FILES: [DatasetFile; 4] = [
+    DatasetFile {
         name: "train-images-idx3-ubyte.gz",
         bytes: 47_040_016,
         sha256: "c59f468a2f672dc815687fe0f83887768d799fd8a3f3276145d20f83aa44d888",
     },
-    Part {
+    DatasetFile {
         name: "train-labels-idx1-ubyte.gz",
         bytes: 60_008,
         sha256: "bad3541b69d912435c50bb6ba87bec294ff4f6a2e1246121d8633921760443d9",
     },
-    Part {
+    DatasetFile {
         name: "t10k-images-idx3-ubyte.gz",
         bytes: 7_840_016,
         sha256: "5b4141f0afbad91edebe8549f8fcffe087ea10ca49f1dbef5c9a5cd8815ce37b",
     },
-    Part {
+    DatasetFile {
         name: "t10k-labels-idx1-ubyte.gz",
         bytes: 10_008,
         sha256: "0402a96d92fd2663957122ceb108a494c5af83dab82d92729df917d7dec38c34",
     },
 ];
 
-/// Whether Python is needed to get it.
-pub fn is_missing(place: &Path) -> bool {
-    installed::difference(place, IDENTITY).is_some()
+/// Whether the dataset still has to be downloaded, which may need Python.
+pub fn is_missing(destination: &Path) -> bool {
+    installed::find_mismatch(destination, IDENTITY).is_some()
 }
 
-/// Makes sure that the folder `place` holds the four files, and nothing else if they have to be fetched.
-pub fn establish(place: &Path) -> Result<()> {
-    let _lock = staging::lock(place.parent().unwrap_or(place))?;
-    if !is_missing(place) {
+/// Ensures that `destination` holds the four files. A download replaces the whole folder.
+pub fn ensure_installed(destination: &Path) -> Result<()> {
+    let _lock = staging::lock(destination.parent().unwrap_or(destination))?;
+    if !is_missing(destination) {
         return Ok(());
     }
     fetch_from_any(
-        place,
+        destination,
         &[
             ("Debian's package", &from_debian),
             ("its authors", &from_upstream),
@@ -74,17 +75,22 @@ pub fn establish(place: &Path) -> Result<()> {
     )
 }
 
-/// A way to get the files: puts the four `.gz` into a subfolder of the staging and returns that.
+/// A source's name, and a function that downloads the four `.gz` files into a staging subfolder and
+/// returns that folder.
 type Source<'a> = (&'a str, &'a dyn Fn(&Staging) -> Result<PathBuf>);
 
-fn fetch_from_any(place: &Path, sources: &[Source<'_>]) -> Result<()> {
+fn fetch_from_any(destination: &Path, sources: &[Source<'_>]) -> Result<()> {
     let mut reasons = String::new();
     for (name, source) in sources {
-        let staging = Staging::begin(place)?;
-        staging::require_room(staging.folder(), ROOM_BYTES, "fetching Fashion-MNIST")?;
+        let staging = Staging::new(destination)?;
+        staging::require_free_space(
+            staging.folder(),
+            REQUIRED_SPACE_BYTES,
+            "fetching Fashion-MNIST",
+        )?;
         let fetched = source(&staging).and_then(|finished| {
-            check(&finished)?;
-            installed::record(&finished, IDENTITY)?;
+            verify_all(&finished)?;
+            installed::write_manifest(&finished, IDENTITY)?;
             staging.commit(&finished)
         });
         match fetched {
@@ -98,15 +104,16 @@ fn fetch_from_any(place: &Path, sources: &[Source<'_>]) -> Result<()> {
 }
 
 fn from_debian(staging: &Staging) -> Result<PathBuf> {
-    let arriving = staging.subfolder("arriving")?;
+    let download_folder = staging.subfolder("arriving")?;
     let download = || {
         let mut apt = Command::new("apt-get");
         apt.args(["download", "--quiet", PACKAGE])
-            .current_dir(&arriving);
+            .current_dir(&download_folder);
         commands::capture(&mut apt, &format!("apt-get download {PACKAGE}"))
     };
-    let result = progress::while_downloading(&arriving, DOWNLOAD_BYTES, || {
-        // Lists that were never fetched, or are out of date, are the usual reason; only root may renew them.
+    let result = progress::while_downloading(&download_folder, DOWNLOAD_BYTES, || {
+        // The usual cause of failure is a missing or stale package list, which only root can
+        // update.
         download().or_else(|error| {
             if commands::is_missing_program(&error) || !rustix::process::geteuid().is_root() {
                 return Err(error);
@@ -125,19 +132,19 @@ fn from_debian(staging: &Staging) -> Result<PathBuf> {
             error
         }
     })?;
-    let package = fs::read_dir(&arriving)?.flatten().next();
-    let package =
-        package.with_context(|| format!("apt-get left no {PACKAGE} in {}", arriving.display()))?;
+    let package = fs::read_dir(&download_folder)?.flatten().next();
+    let package = package
+        .with_context(|| format!("apt-get left no {PACKAGE} in {}", download_folder.display()))?;
     let unpacked = staging.subfolder("unpacked")?;
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("--extract").arg(package.path()).arg(&unpacked);
     commands::capture(&mut unpack, "unpacking the package")?;
     let finished = staging.subfolder("finished")?;
-    for part in &PARTS {
+    for dataset_file in &FILES {
         let from = unpacked
             .join("usr/share/datasets/fashion-mnist")
-            .join(part.name);
-        fs::rename(&from, finished.join(part.name))
+            .join(dataset_file.name);
+        fs::rename(&from, finished.join(dataset_file.name))
             .with_context(|| format!("the package has no {}", from.display()))?;
     }
     Ok(finished)
@@ -146,50 +153,52 @@ fn from_debian(staging: &Staging) -> Result<PathBuf> {
 fn from_upstream(staging: &Staging) -> Result<PathBuf> {
     let finished = staging.subfolder("finished")?;
     progress::while_downloading(&finished, DOWNLOAD_BYTES, || {
-        PARTS.iter().try_for_each(|part| {
-            fetch::https(
-                &format!("{UPSTREAM}/{}", part.name),
-                &finished.join(part.name),
+        FILES.iter().try_for_each(|dataset_file| {
+            fetch::download(
+                &format!("{UPSTREAM}/{}", dataset_file.name),
+                &finished.join(dataset_file.name),
             )
         })
     })?;
     Ok(finished)
 }
 
-fn check(folder: &Path) -> Result<()> {
-    PARTS.iter().try_for_each(|part| check_part(folder, part))
+fn verify_all(folder: &Path) -> Result<()> {
+    FILES
+        .iter()
+        .try_for_each(|dataset_file| verify_file(folder, dataset_file))
 }
 
-fn check_part(folder: &Path, part: &Part) -> Result<()> {
-    let path = folder.join(part.name);
-    let shown = path.display();
-    let file = File::open(&path).with_context(|| format!("cannot open {shown}"))?;
+fn verify_file(folder: &Path, dataset_file: &DatasetFile) -> Result<()> {
+    let path = folder.join(dataset_file.name);
+    let display_path = path.display();
+    let file = File::open(&path).with_context(|| format!("cannot open {display_path}"))?;
     // One byte more than expected is enough to see that a stream is too long.
-    let mut stream = MultiGzDecoder::new(file).take(part.bytes + 1);
+    let mut stream = MultiGzDecoder::new(file).take(dataset_file.bytes + 1);
     let mut hasher = Sha256::new();
     let mut buffer = vec![0; 1 << 20];
     let mut bytes = 0;
     loop {
         let read = stream
             .read(&mut buffer)
-            .with_context(|| format!("cannot decompress {shown}"))?;
+            .with_context(|| format!("cannot decompress {display_path}"))?;
         if read == 0 {
             break;
         }
         hasher.update(&buffer[..read]);
         bytes += read as u64;
     }
-    let found: String = hasher
+    let sha256: String = hasher
         .finalize()
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    if bytes != part.bytes || found != part.sha256 {
+    if bytes != dataset_file.bytes || sha256 != dataset_file.sha256 {
         bail!(
-            "{} decompresses to {bytes} bytes with SHA-256 {found}, but {} bytes with {} are expected",
-            part.name,
-            part.bytes,
-            part.sha256
+            "{} decompresses to {bytes} bytes with SHA-256 {sha256}, but {} bytes with {} are expected",
+            dataset_file.name,
+            dataset_file.bytes,
+            dataset_file.sha256
         );
     }
     Ok(())
@@ -204,14 +213,14 @@ mod tests {
 
     use super::*;
 
-    const SMALL: Part = Part {
+    const SMALL: DatasetFile = DatasetFile {
         name: "small.gz",
         bytes: 5,
-        // Of "hello".
+        // The hash of "hello".
         sha256: "2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824",
     };
 
-    fn packed(folder: &Path, name: &str, text: &str) {
+    fn write_gzip(folder: &Path, name: &str, text: &str) {
         let mut encoder = GzEncoder::new(
             File::create(folder.join(name)).unwrap(),
             Compression::fast(),
@@ -221,13 +230,13 @@ mod tests {
     }
 
     #[test]
-    fn right_bytes_pass_and_any_other_are_named() {
+    fn verification_accepts_only_the_expected_content() {
         let folder = tempfile::tempdir().unwrap();
-        packed(folder.path(), "small.gz", "hello");
-        check_part(folder.path(), &SMALL).unwrap();
+        write_gzip(folder.path(), "small.gz", "hello");
+        verify_file(folder.path(), &SMALL).unwrap();
         for other in ["hellO", "hell", "hello there"] {
-            packed(folder.path(), "small.gz", other);
-            let text = check_part(folder.path(), &SMALL).unwrap_err().to_string();
+            write_gzip(folder.path(), "small.gz", other);
+            let text = verify_file(folder.path(), &SMALL).unwrap_err().to_string();
             assert!(
                 text.contains("small.gz") && text.contains(SMALL.sha256),
                 "{text}"
@@ -236,10 +245,10 @@ mod tests {
     }
 
     #[test]
-    fn file_that_is_no_gzip_is_an_error_with_its_path() {
+    fn invalid_gzip_error_names_the_file() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("small.gz"), "<html>404</html>").unwrap();
-        let text = format!("{:#}", check_part(folder.path(), &SMALL).unwrap_err());
+        let text = format!("{:#}", verify_file(folder.path(), &SMALL).unwrap_err());
         assert!(
             text.contains("cannot decompress") && text.contains("small.gz"),
             "{text}"
@@ -247,18 +256,19 @@ mod tests {
     }
 
     #[test]
-    fn wrong_bytes_from_every_source_leave_nothing_and_every_reason() {
+    fn failure_of_all_sources_reports_each_reason_and_leaves_no_files() {
         let root = tempfile::tempdir().unwrap();
-        let place = root.path().join("fashion-mnist");
-        let wrong = |staging: &Staging| {
+        let destination = root.path().join("fashion-mnist");
+        let corrupt = |staging: &Staging| {
             let finished = staging.subfolder("finished")?;
-            for part in &PARTS {
-                packed(&finished, part.name, "not these");
+            for dataset_file in &FILES {
+                write_gzip(&finished, dataset_file.name, "not these");
             }
             Ok(finished)
         };
         let broken = |_: &Staging| -> Result<PathBuf> { bail!("no route to host") };
-        let error = fetch_from_any(&place, &[("here", &wrong), ("there", &broken)]).unwrap_err();
+        let error =
+            fetch_from_any(&destination, &[("here", &corrupt), ("there", &broken)]).unwrap_err();
         let text = error.to_string();
         assert!(
             text.contains("from here: train-images") && text.contains("SHA-256"),

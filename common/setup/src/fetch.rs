@@ -1,4 +1,4 @@
-//! Small Python programs for what Python's own library does well: HTTPS and zip archives.
+//! HTTPS downloads and zip extraction, implemented as inline Python scripts.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,15 +7,15 @@ use anyhow::Result;
 
 use crate::commands;
 
-/// Seconds without a byte after which a download fails.
-const HTTPS: &str = "
+/// Fails after 60 seconds without data.
+const DOWNLOAD_SCRIPT: &str = "
 import shutil, sys, urllib.request
 with urllib.request.urlopen(sys.argv[1], timeout=60) as source, open(sys.argv[2], 'wb') as target:
     shutil.copyfileobj(source, target)
 ";
 
 /// Extracts the members that begin with one of the given prefixes; zipfile checks each one's CRC.
-const UNZIP: &str = "
+const UNZIP_SCRIPT: &str = "
 import sys, zipfile
 target, archive, prefixes = sys.argv[1], sys.argv[2], tuple(sys.argv[3:])
 with zipfile.ZipFile(archive) as wheel:
@@ -25,19 +25,20 @@ with zipfile.ZipFile(archive) as wheel:
     wheel.extractall(target, members)
 ";
 
-/// That of the environment which Convoy is installed in, if it has pip; else the one in the path.
+/// The Python of the environment that Convoy is installed in, if it has pip; otherwise `python3`
+/// from `PATH`.
 pub(crate) fn python() -> Command {
-    let beside = std::env::current_exe().map(|own| own.with_file_name("python3"));
-    let own = beside
+    let sibling = std::env::current_exe().map(|path| path.with_file_name("python3"));
+    let path = sibling
         .ok()
         .filter(|python| python.is_file() && python.with_file_name("pip3").is_file());
-    Command::new(own.unwrap_or_else(|| "python3".into()))
+    Command::new(path.unwrap_or_else(|| "python3".into()))
 }
 
-/// Fetches one file over HTTPS; what arrives is for the caller to check.
-pub(crate) fn https(url: &str, target: &Path) -> Result<()> {
+/// Downloads one file. The caller must verify its content.
+pub(crate) fn download(url: &str, target: &Path) -> Result<()> {
     let mut python = python();
-    python.args(["-I", "-c", HTTPS, url]).arg(target);
+    python.args(["-I", "-c", DOWNLOAD_SCRIPT, url]).arg(target);
     commands::capture(&mut python, &format!("fetching {url}")).map(drop)
 }
 
@@ -45,7 +46,7 @@ pub(crate) fn https(url: &str, target: &Path) -> Result<()> {
 pub(crate) fn unzip(archive: &Path, target: &Path, prefixes: &[&str]) -> Result<()> {
     let mut python = python();
     python
-        .args(["-I", "-c", UNZIP])
+        .args(["-I", "-c", UNZIP_SCRIPT])
         .arg(target)
         .arg(archive)
         .args(prefixes);

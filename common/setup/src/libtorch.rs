@@ -1,6 +1,7 @@
-//! Which libtorch workers load. Whoever starts a worker looks for it, and tells the dynamic linker.
+//! Finds the libtorch for workers to load. The process that starts a worker passes it on in
+//! `LD_LIBRARY_PATH`.
 
-pub mod foreign;
+pub mod external;
 pub mod wheels;
 
 use std::path::{Path, PathBuf};
@@ -9,68 +10,71 @@ use std::{env, fs};
 use anyhow::{Context, Result};
 
 use crate::{SYSTEM_FOLDER, data_folder};
-use foreign::Found;
+use external::LibtorchInstall;
 
 /// The only version that tch 0.24 works with (deploy/decisions/0001-libtorch.md).
 pub const VERSION: &str = "2.11.0";
 
-/// What to do where there is none.
-pub const CURE: &str = "run `convoy setup` (544 MB, for processors), or `pip install 'convoy-train[torch]'` (also for GPUs), or name its folder in CONVOY_LIBTORCH";
+/// Shown when no libtorch is found.
+pub const SETUP_HINT: &str = "run `convoy setup` (544 MB, for processors), or `pip install 'convoy-train[torch]'` (also for GPUs), or name its folder in CONVOY_LIBTORCH";
 
-const VARIABLE: &str = "CONVOY_LIBTORCH";
-const LINKER_PATH: &str = "LD_LIBRARY_PATH";
+const LIBTORCH_VARIABLE: &str = "CONVOY_LIBTORCH";
+const LIBRARY_PATH_VARIABLE: &str = "LD_LIBRARY_PATH";
 
-/// Where the fetched one lies in a data folder.
+/// Where the downloaded libtorch is installed within a data folder.
 #[must_use]
-pub fn place_in(data_folder: &Path) -> PathBuf {
+pub fn install_path(data_folder: &Path) -> PathBuf {
     data_folder.join(format!("libtorch-{VERSION}"))
 }
 
-/// The one in `CONVOY_LIBTORCH`, or else the first of the right version in the usual places. None also where `LD_LIBRARY_PATH` has one: the linker takes that.
+/// Uses `CONVOY_LIBTORCH` if it is set, and otherwise searches the default locations. Also returns
+/// `None` if `LD_LIBRARY_PATH` already contains a libtorch, which the linker will use.
 ///
 /// # Errors
-/// If the variable names none of the right version.
-pub fn find() -> Result<Option<Found>> {
-    if let Some(named) = env::var_os(VARIABLE).filter(|named| !named.is_empty()) {
-        return foreign::locate(Path::new(&named))
+/// If `CONVOY_LIBTORCH` does not point to a libtorch of the required version.
+pub fn find() -> Result<Option<LibtorchInstall>> {
+    if let Some(configured) =
+        env::var_os(LIBTORCH_VARIABLE).filter(|configured| !configured.is_empty())
+    {
+        return external::locate(Path::new(&configured))
             .map(Some)
-            .context(VARIABLE);
+            .context(LIBTORCH_VARIABLE);
     }
-    let linked = env::var_os(LINKER_PATH).unwrap_or_default();
-    if env::split_paths(&linked).any(|folder| folder.join("libtorch_cpu.so").is_file()) {
+    let library_path = env::var_os(LIBRARY_PATH_VARIABLE).unwrap_or_default();
+    if env::split_paths(&library_path).any(|folder| folder.join("libtorch_cpu.so").is_file()) {
         return Ok(None);
     }
-    Ok(usual_for(&env::current_exe().unwrap_or_default()))
+    Ok(default_for(&env::current_exe().unwrap_or_default()))
 }
 
-/// The one that a program at this path finds where no variable names one.
+/// Searches the default locations for the binary at `program`.
 #[must_use]
-pub fn usual_for(program: &Path) -> Option<Found> {
-    first_for(
+pub fn default_for(program: &Path) -> Option<LibtorchInstall> {
+    search(
         program,
         data_folder().into_iter().chain([SYSTEM_FOLDER.into()]),
     )
 }
 
-/// The variable with which a worker loads what [`find`] finds.
+/// The `LD_LIBRARY_PATH` name and value that make a worker load the result of [`find`].
 ///
 /// # Errors
 /// As [`find`].
 pub fn environment() -> Result<Option<(String, String)>> {
-    Ok(find()?.map(|found| {
-        let mut folders = vec![found.folder.join("lib").display().to_string()];
+    Ok(find()?.map(|libtorch| {
+        let mut folders = vec![libtorch.folder.join("lib").display().to_string()];
         // An empty entry would be the current folder.
         folders.extend(
-            env::var(LINKER_PATH)
+            env::var(LIBRARY_PATH_VARIABLE)
                 .ok()
-                .filter(|others| !others.is_empty()),
+                .filter(|existing| !existing.is_empty()),
         );
-        (LINKER_PATH.to_owned(), folders.join(":"))
+        (LIBRARY_PATH_VARIABLE.to_owned(), folders.join(":"))
     }))
 }
 
-/// Of the Python environment or the source tree that the program lies in, then of the data folders.
-fn first_for(program: &Path, data: impl Iterator<Item = PathBuf>) -> Option<Found> {
+/// Searches the Python environment or source tree that contains `program`, then the data folders.
+fn search(program: &Path, data_folders: impl Iterator<Item = PathBuf>) -> Option<LibtorchInstall> {
     let prefix = program.ancestors().nth(2).unwrap_or(Path::new("/"));
     let libraries = ["lib", "lib64"]
         .into_iter()
@@ -81,19 +85,20 @@ fn first_for(program: &Path, data: impl Iterator<Item = PathBuf>) -> Option<Foun
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("python3"))
         .map(|entry| entry.path())
         .collect();
-    // Beside any other folder there is no environment, but perhaps what others put there.
+    // Only a program in `bin` is part of a Python environment. Elsewhere, `../lib` may belong to
+    // someone else.
     pythons.retain(|_| program.with_file_name("").ends_with("bin"));
     pythons.sort_unstable();
     let packages = pythons
         .iter()
         .flat_map(|python| ["site-packages", "dist-packages"].map(|name| python.join(name)));
-    let tree = prefix
+    let source_tree = prefix
         .ends_with("target")
         .then(|| prefix.with_file_name(".libtorch"));
     packages
-        .chain(tree)
-        .chain(data.map(|folder| place_in(&folder)))
-        .find_map(|folder| foreign::locate(&folder).ok())
+        .chain(source_tree)
+        .chain(data_folders.map(|folder| install_path(&folder)))
+        .find_map(|folder| external::locate(&folder).ok())
 }
 
 #[cfg(test)]
@@ -101,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn torch_of_the_python_environment_comes_before_the_fetched_one_if_its_version_is_right() {
+    fn python_environments_torch_is_preferred_if_its_version_matches() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().canonicalize().unwrap();
         let install = |torch: &Path, version: &str| {
@@ -113,22 +118,22 @@ mod tests {
             )
             .unwrap();
         };
-        let found = || {
-            first_for(
+        let libtorch = || {
+            search(
                 &root.join("venv/bin/convoy"),
                 [root.join("data")].into_iter(),
             )
-            .map(|found| found.folder)
+            .map(|libtorch| libtorch.folder)
         };
-        let (own, fetched) = (
+        let (in_venv, fetched) = (
             root.join("venv/lib/python3.12/site-packages/torch"),
-            place_in(&root.join("data")).join("torch"),
+            install_path(&root.join("data")).join("torch"),
         );
-        install(&own, "2.12.0");
-        assert_eq!(found(), None);
+        install(&in_venv, "2.12.0");
+        assert_eq!(libtorch(), None);
         install(&fetched, VERSION);
-        assert_eq!(found(), Some(fetched));
-        install(&own, "2.11.0+cu130");
-        assert_eq!(found(), Some(own));
+        assert_eq!(libtorch(), Some(fetched));
+        install(&in_venv, "2.11.0+cu130");
+        assert_eq!(libtorch(), Some(in_venv));
     }
 }

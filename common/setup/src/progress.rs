@@ -1,4 +1,5 @@
-//! How far a download is, read off the growing folder: pip and apt-get tell nobody else.
+//! Shows the progress of a pip or apt-get download by polling the size of its folder, since these
+//! tools don't report it to us.
 
 use std::fs;
 use std::io::IsTerminal;
@@ -10,52 +11,52 @@ use std::time::{Duration, Instant};
 use convoy_output::eprint_line;
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Often enough to look alive; reading a folder of a few files costs microseconds.
-const POLL: Duration = Duration::from_millis(200);
+/// Frequent enough for a smooth bar; listing a few files takes microseconds.
+const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// Without a terminal, one line at most this often.
-const LINE_EVERY: Duration = Duration::from_secs(5);
+const LINE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Does `work` while showing how much of `total_bytes` has arrived in `folder`.
 pub(crate) fn while_downloading<T>(folder: &Path, total_bytes: u64, work: impl FnOnce() -> T) -> T {
-    let (ended, wait) = mpsc::channel::<()>();
+    let (done_sender, done_receiver) = mpsc::channel::<()>();
     thread::scope(|scope| {
         scope.spawn(move || {
-            let display = Display::new(total_bytes);
-            let mut line_due = Instant::now() + LINE_EVERY;
-            // The sender only ever disconnects: that ends the display.
-            while wait.recv_timeout(POLL) == Err(RecvTimeoutError::Timeout) {
-                display.show(bytes_in(folder).min(total_bytes), &mut line_due);
+            let display = ProgressDisplay::new(total_bytes);
+            let mut line_due = Instant::now() + LINE_PERIOD;
+            // Nothing is ever sent; dropping the sender stops the loop.
+            while done_receiver.recv_timeout(POLL_PERIOD) == Err(RecvTimeoutError::Timeout) {
+                display.show(folder_bytes(folder).min(total_bytes), &mut line_due);
             }
             display.bar.finish_and_clear();
         });
         let result = work();
-        drop(ended);
+        drop(done_sender);
         result
     })
 }
 
-/// Bytes of all files below `folder`, 0 while it does not exist; what vanishes meanwhile is not counted.
-fn bytes_in(folder: &Path) -> u64 {
+/// The total size of the files under `folder`. Missing files and folders count as 0.
+fn folder_bytes(folder: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else {
         return 0;
     };
     entries
         .flatten()
         .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => bytes_in(&entry.path()),
+            Ok(metadata) if metadata.is_dir() => folder_bytes(&entry.path()),
             Ok(metadata) => metadata.len(),
             Err(_) => 0,
         })
         .sum()
 }
 
-struct Display {
+struct ProgressDisplay {
     bar: ProgressBar,
     total_bytes: u64,
     is_terminal: bool,
 }
 
-impl Display {
+impl ProgressDisplay {
     fn new(total_bytes: u64) -> Self {
         let bar = ProgressBar::new(total_bytes);
         let style = "    {bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {eta} left";
@@ -73,7 +74,7 @@ impl Display {
         if self.is_terminal {
             self.bar.set_position(bytes);
         } else if Instant::now() >= *line_due {
-            *line_due += LINE_EVERY;
+            *line_due += LINE_PERIOD;
             eprint_line(format_args!(
                 "    {} of {} MB",
                 bytes / 1_000_000,
@@ -93,8 +94,8 @@ mod tests {
         fs::create_dir(folder.path().join("inner")).unwrap();
         fs::write(folder.path().join("a"), [0; 10]).unwrap();
         fs::write(folder.path().join("inner/b"), [0; 5]).unwrap();
-        assert_eq!(bytes_in(folder.path()), 15);
-        assert_eq!(bytes_in(&folder.path().join("absent")), 0);
+        assert_eq!(folder_bytes(folder.path()), 15);
+        assert_eq!(folder_bytes(&folder.path().join("absent")), 0);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Folders that appear whole or not at all, and the room they need.
+//! Builds a download in a temporary folder and renames it when it is complete, so that a partial
+//! installation is never visible.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -7,15 +8,15 @@ use std::process;
 use anyhow::{Context, Result, bail};
 use convoy_output::eprint_line;
 
-/// Names of unfinished folders begin so; the next run removes them.
-const PREFIX: &str = ".partial-";
+/// Marks unfinished folders, which the next run removes.
+const PARTIAL_PREFIX: &str = ".partial-";
 
-/// Held while a run changes what is fetched, so that two runs cannot disturb each other; freed with the process.
+/// Excludes concurrent downloads into a folder. Released on drop or process exit.
 pub struct Lock {
     _file: File,
 }
 
-/// Waits for another run to end, then clears what interrupted ones left in `folder`.
+/// Locks `folder`, waiting if needed, and removes the leftovers of interrupted runs.
 pub fn lock(folder: &Path) -> Result<Lock> {
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let path = folder.join(".lock");
@@ -39,7 +40,7 @@ fn clear_unfinished(folder: &Path) -> Result<()> {
         let path = entry?.path();
         let unfinished = path
             .file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
+            .is_some_and(|name| name.to_string_lossy().starts_with(PARTIAL_PREFIX));
         if unfinished {
             remove(&path)?;
         }
@@ -47,7 +48,7 @@ fn clear_unfinished(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Removes a file, link or folder; what is not there is fine.
+/// Removes a file, link or folder, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());
@@ -60,48 +61,50 @@ pub fn remove(path: &Path) -> Result<()> {
     removed.with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// A folder under construction beside its final place; dropping it unfinished removes it.
+/// A temporary folder next to its destination, removed on drop.
 pub struct Staging {
     folder: PathBuf,
-    place: PathBuf,
+    destination: PathBuf,
 }
 
 impl Staging {
-    /// Begins what will become `place`.
-    pub fn begin(place: &Path) -> Result<Self> {
-        let parent = place
+    pub fn new(destination: &Path) -> Result<Self> {
+        let parent = destination
             .parent()
-            .with_context(|| format!("{} has no parent", place.display()))?;
-        let name = place.file_name().unwrap_or_default().to_string_lossy();
-        let folder = parent.join(format!("{PREFIX}{name}-{}", process::id()));
+            .with_context(|| format!("{} has no parent", destination.display()))?;
+        let name = destination
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        let folder = parent.join(format!("{PARTIAL_PREFIX}{name}-{}", process::id()));
         fs::create_dir_all(&folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
         Ok(Self {
             folder,
-            place: place.to_owned(),
+            destination: destination.to_owned(),
         })
     }
 
-    /// Where to build.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Creates and returns a folder inside.
+    /// Creates a subfolder and returns its path.
     pub fn subfolder(&self, name: &str) -> Result<PathBuf> {
         let path = self.folder.join(name);
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(path)
     }
 
-    /// Moves the subfolder `finished` to the final place, replacing what was there, and drops the rest.
+    /// Replaces the destination with the subfolder `finished`, and deletes the rest of the staging
+    /// folder.
     pub fn commit(self, finished: &Path) -> Result<()> {
-        remove(&self.place)?;
-        fs::rename(finished, &self.place).with_context(|| {
+        remove(&self.destination)?;
+        fs::rename(finished, &self.destination).with_context(|| {
             format!(
                 "cannot move {} to {}",
                 finished.display(),
-                self.place.display()
+                self.destination.display()
             )
         })
     }
@@ -109,23 +112,23 @@ impl Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // A failure here leaves what the next run clears.
+        // If this fails, the next run cleans up.
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-/// Makes `link` point to `target` in one step, replacing an older link.
+/// Atomically creates or replaces the symlink `link`.
 pub fn replace_link(link: &Path, target: &Path) -> Result<()> {
     let name = link.file_name().unwrap_or_default().to_string_lossy();
-    let new = link.with_file_name(format!("{PREFIX}{name}-{}", process::id()));
+    let new = link.with_file_name(format!("{PARTIAL_PREFIX}{name}-{}", process::id()));
     remove(&new)?;
     std::os::unix::fs::symlink(target, &new)
         .and_then(|()| fs::rename(&new, link))
         .with_context(|| format!("cannot link {} to {}", link.display(), target.display()))
 }
 
-/// Refuses where the file system of `folder` has fewer than `needed_bytes` free.
-pub fn require_room(folder: &Path, needed_bytes: u64, purpose: &str) -> Result<()> {
+/// Fails if the file system of `folder` has less than `needed_bytes` free.
+pub fn require_free_space(folder: &Path, needed_bytes: u64, purpose: &str) -> Result<()> {
     let statistics = rustix::fs::statvfs(folder)
         .with_context(|| format!("cannot read the free space at {}", folder.display()))?;
     let free_bytes = statistics.f_bavail.saturating_mul(statistics.f_frsize);
@@ -156,29 +159,29 @@ mod tests {
     #[test]
     fn committed_folder_replaces_the_old_one_and_leaves_nothing_beside_it() {
         let root = tempfile::tempdir().unwrap();
-        let place = root.path().join("slim");
-        fs::create_dir(&place).unwrap();
-        fs::write(place.join("old"), "").unwrap();
-        let staging = Staging::begin(&place).unwrap();
+        let destination = root.path().join("slim");
+        fs::create_dir(&destination).unwrap();
+        fs::write(destination.join("old"), "").unwrap();
+        let staging = Staging::new(&destination).unwrap();
         let finished = staging.subfolder("unpacked").unwrap();
         fs::write(finished.join("new"), "").unwrap();
         staging.subfolder("wheels").unwrap();
         staging.commit(&finished).unwrap();
         assert_eq!(names(root.path()), ["slim"]);
-        assert_eq!(names(&place), ["new"]);
+        assert_eq!(names(&destination), ["new"]);
     }
 
     #[test]
     fn abandoned_folder_vanishes_and_the_old_one_stays() {
         let root = tempfile::tempdir().unwrap();
-        let place = root.path().join("slim");
-        fs::create_dir(&place).unwrap();
-        drop(Staging::begin(&place).unwrap());
+        let destination = root.path().join("slim");
+        fs::create_dir(&destination).unwrap();
+        drop(Staging::new(&destination).unwrap());
         assert_eq!(names(root.path()), ["slim"]);
     }
 
     #[test]
-    fn what_a_killed_run_left_is_cleared_by_the_next_one() {
+    fn lock_removes_leftovers_of_a_killed_run() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir_all(root.path().join(".partial-slim-7/unpacked")).unwrap();
         fs::write(root.path().join(".partial-slim-7/unpacked/half"), "x").unwrap();
@@ -201,10 +204,10 @@ mod tests {
     }
 
     #[test]
-    fn too_little_room_is_refused_with_both_numbers() {
+    fn low_space_error_reports_needed_and_free_space() {
         let root = tempfile::tempdir().unwrap();
-        require_room(root.path(), 1, "a test").unwrap();
-        let text = require_room(root.path(), u64::MAX, "fetching x")
+        require_free_space(root.path(), 1, "a test").unwrap();
+        let text = require_free_space(root.path(), u64::MAX, "fetching x")
             .unwrap_err()
             .to_string();
         assert!(

@@ -73,7 +73,7 @@ pub(crate) fn run(
         .as_deref()
         .filter(|_| !workspace.libtorch_link().exists());
     let found = python
-        .and_then(libtorch::usual_for)
+        .and_then(libtorch::default_for)
         .map(|found| found.folder);
     setup::build_only(workspace, named.or(found.as_deref()), steps)?;
     let tool = python::WHEEL.ensure(workspace, steps)?;
@@ -85,7 +85,7 @@ pub(crate) fn run(
     steps.run("packages", &workspace.shown(&out), || {
         // Files of packages are for all users.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-        let staging = Staging::begin(&out.join(NAME))?;
+        let staging = Staging::new(&out.join(NAME))?;
         let packed = staging.subfolder("packed")?;
         wheel::pack(workspace, &staging.subfolder("wheel")?, &tool, &packed)?;
         if !wanted.wheel_only {

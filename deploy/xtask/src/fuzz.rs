@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn build_scripts_and_macros_get_no_counters() {
-        let line = commands::line(&build(&Workspace::at("/tree".into())));
+        let line = commands::command_line(&build(&Workspace::at("/tree".into())));
         assert!(line.contains("--target x86_64-unknown-linux-gnu"), "{line}");
         assert!(line.contains("--target-dir /tree/target/fuzz"), "{line}");
     }

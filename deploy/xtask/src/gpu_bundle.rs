@@ -69,7 +69,7 @@ fn executable_of_tests(messages: &str) -> Option<PathBuf> {
 }
 
 fn pack(workspace: &Workspace, built: &Path, tests: &Path, archive: &Path) -> Result<()> {
-    let staging = Staging::begin(archive)?;
+    let staging = Staging::new(archive)?;
     let folder = staging.subfolder(NAME)?;
     let bin = staging.subfolder(&format!("{NAME}/bin"))?;
     let programs = PROGRAMS.map(|program| (built.join(program), program));

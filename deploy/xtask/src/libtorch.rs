@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use convoy_setup::installed;
-use convoy_setup::libtorch::{VERSION, foreign, wheels};
+use convoy_setup::libtorch::{VERSION, external, wheels};
 use convoy_setup::staging;
 
 use crate::steps::Ending;
@@ -56,7 +56,7 @@ pub(crate) fn plan(workspace: &Workspace, named: Option<&Path>) -> Result<Plan> 
                 path.display()
             );
         }
-        let found = foreign::inspect(path)?;
+        let found = external::inspect(path)?;
         let note = format!("{} of {}", found.version, found.folder.display());
         return Ok(Plan::Use {
             folder: found.folder,
@@ -69,7 +69,7 @@ pub(crate) fn plan(workspace: &Workspace, named: Option<&Path>) -> Result<Plan> 
     if let Some(target) = target
         && !target.starts_with(&slim)
     {
-        let found = foreign::inspect(&target)?;
+        let found = external::inspect(&target)?;
         let shown = workspace.shown(&link);
         let note = format!(
             "{} of {}; remove {shown} to go back to the pinned one",
@@ -81,7 +81,7 @@ pub(crate) fn plan(workspace: &Workspace, named: Option<&Path>) -> Result<Plan> 
             note,
         });
     }
-    match installed::difference(&slim, &wheels::identity()) {
+    match installed::find_mismatch(&slim, &wheels::identity()) {
         None => Ok(Plan::Use {
             folder: slim.join("torch"),
             note: format!("pinned {VERSION}"),
@@ -101,7 +101,7 @@ pub(crate) fn establish(workspace: &Workspace, plan: &Plan) -> Result<Ending> {
         }
         Plan::Fetch(_) => {
             // Another run may have fetched it while this one waited for the lock.
-            if installed::difference(&slim, &wheels::identity()).is_some() {
+            if installed::find_mismatch(&slim, &wheels::identity()).is_some() {
                 wheels::fetch(&slim)?;
             }
             point_to(workspace, &slim.join("torch"))?;
@@ -158,7 +158,7 @@ mod tests {
     fn named_libtorch_is_linked_and_the_choice_lasts() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
-        let torch = foreign::torch_of(other.path(), "2.11.0+cu130");
+        let torch = external::create_fake_torch(other.path(), "2.11.0+cu130");
         let workspace = workspace_in(tree.path());
         let first = plan(&workspace, Some(other.path())).unwrap();
         establish(&workspace, &first).unwrap();
@@ -178,7 +178,7 @@ mod tests {
     fn refused_libtorch_changes_nothing() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
-        foreign::torch_of(other.path(), "2.12.1");
+        external::create_fake_torch(other.path(), "2.12.1");
         let workspace = workspace_in(tree.path());
         assert!(plan(&workspace, Some(other.path())).is_err());
         assert_eq!(fs::read_dir(tree.path()).unwrap().count(), 0);
@@ -191,7 +191,7 @@ mod tests {
         let slim = slim_folder(&workspace);
         fs::create_dir_all(slim.join("torch/lib")).unwrap();
         fs::write(slim.join("torch/lib/libc10.so"), "x").unwrap();
-        installed::record(&slim, &wheels::identity()).unwrap();
+        installed::write_manifest(&slim, &wheels::identity()).unwrap();
         let right = plan(&workspace, None).unwrap();
         establish(&workspace, &right).unwrap();
         let link = workspace.libtorch_link();
@@ -207,8 +207,8 @@ mod tests {
     fn folder_in_place_of_the_link_is_never_replaced() {
         let tree = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
-        foreign::torch_of(other.path(), VERSION);
-        foreign::torch_of(&tree.path().join(".libtorch"), VERSION);
+        external::create_fake_torch(other.path(), VERSION);
+        external::create_fake_torch(&tree.path().join(".libtorch"), VERSION);
         let workspace = workspace_in(tree.path());
         let text = plan(&workspace, Some(other.path()))
             .err()

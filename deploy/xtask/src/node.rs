@@ -74,7 +74,7 @@ fn is_new_enough() -> bool {
         .split('.')
         .map(str::parse);
     let mut next = || numbers.next()?.ok();
-    let has_npm = commands::works("npm", &["--version"]);
+    let has_npm = commands::succeeds("npm", &["--version"]);
     has_npm
         && next()
             .zip(next())

@@ -6,7 +6,7 @@ use std::process::{Command, ExitStatus};
 use std::thread;
 
 use anyhow::{Context, Result};
-use convoy_setup::commands::{self, PassedOn};
+use convoy_setup::commands::{self, ChildExitError};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -53,7 +53,7 @@ fn of_programs(workspace: &Workspace, arguments: &[&str]) -> Command {
 
 /// The command as a user in the root would type it.
 fn shown(workspace: &Workspace, convoy: &Command) -> String {
-    let line = commands::line(convoy);
+    let line = commands::command_line(convoy);
     let root = fs::canonicalize(&workspace.root).unwrap_or_else(|_| workspace.root.clone());
     line.replacen(&format!("{}/", root.display()), "", 1)
 }
@@ -67,14 +67,14 @@ fn conclude(status: ExitStatus, shown: &str) -> Result<Ending> {
     if status.success() {
         return Ok(Ending::Done);
     }
-    let how = commands::how(status);
-    let code = commands::shell_code(status);
+    let how = commands::describe_status(status);
+    let code = commands::shell_exit_code(status);
     let reason = if INTERRUPTED.contains(&code) {
         format!("the training was interrupted ({how}); to go on with it:\n  {shown} --resume")
     } else {
         format!("the training failed ({how}); to repeat only this:\n  {shown}")
     };
-    Err(PassedOn { reason, code }.into())
+    Err(ChildExitError { reason, code }.into())
 }
 
 /// Runs a program and waits for it through Ctrl-C, which the terminal sends to it as well; passes a SIGTERM on to it.
@@ -131,7 +131,7 @@ mod tests {
         let error = conclude(status, "convoy run x").err().unwrap();
         assert!(error.to_string().contains("exit code 42"), "{error}");
         assert!(error.to_string().ends_with("\n  convoy run x"), "{error}");
-        assert_eq!(error.downcast_ref::<PassedOn>().unwrap().code, 42);
+        assert_eq!(error.downcast_ref::<ChildExitError>().unwrap().code, 42);
     }
 
     #[test]

@@ -164,7 +164,7 @@ impl<'a> Linters<'a> {
 /// What a linter printed if it failed, which is never empty; nothing if it succeeded.
 fn findings(linter: &mut Command) -> Result<String> {
     let output = linter.output();
-    let output = output.with_context(|| commands::not_started(linter, "a linter"))?;
+    let output = output.with_context(|| commands::spawn_error_message(linter, "a linter"))?;
     if output.status.success() {
         return Ok(String::new());
     }
@@ -173,8 +173,8 @@ fn findings(linter: &mut Command) -> Result<String> {
     ensure!(
         !printed.trim().is_empty(),
         "this failed without output ({}):\n  {}",
-        commands::how(output.status),
-        commands::line(linter)
+        commands::describe_status(output.status),
+        commands::command_line(linter)
     );
     Ok(printed.into_owned())
 }

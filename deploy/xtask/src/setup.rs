@@ -21,7 +21,7 @@ pub(crate) fn everything(
     let is_missing = dataset::is_missing(&place);
     prepare(workspace, named, is_missing, steps)?;
     steps.run("dataset", "Fashion-MNIST, 31 MB", || {
-        dataset::establish(&place)?;
+        dataset::ensure_installed(&place)?;
         Ok(if is_missing {
             Ending::Done
         } else {

@@ -52,7 +52,7 @@ fn provide(programs: &[Program]) -> Result<Ending> {
     }
     let names: Vec<&str> = missing.iter().map(|program| program.name).collect();
     let packages: Vec<&str> = missing.iter().map(|program| program.package).collect();
-    if !commands::works("apt-get", &["--version"]) {
+    if !commands::succeeds("apt-get", &["--version"]) {
         bail!(
             "missing here: {}; install them with your package manager, then run the command again",
             names.join(", ")
@@ -75,17 +75,17 @@ fn programs(needs: &Needs) -> Vec<Program> {
     let mut programs = vec![Program {
         name: "a C++ compiler",
         package: "g++",
-        is_there: commands::works(&compiler, &["--version"]),
+        is_there: commands::succeeds(&compiler, &["--version"]),
     }];
     if cfg!(target_arch = "x86_64") {
         programs.push(Program {
             name: "nasm, for the JPEG decoder",
             package: "nasm",
-            is_there: commands::works("nasm", &["-v"]),
+            is_there: commands::succeeds("nasm", &["-v"]),
         });
     }
     if needs.pip || needs.python {
-        let is_there = commands::works("python3", &["--version"]);
+        let is_there = commands::succeeds("python3", &["--version"]);
         programs.push(Program {
             name: "Python 3",
             package: "python3",
@@ -102,7 +102,7 @@ fn pip() -> Program {
     Program {
         name: "pip",
         package: "python3-pip",
-        is_there: commands::works("python3", &["-m", "pip", "--version"]),
+        is_there: commands::succeeds("python3", &["-m", "pip", "--version"]),
     }
 }
 
@@ -112,20 +112,20 @@ fn programs_of_tests() -> [Program; 4] {
         Program {
             name: "ip",
             package: "iproute2",
-            is_there: commands::works("ip", &["-V"]),
+            is_there: commands::succeeds("ip", &["-V"]),
         },
         Program {
             name: "unshare and nsenter",
             package: "util-linux",
-            is_there: commands::works("unshare", &["--version"])
-                && commands::works("nsenter", &["--version"]),
+            is_there: commands::succeeds("unshare", &["--version"])
+                && commands::succeeds("nsenter", &["--version"]),
         },
         pip(),
         Program {
             name: "Chromium",
             package: "chromium",
             is_there: env::var_os("CONVOY_CHROMIUM").is_some()
-                || commands::works("chromium", &["--version"]),
+                || commands::succeeds("chromium", &["--version"]),
         },
     ]
 }

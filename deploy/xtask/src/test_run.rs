@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     fn line(suite: &Suite) -> String {
-        commands::line(&command(&Workspace::at("/tree".into()), suite))
+        commands::command_line(&command(&Workspace::at("/tree".into()), suite))
     }
 
     fn long_suites() -> impl Iterator<Item = &'static Suite> {

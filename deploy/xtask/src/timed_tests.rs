@@ -62,7 +62,7 @@ fn run_shown(
     let child = command.spawn();
     // Reading ends when nobody can write any more, so this process must not keep its ends.
     command.stdout(Stdio::inherit()).stderr(Stdio::inherit());
-    let mut child = child.with_context(|| commands::not_started(command, subject))?;
+    let mut child = child.with_context(|| commands::spawn_error_message(command, subject))?;
     let parts = parts_of(output);
     let mut reader = Reader {
         program: subject.to_owned(),
@@ -81,7 +81,7 @@ fn run_shown(
             Err(RecvTimeoutError::Timeout) => {}
         }
     }
-    commands::conclude(child.wait()?, command, subject)
+    commands::check_status(child.wait()?, command, subject)
 }
 
 /// What comes out of a pipe, read by a thread of its own.
@@ -329,6 +329,9 @@ mod tests {
         let mut shown = Vec::new();
         run_shown(&mut command, "tests", &mut Vec::new(), &mut shown).unwrap();
         let pid = String::from_utf8(shown).unwrap();
-        assert!(commands::works("kill", &[pid.trim()]), "{pid} still runs");
+        assert!(
+            commands::succeeds("kill", &[pid.trim()]),
+            "{pid} still runs"
+        );
     }
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use convoy_process::{Child, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
-use convoy_setup::libtorch::{self, CURE, VERSION as LIBTORCH_VERSION};
+use convoy_setup::libtorch::{self, SETUP_HINT, VERSION as LIBTORCH_VERSION};
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
 
@@ -207,7 +207,7 @@ fn missing_library(library: &str, program: &Path) -> String {
         .iter()
         .any(|start| library.starts_with(start));
     if of_libtorch {
-        format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing): {CURE}")
+        format!("libtorch {LIBTORCH_VERSION} was not found ({library} is missing): {SETUP_HINT}")
     } else {
         format!(
             "{} needs the library {library}, which is missing: install it, or name its folder in LD_LIBRARY_PATH",
@@ -247,7 +247,7 @@ mod tests {
         check(
             "/bin/convoy-worker: error while loading shared libraries: libtorch_cpu.so: cannot open shared object file: \
              No such file or directory",
-            &format!("libtorch 2.11.0 was not found (libtorch_cpu.so is missing): {CURE}"),
+            &format!("libtorch 2.11.0 was not found (libtorch_cpu.so is missing): {SETUP_HINT}"),
         );
     }
 

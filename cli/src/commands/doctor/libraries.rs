@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_process::{STARTUP_TIMEOUT, Spawner};
-use convoy_setup::libtorch::{self, CURE, VERSION};
+use convoy_setup::libtorch::{self, SETUP_HINT, VERSION};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 use serde_json::Value;
@@ -53,7 +53,7 @@ pub(super) fn check_libtorch(report: &mut Report, timeout: Duration) {
                 ),
             );
         }
-        Err(reason) => report.problem("libtorch", &reason, CURE),
+        Err(reason) => report.problem("libtorch", &reason, SETUP_HINT),
     }
 }
 

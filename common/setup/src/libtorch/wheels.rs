@@ -1,7 +1,7 @@
-//! The slim set: the few files of three Python wheels that a CPU needs, 499 MB instead of several GB.
+//! Installs a minimal CPU libtorch by extracting a few files from three Python wheels: 499 MB
+//! instead of several GB.
 //!
-//! pip fetches the wheels, from wherever the user's configuration says, and refuses any byte that differs from the
-//! hashes pinned here.
+//! pip downloads the wheels from the user's configured index and verifies the hashes pinned here.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -14,15 +14,15 @@ use crate::{commands, fetch, installed, progress};
 
 /// All three wheels.
 const DOWNLOAD_BYTES: u64 = 543_563_777;
-/// pip holds the largest wheel twice for a moment, and the unpacked files come on top.
-const ROOM_BYTES: u64 = 1_700_000_000;
+/// pip briefly keeps two copies of the largest wheel, and the unpacked files need space too.
+const REQUIRED_SPACE_BYTES: u64 = 1_700_000_000;
 
 struct Wheel {
     package: &'static str,
     version: &'static str,
     /// One SHA-256 per file that pip may choose for x86-64 Linux.
     sha256: &'static [&'static str],
-    /// What to keep of it.
+    /// Path prefixes of the files to extract.
     members: &'static [&'static str],
 }
 
@@ -30,7 +30,7 @@ const WHEELS: [Wheel; 3] = [
     Wheel {
         package: "torch",
         version: super::VERSION,
-        // The wheel for CPython 3.11; nothing that is kept of it needs Python.
+        // The wheel for CPython 3.11; none of the extracted files needs Python.
         sha256: &["7aa2f9bbc6d4595ba72138026b2074be1233186150e9292865e04b7a63b8c67a"],
         members: &[
             "torch/include/",
@@ -41,7 +41,7 @@ const WHEELS: [Wheel; 3] = [
             "torch/lib/libgomp.so.1",
         ],
     },
-    // libtorch_cpu links these two, also where no GPU is.
+    // libtorch_cpu links against the next two, even on machines without a GPU.
     Wheel {
         package: "nvidia-cuda-runtime",
         version: "13.0.96",
@@ -56,7 +56,7 @@ const WHEELS: [Wheel; 3] = [
     },
 ];
 
-/// Names what the slim set is made from; another pin makes another identity.
+/// Describes the pinned versions and files, so that changing them invalidates an installation.
 pub fn identity() -> String {
     let versions = WHEELS.map(|wheel| format!("{} {}", wheel.package, wheel.version));
     let members: Vec<&str> = WHEELS
@@ -67,23 +67,23 @@ pub fn identity() -> String {
     format!("{}: {}", versions.join(", "), members.join(" "))
 }
 
-/// Downloads, checks, unpacks and records the slim set at `place`.
-pub fn fetch(place: &Path) -> Result<()> {
+/// Downloads, verifies and unpacks the wheels into `destination`.
+pub fn fetch(destination: &Path) -> Result<()> {
     if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
         bail!(
             "libtorch is pinned for x86-64 Linux only; elsewhere name a torch {} by --libtorch",
             super::VERSION
         );
     }
-    let staging = Staging::begin(place)?;
-    staging::require_room(staging.folder(), ROOM_BYTES, "fetching libtorch")?;
+    let staging = Staging::new(destination)?;
+    staging::require_free_space(staging.folder(), REQUIRED_SPACE_BYTES, "fetching libtorch")?;
     let wheels = staging.subfolder("wheels")?;
     download(&staging, &wheels)?;
     let unpacked = staging.subfolder("unpacked")?;
     for wheel in &WHEELS {
         fetch::unzip(&find(&wheels, wheel)?, &unpacked, wheel.members)?;
     }
-    installed::record(&unpacked, &identity())?;
+    installed::write_manifest(&unpacked, &identity())?;
     staging.commit(&unpacked)
 }
 
@@ -91,8 +91,9 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     let requirements = staging.folder().join("requirements.txt");
     fs::write(&requirements, requirements_text())
         .with_context(|| format!("cannot write {}", requirements.display()))?;
-    // pip writes to TMPDIR first: there it neither fills another disk nor hides its progress.
-    let arriving = staging.subfolder("arriving")?;
+    // pip downloads into TMPDIR first. Keep that in the staging folder, where progress is measured
+    // and free space was checked.
+    let download_folder = staging.subfolder("arriving")?;
     let mut pip = fetch::python();
     pip.args([
         "-m",
@@ -102,7 +103,7 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
         "--disable-pip-version-check",
         "--no-cache-dir",
     ])
-    // The same files whichever Python asks. pip wants every tag spelt out.
+    // Select the same files for any local Python. pip needs every tag listed explicitly.
     .args([
         "--python-version=3.11",
         "--implementation=cp",
@@ -120,9 +121,9 @@ fn download(staging: &Staging, wheels: &Path) -> Result<()> {
     .arg(&requirements)
     .arg("--dest")
     .arg(wheels)
-    // Python imports from its folder, which must not be one that others write to.
-    .current_dir(&arriving)
-    .env("TMPDIR", &arriving);
+    // Python imports from its working folder, so other users must not be able to write there.
+    .current_dir(&download_folder)
+    .env("TMPDIR", &download_folder);
     progress::while_downloading(staging.folder(), DOWNLOAD_BYTES, || {
         commands::capture(&mut pip, "downloading libtorch by pip")
     })
@@ -146,16 +147,16 @@ fn requirements_text() -> String {
     text
 }
 
-/// The one downloaded file of that package.
+/// The downloaded file of `wheel`.
 fn find(wheels: &Path, wheel: &Wheel) -> Result<PathBuf> {
-    let begin = format!("{}-{}-", wheel.package.replace('-', "_"), wheel.version);
+    let prefix = format!("{}-{}-", wheel.package.replace('-', "_"), wheel.version);
     let entries =
         fs::read_dir(wheels).with_context(|| format!("cannot read {}", wheels.display()))?;
     entries
         .flatten()
-        .find(|entry| entry.file_name().to_string_lossy().starts_with(&begin))
+        .find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
         .map(|entry| entry.path())
-        .with_context(|| format!("pip left no {begin}*.whl in {}", wheels.display()))
+        .with_context(|| format!("pip left no {prefix}*.whl in {}", wheels.display()))
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl Image<'_> {
     pub(crate) fn pack(&self, out: &Path) -> Result<PathBuf> {
         let tag = format!("{VERSION}-{}", format!("{:?}", self.variant).to_lowercase());
         let archive = out.join(format!("convoy-{tag}.oci.tar"));
-        let staging = Staging::begin(&archive)?;
+        let staging = Staging::new(&archive)?;
         let (runtime, own) = (
             staging.subfolder("runtime")?,
             staging.subfolder("programs")?,

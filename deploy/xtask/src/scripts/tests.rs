@@ -137,7 +137,7 @@ fn list_of_exempt_files_may_only_shrink() {
             .current_dir(tree.path());
         commands::capture(&mut git, "git").unwrap();
     };
-    if !commands::works("git", &["--version"]) {
+    if !commands::succeeds("git", &["--version"]) {
         return convoy_skip::say_skipped("needs git");
     }
     git("init");

@@ -1,4 +1,5 @@
-//! A libtorch that somebody else installed: a Python torch, or the archive from pytorch.org.
+//! Validates an existing libtorch installation: a Python torch package, or the archive from
+//! pytorch.org.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,16 +8,16 @@ use anyhow::{Context, Result, bail};
 
 use super::VERSION;
 
-/// A libtorch of the right version.
-pub struct Found {
-    /// The folder with `lib` and `include`, without links in its path.
+/// A libtorch of the required version.
+pub struct LibtorchInstall {
+    /// The canonical path of the folder that contains `lib` and `include`.
     pub folder: PathBuf,
-    /// As it names itself, build tag included: `2.11.0+cu130`.
+    /// Includes the build tag: `2.11.0+cu130`.
     pub version: String,
 }
 
 /// Finds a libtorch at `path` or directly below it and checks its version.
-pub(super) fn locate(path: &Path) -> Result<Found> {
+pub(super) fn locate(path: &Path) -> Result<LibtorchInstall> {
     let candidates = [path.to_owned(), path.join("torch"), path.join("libtorch")];
     let Some(folder) = candidates
         .iter()
@@ -28,8 +29,8 @@ pub(super) fn locate(path: &Path) -> Result<Found> {
             path.display()
         );
     };
-    let version = version_of(folder)?;
-    if !is_right(&version) {
+    let version = read_version(folder)?;
+    if !is_supported(&version) {
         bail!(
             "libtorch at {} is version {version}, but Convoy needs exactly {VERSION} (tch 0.24 works with no other): \
              name a folder of torch {VERSION}, or none to have it fetched",
@@ -38,12 +39,12 @@ pub(super) fn locate(path: &Path) -> Result<Found> {
     }
     let folder =
         fs::canonicalize(folder).with_context(|| format!("cannot resolve {}", folder.display()))?;
-    Ok(Found { folder, version })
+    Ok(LibtorchInstall { folder, version })
 }
 
-/// Finds a libtorch of the right version with all that a build needs.
-pub fn inspect(path: &Path) -> Result<Found> {
-    let Found { folder, version } = locate(path)?;
+/// Like `locate`, but also requires the libraries and headers needed for a build.
+pub fn inspect(path: &Path) -> Result<LibtorchInstall> {
+    let LibtorchInstall { folder, version } = locate(path)?;
     for needed in [
         "lib/libtorch.so",
         "lib/libc10.so",
@@ -56,13 +57,13 @@ pub fn inspect(path: &Path) -> Result<Found> {
             );
         }
     }
-    Ok(Found { folder, version })
+    Ok(LibtorchInstall { folder, version })
 }
 
-/// A Python torch says its version in `version.py`, the archive in `build-version`.
-fn version_of(folder: &Path) -> Result<String> {
+/// The Python package has its version in `version.py`, and the archive in `build-version`.
+fn read_version(folder: &Path) -> Result<String> {
     if let Ok(text) = fs::read_to_string(folder.join("version.py")) {
-        return in_version_py(&text).with_context(|| {
+        return parse_version_py(&text).with_context(|| {
             format!(
                 "{}/version.py has no line __version__ = '...'",
                 folder.display()
@@ -75,7 +76,7 @@ fn version_of(folder: &Path) -> Result<String> {
     Ok(text.trim().to_owned())
 }
 
-fn in_version_py(text: &str) -> Option<String> {
+fn parse_version_py(text: &str) -> Option<String> {
     let value = text
         .lines()
         .find_map(|line| line.strip_prefix("__version__")?.split_once('='))?
@@ -84,14 +85,14 @@ fn in_version_py(text: &str) -> Option<String> {
 }
 
 /// `2.11.0` with any build tag; never a pre-release.
-fn is_right(version: &str) -> bool {
+fn is_supported(version: &str) -> bool {
     version.split('+').next() == Some(VERSION)
 }
 
-/// Lays a `torch` folder of that version below `parent`.
+/// For tests: creates a stub `torch` folder of this version in `parent`.
 #[doc(hidden)]
 #[expect(clippy::unwrap_used, reason = "for tests, also those of xtask")]
-pub fn torch_of(parent: &Path, version: &str) -> PathBuf {
+pub fn create_fake_torch(parent: &Path, version: &str) -> PathBuf {
     let folder = parent.join("torch");
     let header = "include/torch/csrc/api/include/torch/torch.h";
     fs::create_dir_all(folder.join(header).parent().unwrap()).unwrap();
@@ -113,7 +114,7 @@ pub fn torch_of(parent: &Path, version: &str) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn error_of(path: &Path) -> String {
+    fn inspect_error(path: &Path) -> String {
         inspect(path)
             .err()
             .map(|error| format!("{error:#}"))
@@ -121,31 +122,31 @@ mod tests {
     }
 
     #[test]
-    fn torch_is_found_by_its_own_folder_and_by_the_one_above() {
+    fn torch_is_found_from_its_folder_or_its_parent() {
         let root = tempfile::tempdir().unwrap();
-        let torch = torch_of(root.path(), "2.11.0+cu130");
+        let torch = create_fake_torch(root.path(), "2.11.0+cu130");
         for path in [root.path(), &torch] {
-            let found = inspect(path).unwrap();
-            assert_eq!(found.version, "2.11.0+cu130");
-            assert_eq!(found.folder, torch.canonicalize().unwrap());
+            let install = inspect(path).unwrap();
+            assert_eq!(install.version, "2.11.0+cu130");
+            assert_eq!(install.folder, torch.canonicalize().unwrap());
         }
     }
 
     #[test]
-    fn archive_of_libtorch_is_known_by_its_build_version() {
+    fn archive_version_is_read_from_build_version() {
         let root = tempfile::tempdir().unwrap();
-        let torch = torch_of(root.path(), "x");
+        let torch = create_fake_torch(root.path(), "x");
         fs::remove_file(torch.join("version.py")).unwrap();
         fs::write(torch.join("build-version"), "2.11.0+cpu\n").unwrap();
         assert_eq!(inspect(&torch).unwrap().version, "2.11.0+cpu");
     }
 
     #[test]
-    fn other_version_is_refused_with_both_versions_and_what_to_do() {
+    fn wrong_version_error_has_both_versions_and_a_hint() {
         for other in ["2.12.1+cu130", "2.11.1", "2.11.0a0+git70d99e9"] {
             let root = tempfile::tempdir().unwrap();
-            torch_of(root.path(), other);
-            let text = error_of(root.path());
+            create_fake_torch(root.path(), other);
+            let text = inspect_error(root.path());
             assert!(
                 text.contains(other) && text.contains("exactly 2.11.0"),
                 "{text}"
@@ -155,15 +156,15 @@ mod tests {
     }
 
     #[test]
-    fn empty_folder_unknown_version_and_missing_headers_are_told_apart() {
+    fn empty_folder_unknown_version_and_missing_headers_have_distinct_errors() {
         let root = tempfile::tempdir().unwrap();
-        assert!(error_of(root.path()).contains("no libtorch at"));
-        let torch = torch_of(root.path(), VERSION);
+        assert!(inspect_error(root.path()).contains("no libtorch at"));
+        let torch = create_fake_torch(root.path(), VERSION);
         fs::remove_dir_all(torch.join("include")).unwrap();
-        assert!(error_of(root.path()).contains("incomplete"));
+        assert!(inspect_error(root.path()).contains("incomplete"));
         fs::write(torch.join("version.py"), "debug = False\n").unwrap();
-        assert!(error_of(root.path()).contains("no line __version__"));
+        assert!(inspect_error(root.path()).contains("no line __version__"));
         fs::remove_file(torch.join("version.py")).unwrap();
-        assert!(error_of(root.path()).contains("neither version.py nor build-version"));
+        assert!(inspect_error(root.path()).contains("neither version.py nor build-version"));
     }
 }
