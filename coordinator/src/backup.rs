@@ -196,7 +196,7 @@ mod tests {
         let backup = Backup {
             authority: Some(Authority::generate().unwrap()),
             unix_ms: 1_800_000_000_000,
-            cluster: Cluster::of_one_command(7),
+            cluster: Cluster::for_single_run(7),
         };
         let bytes = backup.encode().unwrap();
         assert_eq!(Backup::decode(&bytes).unwrap().encode().unwrap(), bytes);

@@ -383,7 +383,7 @@ impl Schedule {
         for job in Vec::from_iter(paused.map(|job| job.id.clone())) {
             self.commit(Command::ResumeJob {
                 job,
-                anew: None,
+                from_start: None,
                 may_move: false,
             });
         }

@@ -11,9 +11,9 @@ mod training;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Attempt, JobId};
-use convoy_state_machine::actions::outcome;
-use convoy_state_machine::crew::hopeless;
+use convoy_state_machine::actions::describe_outcome;
 use convoy_state_machine::job::{Job, JobPhase};
+use convoy_state_machine::worker_set::startup_failure;
 use harness::random::Random;
 
 use crate::many::Ran;
@@ -231,7 +231,7 @@ impl World {
         }
         if calm_us > CALM_US {
             let job = self.known_job();
-            let job = job.map_or_else(|| "unknown".to_owned(), outcome);
+            let job = job.map_or_else(|| "unknown".to_owned(), describe_outcome);
             return violated(format!(
                 "{} s after the faults ended {} workers run; of the job: {job}; {}",
                 CALM_US / 1_000_000,
@@ -292,7 +292,7 @@ impl World {
         let is_disturbed = self
             .calm_since_us
             .is_none_or(|calm_us| self.now_us < calm_us + AFTERMATH_US);
-        is_disturbed && !self.is_finished() && hopeless(self.job()).is_some()
+        is_disturbed && !self.is_finished() && startup_failure(self.job()).is_some()
     }
 
     fn is_finished(&self) -> bool {

@@ -18,9 +18,9 @@ use convoy_common::spec::JobSpec;
 use convoy_state_machine::command::{AgentRef, Origin};
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::NodeOffer;
-use convoy_state_machine::scheduler::{Conditions, Plan, schedule};
+use convoy_state_machine::scheduler::{Plan, SchedulerContext, schedule};
 use convoy_state_machine::spec::StoredSpec;
-use convoy_state_machine::{Answer, Cluster, Command, Envelope, Outcome};
+use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, Outcome};
 
 /// Any time will do; this one is in 2001.
 const EPOCH_UNIX_MS: u64 = 1_000_000_000_000;
@@ -74,7 +74,7 @@ impl ModelCluster {
     #[must_use]
     pub fn new(start_ms: u64, resize_ms: u64) -> Self {
         Self {
-            state: Cluster::of_one_command(1),
+            state: Cluster::for_single_run(1),
             now_ms: 0,
             start_ms,
             resize_ms,
@@ -86,7 +86,7 @@ impl ModelCluster {
     }
 
     /// Commits a command now.
-    pub fn apply(&mut self, command: impl Into<Envelope>) -> Answer {
+    pub fn apply(&mut self, command: impl Into<Envelope>) -> CommandResult {
         let unix_ms = Some(EPOCH_UNIX_MS + self.now_ms);
         let answer = self.state.apply(Envelope {
             unix_ms,
@@ -106,7 +106,7 @@ impl ModelCluster {
         node: NodeId,
         slots: u32,
         labels: BTreeMap<String, String>,
-    ) -> Answer {
+    ) -> CommandResult {
         let offer = NodeOffer {
             slots,
             advertised_host: "127.0.0.1".to_owned(),
@@ -176,7 +176,7 @@ impl ModelCluster {
                 workers,
                 request,
             }
-            .by(Some(origin)),
+            .with_origin(Some(origin)),
         )?
         else {
             bail!("a submission gave no job");
@@ -195,7 +195,7 @@ impl ModelCluster {
     /// The plan of a leader whose clock is ahead by so much.
     #[must_use]
     pub fn plan(&self, skew_ms: u64) -> Plan {
-        let conditions = Conditions {
+        let conditions = SchedulerContext {
             now_unix_ms: EPOCH_UNIX_MS + self.now_ms + skew_ms,
             resize_ms: self.resize_ms,
             holders: &BTreeMap::new(),
@@ -214,7 +214,7 @@ impl ModelCluster {
             let places = plan.replacements(&self.state, job, |_| true, |_| false);
             (!places.is_empty()).then(|| Command::ReplaceWorkers {
                 job: job.id.clone(),
-                places,
+                placements: places,
             })
         });
         plan.commands.iter().cloned().chain(replacements).collect()

@@ -15,7 +15,7 @@ use convoy_consensus::{Output, ProposalId, Replica, ReplicaId, Replicas, Role, S
 use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft;
 use convoy_state_machine::replica;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, codec};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -152,7 +152,7 @@ impl<D: Disk> Coordinator<D> {
     }
 
     /// The leader loop looks at the time, as it does regularly.
-    pub fn tick(&mut self, now: Moment) {
+    pub fn tick(&mut self, now: MonotonicTime) {
         self.leader.handle(Event::Tick, now);
     }
 
@@ -169,7 +169,11 @@ impl<D: Disk> Coordinator<D> {
 
     /// Another coordinator says who it is, which it does with each new connection. Whether it is heard: one whose build is too old
     /// for the cluster is not.
-    pub fn meets(&mut self, (id, replica): (ReplicaId, replica::Replica), now: Moment) -> bool {
+    pub fn meets(
+        &mut self,
+        (id, replica): (ReplicaId, replica::Replica),
+        now: MonotonicTime,
+    ) -> bool {
         let (reply, mut answer) = oneshot::channel();
         let introduced = Event::Introduced {
             id,
@@ -204,7 +208,7 @@ impl<D: Disk> Coordinator<D> {
     pub fn advance(
         &mut self,
         send: &mut dyn FnMut(ReplicaId, raft::v1::RaftMessage),
-        now: Moment,
+        now: MonotonicTime,
     ) -> Result<Output, Broken> {
         let (output, events) = self.replica.advance(send)?;
         if !events.is_empty() {

@@ -176,7 +176,7 @@ impl Parts {
 }
 
 fn first_state(first_job: Option<u64>) -> Cluster {
-    first_job.map_or_else(Cluster::default, Cluster::of_one_command)
+    first_job.map_or_else(Cluster::default, Cluster::for_single_run)
 }
 
 async fn listen(

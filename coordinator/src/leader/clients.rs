@@ -13,9 +13,9 @@ mod slices;
 
 use convoy_common::ids::JobId;
 use convoy_state_machine::command::NodeRemoval;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Cluster, Command, Outcome};
+use convoy_state_machine::{Cluster, Command, CommandResult, Outcome};
 use tokio::sync::watch;
 
 use super::jobs::may_move;
@@ -60,7 +60,7 @@ impl Clients {
     }
 
     /// Waits no longer for agents that went away or take too long.
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
         self.files.give_up(cluster, sessions, now);
         self.cleanings.give_up(cluster, sessions, now);
         self.disturbances.give_up(cluster, sessions, now);
@@ -83,18 +83,21 @@ impl<L: Log> Leader<L> {
                     workers,
                     request,
                 };
-                (command.by(Some(origin)), Waiting::Submit(reply))
+                (command.with_origin(Some(origin)), Waiting::Submit(reply))
             }
             ClientRequest::Order {
                 job,
                 order,
                 origin,
                 reply,
-            } => (self.ordered(job, order).by(origin), Waiting::Client(reply)),
+            } => (
+                self.ordered(job, order).with_origin(origin),
+                Waiting::Client(reply),
+            ),
             ClientRequest::Annotate { note, reply } => {
                 let (job, key, value) = (note.job, note.key, note.value);
                 let command = Command::AnnotateJob { job, key, value };
-                (command.by(note.origin), Waiting::Client(reply))
+                (command.with_origin(note.origin), Waiting::Client(reply))
             }
             ClientRequest::Drain {
                 node,
@@ -103,7 +106,7 @@ impl<L: Log> Leader<L> {
                 reply,
             } => {
                 let command = Command::DrainNode { node, reason };
-                (command.by(origin), Waiting::Client(reply))
+                (command.with_origin(origin), Waiting::Client(reply))
             }
             ClientRequest::RemoveNode {
                 node,
@@ -118,7 +121,7 @@ impl<L: Log> Leader<L> {
                         Ok(()) | Err(_) => Command::RemoveNode { node },
                     },
                 };
-                (command.by(origin), Waiting::Client(reply))
+                (command.with_origin(origin), Waiting::Client(reply))
             }
             ClientRequest::ChangeAccounts {
                 change,
@@ -126,7 +129,7 @@ impl<L: Log> Leader<L> {
                 reply,
             } => {
                 let command = Command::ChangeAccounts(*change);
-                (command.by(origin), Waiting::Client(reply))
+                (command.with_origin(origin), Waiting::Client(reply))
             }
             ClientRequest::SetQuota {
                 user,
@@ -134,7 +137,7 @@ impl<L: Log> Leader<L> {
                 origin,
                 reply,
             } => (
-                Command::SetQuota { user, slots }.by(origin),
+                Command::SetQuota { user, slots }.with_origin(origin),
                 Waiting::Client(reply),
             ),
             read @ (ClientRequest::Describe { .. }
@@ -172,7 +175,7 @@ impl<L: Log> Leader<L> {
                     known.is_some_and(|job| may_move(&self.cluster, job, &self.sessions));
                 Command::ResumeJob {
                     job,
-                    anew,
+                    from_start: anew,
                     may_move,
                 }
             }
@@ -277,7 +280,7 @@ impl<L: Log> Leader<L> {
 }
 
 /// The answer to who submitted a job.
-pub(super) fn submitted(reply: Reply<JobId>, answer: Answer) {
+pub(super) fn submitted(reply: Reply<JobId>, answer: CommandResult) {
     let answer = match answer {
         Ok(Outcome::Submitted(job)) => {
             tracing::info!(%job, "job submitted");
@@ -296,7 +299,7 @@ pub(super) fn submitted(reply: Reply<JobId>, answer: Answer) {
 }
 
 /// What a client hears that only needs to know that its command is done.
-pub(super) fn done(answer: Answer) -> Result<(), Refused> {
+pub(super) fn done(answer: CommandResult) -> Result<(), Refused> {
     match answer {
         Ok(Outcome::Done | Outcome::Unchanged) => Ok(()),
         Ok(

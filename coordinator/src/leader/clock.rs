@@ -2,7 +2,7 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use crate::config::ms;
 
@@ -10,7 +10,7 @@ use crate::config::ms;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reading {
     /// Of a clock that only goes on: deadlines are by this one.
-    pub(super) moment: Moment,
+    pub(super) moment: MonotonicTime,
     /// For people, in milliseconds.
     pub(super) unix_ms: u64,
 }
@@ -20,15 +20,15 @@ impl Reading {
     pub(super) fn since(began: Instant) -> Self {
         let unix = SystemTime::now().duration_since(UNIX_EPOCH);
         Self {
-            moment: Moment::from_ms(ms(began.elapsed())),
+            moment: MonotonicTime::from_ms(ms(began.elapsed())),
             unix_ms: unix.map_or(0, ms),
         }
     }
 }
 
 /// Simulated time, which begins with 1970.
-impl From<Moment> for Reading {
-    fn from(moment: Moment) -> Self {
+impl From<MonotonicTime> for Reading {
+    fn from(moment: MonotonicTime) -> Self {
         Self {
             moment,
             unix_ms: moment.ms,
@@ -42,8 +42,8 @@ impl From<Moment> for Reading {
 #[derive(Debug)]
 pub(super) struct PatientClock {
     /// What the clock outside said last.
-    outside: Moment,
-    now: Moment,
+    outside: MonotonicTime,
+    now: MonotonicTime,
     longest_step_ms: u64,
 }
 
@@ -51,19 +51,19 @@ impl PatientClock {
     /// For a leader that looks at the time every `tick_ms`; twice as long is late.
     pub(super) fn new(tick_ms: u64) -> Self {
         Self {
-            outside: Moment::default(),
-            now: Moment::default(),
+            outside: MonotonicTime::default(),
+            now: MonotonicTime::default(),
             longest_step_ms: tick_ms.saturating_mul(2),
         }
     }
 
     /// What time it was for the leader when it looked last.
-    pub(super) fn now(&self) -> Moment {
+    pub(super) fn now(&self) -> MonotonicTime {
         self.now
     }
 
     /// What time it is for the leader when the clock outside says `outside`.
-    pub(super) fn at(&mut self, outside: Moment) -> Moment {
+    pub(super) fn at(&mut self, outside: MonotonicTime) -> MonotonicTime {
         let step_ms = outside.ms_since(self.outside).min(self.longest_step_ms);
         self.outside = self.outside.max(outside);
         self.now = self.now.plus_ms(step_ms);
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn time_that_the_leader_slept_through_does_not_count() {
         let mut clock = PatientClock::new(100);
-        let mut at = |ms| clock.at(Moment::from_ms(ms)).ms;
+        let mut at = |ms| clock.at(MonotonicTime::from_ms(ms)).ms;
         assert_eq!(at(100), 100);
         assert_eq!(at(300), 300, "a tick that is a little late counts in full");
         assert_eq!(at(60_300), 500);
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn clock_never_goes_back() {
         let mut clock = PatientClock::new(100);
-        let mut at = |ms| clock.at(Moment::from_ms(ms)).ms;
+        let mut at = |ms| clock.at(MonotonicTime::from_ms(ms)).ms;
         assert_eq!([at(150), at(50), at(150), at(200)], [150, 150, 150, 200]);
     }
 }

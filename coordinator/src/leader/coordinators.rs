@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use convoy_consensus::{MembershipChange, Rejected, ReplicaId, Replicas};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Cluster, Command, Refusal};
+use convoy_state_machine::{Cluster, Command, CommandResult, Rejection};
 
 use super::clients::done;
 use super::proposals::{Proposals, Waiting};
@@ -89,7 +89,7 @@ impl Coordinators {
     ) -> Result<(), Refused> {
         let (needed, supports) = (cluster.version(), replica.supports);
         if supports < needed {
-            return Err(Refused::State(Refusal::ReplicaTooOld {
+            return Err(Refused::State(Rejection::ReplicaTooOld {
                 replica: id,
                 build: replica.build,
                 supports,
@@ -217,7 +217,7 @@ impl Coordinators {
 }
 
 /// The command of a step was applied, or refused.
-pub(super) fn answered(step: CoordinatorStep, answer: Answer, proposals: &mut Proposals) {
+pub(super) fn answered(step: CoordinatorStep, answer: CommandResult, proposals: &mut Proposals) {
     let CoordinatorStep::Known { replica, reply } = step else {
         return tracing::error!(?step, "is no step that a command ends");
     };

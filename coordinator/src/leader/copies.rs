@@ -14,7 +14,7 @@ use convoy_state_machine::backups::{Shortfall, shortfalls, sort_by_urgency};
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey};
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
@@ -121,9 +121,9 @@ impl Copies {
         job: &Job,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
-        let mut orphans = job.orphans();
+        let mut orphans = job.orphaned_copies();
         let orphan = orphans.find(|(_, holder)| self.may_ask(&holder.node, cluster, sessions));
         if let Some((checkpoint, holder)) = orphan {
             let which = kept(job, checkpoint, &holder.node);
@@ -148,7 +148,7 @@ impl Copies {
 
     /// Goes through the next part of the backlog, and repairs ended jobs. Open ones are repaired
     /// with the decisions about them.
-    pub(super) fn sweep(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn sweep(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
         let next = self
             .backlog
             .range(self.cursor..)
@@ -172,7 +172,7 @@ impl Copies {
         mut lacking: Vec<Shortfall<'_>>,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         if lacking.is_empty() || self.is_busy(&job.id) {
             return;
@@ -216,8 +216,10 @@ impl Copies {
     }
 
     /// Whether nobody could copy the newest checkpoint of this job a moment ago: where it lies it may be damaged.
-    pub(super) fn has_failed(&self, job: &Job, now: Moment) -> bool {
-        let newest = job.checkpoint_by(None).map(|newest| newest.key.step);
+    pub(super) fn has_failed(&self, job: &Job, now: MonotonicTime) -> bool {
+        let newest = job
+            .restorable_checkpoint(None)
+            .map(|newest| newest.key.step);
         newest.is_some_and(|step| self.planner.has_failed(&(job.id.clone(), step), now))
     }
 
@@ -233,7 +235,7 @@ impl Copies {
 
     /// Whether an agent is about to delete copies of this job.
     pub(super) fn is_deleting(&self, job: &Job, cluster: &Cluster, sessions: &Sessions) -> bool {
-        job.orphans()
+        job.orphaned_copies()
             .any(|(_, holder)| self.may_ask(&holder.node, cluster, sessions))
     }
 
@@ -267,7 +269,7 @@ impl Copies {
         agent: AgentRef,
         session: SessionId,
         copied: Copied,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<Command> {
         let is_it = |asked: &&Asked| {
             let which = (&asked.which.job, asked.which.key.step);

@@ -13,9 +13,9 @@ use convoy_common::ids::{
 use convoy_common::inputs::{InputOrders, InputReport};
 use convoy_common::owner::{JobOwner, OwnerToken};
 use convoy_state_machine::command::AgentRef;
-use convoy_state_machine::job::Obituary;
-use convoy_state_machine::membership::{Plan, Succession, WorkerState};
-use convoy_state_machine::node::{NodeOffer, Withheld};
+use convoy_state_machine::job::ExitReport;
+use convoy_state_machine::membership::{FormationPlan, NextGeneration, WorkerState};
+use convoy_state_machine::node::{NodeOffer, WithheldSlots};
 use convoy_state_machine::numerics::NumericsClass;
 use convoy_state_machine::records::{
     Checkpoint, CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress,
@@ -158,7 +158,7 @@ pub(crate) enum AgentReport {
         /// How busy its node is, if it says so.
         load: Option<WireLoad>,
         /// Which slots can't be used now, if it says so; none where all can.
-        withheld: Option<Option<Withheld>>,
+        withheld: Option<Option<WithheldSlots>>,
     },
     Started {
         worker: WorkerRef,
@@ -170,7 +170,7 @@ pub(crate) enum AgentReport {
     Exited {
         worker: WorkerRef,
         token: Option<OwnerToken>,
-        obituary: Obituary,
+        obituary: ExitReport,
     },
     Leaving {
         reason: String,
@@ -360,13 +360,13 @@ pub(crate) enum WorkerDirective {
     Prepare {
         job: JobId,
         attempt: Attempt,
-        plan: Arc<Plan>,
+        plan: Arc<FormationPlan>,
         /// Whether all members can be sent the ring key of their job.
         uses_job_key: bool,
     },
     PrepareNext {
         attempt: Attempt,
-        succession: Arc<Succession>,
+        succession: Arc<NextGeneration>,
         uses_job_key: bool,
     },
     Go {

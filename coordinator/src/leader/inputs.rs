@@ -13,7 +13,7 @@ use convoy_common::inputs::{
     Digest, InputOrders, InputReport, InputSource, StagingStatus, StagingView,
 };
 use convoy_state_machine::job::Job;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
 use super::Leader;
@@ -32,7 +32,7 @@ pub(super) struct Inputs {
     /// The nodes that were told something else than empty orders, or nothing yet.
     told: BTreeMap<NodeId, Option<InputOrders>>,
     /// When a node last got on with staging or loading a job; without a node, its pinner did.
-    moved: BTreeMap<JobId, BTreeMap<Option<NodeId>, Moment>>,
+    moved: BTreeMap<JobId, BTreeMap<Option<NodeId>, MonotonicTime>>,
     repairs: Repairs,
     unreported: Unreported,
 }
@@ -69,13 +69,13 @@ impl Inputs {
     }
 
     /// A worker of `job` on `node` got on with loading it.
-    pub(super) fn note_move(&mut self, job: &JobId, node: Option<&NodeId>, now: Moment) {
+    pub(super) fn note_move(&mut self, job: &JobId, node: Option<&NodeId>, now: MonotonicTime) {
         let moved = self.moved.entry(job.clone()).or_default();
         moved.insert(node.cloned(), now);
     }
 
     /// When the last thing happened that brings a worker of `job` on `node` nearer to being loaded.
-    pub(super) fn moved_at(&self, job: &JobId, node: &NodeId) -> Option<Moment> {
+    pub(super) fn moved_at(&self, job: &JobId, node: &NodeId) -> Option<MonotonicTime> {
         let moved = self.moved.get(job)?;
         let own = moved.get(&Some(node.clone()));
         own.max(moved.get(&None)).copied()

@@ -24,15 +24,15 @@ mod stragglers;
 mod switch;
 mod workers;
 
-use convoy_state_machine::backups::{COPIES, staying_holders};
-use convoy_state_machine::cause::{Cause, Evidence, Patience};
+use convoy_state_machine::backups::{COPIES, healthy_holders};
+use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
 use convoy_state_machine::curve::Curve;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Progress;
-use convoy_state_machine::retention::superfluous;
+use convoy_state_machine::retention::expired_checkpoints;
 use convoy_state_machine::scheduler::Plan;
-use convoy_state_machine::view::{Live, LiveInputs};
-use convoy_state_machine::{Command, Outcome, Refusal};
+use convoy_state_machine::view::{LiveInputs, LiveState};
+use convoy_state_machine::{Command, Outcome, Rejection};
 
 use super::inputs::Inputs;
 use super::sessions::Sessions;
@@ -83,7 +83,7 @@ pub(super) struct LiveJob {
     /// What is known about its trouble.
     evidence: Evidence,
     /// Why the leader's last decision was refused, if it was.
-    refused: Option<Refusal>,
+    refused: Option<Rejection>,
 }
 
 impl LiveJob {
@@ -115,9 +115,15 @@ impl LiveJob {
         let overdue = match cx.job.phase {
             JobPhase::Forming => {
                 let late = self.late_workers(cx);
-                late.or_else(|| self.attempts.late_answers(cx).map(Cause::Decided))
+                late.or_else(|| {
+                    self.attempts
+                        .late_answers(cx)
+                        .map(Cause::CoordinatorDecision)
+                })
             }
-            JobPhase::Training => self.late_last_checkpoint(cx).map(Cause::Decided),
+            JobPhase::Training => self
+                .late_last_checkpoint(cx)
+                .map(Cause::CoordinatorDecision),
             JobPhase::Waiting
             | JobPhase::Finished { .. }
             | JobPhase::Failed { .. }
@@ -133,7 +139,7 @@ impl LiveJob {
         if cx.job.phase == JobPhase::Forming && cx.plan.is_none() {
             return None;
         }
-        let patience = Patience {
+        let patience = GracePeriods {
             settle_ms: ms(cx.timings.settle),
             symptom_ms: ms(cx.timings.symptom),
         };
@@ -151,13 +157,13 @@ impl LiveJob {
             return;
         }
         tracing::warn!(job = %cx.job.id, ?cause, "trouble");
-        self.evidence.note(cause, cx.now);
+        self.evidence.record(cause, cx.now);
         cx.changed();
     }
 
     /// The same, of what is found again each time that the leader looks.
     fn note_once(&mut self, cx: &mut Context<'_>, cause: Cause) {
-        if self.evidence.note(cause, cx.now) {
+        if self.evidence.record(cause, cx.now) {
             cx.mark();
         }
     }
@@ -183,7 +189,7 @@ impl LiveJob {
                 self.attempts.placed(cx.now);
                 if !cx.outlives_workers() {
                     // Those that did not get going have other places, and the first generation is formed with them.
-                    self.evidence.outlive();
+                    self.evidence.clear_worker_causes();
                     self.attempts.begin_anew();
                 }
                 tracing::info!(job = %id, workers = workers.len(), "job placed");
@@ -198,7 +204,7 @@ impl LiveJob {
                 self.failed_restore = None;
                 if cx.outlives_workers() {
                     // Someone may have died while this was on its way.
-                    self.evidence.outlive();
+                    self.evidence.clear_worker_causes();
                 }
                 self.ending.formed();
                 tracing::info!(job = %id, %generation, "generation formed");
@@ -213,13 +219,13 @@ impl LiveJob {
 
     /// The state changed between decision and commit; what holds now is decided anew. The same refusal a second time is
     /// a fault of ours, and deciding on would never end.
-    pub(super) fn decision_refused(&mut self, cx: &mut Context<'_>, refusal: &Refusal) {
+    pub(super) fn decision_refused(&mut self, cx: &mut Context<'_>, refusal: &Rejection) {
         tracing::warn!(job = %cx.job.id, %refusal, "decision refused");
         self.form_anew();
         let before = self.refused.replace(refusal.clone());
         if before.as_ref() == Some(refusal) {
             let text = format!("the coordinator's own decision was refused twice: {refusal}");
-            self.note(cx, Cause::Decided(text));
+            self.note(cx, Cause::CoordinatorDecision(text));
         }
     }
 
@@ -255,10 +261,10 @@ impl LiveJob {
         sessions: &Sessions,
         inputs: &Inputs,
         plan: &Plan,
-        look: impl FnOnce(Live<'_>) -> T,
+        look: impl FnOnce(LiveState<'_>) -> T,
     ) -> T {
         let repeated_breaks = self.breaks.describe(|| self.group_state(job, sessions));
-        look(Live {
+        look(LiveState {
             repeated_breaks: repeated_breaks.as_deref(),
             attached: &sessions.attached(&job.id),
             loaded: &sessions.loaded(&job.id),
@@ -267,7 +273,7 @@ impl LiveJob {
             forming: self.attempts.current(),
             planning: self.switch.planning(),
             paces: &self.activities.paces(),
-            unwritten: &self.ending.unwritten(job),
+            write_errors: &self.ending.unwritten(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
             warnings: &[],
@@ -288,24 +294,24 @@ fn release(cx: &Context<'_>) -> Option<Command> {
     let job = cx.job;
     let newest = job.newest_generation()?;
     // Members of a generation that did not begin yet may still read the checkpoint that the job went back to.
-    let restored = job.newest_restored().map(|point| point.start);
+    let restored = job.last_rollback().map(|point| point.start);
     let is_beginning = newest.restored.is_some() || !newest.started;
     let in_use = restored.filter(|_| is_beginning);
     let rule = job.spec.retention()?;
     // As long as the job may have to go back to it.
-    let right = job.checkpoint_by(job.verified);
-    let right = right.filter(|_| job.last_checkpoint().is_none());
+    let right = job.restorable_checkpoint(job.verified);
+    let right = right.filter(|_| job.final_checkpoint().is_none());
     let in_use = in_use.into_iter().chain(right.map(|known| known.key.step));
     let in_use = in_use.chain(cx.copies.copied_steps(&job.id));
     // Otherwise the loss of one node could take all checkpoints, while a newer one is being copied.
     let replicated = job.checkpoints.iter().rfind(|kept| {
         kept.manifest_written
-            && (kept.holders.is_empty() || staying_holders(cx.cluster, job, kept).count() >= COPIES)
+            && (kept.holders.is_empty() || healthy_holders(cx.cluster, job, kept).count() >= COPIES)
     });
     let replicated =
-        replicated.filter(|_| job.last_checkpoint().is_none() || cx.copies.is_busy(&job.id));
+        replicated.filter(|_| job.final_checkpoint().is_none() || cx.copies.is_busy(&job.id));
     let in_use = in_use.chain(replicated.map(|kept| kept.key.step));
-    let superfluous = superfluous(&job.checkpoints, &job.evaluations, rule, in_use);
+    let superfluous = expired_checkpoints(&job.checkpoints, &job.evaluations, rule, in_use);
     superfluous.first().map(|key| Command::ReleaseCheckpoint {
         job: job.id.clone(),
         step: key.step,

@@ -2,8 +2,8 @@
 
 use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_consensus::Rejected;
-use convoy_state_machine::command::{Reach, Resize};
-use convoy_state_machine::{Answer, Cluster, Command, Envelope, Outcome};
+use convoy_state_machine::command::{CommandImpact, Resize};
+use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, Outcome};
 
 use super::jobs::LiveJob;
 use super::proposals::{Pending, Waiting};
@@ -14,7 +14,7 @@ use crate::command_log::{Log, LogEvent, ProposalId};
 struct Aftermath {
     job: Option<JobId>,
     node: Option<NodeId>,
-    reach: Reach,
+    reach: CommandImpact,
     changes_members: bool,
     changes_accounts: bool,
     is_upgrade: bool,
@@ -48,7 +48,7 @@ impl Aftermath {
         Self {
             job: command.job().cloned(),
             node: command.node().cloned(),
-            reach: command.reach(),
+            reach: command.impact(),
             changes_members: matches!(
                 command,
                 Command::SetCoordinator { .. } | Command::RemoveCoordinator { .. }
@@ -141,7 +141,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    fn update_copies(&mut self, after: &Aftermath, answer: &Answer) {
+    fn update_copies(&mut self, after: &Aftermath, answer: &CommandResult) {
         if after.is_upgrade {
             self.cluster
                 .jobs_from(0)
@@ -154,12 +154,15 @@ impl<L: Log> Leader<L> {
             let is_draining = self
                 .cluster
                 .node(node)
-                .is_some_and(|known| known.drains().is_some());
+                .is_some_and(|known| known.drain_reason().is_some());
             if is_draining && *answer == Ok(Outcome::Done) {
                 self.copies.inventory.verify_partners(node);
             }
         }
-        let job = after.job.as_ref().filter(|_| after.reach == Reach::Decided);
+        let job = after
+            .job
+            .as_ref()
+            .filter(|_| after.reach == CommandImpact::Decisions);
         let Some(id) = job else {
             return;
         };
@@ -177,7 +180,7 @@ impl<L: Log> Leader<L> {
     }
 
     /// What a command means to who leads.
-    fn lead_on(&mut self, after: &Aftermath, answer: &Answer) {
+    fn lead_on(&mut self, after: &Aftermath, answer: &CommandResult) {
         if after.is_upgrade {
             self.sessions
                 .offer_again(&self.cluster, &mut self.proposals);
@@ -186,7 +189,7 @@ impl<L: Log> Leader<L> {
         if let Some(job) = job {
             self.views.mark(job);
         }
-        self.attention |= after.reach == Reach::Decided;
+        self.attention |= after.reach == CommandImpact::Decisions;
         if let Ok(Outcome::Submitted(job)) = answer {
             self.views.mark(job);
             if self.views.forget_old(&self.cluster) {
@@ -213,7 +216,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    fn answer(&mut self, waiting: Waiting, answer: Answer) {
+    fn answer(&mut self, waiting: Waiting, answer: CommandResult) {
         match (waiting, answer) {
             (Waiting::Submit(reply), answer) => clients::submitted(reply, answer),
             (Waiting::Client(reply), answer) => reply.give(clients::done(answer)),

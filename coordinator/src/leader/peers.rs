@@ -4,10 +4,10 @@ use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_common::owner::OwnerToken;
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::command::AgentRef;
-use convoy_state_machine::job::{Job, Obituary};
-use convoy_state_machine::node::Withheld;
+use convoy_state_machine::job::{ExitReport, Job};
+use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Command};
+use convoy_state_machine::{Command, CommandResult};
 
 use super::copies::{Copied, CopyOutcome};
 use super::jobs::check_life;
@@ -56,7 +56,7 @@ impl<L: Log> Leader<L> {
         self.proposals.propose(command, waiting);
     }
 
-    pub(super) fn registered(&mut self, attach: AgentAttach, answer: Answer) {
+    pub(super) fn registered(&mut self, attach: AgentAttach, answer: CommandResult) {
         let AgentAttach {
             hello,
             from,
@@ -187,8 +187,8 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    fn worker_exited(&mut self, agent: AgentRef, worker: WorkerRef, mut obituary: Obituary) {
-        tracing::info!(%worker, how = %obituary.how, cause = ?obituary.cause(), "worker ended");
+    fn worker_exited(&mut self, agent: AgentRef, worker: WorkerRef, mut obituary: ExitReport) {
+        tracing::info!(%worker, how = %obituary.description, cause = ?obituary.cause(), "worker ended");
         if self.cluster.version() < ClusterVersion::PORTABLE {
             obituary.cause = None;
         }
@@ -199,7 +199,7 @@ impl<L: Log> Leader<L> {
         let command = Command::WorkerEnded {
             agent,
             worker,
-            obituary,
+            exit_report: obituary,
         };
         self.proposals.propose(command, Waiting::Nobody);
     }
@@ -208,7 +208,7 @@ impl<L: Log> Leader<L> {
         &mut self,
         node: &NodeId,
         load: Option<WireLoad>,
-        withheld: Option<Option<Withheld>>,
+        withheld: Option<Option<WithheldSlots>>,
     ) {
         self.update_slowdown(node);
         let (cluster, proposals) = (&self.cluster, &mut self.proposals);

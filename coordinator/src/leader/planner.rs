@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::limits::MAX_SUMMARY_REASON_BYTES;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 /// Before a node is asked again for a copy that it failed to make; multiplied by its failures.
 const RETRY_MS: u64 = 10_000;
@@ -31,7 +31,7 @@ pub(super) struct Planner<S, O> {
 #[derive(Debug)]
 struct Failure {
     count: u64,
-    retry_at: Moment,
+    retry_at: MonotonicTime,
     reason: String,
 }
 
@@ -51,7 +51,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
         &self,
         subject: &S,
         candidates: impl Iterator<Item = (&'a NodeId, impl Ord)>,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<&'a NodeId> {
         if self.is_running(subject) {
             return None;
@@ -106,7 +106,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
     }
 
     /// Ends the node's order. Returns whether the failure is new, and may be the source's.
-    pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: Moment) -> bool {
+    pub(super) fn fail(&mut self, node: &NodeId, reason: &str, now: MonotonicTime) -> bool {
         let Some((subject, _)) = self.running.remove(node) else {
             return false;
         };
@@ -139,7 +139,7 @@ impl<S: Clone + Ord, O> Planner<S, O> {
     }
 
     /// Whether some node waits to retry this subject.
-    pub(super) fn has_failed(&self, subject: &S, now: Moment) -> bool {
+    pub(super) fn has_failed(&self, subject: &S, now: MonotonicTime) -> bool {
         let mut failures = self.failures.iter();
         failures.any(|((failed, _), failure)| failed == subject && now < failure.retry_at)
     }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn nobody_waits_for_a_node_that_keeps_failing_until_it_succeeds() {
         let node = NodeId::try_from("a".to_owned()).unwrap();
-        let (mut planner, now) = (Planner::default(), Moment::default());
+        let (mut planner, now) = (Planner::default(), MonotonicTime::default());
         let (candidates, untried) = (|| [(&node, 0)].into_iter(), FAILING_STREAK);
         for subject in 0..FAILING_STREAK {
             assert_eq!(planner.obstacle(&untried, candidates()), None);

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::Digest;
 use convoy_state_machine::command::Resize;
-use convoy_state_machine::scheduler::{Conditions, Plan, schedule};
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::scheduler::{Plan, SchedulerContext, schedule};
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
 use super::Leader;
@@ -32,7 +32,7 @@ pub(super) struct Queue {
     pub(super) plan: Plan,
     /// Whether it was made for this round of decisions, so that slots may be given out by it.
     pub(super) is_current: bool,
-    next_at: Moment,
+    next_at: MonotonicTime,
     /// For another thread to take.
     pub(super) task: Option<PlanTask>,
     is_planning: bool,
@@ -58,7 +58,7 @@ pub(crate) struct Planned {
 
 impl PlanTask {
     pub(super) fn run(self) -> Planned {
-        let conditions = Conditions {
+        let conditions = SchedulerContext {
             now_unix_ms: self.now_unix_ms,
             resize_ms: self.resize_ms,
             holders: &self.holders,
@@ -99,7 +99,7 @@ impl<L: Log> Leader<L> {
         let offers = self.sessions.agents();
         let offers = offers.map(|(node, agent)| (node, &agent.offer));
         let task = PlanTask {
-            cluster: self.cluster.as_offered(offers),
+            cluster: self.cluster.with_current_offers(offers),
             now_unix_ms: self.proposals.unix_ms(),
             resize_ms: ms(self.timings.resize),
             holders: self.inputs.holders().clone(),

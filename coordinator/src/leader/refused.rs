@@ -4,7 +4,7 @@ use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_consensus::Rejected;
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::{Outcome, Refusal};
+use convoy_state_machine::{Outcome, Rejection};
 
 use crate::replication::Directory;
 
@@ -12,7 +12,7 @@ use crate::replication::Directory;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
     #[error(transparent)]
-    State(Refusal),
+    State(Rejection),
     #[error("there is no job {job}")]
     NoSuchJob { job: JobId },
     #[error(

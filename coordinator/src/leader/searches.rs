@@ -11,7 +11,7 @@ use convoy_common::owner::JobOwner;
 use convoy_state_machine::command::{AgentRef, FoundCheckpoint};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::Checkpoint;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
 use super::proposals::Waiting;
@@ -41,19 +41,25 @@ pub(super) struct Searches {
     pending: BTreeMap<NodeId, Pending>,
     answered: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// When an agent was first seen.
-    since: Option<Moment>,
+    since: Option<MonotonicTime>,
 }
 
 #[derive(Debug)]
 struct Pending {
     session: SessionId,
     job: JobId,
-    since: Moment,
+    since: MonotonicTime,
 }
 
 impl Searches {
     /// Asks whoever was not asked yet. Returns whether decisions about the job must wait.
-    fn search(&mut self, job: &Job, cluster: &Cluster, sessions: &Sessions, now: Moment) -> bool {
+    fn search(
+        &mut self,
+        job: &Job,
+        cluster: &Cluster,
+        sessions: &Sessions,
+        now: MonotonicTime,
+    ) -> bool {
         self.pending.retain(|node, pending| {
             let is_overdue = now.ms_since(pending.since) >= OWN_NODES_MS;
             if is_overdue {
@@ -101,7 +107,11 @@ impl Searches {
 impl<L: Log> Leader<L> {
     /// Whether a job must wait to learn which checkpoint it continues from.
     pub(super) fn seeks_checkpoint(&mut self, id: &JobId) -> bool {
-        let Some(job) = self.cluster.job(id).filter(|job| job.seeks_checkpoint()) else {
+        let Some(job) = self
+            .cluster
+            .job(id)
+            .filter(|job| job.may_adopt_checkpoint())
+        else {
             return false;
         };
         let is_adopting = self

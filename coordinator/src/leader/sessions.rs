@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use convoy_common::ids::{Incarnation, JobId, NodeId, WorkerId, WorkerRef};
 use convoy_state_machine::Cluster;
-use convoy_state_machine::actions::Owed;
+use convoy_state_machine::actions::WorkerAction;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::{AgentIncarnation, NodeOffer, NodeState};
 use convoy_state_machine::numerics::NumericsClass;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::{AgentDirective, DesiredWorker, Refused, WireLoad, WorkerDirective};
 use rivals::Rivals;
@@ -107,7 +107,7 @@ pub(super) struct WorkerSession {
     /// Whether it said that it has loaded the job.
     pub(super) has_loaded: bool,
     /// What it was told in this session and is still owed.
-    pub(super) told: Vec<Owed>,
+    pub(super) told: Vec<WorkerAction>,
 }
 
 /// Sessions of a leadership that is over, until it is known who leads now.
@@ -115,7 +115,7 @@ pub(super) struct WorkerSession {
 struct Parting {
     agents: Vec<Outbound<AgentDirective>>,
     workers: Vec<Outbound<WorkerDirective>>,
-    since: Moment,
+    since: MonotonicTime,
 }
 
 impl Sessions {
@@ -133,7 +133,7 @@ impl Sessions {
     }
 
     /// This coordinator begins to lead. Whoever was heard by the leader before gets one extra grace period to be heard here.
-    pub(super) fn begin_term(&mut self, cluster: &Cluster, grace_ms: u64, now: Moment) {
+    pub(super) fn begin_term(&mut self, cluster: &Cluster, grace_ms: u64, now: MonotonicTime) {
         // Their TLS handshakes queue up.
         let thousands = cluster.node_count() as u64 / 1_000;
         let grace_ms = grace_ms + thousands * GRACE_PER_THOUSAND_NODES_MS;
@@ -157,7 +157,7 @@ impl Sessions {
     }
 
     /// This coordinator leads no longer; its sessions stay open until they can be told who does.
-    pub(super) fn end_term(&mut self, now: Moment) {
+    pub(super) fn end_term(&mut self, now: MonotonicTime) {
         let agents = std::mem::take(&mut self.agents).into_values();
         let workers = std::mem::take(&mut self.workers).into_values();
         let parting = &mut self.parting;
@@ -168,7 +168,7 @@ impl Sessions {
     }
 
     /// Whether sessions of a leadership that is over have waited long enough to be told who leads now.
-    pub(super) fn must_part(&self, now: Moment) -> bool {
+    pub(super) fn must_part(&self, now: MonotonicTime) -> bool {
         now.ms_since(self.parting.since) >= PARTING_MS
     }
 
@@ -249,7 +249,7 @@ impl Sessions {
         self.rivals.refuse_all(why);
     }
 
-    pub(super) fn heard(&mut self, peer: Peer, now: Moment) {
+    pub(super) fn heard(&mut self, peer: Peer, now: MonotonicTime) {
         self.silence.heard(peer, now);
     }
 
@@ -259,12 +259,12 @@ impl Sessions {
     }
 
     /// For how long nothing was heard of the node's agent, if that is watched.
-    pub(super) fn silent_ms(&self, node: &NodeId, now: Moment) -> Option<u64> {
+    pub(super) fn silent_ms(&self, node: &NodeId, now: MonotonicTime) -> Option<u64> {
         self.silence.silent_ms(&Peer::Node(node.clone()), now)
     }
 
     /// Who is lost, with the milliseconds of their silence; they are watched no longer.
-    pub(super) fn lost(&mut self, now: Moment) -> Vec<(Peer, u64)> {
+    pub(super) fn lost(&mut self, now: MonotonicTime) -> Vec<(Peer, u64)> {
         self.silence.lost(now)
     }
 
@@ -281,7 +281,12 @@ impl Sessions {
     }
 
     /// A session takes the place of the worker's older one, if there is one.
-    pub(super) fn attach_worker(&mut self, worker: &WorkerRef, new: WorkerSession, now: Moment) {
+    pub(super) fn attach_worker(
+        &mut self,
+        worker: &WorkerRef,
+        new: WorkerSession,
+        now: MonotonicTime,
+    ) {
         self.heard(Peer::Worker(worker.clone()), now);
         if let Some(old) = self.workers.insert(worker.clone(), new) {
             let peer = worker.to_string();

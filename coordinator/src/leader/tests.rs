@@ -27,7 +27,7 @@ use convoy_journal::SnapshotMeta;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::records::Progress;
-use convoy_state_machine::{Cluster, Command, Envelope, Refusal};
+use convoy_state_machine::{Cluster, Command, Envelope, Rejection};
 
 use super::proposals::Waiting;
 use super::sessions::QUEUED_DIRECTIVES;
@@ -360,7 +360,7 @@ fn unknown_job_is_refused_by_name() {
         origin: None,
         reply,
     });
-    assert_eq!(refused, Err(Refused::State(Refusal::UnknownJob { job })));
+    assert_eq!(refused, Err(Refused::State(Rejection::UnknownJob { job })));
 }
 
 #[test]

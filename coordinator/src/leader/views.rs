@@ -7,7 +7,7 @@ use std::sync::Arc;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::view::{JobView, Live, job_view};
+use convoy_state_machine::view::{JobView, LiveState, job_view};
 use tokio::sync::watch;
 
 use super::jobs::LiveJob;
@@ -172,7 +172,7 @@ impl<L: Log> Leader<L> {
     }
 
     /// Looks at a job with what this leader knows beyond the state.
-    pub(super) fn look_at<T>(&self, job: &Job, look: impl FnOnce(Live<'_>) -> T) -> T {
+    pub(super) fn look_at<T>(&self, job: &Job, look: impl FnOnce(LiveState<'_>) -> T) -> T {
         let nothing = LiveJob::default();
         let live = self.jobs.get(&job.id).unwrap_or(&nothing);
         // No worker reports to a follower, and whoever asks one accepts an old step.
@@ -186,7 +186,7 @@ impl<L: Log> Leader<L> {
             &self.queue.plan,
             |live| {
                 let progress = live.progress.or(logged);
-                look(Live {
+                look(LiveState {
                     progress,
                     warnings,
                     ..live

@@ -99,7 +99,7 @@ fn newest_state(folders: &[PathBuf], job_number: u64) -> anyhow::Result<Option<C
     }
     logs.sort_by_key(|(survivor, ..)| survivor.end);
     while let Some((survivor, disk, folder)) = logs.pop() {
-        match replay(&survivor, disk, Cluster::of_one_command(job_number)) {
+        match replay(&survivor, disk, Cluster::for_single_run(job_number)) {
             Ok(cluster) => return Ok(Some(cluster)),
             Err(error) => damage = Some((error, folder)),
         }

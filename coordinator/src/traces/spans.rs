@@ -64,7 +64,7 @@ impl Spans {
 
     /// The job of this event, if its spans begin with it although its submission was not heard.
     pub(super) fn unknown(&self, event: &Event) -> Option<JobId> {
-        let job = event.about.job.clone()?;
+        let job = event.subject.job.clone()?;
         let begins = matches!(event.kind, JobPlaced | GenerationStarted);
         (begins && !self.jobs.contains_key(&job)).then_some(job)
     }
@@ -77,7 +77,7 @@ impl Spans {
         submitted_ms: Option<u64>,
     ) -> Vec<SpanData> {
         self.newest = moment(event.unix_ms);
-        let (at, Some(job)) = (self.newest, &event.about.job) else {
+        let (at, Some(job)) = (self.newest, &event.subject.job) else {
             return Vec::new();
         };
         if event.kind == JobSubmitted || self.unknown(event).is_some() {
@@ -116,7 +116,7 @@ impl Trace {
 
     /// The part that ends with this event, or is known now to have ended.
     fn hear(&mut self, number: u64, event: &Event, at: SystemTime) -> Option<SpanData> {
-        let about = &event.about;
+        let about = &event.subject;
         match event.kind {
             JobPlaced => return Some(self.next("forming", number, at)),
             GenerationFormed => return self.interrupted(),
@@ -153,7 +153,7 @@ impl Trace {
             marks.dropped_count += 1;
             return;
         }
-        let about = &event.about;
+        let about = &event.subject;
         let node = about.node.as_ref();
         let step = about.step.map(|step| count("convoy.step", step.0));
         let attributes = [KeyValue::new("message", event.text())]
@@ -245,7 +245,7 @@ fn count(key: &'static str, value: u64) -> KeyValue {
 #[cfg(test)]
 mod tests {
     use convoy_common::ids::Generation;
-    use convoy_state_machine::event::{About, EventKind};
+    use convoy_state_machine::event::{EventKind, EventSubject};
 
     use super::*;
 
@@ -257,13 +257,13 @@ mod tests {
         let mut spans = Spans::of(1);
         let mut told = Vec::new();
         for (number, (kind, detail)) in (1..).zip(events).skip(heard) {
-            let about = About {
+            let about = EventSubject {
                 job: Some("tiny-1".to_owned().try_into().unwrap()),
                 worker: detail.map(|id| WorkerId(u32::try_from(id).unwrap())),
                 generation: detail.map(Generation),
-                ..About::default()
+                ..EventSubject::default()
             };
-            let event = Event::in_words(number * 1_000, *kind, "told".to_owned(), about);
+            let event = Event::from_text(number * 1_000, *kind, "told".to_owned(), about);
             let submitted = spans.unknown(&event).map(|_| 1_000);
             told.extend(spans.hear(number, &event, submitted));
         }

@@ -1,5 +1,6 @@
-//! What the state owes to the outside. Computed, never emitted by `apply`: whoever leads performs it, and performs it
-//! again when in doubt; every action carries the generation that justifies it.
+//! Derives from the replicated state what agents and workers must do. `apply` never emits actions:
+//! the current leader computes and sends them, and resends them when in doubt. Every action carries
+//! the generation that justifies it.
 
 use convoy_common::ids::{Attempt, Generation, NodeId, SlotIndex, WorkerRef};
 use convoy_common::ledger::comparability_note;
@@ -10,50 +11,43 @@ use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
 use crate::records::{Checkpoint, Member};
 use crate::spec::StoredSpec;
-use crate::text::count;
+use crate::text::pluralize;
 
 /// A worker that should run on a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Assignment<'a> {
-    /// Which.
     pub worker: WorkerRef,
-    /// In which slot.
     pub slot: SlotIndex,
-    /// For what.
     pub spec: &'a StoredSpec,
-    /// Finds the job's folders on that node.
+    /// Lets the agent find the job's folders on its node.
     pub owner: JobOwner,
     /// See [`Job::is_confined`].
     pub is_confined: bool,
 }
 
-/// What one worker must be told.
+/// An instruction that the leader must send to a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Owed {
-    /// Its generation is committed: train, or go over to it with the others.
+pub enum WorkerAction {
+    /// The generation is committed: start training, or switch to it with the other members.
     Go {
-        /// The attempt that formed it.
+        /// The attempt that formed the generation.
         attempt: Attempt,
-        /// Its number.
         generation: Generation,
     },
     /// Write the manifest of a committed checkpoint.
     WriteManifest(Checkpoint),
-    /// Delete the files of a checkpoint that is not kept.
+    /// Delete the files of a checkpoint that is no longer retained.
     DeleteCheckpoint(Checkpoint),
     /// The job is over.
-    Finish {
-        /// One sentence.
-        reason: String,
-    },
+    Finish { reason: String },
 }
 
-/// The whole set of workers that should run on `node`, by slot: those of jobs that are not over, and those that `lingers`
-/// grants some time to end by themselves.
+/// All workers that should run on `node`, by slot: those of open jobs, and those of ended jobs that
+/// still have time to exit by themselves.
 pub fn desired_workers<'a>(
     cluster: &'a Cluster,
     node: &NodeId,
-    lingers: impl Fn(&WorkerRef) -> bool,
+    is_in_grace_period: impl Fn(&WorkerRef) -> bool,
 ) -> Vec<Assignment<'a>> {
     let mut desired = Vec::new();
     for (slot, worker) in cluster.holders_on(node) {
@@ -63,7 +57,7 @@ pub fn desired_workers<'a>(
         if !job.is_live(worker) {
             continue;
         }
-        if !job.phase.is_over() || lingers(worker) {
+        if !job.phase.is_over() || is_in_grace_period(worker) {
             desired.push(Assignment {
                 worker: worker.clone(),
                 slot,
@@ -76,43 +70,43 @@ pub fn desired_workers<'a>(
     desired
 }
 
-/// Everything that `worker` must be told in this state, in order. Telling it twice does no harm.
+/// The actions to send to `worker`, in order. All are idempotent.
 #[must_use]
-pub fn owed_to(cluster: &Cluster, worker: &WorkerRef) -> Vec<Owed> {
+pub fn pending_actions(cluster: &Cluster, worker: &WorkerRef) -> Vec<WorkerAction> {
     let Ok((job, _)) = cluster.current_worker(worker) else {
         return Vec::new();
     };
     if job.phase.is_over() {
-        return vec![Owed::Finish {
-            reason: outcome(job),
+        return vec![WorkerAction::Finish {
+            reason: describe_outcome(job),
         }];
     }
-    let mut owed = Vec::new();
-    let is_in = |members: &[Member]| members.iter().any(|member| member.worker == *worker);
+    let mut actions = Vec::new();
+    let is_member = |members: &[Member]| members.iter().any(|member| member.worker == *worker);
     let newest = job.newest_generation();
-    let newest = newest.filter(|newest| is_in(&newest.members));
+    let newest = newest.filter(|newest| is_member(&newest.members));
     if let Some(newest) = newest {
-        owed.push(Owed::Go {
+        actions.push(WorkerAction::Go {
             attempt: newest.attempt,
             generation: newest.number,
         });
     }
-    // Who leaves has to know as well when the others go over.
+    // Workers that are leaving must also learn when the others switch.
     if let Some(planned) = &job.planned
-        && (newest.is_some() || is_in(&planned.members))
+        && (newest.is_some() || is_member(&planned.members))
     {
-        owed.push(Owed::Go {
+        actions.push(WorkerAction::Go {
             attempt: planned.attempt,
             generation: planned.number,
         });
     }
-    owed.extend(job.chores(worker));
-    owed
+    actions.extend(job.file_actions(worker));
+    actions
 }
 
-/// How a job that is over ended, in one sentence; empty while it is not over.
+/// One sentence on how the job ended; empty if it has not.
 #[must_use]
-pub fn outcome(job: &Job) -> String {
+pub fn describe_outcome(job: &Job) -> String {
     match &job.phase {
         JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => String::new(),
         JobPhase::Failed { reason } => reason.clone(),
@@ -121,21 +115,29 @@ pub fn outcome(job: &Job) -> String {
             let (trained, planned) = (job.epochs(), job.spec.epochs());
             let epochs = match trained < planned {
                 true => format!("{trained} of {planned} epochs, as no later one was better,"),
-                false => count(trained, "epoch"),
+                false => pluralize(trained, "epoch"),
             };
-            // A recovered cluster may lack the last one.
+            // A recovered cluster may lack the last evaluation.
             let last = job
                 .evaluations
                 .last()
                 .filter(|last| last.step >= *checkpoint);
-            let tested = last.map_or_else(String::new, |last| {
-                format!("; test {}", metrics::format_metrics(last.measured().test()))
+            let test_results = last.map_or_else(String::new, |last| {
+                format!(
+                    "; test {}",
+                    metrics::format_metrics(last.all_metrics().test())
+                )
             });
-            let saved = job.last_checkpoint().map(Checkpoint::places);
-            let saved = saved.map_or_else(String::new, |at| format!("; final checkpoint in {at}"));
-            let moved = job.comparable_until().map(comparability_note);
-            let moved = moved.map_or_else(String::new, |moved| format!("; {moved}"));
-            format!("trained {epochs} in {checkpoint} steps{tested}{moved}{saved}")
+            let checkpoint_note = job.final_checkpoint().map(Checkpoint::describe_locations);
+            let checkpoint_note = checkpoint_note.map_or_else(String::new, |locations| {
+                format!("; final checkpoint in {locations}")
+            });
+            let move_note = job.comparable_until().map(comparability_note);
+            let move_note =
+                move_note.map_or_else(String::new, |move_note| format!("; {move_note}"));
+            format!(
+                "trained {epochs} in {checkpoint} steps{test_results}{move_note}{checkpoint_note}"
+            )
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Which checkpoints lack a copy, and which nodes could make one.
+//! Finds under-replicated checkpoints and the nodes that could copy them. A *holder* is a node that
+//! has a whole copy of a checkpoint.
 
 use std::collections::BTreeSet;
 
@@ -8,77 +9,79 @@ use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::node::Node;
 use crate::records::{Checkpoint, Holder};
-use crate::retention::{Retention, superfluous};
-use crate::scheduler::{Fit, free_slots, missing_homes};
+use crate::retention::{Retention, expired_checkpoints};
+use crate::scheduler::{NodeFilter, blocked_restore_nodes, free_slots};
 
-/// Every kept checkpoint is on this many nodes that are neither lost nor draining.
+/// Each retained checkpoint should be on this many nodes that are neither lost nor draining.
 pub const COPIES: usize = 2;
 
-/// Nodes that look for an idle job's checkpoint in a shared folder while all its holders are lost.
+/// If all holders of an idle job's checkpoint are lost, at most this many nodes search for it in a
+/// shared folder.
 const MAX_SEARCHING_NODES: usize = 8;
 
-/// A checkpoint that another node should have too.
+/// A checkpoint that needs another copy.
 #[derive(Clone, Copy, Debug)]
 pub struct Shortfall<'a> {
     cluster: &'a Cluster,
     job: &'a Job,
-    /// One with a manifest and holders.
+    /// Always has a manifest and at least one holder.
     pub checkpoint: &'a Checkpoint,
-    /// See [`staying_holders`].
+    /// The number of [`healthy_holders`].
     pub copies: usize,
-    /// Whether the job is to continue from it, and no holder can take a worker.
+    /// Whether the job must restore from this checkpoint and no holder can take a worker.
     blocks_job: bool,
 }
 
-/// The holders that are neither lost nor draining, and have the manifest. One whose worker is about
-/// to write that counts too, unless another holder is lost or draining.
-pub fn staying_holders<'a>(
+/// The holders that are neither lost nor draining and have the manifest. A holder whose worker is
+/// about to write the manifest also counts, unless another holder is lost or draining.
+pub fn healthy_holders<'a>(
     cluster: &'a Cluster,
     job: &'a Job,
     checkpoint: &'a Checkpoint,
 ) -> impl Iterator<Item = &'a Holder> {
-    let stays = |holder: &Holder| cluster.node(&holder.node).is_some_and(Node::stays);
+    let is_in_service =
+        |holder: &Holder| cluster.node(&holder.node).is_some_and(Node::is_in_service);
     let is_being_written = move |holder: &Holder| {
-        job.has_writer_on(&holder.node) && checkpoint.holders.iter().all(stays)
+        job.has_writer_on(&holder.node) && checkpoint.holders.iter().all(is_in_service)
     };
     checkpoint.holders.iter().filter(move |holder| {
-        stays(holder) && (holder.manifest_written || is_being_written(holder))
+        is_in_service(holder) && (holder.manifest_written || is_being_written(holder))
     })
 }
 
 /// The checkpoints of a job that need another copy.
 #[must_use]
 pub fn shortfalls<'a>(cluster: &'a Cluster, job: &'a Job) -> Vec<Shortfall<'a>> {
-    let is_blocked = !is_idle(job) && !missing_homes(cluster, job).is_empty();
-    let awaited = job
-        .checkpoint_by(None)
+    let is_blocked = !is_idle(job) && !blocked_restore_nodes(cluster, job).is_empty();
+    let blocking_checkpoint = job
+        .restorable_checkpoint(None)
         .filter(|_| is_blocked)
         .map(Checkpoint::id);
     let tracked = job
         .checkpoints
         .iter()
-        .filter(|kept| kept.manifest_written && !kept.holders.is_empty());
+        .filter(|retained| retained.manifest_written && !retained.holders.is_empty());
     let all = tracked.map(|checkpoint| Shortfall {
         cluster,
         job,
         checkpoint,
-        copies: staying_holders(cluster, job, checkpoint).count(),
-        blocks_job: awaited == Some(checkpoint.id()),
+        copies: healthy_holders(cluster, job, checkpoint).count(),
+        blocks_job: blocking_checkpoint == Some(checkpoint.id()),
     });
     all.filter(Shortfall::needs_copy).collect()
 }
 
 /// Puts the most urgent of a job's shortfalls first.
-pub fn sort_by_urgency(job: &Job, found: &mut [Shortfall<'_>]) {
-    if let Some(rule) = job.spec.retention().filter(|_| found.len() > 1) {
-        // Where checkpoints come faster than copies, those that will soon be deleted go without.
+pub fn sort_by_urgency(job: &Job, shortfalls: &mut [Shortfall<'_>]) {
+    if let Some(rule) = job.spec.retention().filter(|_| shortfalls.len() > 1) {
+        // If copying can't keep up, checkpoints that will soon be deleted come last.
         let rule = Retention { last: 1, ..rule };
-        let expiring = superfluous(&job.checkpoints, &job.evaluations, rule, []);
-        found.sort_by_key(|one| {
+        let expiring = expired_checkpoints(&job.checkpoints, &job.evaluations, rule, []);
+        shortfalls.sort_by_key(|shortfall| {
             (
-                !one.blocks_job,
-                one.copies,
-                expiring.contains(&&one.checkpoint.key),
+                !shortfall.blocks_job,
+                shortfall.copies,
+                expiring.contains(&&shortfall.checkpoint.key),
             )
         });
     }
@@ -86,43 +89,45 @@ pub fn sort_by_urgency(job: &Job, found: &mut [Shortfall<'_>]) {
 
 impl<'a> Shortfall<'a> {
     fn needs_copy(&self) -> bool {
-        // Two nodes with one folder have one copy, so a third is asked. If that shares the folder
-        // too, it is on a file server, which has to keep it safe.
+        // Two nodes that share a folder have only one copy, so try a third. If it shares the folder
+        // too, assume a file server that is responsible for durability.
         let may_be_single = self.copies == COPIES && self.holders().any(|holder| holder.is_shared);
         self.copies < COPIES
             || self.blocks_job
             || (may_be_single && self.candidates().next().is_some())
     }
 
-    /// See [`staying_holders`].
+    /// See [`healthy_holders`].
     pub fn holders(&self) -> impl Iterator<Item = &'a Holder> + use<'a> {
-        staying_holders(self.cluster, self.job, self.checkpoint)
+        healthy_holders(self.cluster, self.job, self.checkpoint)
     }
 
-    /// The holders from which it can be read now.
+    /// The holders from which the checkpoint can be read now.
     pub fn sources(&self) -> impl Iterator<Item = &'a Holder> {
         self.checkpoint.holders.iter().filter(|holder| {
             holder.manifest_written && self.cluster.node(&holder.node).is_some_and(Node::is_alive)
         })
     }
 
-    /// The nodes that could make the copy, each with a rank. The highest is where the job would
-    /// continue soonest: where its workers are, or else where most of them fit.
+    /// The nodes that could make the copy, ranked by (runs workers of the job, number of workers
+    /// that fit, accepts workers). The job could resume soonest on the highest-ranked node.
     pub fn candidates(&self) -> impl Iterator<Item = (&'a NodeId, (bool, usize, bool))> {
         let Self { cluster, job, .. } = *self;
-        let (fit, busy) = (Fit::new(cluster, job), job.busy_nodes());
+        let (node_filter, busy) = (NodeFilter::new(cluster, job), job.busy_nodes());
         let others = cluster.nodes().filter(move |(id, node)| {
-            node.stays()
+            node.is_in_service()
                 && !node.offer.copies_address.is_empty()
-                && job.barred(id).is_none_or(|bar| bar.numerics.is_some())
+                && job
+                    .exclusion(id)
+                    .is_none_or(|exclusion| exclusion.numerics.is_some())
                 && self.holders().all(|holder| holder.node != **id)
         });
         let ranked = others.map(move |(id, node)| {
-            let free = fit
+            let free = node_filter
                 .allows(id, node)
                 .then(|| free_slots(cluster, id, node).len());
             let workers = free.unwrap_or(0) / job.spec.slots_per_worker() as usize;
-            (id, (busy.contains(id), workers, node.takes_workers()))
+            (id, (busy.contains(id), workers, node.accepts_workers()))
         });
         let is_only_for_workers = self.blocks_job && self.copies >= COPIES;
         let is_search = is_idle(job) && self.sources().next().is_none();
@@ -139,11 +144,11 @@ impl<'a> Shortfall<'a> {
 }
 
 fn is_idle(job: &Job) -> bool {
-    job.phase.is_over() || job.is_resting()
+    job.phase.is_over() || job.is_suspended()
 }
 
 impl Job {
-    /// The nodes of its live workers; none once it is over.
+    /// The nodes of the job's live workers; empty once the job has ended.
     #[must_use]
     pub fn busy_nodes(&self) -> BTreeSet<&NodeId> {
         let live = self

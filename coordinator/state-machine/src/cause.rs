@@ -1,132 +1,117 @@
-//! Why a job fails: of everything that is reported about its trouble, the best cause.
+//! Picks the root cause of a job's failure from all the problems that were reported.
 //!
-//! When one worker dies, the others see a broken collective. That is a symptom: the cause is on its way, from the dead
-//! worker's own last words or from its agent. So symptoms wait, but never for ever.
+//! When one worker crashes, the others report a broken collective. That is only a symptom: the
+//! cause arrives later, from the crashed worker or its agent. So the verdict waits for a bounded
+//! grace period.
 
 use convoy_common::ids::{NodeId, WorkerId};
 
-use crate::deaths::cure_suffix;
-use crate::job::{Job, Obituary};
+use crate::job::{ExitReport, Job};
 use crate::limits::MAX_EVIDENCE;
+use crate::member_losses::hint_suffix;
 use crate::suspicion::Suspicion;
-use crate::time::{Moment, Seconds};
+use crate::time::{MonotonicTime, Seconds};
 
-/// One thing that went wrong.
+/// One reported problem of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The coordinator itself found that the job can't go on.
-    Decided(String),
-    /// The coordinator can't use a worker, and says why in a sentence that names it.
-    Unfit {
-        /// Which.
+    /// The coordinator itself found that the job can't continue.
+    CoordinatorDecision(String),
+    /// The coordinator can't use a worker. The reason names the worker.
+    Unusable {
         worker: WorkerId,
-        /// One sentence.
         reason: String,
     },
-    /// A worker said why it can't go on.
+    /// A worker reported a fatal error.
     Failed {
-        /// Which.
         worker: WorkerId,
-        /// One sentence.
         reason: String,
     },
-    /// A worker's process ended while the job was not over.
+    /// A worker's process exited before the job ended.
     Ended {
-        /// Which.
         worker: WorkerId,
-        /// How.
-        obituary: Obituary,
+        exit_report: ExitReport,
     },
-    /// A node is gone.
     NodeLost {
-        /// Which.
         node: NodeId,
-        /// One sentence.
         reason: String,
     },
-    /// Nothing was heard of a worker.
+    /// A worker stopped sending heartbeats.
     Silent {
-        /// Which.
         worker: WorkerId,
-        /// For how long.
         silent_ms: u64,
     },
     /// A worker's collective broke.
     Broken {
-        /// Which.
         worker: WorkerId,
-        /// As it says.
         reason: String,
-        /// Neighbours that it could not reach.
+        /// Ring neighbours that the worker could not reach.
         unreachable: Vec<WorkerId>,
     },
-    /// A worker's session ended; it may come back.
+    /// A worker's session ended; the worker may reconnect.
     Detached {
-        /// Which.
         worker: WorkerId,
-        /// How.
         reason: String,
     },
 }
 
-/// How much a cause explains; the smallest explains most.
+/// How well a cause explains the failure, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Weight {
-    /// Somebody said why.
-    Words,
-    /// A process ended, or a machine is gone.
-    Death,
-    /// Nothing is heard.
+enum CauseRank {
+    /// A worker or the coordinator stated the reason.
+    Explicit,
+    /// A process exited or a node was lost.
+    Exit,
+    /// Heartbeats stopped.
     Silence,
-    /// Words or death of a worker that had reported a broken collective before: likely a consequence.
+    /// An error or exit of a worker that had already reported a broken collective.
     Consequence,
-    /// Something else must have happened.
+    /// A broken collective or session, which must have another cause.
     Symptom,
 }
 
 /// How long to wait for a better cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Patience {
-    /// With a death or silence at hand: the worker's own last words travel on another connection.
+pub struct GracePeriods {
+    /// After an exit or missed heartbeats. The worker's own error may still arrive on another
+    /// connection.
     pub settle_ms: u64,
-    /// With symptoms only.
+    /// When only symptoms or consequences are known.
     pub symptom_ms: u64,
 }
 
-/// Everything that is known about the trouble of one job.
+/// All problems reported for one job, with their arrival times.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evidence {
-    found: Vec<(Moment, Cause)>,
+    causes: Vec<(MonotonicTime, Cause)>,
 }
 
 impl Evidence {
-    /// Adds a cause, unless the same kind is known of the same subject; says whether it is new.
-    pub fn note(&mut self, cause: Cause, now: Moment) -> bool {
-        let known = self
-            .found
+    /// Adds a cause unless one of the same kind exists for the same worker or node. Returns whether
+    /// it was added.
+    pub fn record(&mut self, cause: Cause, now: MonotonicTime) -> bool {
+        let existing = self
+            .causes
             .iter()
-            .any(|(_, known)| known.same_subject(&cause));
-        let is_new = !known && self.found.len() < MAX_EVIDENCE;
+            .any(|(_, existing)| existing.same_subject(&cause));
+        let is_new = !existing && self.causes.len() < MAX_EVIDENCE;
         if is_new {
-            self.found.push((now, cause));
+            self.causes.push((now, cause));
         }
         is_new
     }
 
-    /// Whether nothing is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.found.is_empty()
+        self.causes.is_empty()
     }
 
-    /// Forgets that the session of `worker` ended: it came back.
-    pub fn came_back(&mut self, worker: WorkerId) {
-        self.found.retain(|(_, cause)| match cause {
-            Cause::Detached { worker: gone, .. } | Cause::Silent { worker: gone, .. } => {
-                *gone != worker
-            }
-            Cause::Decided(_)
-            | Cause::Unfit { .. }
+    /// Drops the reports that `worker` was detached or silent.
+    pub fn on_reconnected(&mut self, worker: WorkerId) {
+        self.causes.retain(|(_, cause)| match cause {
+            Cause::Detached { worker: id, .. } | Cause::Silent { worker: id, .. } => *id != worker,
+            Cause::CoordinatorDecision(_)
+            | Cause::Unusable { .. }
             | Cause::Failed { .. }
             | Cause::Ended { .. }
             | Cause::NodeLost { .. }
@@ -134,36 +119,39 @@ impl Evidence {
         });
     }
 
-    /// Forgets what happened to workers: from now on the job outlives them.
-    pub fn outlive(&mut self) {
-        let is_decided = |cause: &Cause| matches!(cause, Cause::Decided(_));
-        self.found.retain(|(_, cause)| is_decided(cause));
+    /// Keeps only the coordinator's decisions. Call it once the job can survive the loss of
+    /// workers.
+    pub fn clear_worker_causes(&mut self) {
+        let is_decided = |cause: &Cause| matches!(cause, Cause::CoordinatorDecision(_));
+        self.causes.retain(|(_, cause)| is_decided(cause));
     }
 
-    /// Why the job fails, once that is clear or patience is at its end.
+    /// The reason for the failure, once it is explicit or the grace period has expired.
     #[must_use]
-    pub fn verdict(&self, job: &Job, patience: Patience, now: Moment) -> Option<String> {
-        let (weight, _, best) = self.best()?;
-        let first = self.found.iter().map(|(at, _)| *at).min()?;
-        let deaths = self
-            .found
+    pub fn verdict(&self, job: &Job, grace: GracePeriods, now: MonotonicTime) -> Option<String> {
+        let (rank, _, best) = self.best()?;
+        let first = self.causes.iter().map(|(at, _)| *at).min()?;
+        let exits_or_timeouts = self
+            .causes
             .iter()
-            .filter(|(_, cause)| self.weigh(cause) <= Weight::Silence);
-        let waited_ms = match weight {
-            Weight::Words => return Some(best.describe(job)),
-            Weight::Death | Weight::Silence => now.ms_since(deaths.map(|(at, _)| *at).min()?),
-            Weight::Consequence | Weight::Symptom => now.ms_since(first),
+            .filter(|(_, cause)| self.rank(cause) <= CauseRank::Silence);
+        let waited_ms = match rank {
+            CauseRank::Explicit => return Some(best.describe(job)),
+            CauseRank::Exit | CauseRank::Silence => {
+                now.ms_since(exits_or_timeouts.map(|(at, _)| *at).min()?)
+            }
+            CauseRank::Consequence | CauseRank::Symptom => now.ms_since(first),
         };
-        let needed_ms = match weight {
-            Weight::Words => 0,
-            Weight::Death | Weight::Silence => patience.settle_ms,
-            Weight::Consequence | Weight::Symptom => patience.symptom_ms,
+        let needed_ms = match rank {
+            CauseRank::Explicit => 0,
+            CauseRank::Exit | CauseRank::Silence => grace.settle_ms,
+            CauseRank::Consequence | CauseRank::Symptom => grace.symptom_ms,
         };
         if waited_ms < needed_ms {
             return None;
         }
         let reason = best.describe(job);
-        if weight == Weight::Symptom {
+        if rank == CauseRank::Symptom {
             let waited = Seconds { ms: waited_ms };
             return Some(format!(
                 "{reason}; no worker's end or failure was reported within {waited}"
@@ -172,74 +160,75 @@ impl Evidence {
         Some(reason)
     }
 
-    /// The workers of `job` that did not get going, going by the best cause; none where it is not theirs.
+    /// The workers that failed to start, according to the best cause. Empty if no worker is at
+    /// fault.
     #[must_use]
     pub fn culprits(&self, job: &Job) -> Vec<WorkerId> {
         match self.best().map(|(_, _, best)| best) {
             Some(Cause::NodeLost { node, .. }) => {
                 let workers = job.current_workers();
-                let on_it = workers.filter(|(_, known)| known.node == *node);
-                on_it.map(|(id, _)| *id).collect()
+                let on_node = workers.filter(|(_, assigned)| assigned.node == *node);
+                on_node.map(|(id, _)| *id).collect()
             }
             Some(
-                Cause::Unfit { worker, .. }
+                Cause::Unusable { worker, .. }
                 | Cause::Failed { worker, .. }
                 | Cause::Ended { worker, .. }
                 | Cause::Silent { worker, .. },
             ) => vec![*worker],
             Some(Cause::Broken { .. } | Cause::Detached { .. }) => {
-                self.most_accused().into_iter().collect()
+                self.top_suspect().into_iter().collect()
             }
-            Some(Cause::Decided(_)) | None => Vec::new(),
+            Some(Cause::CoordinatorDecision(_)) | None => Vec::new(),
         }
     }
 
-    /// Whom most neighbours could not reach; of several the newest.
-    fn most_accused(&self) -> Option<WorkerId> {
+    /// The worker most often reported as unreachable. The highest id wins a tie.
+    fn top_suspect(&self) -> Option<WorkerId> {
         let mut suspicion = Suspicion::default();
-        for (_, cause) in &self.found {
+        for (_, cause) in &self.causes {
             if let Cause::Broken { unreachable, .. } = cause {
-                suspicion.note(unreachable.iter().copied());
+                suspicion.record_failure(unreachable.iter().copied());
             }
         }
-        let (worker, _) = suspicion.most_accused(|_| true)?;
+        let (worker, _) = suspicion.top_suspect(|_| true)?;
         Some(worker)
     }
 
-    /// What is being waited for, in one sentence, while there is no verdict.
+    /// The status message to show while there is no verdict.
     #[must_use]
-    pub fn waits_for(&self, job: &Job) -> Option<String> {
+    pub fn describe_wait(&self, job: &Job) -> Option<String> {
         let (_, _, best) = self.best()?;
         let first_line = best.describe(job);
         let first_line = first_line.lines().next().unwrap_or_default().to_owned();
         Some(format!("looks for the cause of this: {first_line}"))
     }
 
-    fn best(&self) -> Option<(Weight, Moment, &Cause)> {
-        let weighed = self
-            .found
+    fn best(&self) -> Option<(CauseRank, MonotonicTime, &Cause)> {
+        let ranked = self
+            .causes
             .iter()
-            .map(|(at, cause)| (self.weigh(cause), *at, cause));
-        weighed.min_by_key(|(weight, at, _)| (*weight, *at))
+            .map(|(at, cause)| (self.rank(cause), *at, cause));
+        ranked.min_by_key(|(rank, at, _)| (*rank, *at))
     }
 
-    fn weigh(&self, cause: &Cause) -> Weight {
-        let after_break = |subject: &WorkerId, own: Weight| {
-            let earlier = self.found.iter().take_while(|(_, other)| other != cause);
+    fn rank(&self, cause: &Cause) -> CauseRank {
+        let after_break = |subject: &WorkerId, base_rank: CauseRank| {
+            let earlier = self.causes.iter().take_while(|(_, other)| other != cause);
             let mut broken = earlier.filter(|(_, other)| other.is_break_of(*subject));
             if broken.next().is_some() {
-                Weight::Consequence
+                CauseRank::Consequence
             } else {
-                own
+                base_rank
             }
         };
         match cause {
-            Cause::Decided(_) | Cause::Unfit { .. } => Weight::Words,
-            Cause::Failed { worker, .. } => after_break(worker, Weight::Words),
-            Cause::Ended { worker, .. } => after_break(worker, Weight::Death),
-            Cause::NodeLost { .. } => Weight::Death,
-            Cause::Silent { .. } => Weight::Silence,
-            Cause::Broken { .. } | Cause::Detached { .. } => Weight::Symptom,
+            Cause::CoordinatorDecision(_) | Cause::Unusable { .. } => CauseRank::Explicit,
+            Cause::Failed { worker, .. } => after_break(worker, CauseRank::Explicit),
+            Cause::Ended { worker, .. } => after_break(worker, CauseRank::Exit),
+            Cause::NodeLost { .. } => CauseRank::Exit,
+            Cause::Silent { .. } => CauseRank::Silence,
+            Cause::Broken { .. } | Cause::Detached { .. } => CauseRank::Symptom,
         }
     }
 }
@@ -248,8 +237,8 @@ impl Cause {
     fn is_break_of(&self, subject: WorkerId) -> bool {
         match self {
             Self::Broken { worker, .. } => *worker == subject,
-            Self::Decided(_)
-            | Self::Unfit { .. }
+            Self::CoordinatorDecision(_)
+            | Self::Unusable { .. }
             | Self::Failed { .. }
             | Self::Ended { .. }
             | Self::NodeLost { .. }
@@ -269,8 +258,8 @@ impl Cause {
 
     fn worker(&self) -> Option<WorkerId> {
         match self {
-            Self::Decided(_) | Self::NodeLost { .. } => None,
-            Self::Unfit { worker, .. }
+            Self::CoordinatorDecision(_) | Self::NodeLost { .. } => None,
+            Self::Unusable { worker, .. }
             | Self::Failed { worker, .. }
             | Self::Ended { worker, .. }
             | Self::Silent { worker, .. }
@@ -279,23 +268,26 @@ impl Cause {
         }
     }
 
-    /// One sentence; for a dead worker followed by the last lines of its log, each on a line of its own.
+    /// One sentence. For an exited worker, the last lines of its log follow.
     fn describe(&self, job: &Job) -> String {
         match self {
-            Self::Decided(reason) | Self::Unfit { reason, .. } => reason.clone(),
+            Self::CoordinatorDecision(reason) | Self::Unusable { reason, .. } => reason.clone(),
             Self::Failed { worker, reason } => {
                 format!(
                     "{} failed: {reason}{}",
-                    name(job, *worker),
-                    log_of(job, *worker)
+                    worker_label(job, *worker),
+                    log_suffix(job, *worker)
                 )
             }
-            Self::Ended { worker, obituary } => describe_end(job, *worker, obituary),
+            Self::Ended {
+                worker,
+                exit_report,
+            } => describe_exit(job, *worker, exit_report),
             Self::NodeLost { node, reason } => {
-                let on_it = job
+                let on_node = job
                     .current_workers()
                     .filter(|(_, worker)| worker.node == *node);
-                let ids: Vec<String> = on_it.map(|(id, _)| id.to_string()).collect();
+                let ids: Vec<String> = on_node.map(|(id, _)| id.to_string()).collect();
                 format!(
                     "node {node} was lost with workers {} of this job: {reason}",
                     ids.join(", ")
@@ -305,31 +297,37 @@ impl Cause {
                 let silent = Seconds { ms: *silent_ms };
                 format!(
                     "no heartbeat from {} for {silent}{}",
-                    name(job, *worker),
-                    log_of(job, *worker)
+                    worker_label(job, *worker),
+                    log_suffix(job, *worker)
                 )
             }
             Self::Broken { worker, reason, .. } => {
-                format!("the collective of {} broke: {reason}", name(job, *worker))
+                format!(
+                    "the collective of {} broke: {reason}",
+                    worker_label(job, *worker)
+                )
             }
             Self::Detached { worker, reason } => {
-                format!("the session of {} ended: {reason}", name(job, *worker))
+                format!(
+                    "the session of {} ended: {reason}",
+                    worker_label(job, *worker)
+                )
             }
         }
     }
 }
 
-fn describe_end(job: &Job, worker: WorkerId, obituary: &Obituary) -> String {
-    let Obituary {
+fn describe_exit(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> String {
+    let ExitReport {
         pid,
-        how,
+        description,
         clean,
         last_lines,
         log_path,
         cause: _,
-    } = obituary;
-    let who = name(job, worker);
-    let verb = if *pid == 0 || how.starts_with("ended") {
+    } = exit_report;
+    let label = worker_label(job, worker);
+    let verb = if *pid == 0 || description.starts_with("ended") {
         ""
     } else {
         "ended: "
@@ -348,8 +346,8 @@ fn describe_end(job: &Job, worker: WorkerId, obituary: &Obituary) -> String {
     } else {
         format!("; its log is {log_path}")
     };
-    let cure = cure_suffix(job, obituary.cause());
-    let mut reason = format!("{who} {verb}{how}{early}{at}{cure}{log}");
+    let hint = hint_suffix(job, exit_report.cause());
+    let mut reason = format!("{label} {verb}{description}{early}{at}{hint}{log}");
     for line in last_lines {
         reason.push_str("\n  ");
         reason.push_str(line);
@@ -357,14 +355,14 @@ fn describe_end(job: &Job, worker: WorkerId, obituary: &Obituary) -> String {
     reason
 }
 
-fn name(job: &Job, worker: WorkerId) -> String {
+fn worker_label(job: &Job, worker: WorkerId) -> String {
     match job.workers.get(&worker) {
         Some(assigned) => format!("worker {worker} on node {}", assigned.node),
         None => format!("worker {worker}"),
     }
 }
 
-fn log_of(job: &Job, worker: WorkerId) -> String {
+fn log_suffix(job: &Job, worker: WorkerId) -> String {
     let path = job
         .workers
         .get(&worker)

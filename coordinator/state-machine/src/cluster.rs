@@ -1,4 +1,5 @@
-//! The replicated state: jobs, nodes, generations, checkpoints. Changed by [`Cluster::apply`] alone.
+//! The coordinators' replicated state: jobs, nodes, generations and checkpoints. Only
+//! [`Cluster::apply`] changes it. A job is *open* until it finishes, fails or is cancelled.
 
 mod accounts;
 mod archive;
@@ -13,15 +14,15 @@ mod inputs;
 mod inspection;
 mod job_table;
 mod jobs;
-mod kept;
 mod nodes;
 mod numerics;
-mod observed;
+mod observability;
 mod owners;
 mod pauses;
 mod planned;
 mod queue;
 mod recovery;
+mod released_checkpoints;
 pub(crate) mod removals;
 mod results;
 mod upgrades;
@@ -32,14 +33,14 @@ use convoy_common::accounts::Accounts;
 use convoy_common::ids::{Incarnation, JobId, NodeId, ReplicaId, SlotIndex, UserName, WorkerRef};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Answer, Envelope};
+use crate::command::{CommandResult, Envelope};
 use crate::event::EventLog;
-use crate::job::{AssignedWorker, Endings, Job, PhaseName};
+use crate::job::{AssignedWorker, EndedJobCounts, Job, PhaseName};
 use crate::node::Node;
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 use crate::replica::Replica;
 use crate::shared_map::SharedMap;
-use crate::text::Text;
+use crate::text::TextField;
 use crate::version::ClusterVersion;
 
 use clients::Clients;
@@ -48,15 +49,15 @@ pub use recovery::Recovery;
 
 /// The replicated state.
 ///
-/// Cheap to clone: a clone shares everything until one of both changes, so that it can be written elsewhere while commands
-/// go on being applied.
+/// Clones are cheap and copy-on-write, so a snapshot can be written while more commands are
+/// applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
     /// The committed cluster version.
     version: ClusterVersion,
-    /// Counts the commands that were applied, refused and repeated ones too.
+    /// The number of commands applied, including rejected and duplicate ones.
     applied: u64,
-    /// The incarnation given out last.
+    /// The most recently assigned worker incarnation.
     newest_incarnation: Incarnation,
     /// The number of the newest job.
     newest_job: u64,
@@ -64,23 +65,24 @@ pub struct Cluster {
     replicas: SharedMap<ReplicaId, Replica>,
     nodes: SharedMap<NodeId, Node>,
     jobs: JobTable,
-    #[serde(default, skip_serializing_if = "EventLog::is_untouched")]
+    #[serde(default, skip_serializing_if = "EventLog::is_default")]
     events: EventLog,
-    #[serde(default, skip_serializing_if = "Endings::is_zero")]
-    endings: Endings,
+    #[serde(default, skip_serializing_if = "EndedJobCounts::is_zero")]
+    endings: EndedJobCounts,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     recovery: Option<Recovery>,
     #[serde(default, skip_serializing_if = "Accounts::is_untouched")]
     accounts: Accounts,
     #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
-    shares: SharedMap<UserName, queue::Share>,
+    shares: SharedMap<UserName, queue::UserShare>,
 }
 
 impl Cluster {
-    /// The empty state of a cluster that lives as long as one command: its log is read by the build that wrote it alone, also where the
-    /// command was interrupted or killed, and is resumed. Its first job gets this number, so that the ids of later commands' jobs differ.
+    /// The empty state of a cluster that lasts for one CLI command. It starts at the newest
+    /// version, because only the build that wrote its log reads it, even on resume. Job numbers
+    /// start at `first_job`, so that separate runs get different job ids.
     #[must_use]
-    pub fn of_one_command(first_job: u64) -> Self {
+    pub fn for_single_run(first_job: u64) -> Self {
         Self {
             version: ClusterVersion::NEWEST,
             newest_job: first_job.saturating_sub(1),
@@ -88,14 +90,14 @@ impl Cluster {
         }
     }
 
-    /// Applies one committed command: all of it, or nothing when it is refused. A client's newest command, when it comes
-    /// again, is answered as the first time and not applied.
+    /// Applies one committed command atomically. A retry of a client's newest command returns the
+    /// original result without being applied again.
     ///
-    /// Whoever applies a log calls [`Cluster::check_build`] before, and stops if that fails.
+    /// Call [`Cluster::check_build`] first, and stop if that fails.
     ///
     /// # Errors
-    /// Why the command does not hold in this state, with what was given and what holds.
-    pub fn apply(&mut self, envelope: impl Into<Envelope>) -> Answer {
+    /// If the command is invalid in this state.
+    pub fn apply(&mut self, envelope: impl Into<Envelope>) -> CommandResult {
         let Envelope {
             origin,
             unix_ms,
@@ -103,18 +105,18 @@ impl Cluster {
         } = envelope.into();
         self.applied += 1;
         let Some(origin) = origin else {
-            return self.observed(unix_ms, command, None);
+            return self.dispatch_and_record(unix_ms, command, None);
         };
-        Text::ClientId.check(&origin.client_id)?;
+        TextField::ClientId.check(&origin.client_id)?;
         let origin = origin.scoped();
-        if let Some(answer) = self.clients.recall(&origin, self.applied) {
-            return answer;
+        if let Some(result) = self.clients.cached_result(&origin, self.applied) {
+            return result;
         }
         self.check_owner(&command, origin.actor.as_ref())?;
-        let answer = self.observed(unix_ms, command, origin.actor.as_ref());
-        self.assign_owner(&answer, &origin, unix_ms);
-        self.clients.remember(origin, answer.clone(), self.applied);
-        answer
+        let result = self.dispatch_and_record(unix_ms, command, origin.actor.as_ref());
+        self.assign_owner(&result, &origin, unix_ms);
+        self.clients.record(origin, result.clone(), self.applied);
+        result
     }
 
     /// The committed cluster version.
@@ -123,41 +125,41 @@ impl Cluster {
         self.version
     }
 
-    /// All jobs by id.
+    /// All jobs, ordered by id.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.iter()
     }
 
-    /// The incarnation that was given out last. A worker with a newer one is known to a newer state.
+    /// The most recently assigned worker incarnation. A worker with a higher one was assigned by a
+    /// newer state.
     #[must_use]
     pub fn newest_incarnation(&self) -> Incarnation {
         self.newest_incarnation
     }
 
-    /// How many jobs there are, those that are over too.
+    /// Includes ended jobs.
     #[must_use]
     pub fn job_count(&self) -> usize {
         self.jobs.len()
     }
 
-    /// How many of them are not over.
     #[must_use]
     pub fn open_job_count(&self) -> usize {
         self.jobs.open_len()
     }
 
-    /// How jobs ended, those that are forgotten too.
+    /// Counts of ended jobs by outcome, including jobs that are no longer stored.
     #[must_use]
-    pub fn endings(&self) -> Endings {
+    pub fn endings(&self) -> EndedJobCounts {
         self.endings
     }
 
-    /// The jobs that are not over, in the order of their submission.
+    /// The jobs that have not ended, in submission order.
     pub fn open_jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.open()
     }
 
-    /// Those of them that were placed: all but those in [`crate::job::JobPhase::Waiting`].
+    /// The open jobs that are past [`crate::job::JobPhase::Waiting`].
     pub fn started_jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.started()
     }
@@ -172,7 +174,6 @@ impl Cluster {
         self.jobs.before(number)
     }
 
-    /// The job with this id.
     #[must_use]
     pub fn job(&self, id: &JobId) -> Option<&Job> {
         self.jobs.get(id)
@@ -186,12 +187,12 @@ impl Cluster {
             .filter(|job| job.number == number)
     }
 
-    /// All nodes by id, lost ones too.
+    /// All nodes, including lost ones, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = (&NodeId, &Node)> {
         self.nodes.iter()
     }
 
-    /// How many nodes there are, lost ones too.
+    /// Includes lost nodes.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.nodes.len()
@@ -202,19 +203,17 @@ impl Cluster {
         self.nodes.starting_at(id)
     }
 
-    /// The node with this id.
     #[must_use]
     pub fn node(&self, id: &NodeId) -> Option<&Node> {
         self.nodes.get(id)
     }
 
-    /// Who holds which slot, by node and slot.
+    /// All occupied slots with their workers, ordered by node and slot.
     pub fn slot_holders(&self) -> impl Iterator<Item = (&NodeId, SlotIndex, &WorkerRef)> {
         let holders = self.jobs.holders();
         holders.map(|((node, slot), worker)| (node, *slot, worker))
     }
 
-    /// Who holds this slot.
     #[must_use]
     pub fn slot_holder(&self, node: &NodeId, slot: SlotIndex) -> Option<&WorkerRef> {
         self.jobs.holder(node, slot)
@@ -235,7 +234,7 @@ impl Cluster {
             .sum()
     }
 
-    /// Who holds slots of this node, by slot.
+    /// The occupied slots of this node with their workers, ordered by slot.
     pub fn holders_on<'a>(
         &'a self,
         node: &'a NodeId,
@@ -243,44 +242,44 @@ impl Cluster {
         self.jobs.holders_on(node)
     }
 
-    /// Why this worker is to leave its job in order: that is paused or shrunk, or the machine
-    /// drains. None while it stays.
+    /// Why this worker must leave gracefully: its job is paused or shrinking, or its node is
+    /// draining. `None` if it stays.
     #[must_use]
-    pub fn why_leaves(&self, worker: &WorkerRef) -> Option<String> {
+    pub fn leave_reason(&self, worker: &WorkerRef) -> Option<String> {
         let (job, assigned) = self.current_worker(worker).ok()?;
         if let Some(reason) = &job.paused {
             return Some(format!("the job is paused: {reason}"));
         }
         if let Some(reason) = &assigned.released {
-            let what = if job.size() == 0 {
+            let change = if job.size() == 0 {
                 "is paused"
             } else {
                 "shrinks"
             };
-            return Some(format!("the job {what}: {reason}"));
+            return Some(format!("the job {change}: {reason}"));
         }
         let node = &assigned.node;
-        let reason = self.nodes.get(node)?.drains()?;
+        let reason = self.nodes.get(node)?.drain_reason()?;
         Some(format!("node {node} drains: {reason}"))
     }
 
-    /// The worker with exactly this life.
+    /// Looks up exactly this incarnation of a worker.
     ///
     /// # Errors
     /// If the job or worker is unknown or the incarnation is not the current one.
-    pub fn current_worker(&self, worker: &WorkerRef) -> Result<(&Job, &AssignedWorker), Refusal> {
-        let job = self.known_job(&worker.job)?;
+    pub fn current_worker(&self, worker: &WorkerRef) -> Result<(&Job, &AssignedWorker), Rejection> {
+        let job = self.require_job(&worker.job)?;
         let assigned = job
             .workers
             .get(&worker.worker)
-            .ok_or_else(|| Refusal::UnknownWorker {
+            .ok_or_else(|| Rejection::UnknownWorker {
                 job: worker.job.clone(),
                 worker: worker.worker,
                 workers: job.workers.len(),
             })?;
         if assigned.incarnation != worker.incarnation {
             let current = assigned.incarnation;
-            return Err(Refusal::StaleIncarnation {
+            return Err(Rejection::StaleIncarnation {
                 given: worker.clone(),
                 current,
             });
@@ -288,17 +287,16 @@ impl Cluster {
         Ok((job, assigned))
     }
 
-    fn known_job(&self, id: &JobId) -> Result<&Job, Refusal> {
+    fn require_job(&self, id: &JobId) -> Result<&Job, Rejection> {
         self.jobs
             .get(id)
-            .ok_or_else(|| Refusal::UnknownJob { job: id.clone() })
+            .ok_or_else(|| Rejection::UnknownJob { job: id.clone() })
     }
 
-    /// A job that is not over.
-    fn open_job(&self, id: &JobId) -> Result<&Job, Refusal> {
-        let job = self.known_job(id)?;
+    fn open_job(&self, id: &JobId) -> Result<&Job, Rejection> {
+        let job = self.require_job(id)?;
         if job.phase.is_over() {
-            return Err(Refusal::JobOver {
+            return Err(Rejection::JobOver {
                 job: id.clone(),
                 phase: job.phase.name(),
             });
@@ -307,11 +305,11 @@ impl Cluster {
     }
 
     /// A job that has a generation and is not over.
-    fn training_job(&self, id: &JobId) -> Result<&Job, Refusal> {
+    fn training_job(&self, id: &JobId) -> Result<&Job, Rejection> {
         let job = self.open_job(id)?;
         let (phase, wanted) = (job.phase.name(), PhaseName::Training);
         if phase != wanted {
-            return Err(Refusal::WrongPhase {
+            return Err(Rejection::WrongPhase {
                 job: id.clone(),
                 phase,
                 wanted,
@@ -320,15 +318,14 @@ impl Cluster {
         Ok(job)
     }
 
-    /// Whether jobs outlive their workers.
+    /// Whether the cluster version lets jobs survive the loss of workers.
     fn is_elastic(&self) -> bool {
         self.version >= ClusterVersion::ELASTIC
     }
 
-    /// A job that was found before, to change it.
-    fn changed_job(&mut self, id: &JobId) -> Result<&mut Job, Refusal> {
+    fn job_mut(&mut self, id: &JobId) -> Result<&mut Job, Rejection> {
         self.jobs
             .get_mut(id)
-            .ok_or_else(|| Refusal::UnknownJob { job: id.clone() })
+            .ok_or_else(|| Rejection::UnknownJob { job: id.clone() })
     }
 }

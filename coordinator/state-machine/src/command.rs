@@ -1,11 +1,12 @@
-//! Everything that can happen to the replicated state, and what comes of it.
+//! The commands that change the coordinators' replicated state, and their results. In reports, `by`
+//! or `agent` identifies the sender, so that stale reports can be rejected.
 
 mod envelope;
 mod fence;
 mod formation;
-mod found;
+mod found_checkpoint;
+mod impact;
 mod node_faults;
-mod reach;
 mod resize;
 mod since;
 mod subject;
@@ -19,7 +20,7 @@ use convoy_common::inputs::Pins;
 use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
-use crate::job::Obituary;
+use crate::job::ExitReport;
 use crate::node::NodeOffer;
 use crate::numerics::NumericsClass;
 use crate::records::{CheckpointKey, ClassResults, CopyReport, Evaluation, Progress, SliceReport};
@@ -27,371 +28,262 @@ use crate::replica::Replica;
 use crate::spec::StoredSpec;
 use crate::version::ClusterVersion;
 
-pub use envelope::{Answer, Envelope, Origin, Outcome};
+pub use envelope::{CommandResult, Envelope, Origin, Outcome};
 pub use fence::{AgentRef, Fence};
 pub use formation::{Formation, PlannedFormation};
-pub use found::FoundCheckpoint;
+pub use found_checkpoint::FoundCheckpoint;
+pub use impact::CommandImpact;
 pub use node_faults::{CopyLoss, NodeRemoval, Requeue, SlowWorker};
-pub use reach::Reach;
 pub use resize::Resize;
 
 /// A change that is proposed to the replicated state.
 ///
-/// **Boundary:** kept in logs. Names and meaning stay; a new field has a default, a new case needs a cluster version
-/// ([`Command::since`]); golden files tell.
+/// **Boundary:** commands are stored in the Raft log, so their serialized names and meaning are
+/// frozen. A new field needs a default and a new variant a cluster version ([`Command::since`]).
+/// Golden files check this.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// Adds a job.
     SubmitJob {
-        /// What to train.
         spec: StoredSpec,
-        /// With at most so many workers.
+        /// The maximum number of workers.
         workers: u32,
-        /// Without a minimum in it, with exactly so many.
+        /// Unless this sets a minimum, the job gets exactly `workers` workers.
         #[serde(default, skip_serializing_if = "JobRequest::is_default")]
         request: JobRequest,
     },
-    /// Changes what an open job asks of the scheduler; none leaves a value as it is.
-    #[expect(missing_docs, reason = "each field is what its name says")]
+    /// Changes an open job's scheduling request. `None` leaves a value unchanged.
     ChangeJob {
         job: JobId,
         workers: Option<WorkerRange>,
         priority: Option<Priority>,
     },
     /// The scheduler changes the size of a job.
-    #[expect(missing_docs, reason = "each field is what its name says")]
     ResizeJob { job: JobId, resize: Resize },
     /// Guarantees a user this many slots; 0 removes the quota.
-    #[expect(missing_docs, reason = "each field is what its name says")]
     SetQuota { user: UserName, slots: u32 },
-    /// Ends a job that is not over.
-    CancelJob {
-        /// Which.
-        job: JobId,
-        /// Who or why.
-        reason: String,
-    },
+    /// Ends an open job.
+    CancelJob { job: JobId, reason: String },
     /// A job's workers save its state and leave, until it is resumed.
-    PauseJob {
-        /// Which.
-        job: JobId,
-        /// Who or why.
-        reason: String,
-    },
-    /// A job goes on that was paused or cancelled, or failed.
+    PauseJob { job: JobId, reason: String },
+    /// Continues a paused, cancelled or failed job.
     ResumeJob {
-        /// Which.
         job: JobId,
-        /// From its first step instead of its newest state; fences what was formed before.
+        /// If set, restart from step 0. The attempt fences all earlier generations.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        anew: Option<Attempt>,
-        /// It stands still: it moves to other hardware as soon as it finds no node of its own kind.
+        #[serde(rename = "anew")]
+        from_start: Option<Attempt>,
+        /// Lets a stalled job move to other hardware as soon as it finds no node of its own kind.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_move: bool,
     },
-    /// Gives up the files of a job that is over, for agents to delete.
+    /// Marks the files of an ended job for deletion by agents.
     RemoveJob {
-        /// Which.
         job: JobId,
-        /// Whether its final models go too.
+        /// Whether to delete the final models too.
         models: bool,
     },
-    /// Notes something about a job, also one that is over.
+    /// Sets an annotation on a job, even an ended one.
     AnnotateJob {
-        /// Which.
         job: JobId,
-        /// Names the note; one that is there already is replaced.
+        /// An existing annotation with this key is replaced.
         key: String,
-        /// What it says; none takes it away.
+        /// `None` removes the annotation.
         value: Option<String>,
     },
-    /// A node listed inputs of a job; of each kind the first pin wins.
-    PinInputs {
-        /// Whose.
-        job: JobId,
-        /// What the node found.
-        pins: Pins,
-    },
-    /// An agent offers its machine, or comes back.
-    RegisterNode {
-        /// Who.
-        agent: AgentRef,
-        /// What it offers.
-        offer: NodeOffer,
-    },
-    /// A machine's agent is gone: nothing new is placed there. Its workers are judged by their own silence.
-    NodeLost {
-        /// Who.
-        agent: AgentRef,
-        /// One sentence.
-        reason: String,
-    },
-    /// An agent is about to go: as for a drained machine, until its next life.
-    AgentLeaves {
-        /// Who.
-        agent: AgentRef,
-        /// One sentence.
-        reason: String,
-    },
-    /// A machine takes no new workers, and those that it has leave their jobs; or that is over.
+    /// Pins inputs to the file lists that a node found. The first pin of each kind wins.
+    PinInputs { job: JobId, pins: Pins },
+    /// An agent registers its node, or reconnects.
+    RegisterNode { agent: AgentRef, offer: NodeOffer },
+    /// A node's agent is gone, so nothing new is placed there. Its workers time out separately.
+    NodeLost { agent: AgentRef, reason: String },
+    /// An agent is shutting down. Its node drains until the next agent incarnation registers.
+    AgentLeaves { agent: AgentRef, reason: String },
+    /// Starts or ends a drain. A draining node takes no new workers, and its workers leave their
+    /// jobs.
     DrainNode {
-        /// Which.
         node: NodeId,
-        /// Who or why; none: it takes workers again.
+        /// `None` ends the drain.
         reason: Option<String>,
     },
-    /// Forgets a machine that is gone, until an agent offers it again.
-    RemoveNode {
-        /// Which.
-        node: NodeId,
-    },
-    /// The same, but guards the last copies of checkpoints and records their loss.
+    /// Removes a lost node until an agent registers it again.
+    RemoveNode { node: NodeId },
+    /// Like `RemoveNode`, but guards the last copies of checkpoints and records their loss.
     ForgetNode(NodeRemoval),
-    /// A job that has not trained gives up its slots because of their nodes.
+    /// Returns a job that could not start on its nodes to the queue.
     RequeueJob(Requeue),
-    /// A worker has been slowing its group for some time. Only an event.
+    /// A worker has been slowing its group for some time. Only records an event.
     WorkerSlow(SlowWorker),
     /// Gives a waiting job its slots, one per worker, in the order of worker ids.
     PlaceWorkers {
-        /// Which job.
         job: JobId,
-        /// Where.
         slots: Vec<(NodeId, SlotIndex)>,
     },
     /// An agent started a worker.
     WorkerStarted {
-        /// Who says so.
         agent: AgentRef,
-        /// Which.
         worker: WorkerRef,
-        /// Its process id on its node.
         pid: u32,
-        /// Its log on its node.
         log_path: String,
     },
     /// A worker's process is gone; its slot becomes free.
     WorkerEnded {
-        /// Who says so.
         agent: AgentRef,
-        /// Which.
         worker: WorkerRef,
-        /// How.
-        obituary: Obituary,
+        #[serde(rename = "obituary")]
+        exit_report: ExitReport,
     },
-    /// Commits a membership: compare-and-set on the current generation.
+    /// Commits a generation, by compare-and-set on the current one.
     FormGeneration(Formation),
-    /// An attempt to form a generation failed although all are heard.
+    /// An attempt to form a generation failed although all workers are connected to the leader.
     AttemptFailed {
-        /// Of which job.
         job: JobId,
-        /// Which.
         attempt: Attempt,
-        /// Who could not be reached by another one.
-        accused: Vec<WorkerId>,
+        /// The workers that a peer could not reach.
+        #[serde(rename = "accused")]
+        suspected: Vec<WorkerId>,
     },
-    /// Commits the generation that follows on the running one, whose collective all have built beside it. Its members go over
-    /// to it by themselves.
+    /// Commits the successor of the running generation, after its collective was built in the
+    /// background. The members switch to it by themselves.
     PlanGeneration(PlannedFormation),
     /// A member reported work in the newest generation.
     GenerationStarted {
-        /// Who.
         by: Fence,
-        /// Completed steps at the beginning of a planned generation, which nobody knew before.
+        /// The start step of a planned generation, which is unknown until this report.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         start: Option<StepIndex>,
     },
-    /// How far the job is; every few seconds, never per step.
-    RecordProgress {
-        /// Who says so.
-        by: Fence,
-        /// How far.
-        progress: Progress,
-    },
-    /// An evaluation's counts; the first of (job, step) wins.
-    RecordEvaluation {
-        /// Who says so.
-        by: Fence,
-        /// The counts.
-        evaluation: Evaluation,
-    },
-    /// What the newest evaluation made of single classes.
-    RecordClasses {
-        /// Who says so.
-        by: Fence,
-        /// That.
-        results: ClassResults,
-    },
+    /// Sent every few seconds, never per step.
+    RecordProgress { by: Fence, progress: Progress },
+    /// The first evaluation recorded for a job and step wins.
+    RecordEvaluation { by: Fence, evaluation: Evaluation },
+    /// The per-class results of the newest evaluation.
+    RecordClasses { by: Fence, results: ClassResults },
     /// All slices of a checkpoint are on disk.
     CommitCheckpoint {
-        /// Who reported the last of them; generation and attempt are those of the checkpoint.
+        /// The worker that reported the last slice. It is fenced by the generation and attempt of
+        /// `key`.
         worker: WorkerRef,
-        /// Which checkpoint.
         key: CheckpointKey,
         /// One report per rank.
         slices: Vec<SliceReport>,
     },
-    /// Several nodes keep a whole copy of a checkpoint each, as they have no folder in common.
+    /// Several nodes without a shared folder each wrote a whole copy of a checkpoint.
     CommitCopies {
-        /// Who reported the last of them; generation and attempt are those of the checkpoint.
+        /// The worker that reported the last copy. It is fenced by the generation and attempt of
+        /// `key`.
         worker: WorkerRef,
-        /// Which checkpoint; its folder is that of the first copy.
+        /// The key's folder is taken from the first copy.
         key: CheckpointKey,
-        /// Each on another node.
+        /// One per node.
         copies: Vec<CopyReport>,
     },
-    /// A node keeps a checkpoint that it did not write.
+    /// A node now has a copy of a checkpoint that it did not write.
     CopyKept {
-        /// Who says so.
         agent: AgentRef,
-        /// Of which job.
         job: JobId,
-        /// The generation of the checkpoint.
         generation: Generation,
-        /// Its completed steps.
         step: StepIndex,
-        /// Where it lies there.
+        /// The checkpoint's folder on that node.
         folder: String,
         /// See [`crate::records::Holder::is_shared`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_shared: bool,
     },
-    /// A node deleted its copy of a checkpoint that is not kept, as far as that was possible.
+    /// A node deleted its copy of a released checkpoint (best effort).
     CopyDeleted {
-        /// Who says so.
         agent: AgentRef,
-        /// Of which job.
         job: JobId,
-        /// The generation of the checkpoint.
         generation: Generation,
-        /// Its completed steps.
         step: StepIndex,
     },
-    /// A copy of a kept checkpoint is missing or damaged.
+    /// A copy of a retained checkpoint is missing or damaged.
     CopyLost(CopyLoss),
-    /// The manifest of a committed checkpoint lies beside its slices.
+    /// The manifest of a committed checkpoint was written next to its slices.
     ManifestWritten {
-        /// Who says so, with the generation of the checkpoint.
+        /// Carries the checkpoint's generation, which need not be the current one.
         by: Fence,
-        /// The step of the checkpoint.
         step: StepIndex,
     },
-    /// Everything is done.
+    /// Marks a job as successfully finished.
     FinishJob {
-        /// Which job.
         job: JobId,
-        /// The generation that did the last of it.
+        /// The generation that completed the job.
         generation: Generation,
         /// The last evaluation, if there was one.
         evaluation: Option<StepIndex>,
         /// The final checkpoint; its manifest is written.
         checkpoint: StepIndex,
     },
-    /// Gives up on a worker: from now on it is no part of its job. Its agent ends its process.
-    EvictWorker {
-        /// Which.
+    /// Removes a worker from its job. Its agent then terminates the process.
+    EvictWorker { worker: WorkerRef, reason: String },
+    /// Evicts a worker whose node is unusable for the job, and places no more of the job's workers
+    /// there.
+    #[serde(rename = "BarNode")]
+    ExcludeNode {
         worker: WorkerRef,
-        /// One sentence.
         reason: String,
-    },
-    /// A worker shows that its machine is no use for its job: it is evicted, and no worker of the job is placed there any more.
-    BarNode {
-        /// Which.
-        worker: WorkerRef,
-        /// One sentence.
-        reason: String,
-        /// What it computes, if its machine is sound and only of another kind.
+        /// The worker's numerics class, if the node is healthy but of another hardware kind.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         numerics: Option<NumericsClass>,
     },
-    /// A job continues from its saved state on hardware that computes other bits.
+    /// A job continues from its saved state on hardware whose results are not bit-identical.
     MoveJob {
-        /// Which.
         job: JobId,
-        /// The generation that is current when this is applied, or it is refused.
+        /// The command is rejected unless this is the current generation.
         current: Generation,
-        /// What its members compute from now on.
+        /// The class that members must have from now on.
         numerics: NumericsClass,
     },
-    /// Members were found to hold and compute the same.
-    RecordVerified {
-        /// Who says so too.
-        by: Fence,
-        /// Up to so many completed steps.
-        step: StepIndex,
-    },
-    /// Gives workers that are gone a new life each.
+    /// The members' states and results were verified to be identical up to `step`.
+    RecordVerified { by: Fence, step: StepIndex },
+    /// Assigns a new incarnation and slot to each of these lost workers.
     ReplaceWorkers {
-        /// Of which job.
         job: JobId,
-        /// Which, and where.
-        places: Vec<(WorkerId, NodeId, SlotIndex)>,
+        #[serde(rename = "places")]
+        placements: Vec<(WorkerId, NodeId, SlotIndex)>,
     },
-    /// Nobody holds the state any more, or it can't be used: the job goes back to a committed checkpoint, or to its
-    /// beginning. What came after is abandoned.
+    /// Rolls a job back to a committed checkpoint or to step 0, because no worker holds a usable
+    /// state. Later work is abandoned.
     RestoreFrom {
-        /// Which job.
         job: JobId,
-        /// The generation that is current when this is applied, or it is refused.
+        /// The command is rejected unless this is the current generation.
         current: Generation,
-        /// Fences what was formed before.
+        /// Fences all earlier attempts.
         attempt: Attempt,
-        /// Completed steps of the checkpoint; none for the job's beginning.
+        /// The checkpoint's step; `None` for step 0.
         checkpoint: Option<StepIndex>,
-        /// One sentence.
         reason: String,
     },
-    /// A checkpoint is not kept: the job does not go back to it any more, and its files are deleted.
-    ReleaseCheckpoint {
-        /// Of which job.
-        job: JobId,
-        /// Its completed steps.
-        step: StepIndex,
-    },
-    /// The files of a checkpoint that is not kept are deleted, as far as that was possible.
+    /// Stops retaining a checkpoint: it is never restored again, and its files are deleted.
+    ReleaseCheckpoint { job: JobId, step: StepIndex },
+    /// A worker deleted the files of a released checkpoint (best effort).
     CheckpointDeleted {
-        /// Who says so.
         worker: WorkerRef,
-        /// The generation of the checkpoint.
         generation: Generation,
-        /// Its completed steps.
         step: StepIndex,
     },
     /// After a recovery, a job continues from a checkpoint that is newer than the state.
     AdoptCheckpoint(Box<FoundCheckpoint>),
-    /// The job can't go on.
+    /// Ends a job that can't continue.
     FailJob {
-        /// Which job.
         job: JobId,
-        /// The first line is one sentence.
+        /// The first line is a one-sentence summary.
         reason: String,
     },
-    /// Changes who is let in.
+    /// Changes users, join tokens or revocations.
     ChangeAccounts(AccountChange),
-    /// Allows the commands of a newer cluster version, for good.
-    SetClusterVersion {
-        /// Which.
-        version: ClusterVersion,
-    },
-    /// Says where a coordinator can be reached and what it supports. Who votes is decided by consensus, not here.
+    /// Irreversibly enables the commands of a newer cluster version.
+    SetClusterVersion { version: ClusterVersion },
+    /// Records a coordinator's addresses and supported version. Does not change Raft membership.
     #[serde(rename = "SetMember")]
     SetCoordinator {
-        /// Which coordinator.
         replica: ReplicaId,
-        /// Its addresses and its build.
         #[serde(rename = "member")]
         description: Replica,
     },
-    /// Forgets a coordinator's addresses.
+    /// Removes a coordinator's addresses.
     #[serde(rename = "RemoveMember")]
-    RemoveCoordinator {
-        /// Which coordinator.
-        replica: ReplicaId,
-    },
-    /// A coordinator begins to lead.
-    LeaderElected {
-        /// Which coordinator.
-        replica: ReplicaId,
-        /// In which term.
-        term: u64,
-    },
+    RemoveCoordinator { replica: ReplicaId },
+    /// A coordinator became the leader.
+    LeaderElected { replica: ReplicaId, term: u64 },
 }

@@ -1,4 +1,5 @@
-//! Copies of checkpoints that are not on all their nodes yet, as the leader hears of them; see [`crate::slices`].
+//! Collects workers' reports of checkpoint copies on the leader, until all copies are written and
+//! the checkpoint can be committed. Compare [`crate::slices`].
 
 use std::collections::BTreeMap;
 
@@ -8,28 +9,28 @@ use crate::command::Command;
 use crate::limits::MAX_CHECKPOINTS_IN_FLIGHT;
 use crate::records::{CheckpointKey, CopyReport};
 
-/// Copies of one job's checkpoints by node.
+/// The reported copies of one job's uncommitted checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyCollector {
     in_flight: BTreeMap<CheckpointKey, BTreeMap<NodeId, CopyReport>>,
 }
 
 impl CopyCollector {
-    /// Takes one copy that `worker` wrote; with the last of `wanted`, the command that commits the checkpoint.
+    /// Records a copy that `worker` wrote. Returns the commit command once all copies are reported.
     ///
-    /// When more than [`MAX_CHECKPOINTS_IN_FLIGHT`] are incomplete, the oldest is given up.
-    pub fn written(
+    /// Beyond [`MAX_CHECKPOINTS_IN_FLIGHT`] incomplete checkpoints, the oldest is dropped.
+    pub fn on_written(
         &mut self,
         worker: &WorkerRef,
         mut key: CheckpointKey,
         copy: CopyReport,
-        wanted: usize,
+        expected_copies: usize,
     ) -> Option<Command> {
-        // Each lies in a folder of its own.
+        // Each copy has its own folder, so group them without it.
         key.folder.clear();
         let copies = self.in_flight.entry(key.clone()).or_default();
         copies.insert(copy.node.clone(), copy);
-        if copies.len() >= wanted {
+        if copies.len() >= expected_copies {
             let copies = self.in_flight.remove(&key)?.into_values().collect();
             return Some(Command::CommitCopies {
                 worker: worker.clone(),
@@ -43,9 +44,9 @@ impl CopyCollector {
         None
     }
 
-    /// The most nodes that keep a checkpoint which is not on all of them.
+    /// The highest number of copies reported for any incomplete checkpoint.
     #[must_use]
-    pub fn most(&self) -> Option<usize> {
+    pub fn max_reported_copies(&self) -> Option<usize> {
         self.in_flight.values().map(BTreeMap::len).max()
     }
 }

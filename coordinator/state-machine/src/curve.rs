@@ -1,4 +1,5 @@
-//! How a job's loss, accuracy and speed went: a bounded number of points, evenly apart.
+//! A job's training curve: loss, accuracy and throughput at a bounded number of evenly spaced
+//! steps.
 
 use convoy_common::ids::StepIndex;
 use serde::{Deserialize, Serialize};
@@ -6,37 +7,35 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{MAX_CURVE_POINTS, MAX_ENDED_CURVE_POINTS};
 use crate::records::Progress;
 
-/// A moment of a job's training.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Columns", into = "Columns")]
 pub struct CurvePoint {
     /// Completed steps.
     pub step: StepIndex,
-    /// When it was told, in milliseconds of Unix time.
+    /// When the step was reported.
     pub unix_ms: u64,
-    /// Of this step.
     pub loss: f32,
-    /// Of this step, from 0 to 1.
+    /// From 0 to 1.
     pub accuracy: f32,
-    /// Over all workers.
+    /// Summed over all workers.
     pub images_per_second: f32,
 }
 
-/// Kept without names: there are many.
+/// Points are serialized as tuples to save space.
 type Columns = (StepIndex, u64, f32, f32, f32);
 
-/// Points by step. Where more come than are kept every second one goes, and those that follow are twice as far apart.
+/// When the curve is full, every second point is dropped and the minimum gap doubles.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Two points are so many steps apart at least.
-    apart: u64,
+    /// The minimum number of steps between two points.
+    #[serde(rename = "apart")]
+    min_gap: u64,
     points: Vec<CurvePoint>,
 }
 
 impl CurvePoint {
-    /// What a worker said of its job at this moment.
     #[must_use]
-    pub fn of(progress: &Progress, unix_ms: u64) -> Self {
+    pub fn from_progress(progress: &Progress, unix_ms: u64) -> Self {
         Self {
             step: progress.position.step,
             unix_ms,
@@ -72,61 +71,64 @@ impl From<CurvePoint> for Columns {
 }
 
 impl Curve {
-    /// Whether there is no point.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.points.is_empty()
     }
 
-    /// By step.
+    /// Ordered by step.
     #[must_use]
     pub fn points(&self) -> &[CurvePoint] {
         &self.points
     }
 
-    /// Adds a point. Those after it were steps that the job went back behind, and are forgotten.
+    /// Adds a point. Existing points at or after its step were rolled back, and are dropped.
     pub fn add(&mut self, point: CurvePoint) {
-        let kept = self.points.partition_point(|known| known.step < point.step);
-        self.points.truncate(kept);
+        let retained = self
+            .points
+            .partition_point(|existing| existing.step < point.step);
+        self.points.truncate(retained);
         let last = self.points.last().map(|last| last.step.0);
-        if last.is_some_and(|last| point.step.0 < last + self.apart) {
+        if last.is_some_and(|last| point.step.0 < last + self.min_gap) {
             return;
         }
         self.points.push(point);
         if self.points.len() > MAX_CURVE_POINTS {
-            self.thin();
+            self.downsample();
         }
     }
 
-    /// The job is over: what is kept of it for long is coarser.
-    pub(crate) fn close(&mut self) {
+    /// Downsamples the curve of an ended job for long-term storage.
+    pub(crate) fn compact(&mut self) {
         while self.points.len() > MAX_ENDED_CURVE_POINTS {
-            self.thin();
+            self.downsample();
         }
     }
 
-    /// The same curve up to where `finer` begins, and that from there on.
+    /// This curve's points before `finer` starts, followed by those of `finer`.
     #[must_use]
     pub fn continued_by(&self, finer: &Self) -> Vec<CurvePoint> {
         let Some(first) = finer.points.first() else {
             return self.points.clone();
         };
-        let before = self.points.partition_point(|known| known.step < first.step);
+        let before = self
+            .points
+            .partition_point(|existing| existing.step < first.step);
         [&self.points[..before], &finer.points].concat()
     }
 
     /// Keeps the first point and every second one after it.
-    fn thin(&mut self) {
-        let mut place = 0;
+    fn downsample(&mut self) {
+        let mut count = 0;
         self.points.retain(|_| {
-            place += 1;
-            place % 2 == 1
+            count += 1;
+            count % 2 == 1
         });
         let steps = match self.points.as_slice() {
             [first, .., last] => (last.step.0 - first.step.0) / (self.points.len() as u64 - 1),
             [] | [_] => 0,
         };
-        self.apart = (2 * self.apart).max(steps);
+        self.min_gap = (2 * self.min_gap).max(steps);
     }
 }
 
@@ -149,25 +151,25 @@ mod tests {
     }
 
     #[test]
-    fn long_job_has_a_bounded_number_of_points_that_are_evenly_apart() {
+    fn long_job_has_a_bounded_number_of_evenly_spaced_points() {
         let mut curve = Curve::default();
         for step in 0..100_000 {
             curve.add(point(step));
         }
-        let kept = steps(curve.points());
-        assert!((MAX_CURVE_POINTS / 2..=MAX_CURVE_POINTS).contains(&kept.len()));
-        let gaps = kept.windows(2).map(|pair| pair[1] - pair[0]);
-        let (least, most) = gaps.fold((u64::MAX, 0), |(least, most), gap| {
-            (least.min(gap), most.max(gap))
+        let retained = steps(curve.points());
+        assert!((MAX_CURVE_POINTS / 2..=MAX_CURVE_POINTS).contains(&retained.len()));
+        let gaps = retained.windows(2).map(|pair| pair[1] - pair[0]);
+        let (min_gap, max_gap) = gaps.fold((u64::MAX, 0), |(min_gap, max_gap), gap| {
+            (min_gap.min(gap), max_gap.max(gap))
         });
-        assert!(most <= 2 * least, "{least} to {most} steps apart");
-        curve.close();
+        assert!(max_gap <= 2 * min_gap, "{min_gap} to {max_gap} steps apart");
+        curve.compact();
         assert!(curve.points().len() <= MAX_ENDED_CURVE_POINTS);
         assert_eq!(curve.points()[0].step, StepIndex(0));
     }
 
     #[test]
-    fn steps_that_a_job_went_back_behind_are_forgotten() {
+    fn rolled_back_steps_are_dropped() {
         let mut curve = Curve::default();
         for step in [10, 20, 30, 15, 25] {
             curve.add(point(step));

@@ -1,14 +1,14 @@
-//! What happened: each event has a number, and the newest ones are kept.
+//! The cluster's event log, which numbers events and retains the newest ones.
 //!
-//! Events follow from the commands alone, so that every coordinator has the same under the same numbers, and who reads them goes on at
-//! the next leader where it stopped. They are kept as facts, and put into words when somebody reads them: words may change with any
-//! build.
+//! Events are derived from commands alone, so all coordinators number them alike and a reader can
+//! resume at a new leader. They are stored as structured [`Fact`]s and formatted when read, so any
+//! build may change the wording.
 //!
-//! **Invariant:** nothing is decided by an event.
+//! **Invariant:** no decision depends on an event.
 
-mod about;
 pub(crate) mod facts;
-mod words;
+mod message;
+mod subject;
 
 use convoy_common::accounts::{HostRole, Role};
 use convoy_common::ids::{ReplicaId, UserName, WorkerId};
@@ -16,42 +16,44 @@ use convoy_common::scheduling::{Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENTS};
-use crate::node::Withheld;
+use crate::node::WithheldSlots;
 use crate::shared_map::SharedMap;
-use crate::text::cut;
+use crate::text::truncate_text;
 use crate::version::ClusterVersion;
 
-pub use about::About;
+pub use subject::EventSubject;
 
-/// Clocks of hosts that are kept right differ by less.
-const CLOCKS_DIFFER_MS: u64 = 10_000;
+/// Synchronized host clocks differ by less than this.
+const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
-/// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// When, in milliseconds of Unix time by the clock of whoever led; not before the event before, unless that was told by a wrong clock.
+    /// By the leader's clock. Never before the previous event, unless that event's clock was wrong.
     pub unix_ms: u64,
-    /// What sort of thing.
     pub kind: EventKind,
-    /// Its sentence, where no fact is kept: below [`ClusterVersion::RESUMABLE`], in the words of whoever wrote it down.
+    /// The preformatted message, stored instead of `fact` before [`ClusterVersion::RESUMABLE`].
     #[serde(default, skip_serializing_if = "String::is_empty")]
     text: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fact: Option<Fact>,
-    /// The user who asked for it.
+    /// The user who issued the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<UserName>,
-    /// What it is about.
     #[serde(flatten)]
-    pub about: About,
+    pub subject: EventSubject,
 }
 
 impl Event {
-    pub(crate) fn new(version: ClusterVersion, unix_ms: u64, fact: Fact, about: About) -> Self {
+    pub(crate) fn new(
+        version: ClusterVersion,
+        unix_ms: u64,
+        fact: Fact,
+        subject: EventSubject,
+    ) -> Self {
         let kind = EventKind::from(&fact);
         if version < ClusterVersion::RESUMABLE {
-            let text = words::sentence(&fact, &about);
-            return Self::in_words(unix_ms, kind, text, about);
+            let text = message::describe(&fact, &subject);
+            return Self::from_text(unix_ms, kind, text, subject);
         }
         Self {
             unix_ms,
@@ -59,36 +61,36 @@ impl Event {
             text: String::new(),
             fact: Some(fact),
             actor: None,
-            about,
+            subject,
         }
     }
 
-    /// As clusters below [`ClusterVersion::RESUMABLE`] keep it.
+    /// An event with a preformatted message, as stored before [`ClusterVersion::RESUMABLE`].
     #[must_use]
-    pub fn in_words(unix_ms: u64, kind: EventKind, text: String, about: About) -> Self {
+    pub fn from_text(unix_ms: u64, kind: EventKind, text: String, subject: EventSubject) -> Self {
         Self {
             unix_ms,
             kind,
-            text: cut(text, MAX_EVENT_BYTES),
+            text: truncate_text(text, MAX_EVENT_BYTES),
             fact: None,
             actor: None,
-            about,
+            subject,
         }
     }
 
-    /// One sentence with subject and numbers; at most [`MAX_EVENT_BYTES`].
+    /// The one-sentence message, at most [`MAX_EVENT_BYTES`].
     #[must_use]
     pub fn text(&self) -> String {
-        let by = self
+        let actor_suffix = self
             .actor
             .as_ref()
             .map_or_else(String::new, |name| format!(" (by {name})"));
         match &self.fact {
             Some(fact) => {
-                cut(
-                    words::sentence(fact, &self.about),
-                    MAX_EVENT_BYTES - by.len(),
-                ) + &by
+                truncate_text(
+                    message::describe(fact, &self.subject),
+                    MAX_EVENT_BYTES - actor_suffix.len(),
+                ) + &actor_suffix
             }
             None => self.text.clone(),
         }
@@ -96,17 +98,16 @@ impl Event {
 }
 
 impl EventKind {
-    /// Every kind, as it is shown.
+    /// The display names of all kinds.
     pub const NAMES: &[&str] = <Self as strum::VariantNames>::VARIANTS;
 }
 
-/// What happened, with what its sentence needs beyond [`About`]. A new case waits for a cluster version: coordinators of an older build
-/// could not read it.
+/// What happened, with the details that its message needs besides the [`EventSubject`]. A new
+/// variant needs a new cluster version, because older coordinators can't decode it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(
     name(EventKind),
     doc = "What sort of thing happened; shown as one word with hyphens.",
-    expect(missing_docs, reason = "each is what its name says"),
     derive(
         Serialize,
         Deserialize,
@@ -116,7 +117,6 @@ impl EventKind {
     ),
     strum(serialize_all = "kebab-case")
 )]
-#[expect(missing_docs, reason = "each is what its name says")]
 pub enum Fact {
     JobSubmitted {
         workers: u32,
@@ -124,15 +124,15 @@ pub enum Fact {
     JobPlaced {
         slots: u32,
     },
-    /// To the step of [`About`], or to its beginning if that is 0.
+    /// The job rolled back to the step in [`EventSubject`], which may be 0.
     JobRestored {
         reason: String,
     },
     JobFinished {
         epochs: u32,
-        /// Right answers and samples of its last evaluation.
+        /// (correct, total) samples of the last evaluation.
         tested: Option<(u64, u64)>,
-        /// Of that evaluation, as in [`Fact::Evaluated`].
+        /// The metrics of that evaluation, as in [`Fact::Evaluated`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         metrics: Vec<(String, u64)>,
     },
@@ -142,33 +142,36 @@ pub enum Fact {
     JobCancelled {
         reason: String,
     },
-    /// They are replaced by new processes.
+    /// Lost workers were assigned new processes.
     WorkerPlaced {
         workers: Vec<WorkerId>,
     },
     WorkerStarted {
         pid: u32,
     },
-    /// It ended as it should.
+    /// A worker exited as expected.
     WorkerEnded {
-        how: String,
+        #[serde(rename = "how")]
+        description: String,
     },
-    /// It ended otherwise, or was evicted.
+    /// A worker exited unexpectedly or was evicted.
     WorkerLost {
-        how: String,
+        #[serde(rename = "how")]
+        description: String,
     },
-    /// No generation could be formed, although all workers were there.
+    /// No generation could be formed, although all workers were connected.
     AttemptFailed {
         unreachable: Vec<WorkerId>,
     },
     GenerationFormed {
         workers: u32,
-        wanted: u32,
+        #[serde(rename = "wanted")]
+        newer: u32,
     },
     GenerationPlanned {
         workers: u32,
     },
-    /// Its members train.
+    /// The members started training.
     GenerationStarted {
         workers: u32,
     },
@@ -176,8 +179,7 @@ pub enum Fact {
         /// None for a network without an accuracy.
         correct: Option<u64>,
         samples: u64,
-        /// Its first metrics on the test split, with the bits of their values; from
-        /// [`ClusterVersion::PORTABLE`] on.
+        /// The first test metrics as (name, `f64` bits); from [`ClusterVersion::PORTABLE`] on.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         metrics: Vec<(String, u64)>,
     },
@@ -188,7 +190,7 @@ pub enum Fact {
     NodeJoined {
         slots: u32,
         host: String,
-        withheld: Option<Withheld>,
+        withheld: Option<WithheldSlots>,
     },
     NodeLost {
         reason: String,
@@ -196,9 +198,9 @@ pub enum Fact {
     NodeDrains {
         reason: String,
     },
-    /// It takes workers again.
+    /// A drain was ended, so the node accepts workers again.
     NodeReturned,
-    /// Its machine is gone for good.
+    /// The node is permanently gone.
     NodeRemoved,
     LeaderElected {
         coordinator: ReplicaId,
@@ -215,7 +217,7 @@ pub enum Fact {
     VersionChanged {
         version: ClusterVersion,
     },
-    /// From a backup or from a survivor's log.
+    /// The cluster was recovered from a backup or a surviving coordinator's log.
     ClusterRecovered {
         /// The number that the next job gets.
         first_job: u64,
@@ -226,11 +228,11 @@ pub enum Fact {
     JobResumed {
         from_start: bool,
     },
-    /// It continues after the step of [`About`] on hardware that is described so.
+    /// The job continues after the step in [`EventSubject`] on the hardware that `to` describes.
     JobMoved {
         to: String,
     },
-    /// Its files were given up; with `models`, its final models too.
+    /// The job's files were marked for deletion; with `models`, its final models too.
     JobRemoved {
         models: bool,
     },
@@ -250,7 +252,7 @@ pub enum Fact {
         workers: WorkerRange,
         priority: Priority,
     },
-    /// The scheduler changed its size; 0 if it is queued again.
+    /// The scheduler resized the job. `workers` is 0 if it was queued again.
     JobResized {
         workers: u32,
         reason: Option<String>,
@@ -259,7 +261,7 @@ pub enum Fact {
         user: UserName,
         slots: u32,
     },
-    /// Its last copy, on the node of [`About`].
+    /// The last copy was lost, on the node in [`EventSubject`].
     CheckpointLost {
         reason: String,
     },
@@ -271,16 +273,16 @@ pub enum Fact {
 /// The newest events by their numbers, at most [`MAX_EVENTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct EventLog {
-    /// The number given out last.
+    /// The number of the newest event.
     newest: u64,
-    /// The latest moment that was told.
+    /// The timestamp of the latest command.
     latest_unix_ms: u64,
-    kept: SharedMap<u64, Event>,
+    #[serde(rename = "kept")]
+    events: SharedMap<u64, Event>,
 }
 
 impl EventLog {
-    /// Whether nothing happened and no time went by.
-    pub(crate) fn is_untouched(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         self.newest == 0 && self.latest_unix_ms == 0
     }
 
@@ -293,29 +295,30 @@ impl EventLog {
     /// The number of the oldest event that is kept, or of the next one if none is.
     #[must_use]
     pub fn oldest(&self) -> u64 {
-        let first = self.kept.iter().next();
+        let first = self.events.iter().next();
         first.map_or(self.newest + 1, |(number, _)| *number)
     }
 
     /// The events with a larger number, oldest first.
     pub fn after(&self, number: u64) -> impl Iterator<Item = (u64, &Event)> {
-        let from = self.kept.starting_at(&number.saturating_add(1));
+        let from = self.events.starting_at(&number.saturating_add(1));
         from.map(|(number, event)| (*number, event))
     }
 
     /// The events with a larger number, newest first.
     pub fn newest_first(&self, after: u64) -> impl Iterator<Item = (u64, &Event)> {
-        let newest_first = self.kept.iter().rev();
-        let wanted = newest_first.take_while(move |(number, _)| **number > after);
-        wanted.map(|(number, event)| (*number, event))
+        let newest_first = self.events.iter().rev();
+        let newer = newest_first.take_while(move |(number, _)| **number > after);
+        newer.map(|(number, event)| (*number, event))
     }
 
-    /// The moment of a command whose proposer says that it was `unix_ms`. Time does not go back where the clocks of two leaders differ a
-    /// little; where they differ by more, the one before was wrong, and must not hold up time for good.
-    pub(crate) fn moment(&mut self, unix_ms: Option<u64>) -> u64 {
+    /// Returns the timestamp for a command proposed at `unix_ms`. Small clock skew between leaders
+    /// never moves time backwards. A larger jump back is accepted, so that one wrong clock can't
+    /// freeze time.
+    pub(crate) fn advance_clock(&mut self, unix_ms: Option<u64>) -> u64 {
         let unix_ms = unix_ms.unwrap_or(self.latest_unix_ms);
         let is_behind =
-            (1..=CLOCKS_DIFFER_MS).contains(&self.latest_unix_ms.saturating_sub(unix_ms));
+            (1..=MAX_CLOCK_SKEW_MS).contains(&self.latest_unix_ms.saturating_sub(unix_ms));
         if !is_behind {
             self.latest_unix_ms = unix_ms;
         }
@@ -324,10 +327,10 @@ impl EventLog {
 
     pub(crate) fn add(&mut self, event: Event) {
         self.newest += 1;
-        self.kept.insert(self.newest, event);
-        if self.kept.len() > MAX_EVENTS {
+        self.events.insert(self.newest, event);
+        if self.events.len() > MAX_EVENTS {
             let oldest = self.oldest();
-            self.kept.remove(&oldest);
+            self.events.remove(&oldest);
         }
     }
 }
@@ -339,7 +342,12 @@ mod tests {
     fn event(unix_ms: u64) -> Event {
         let reason = "x".repeat(MAX_EVENT_BYTES + 1);
         let fact = Fact::NodeLost { reason };
-        Event::new(ClusterVersion::NEWEST, unix_ms, fact, About::default())
+        Event::new(
+            ClusterVersion::NEWEST,
+            unix_ms,
+            fact,
+            EventSubject::default(),
+        )
     }
 
     #[test]
@@ -353,11 +361,11 @@ mod tests {
         assert_eq!((log.oldest(), log.newest()), (6, newest));
         let after: Vec<u64> = log.after(newest - 2).map(|(number, _)| number).collect();
         assert_eq!(after, [newest - 1, newest]);
-        let back: Vec<u64> = log
+        let reversed: Vec<u64> = log
             .newest_first(newest - 2)
             .map(|(number, _)| number)
             .collect();
-        assert_eq!(back, [newest, newest - 1]);
+        assert_eq!(reversed, [newest, newest - 1]);
         assert_eq!(log.after(0).count(), MAX_EVENTS);
         assert!(
             log.after(0)
@@ -366,11 +374,11 @@ mod tests {
     }
 
     #[test]
-    fn time_of_events_goes_back_only_behind_a_wrong_clock() {
+    fn event_time_goes_back_only_beyond_the_skew_limit() {
         let mut log = EventLog::default();
-        let told = [5, 3, 9, 1_000_009, 990_008, 990_010];
-        let moments = told.map(|at| log.moment(Some(at)));
-        assert_eq!(moments, [5, 5, 9, 1_000_009, 990_008, 990_010]);
-        assert_eq!(log.moment(None), 990_010);
+        let proposed = [5, 3, 9, 1_000_009, 990_008, 990_010];
+        let timestamps = proposed.map(|at| log.advance_clock(Some(at)));
+        assert_eq!(timestamps, [5, 5, 9, 1_000_009, 990_008, 990_010]);
+        assert_eq!(log.advance_clock(None), 990_010);
     }
 }

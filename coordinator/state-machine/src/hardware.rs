@@ -1,9 +1,9 @@
-//! When a job continues on hardware that computes other bits, and on which.
+//! Decides when a job moves to hardware whose results are not bit-identical, and to which.
 //!
-//! The kind of a node is the [`NumericsClass`] that a worker of the job reports there, so it is
-//! known only of nodes that were tried. One of another kind is barred together with its class, and
-//! the next one is tried. Once the job lacks nodes of its own kind, [`Search`] names another kind
-//! and says whether the job may move there; how long it has lacked them is for the leader to know.
+//! A node's *kind* is the [`NumericsClass`] that a worker of the job reports there, so it is known
+//! only for nodes that were tried. A node of another kind is excluded, its class is recorded, and
+//! the next node is tried. If the job lacks nodes of its own kind, [`HardwareSearch`] picks another
+//! kind and decides whether the job may move. The leader tracks how long it has waited.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,32 +12,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
-use crate::limits::{MAX_BARRED_NODES, MAX_KNOWN_NODES};
+use crate::limits::{MAX_EXCLUDED_NODES, MAX_KNOWN_NODES};
 use crate::node::Node;
 use crate::numerics::NumericsClass;
-use crate::scheduler::has_room;
+use crate::scheduler::has_replacement_slot;
 use crate::version::ClusterVersion;
 
-/// What a job remembers about kinds of hardware. It came with cluster version 5.
+/// The hardware that a job has run on. Recorded from cluster version 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hardware {
-    /// A resume command found the job at a standstill, and it has not trained since.
+pub struct HardwareHistory {
+    /// Set when a stalled job is resumed; cleared once it trains.
     pub is_move_requested: bool,
     /// For each move, the first generation after it; oldest first.
     pub moves: Vec<Generation>,
-    /// Where replaced members of its present kind ran, oldest first; at most [`MAX_KNOWN_NODES`].
+    /// Nodes of the current kind on which replaced members ran, oldest first; at most
+    /// [`MAX_KNOWN_NODES`].
     pub nodes: Vec<NodeId>,
 }
 
-impl Hardware {
-    pub(crate) fn is_untouched(&self) -> bool {
+impl HardwareHistory {
+    pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl Job {
-    /// Completed steps when its history first went over to other hardware. A run that stayed on one
-    /// kind has the same bits up to there, and others afterwards.
+    /// The step at which the job first moved to other hardware. Only up to there is it
+    /// bit-identical to a run that stayed on one kind.
     #[must_use]
     pub fn comparable_until(&self) -> Option<StepIndex> {
         let moves = &self.hardware.moves;
@@ -46,28 +47,30 @@ impl Job {
         }
         let moves_before = |number| moves.partition_point(|first| *first <= number);
         let history = self.history().map(|part| part.generation);
-        let mut history: Vec<_> = history.filter(|known| known.restored.is_none()).collect();
+        let mut history: Vec<_> = history
+            .filter(|generation| generation.restored.is_none())
+            .collect();
         history.reverse();
         let first = moves_before(history.first()?.number);
         let mut later = history.into_iter();
-        let moved = later.find(|known| moves_before(known.number) != first)?;
+        let moved = later.find(|generation| moves_before(generation.number) != first)?;
         Some(moved.start)
     }
 
-    /// Nodes on which members of its present kind run or ran.
+    /// The nodes on which members have run since the last move.
     fn known_nodes(&self) -> impl Iterator<Item = &NodeId> {
         let since = self.hardware.moves.last().copied().unwrap_or_default();
         let newest_first = self.generations.iter().rev();
-        let of_its_kind = newest_first.take_while(move |known| known.number >= since);
-        let members = of_its_kind.flat_map(|known| &known.members);
-        let newest_lives = members.filter_map(|member| {
-            let life = self.workers.get(&member.worker.worker)?;
-            (life.incarnation == member.worker.incarnation).then_some(&life.node)
+        let since_last_move = newest_first.take_while(move |generation| generation.number >= since);
+        let members = since_last_move.flat_map(|generation| &generation.members);
+        let member_nodes = members.filter_map(|member| {
+            let assigned = self.workers.get(&member.worker.worker)?;
+            (assigned.incarnation == member.worker.incarnation).then_some(&assigned.node)
         });
-        self.hardware.nodes.iter().chain(newest_lives)
+        self.hardware.nodes.iter().chain(member_nodes)
     }
 
-    /// Keeps [`Self::known_nodes`] when workers are about to be replaced.
+    /// Saves [`Self::known_nodes`]. Call it before replacing workers.
     pub(crate) fn remember_nodes(&mut self) {
         let known: BTreeSet<NodeId> = self.known_nodes().cloned().collect();
         let nodes = &mut self.hardware.nodes;
@@ -80,81 +83,88 @@ impl Job {
     }
 }
 
-/// What there is for a job that has too few nodes of its own kind to train.
+/// The options of a job that has too few nodes of its own kind to train.
 #[derive(Clone, Debug)]
-pub struct Search<'a> {
+pub struct HardwareSearch<'a> {
     job: &'a Job,
-    own: &'a NumericsClass,
+    own_kind: &'a NumericsClass,
     /// The best other kind that has enough slots, with one of its nodes.
-    other: Option<(&'a NodeId, &'a NumericsClass)>,
+    other_kind: Option<(&'a NodeId, &'a NumericsClass)>,
     /// Even if all nodes that were not tried yet are of its own kind, they are too few.
     is_exhausted: bool,
     /// A node is being tried, or is about to be.
     is_trying: bool,
 }
 
-impl<'a> Search<'a> {
-    /// None while the job trains or rests, or has enough nodes of its kind, however busy they are.
-    /// `reported` is what its live workers have reported, each with its node.
+impl<'a> HardwareSearch<'a> {
+    /// `None` if the job is training or suspended, or has enough nodes of its kind, even busy ones.
+    /// `reported` has the node and numerics class of each live worker that reported one.
     #[must_use]
     pub fn new(
         cluster: &'a Cluster,
         job: &'a Job,
         reported: &[(&'a NodeId, &'a NumericsClass)],
     ) -> Option<Self> {
-        let own = job.numerics.as_ref()?;
-        let least = job.least_members();
+        let own_kind = job.numerics.as_ref()?;
+        let min_members = job.min_members();
         let members = job.members().filter(|member| job.is_live(&member.worker));
-        let is_stopped = job.phase == JobPhase::Training && members.count() < least as usize;
-        if !is_stopped || job.is_resting() || cluster.version() < ClusterVersion::PORTABLE {
+        let is_stopped = job.phase == JobPhase::Training && members.count() < min_members as usize;
+        if !is_stopped || job.is_suspended() || cluster.version() < ClusterVersion::PORTABLE {
             return None;
         }
-        let barred = job.barred.iter();
-        let barred = barred.filter_map(|barred| Some((&barred.node, barred.numerics.as_ref()?)));
-        let is_usable = |id: &NodeId| job.barred(id).is_none_or(|bar| bar.numerics.is_some());
+        let excluded = job.excluded_nodes.iter();
+        let excluded =
+            excluded.filter_map(|excluded| Some((&excluded.node, excluded.numerics.as_ref()?)));
+        let is_usable = |id: &NodeId| {
+            job.exclusion(id)
+                .is_none_or(|exclusion| exclusion.numerics.is_some())
+        };
         let slots = |id: &NodeId| {
             let node = cluster
                 .node(id)
-                .filter(|node| node.takes_workers() && job.request.matches(&node.offer.labels));
+                .filter(|node| node.accepts_workers() && job.request.matches(&node.offer.labels));
             node.map_or(0, Node::usable_slots) / job.spec.slots_per_worker()
         };
-        // What is known more recently replaces what was known before.
-        let known = job.known_nodes().map(|node| (node, own));
+        // Later entries are more recent and override earlier ones.
+        let known = job.known_nodes().map(|node| (node, own_kind));
         let mut kinds: BTreeMap<&NodeId, &NumericsClass> = BTreeMap::new();
-        kinds.extend(known.chain(reported.iter().copied()).chain(barred));
+        kinds.extend(known.chain(reported.iter().copied()).chain(excluded));
         kinds.retain(|id, _| is_usable(id) && slots(id) > 0);
         let slots_of = |kind: &NumericsClass| {
-            let nodes = kinds.iter().filter(|(_, known)| known.is_that_of(kind));
+            let nodes = kinds.iter().filter(|(_, known)| known.matches(kind));
             nodes.map(|(id, _)| slots(id)).fold(0, u32::saturating_add)
         };
-        // Nodes of its kind are no use as long as its checkpoint can't be copied to them.
-        let holding = kinds_that_alone_hold_state(cluster, job);
-        if slots_of(own) >= least && holding.is_empty() {
+        // Nodes of the job's kind are useless until its checkpoint can be copied to them.
+        let holder_kinds = foreign_holder_kinds(cluster, job);
+        if slots_of(own_kind) >= min_members && holder_kinds.is_empty() {
             return None;
         }
         let untried = cluster.nodes().filter(|(id, node)| {
-            node.stays()
+            node.is_in_service()
                 && job.request.matches(&node.offer.labels)
                 && !kinds.contains_key(id)
-                && job.barred(id).is_none()
+                && job.exclusion(id).is_none()
         });
         let untried = untried.map(|(_, node)| node.offer.slots / job.spec.slots_per_worker());
-        let possible = untried.fold(slots_of(own), u32::saturating_add);
+        let possible = untried.fold(slots_of(own_kind), u32::saturating_add);
         let others = kinds.iter().map(|(id, kind)| (*id, *kind));
         let others = others.filter(|(_, kind)| {
-            let has_state = holding.is_empty() || holding.iter().any(|one| one.is_that_of(kind));
-            has_state && slots_of(kind) >= least
+            let has_state = holder_kinds.is_empty()
+                || holder_kinds
+                    .iter()
+                    .any(|holder_kind| holder_kind.matches(kind));
+            has_state && slots_of(kind) >= min_members
         });
-        let other = others.max_by_key(|(_, kind)| (kind.is_on_gpu(), slots_of(kind)));
-        // Beyond so many, nodes that were tried are forgotten and tried again, without an end.
-        let has_tried_enough = job.barred.len() >= MAX_BARRED_NODES;
+        let other_kind = others.max_by_key(|(_, kind)| (kind.is_on_gpu(), slots_of(kind)));
+        // Beyond this limit old exclusions are dropped, so the search would never end.
+        let has_tried_enough = job.excluded_nodes.len() >= MAX_EXCLUDED_NODES;
         Some(Self {
             job,
-            own,
-            other: other.filter(|_| has_state_in_reach(cluster, job)),
-            is_exhausted: possible < least || has_tried_enough,
+            own_kind,
+            other_kind: other_kind.filter(|_| is_checkpoint_reachable(cluster, job)),
+            is_exhausted: possible < min_members || has_tried_enough,
             is_trying: !has_tried_enough
-                && other.is_some()
+                && other_kind.is_some()
                 && is_trying(cluster, job, reported.len()),
         })
     }
@@ -162,61 +172,64 @@ impl<'a> Search<'a> {
     /// The kind to move to now. `has_waited`: the job has lacked its own kind for long enough.
     #[must_use]
     pub fn destination(&self, has_waited: bool) -> Option<&'a NumericsClass> {
-        let (_, other) = self
-            .other
+        let (_, other_kind) = self
+            .other_kind
             .filter(|_| !self.job.spec.needs_same_hardware())?;
         let is_requested = self.job.hardware.is_move_requested;
-        let is_over = self.is_exhausted || !self.is_trying;
+        let is_search_done = self.is_exhausted || !self.is_trying;
         let is_due = match is_requested {
-            true => self.is_exhausted || (has_waited && is_over),
-            false => has_waited && is_over && !self.leaves_gpus(other),
+            true => self.is_exhausted || (has_waited && is_search_done),
+            false => has_waited && is_search_done && !self.leaves_gpus(other_kind),
         };
-        is_due.then_some(other)
+        is_due.then_some(other_kind)
     }
 
-    /// What the job waits for and what can be done about it; none while no other kind is known.
+    /// A status message with a hint for the user; `None` while no other kind is known.
     #[must_use]
-    pub fn waits_for(&self) -> Option<String> {
-        let (node, other) = self.other?;
+    pub fn describe_wait(&self) -> Option<String> {
+        let (node, other_kind) = self.other_kind?;
         let id = &self.job.id;
-        let way_out = if self.job.spec.needs_same_hardware() {
+        let hint = if self.job.spec.needs_same_hardware() {
             "elastic.same_hardware forbids a move".to_owned()
         } else if self.job.hardware.is_move_requested {
             "it moves there unless a node that was not tried yet is of its kind".to_owned()
-        } else if self.leaves_gpus(other) {
+        } else if self.leaves_gpus(other_kind) {
             format!("only `convoy resume {id}` moves it from GPUs to CPUs")
         } else {
             format!("it moves there if none comes, or at once with `convoy resume {id}`")
         };
         Some(format!(
-            "waits for a node of its kind: node {node} computes other bits, and {way_out}; the job ran on {}, the node has {other}",
-            self.own
+            "waits for a node of its kind: node {node} computes other bits, and {hint}; the job ran on {}, the node has {other_kind}",
+            self.own_kind
         ))
     }
 
-    fn leaves_gpus(&self, other: &NumericsClass) -> bool {
-        self.own.is_on_gpu() && !other.is_on_gpu()
+    fn leaves_gpus(&self, other_kind: &NumericsClass) -> bool {
+        self.own_kind.is_on_gpu() && !other_kind.is_on_gpu()
     }
 }
 
-/// Whether a worker still loads the job, or a lost one has a slot to go to.
+/// Whether a worker is still loading the job, or a slot is free for a lost worker.
 fn is_trying(cluster: &Cluster, job: &Job, reported: usize) -> bool {
     let live = job.live_workers().count();
-    live > reported || (live < job.size() as usize && has_room(cluster, job))
+    live > reported || (live < job.size() as usize && has_replacement_slot(cluster, job))
 }
 
-/// The kinds of the nodes that keep the newest checkpoint, if all that are there are of other kinds.
-fn kinds_that_alone_hold_state<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NumericsClass> {
-    let homes = job.homes().into_iter();
-    let there = homes.filter(|id| cluster.node(id).is_some_and(Node::takes_workers));
-    let bars: Option<Vec<_>> = there.map(|id| job.barred(id)).collect();
-    let bars = bars.into_iter().flatten();
-    bars.filter_map(|bar| bar.numerics.as_ref()).collect()
+/// The kinds of the available nodes with the newest checkpoint. Empty unless the job excludes all
+/// of these nodes.
+fn foreign_holder_kinds<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NumericsClass> {
+    let holders = job.restore_nodes().into_iter();
+    let available = holders.filter(|id| cluster.node(id).is_some_and(Node::accepts_workers));
+    let exclusions: Option<Vec<_>> = available.map(|id| job.exclusion(id)).collect();
+    let exclusions = exclusions.into_iter().flatten();
+    exclusions
+        .filter_map(|exclusion| exclusion.numerics.as_ref())
+        .collect()
 }
 
-/// Where only lost nodes keep the newest checkpoint, the job waits for them, whatever else there is.
-fn has_state_in_reach(cluster: &Cluster, job: &Job) -> bool {
-    let homes = job.homes();
+/// False if only lost nodes have the newest checkpoint. The job then waits for them.
+fn is_checkpoint_reachable(cluster: &Cluster, job: &Job) -> bool {
+    let holders = job.restore_nodes();
     let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
-    homes.is_empty() || homes.iter().any(is_alive)
+    holders.is_empty() || holders.iter().any(is_alive)
 }

@@ -1,7 +1,8 @@
 //! A job's history: which generation contributed which steps.
 //!
-//! Each generation continues one before it, its parent, from some step on. The chain of parents from the newest generation
-//! back to the beginning is the job's history; whatever else was committed is rework, which left no trace in the weights.
+//! Each generation continues from some step of its parent. The history is the chain of parents from
+//! the newest generation back to the first. All other work was discarded and left no trace in the
+//! weights.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +15,9 @@ use convoy_common::skipped::SkippedSamples;
 use crate::job::{Job, JobPhase};
 use crate::records::{Evaluation, GenerationRecord};
 
-/// What an audit of a job looks at; the numbers of its plan are in its spec.
+/// The data that `convoy audit` checks. The expected values follow from the spec.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobLedger {
-    /// Where the job stands.
     pub phase: JobPhase,
     /// Samples of the training split; 0 until a generation fixed the dataset.
     pub samples: u64,
@@ -25,65 +25,63 @@ pub struct JobLedger {
     pub generations: Vec<LedgerGeneration>,
     /// As in [`Job`].
     pub forgotten_epochs: u32,
-    /// Oldest first.
+    /// The ends of epochs, oldest first.
     pub ends: Vec<LedgerEpoch>,
-    /// Completed steps: of the job once it is finished, else as far as the state tells.
+    /// Completed steps: exact for a finished job, otherwise the highest recorded.
     pub reached: StepIndex,
     /// As in [`crate::records::Progress`].
     pub skipped_steps: Vec<StepIndex>,
     /// As in [`crate::records::Progress`].
     pub skipped: u64,
-    /// See [`SkippedSamples::of_job`].
+    /// The samples skipped over the whole job.
     pub skipped_samples: Option<SkippedSamples>,
     /// See [`Job::comparable_until`].
     pub comparable_until: Option<StepIndex>,
-    /// The job's spec.
     pub spec_json: Arc<str>,
-    /// The user who submitted it.
+    /// The user who submitted the job.
     pub owner: Option<UserName>,
 }
 
 /// What one generation contributed to a job's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contribution<'a> {
-    /// Which.
     pub generation: &'a GenerationRecord,
-    /// Completed steps when the next generation of the history went on; none for the newest, which may go on itself.
+    /// The step at which the next generation in the history started; `None` for the newest.
     pub end: Option<StepIndex>,
 }
 
 impl Contribution<'_> {
-    /// Whether the state after `step` steps is one that this generation held: the one it began with, or one that it made.
+    /// Whether this generation started with or produced the state after `step` steps.
     #[must_use]
-    pub fn holds(&self, step: StepIndex) -> bool {
-        step >= self.generation.start && self.has_passed(step)
+    pub fn contains(&self, step: StepIndex) -> bool {
+        step >= self.generation.start && self.reaches(step)
     }
 
-    /// Whether that state is one of its own, or one from which its own came.
+    /// Whether the state after `step` steps belongs to this generation or an ancestor.
     #[must_use]
-    pub fn has_passed(&self, step: StepIndex) -> bool {
+    pub fn reaches(&self, step: StepIndex) -> bool {
         self.end.is_none_or(|end| step <= end)
     }
 }
 
 impl Job {
-    /// What its generations contributed to its history, newest first.
+    /// The generations in the job's history, newest first.
     pub fn history(&self) -> impl Iterator<Item = Contribution<'_>> {
         let newest = self.newest_generation().map(|generation| Contribution {
             generation,
             end: None,
         });
-        std::iter::successors(newest, |child| self.before(child.generation))
+        std::iter::successors(newest, |child| self.parent_contribution(child.generation))
     }
 
-    fn before(&self, child: &GenerationRecord) -> Option<Contribution<'_>> {
+    fn parent_contribution(&self, child: &GenerationRecord) -> Option<Contribution<'_>> {
         Some(Contribution {
             generation: self.generation(child.parent)?,
             end: Some(child.start),
         })
     }
 
-    /// What this generation contributed; none if it is no part of the history.
+    /// `None` if the generation is not part of the history.
     #[must_use]
     pub fn contribution(&self, number: Generation) -> Option<Contribution<'_>> {
         // Parents are older than their children.
@@ -92,39 +90,43 @@ impl Job {
         (reached.generation.number == number).then_some(reached)
     }
 
-    /// Completed steps, as far as the state tells.
+    /// The highest completed step that the state records.
     #[must_use]
     pub fn reached(&self) -> StepIndex {
         let since = self
-            .newest_restored()
-            .map_or(Generation(0), |point| point.number);
+            .last_rollback()
+            .map_or(Generation(0), |rollback| rollback.number);
         let progress = self.progress.as_ref().map(|progress| progress.position);
         let progress = progress.filter(|position| position.generation >= since);
-        let known = [
+        let steps = [
             progress.map(|position| position.step),
             self.newest_generation().map(|newest| newest.start),
             self.evaluations.last().map(|last| last.step),
             self.checkpoints.last().map(|last| last.key.step),
-            self.removed.as_ref().map(|removed| removed.reached),
+            self.removed
+                .as_ref()
+                .map(|removal_record| removal_record.reached),
         ];
-        known.into_iter().flatten().max().unwrap_or_default()
+        steps.into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// The evaluation at this index is not among the newest any more. An audit believes of it what it finds of the next.
-    pub(crate) fn forget_epoch(&mut self, index: usize) {
+    /// Counts the evaluation at `index`, which is about to be dropped, in `forgotten_epochs` if its
+    /// sums equal the next epoch's. Auditing the next epoch then covers both.
+    pub(crate) fn compact_epoch(&mut self, index: usize) {
         let sums = |index: usize| self.evaluations.get(index)?.epoch;
-        let (Some(took), Some(next)) = (sums(index), sums(index + 1)) else {
+        let (Some(current), Some(next)) = (sums(index), sums(index + 1)) else {
             return;
         };
-        let is_alike = (took.samples, took.hash_sum) == (next.samples, next.hash_sum);
-        let follows = took.epoch.0 == self.forgotten_epochs && next.epoch == took.epoch.next();
-        if is_alike && follows {
+        let has_same_sums = (current.samples, current.hash_sum) == (next.samples, next.hash_sum);
+        let follows =
+            current.epoch.0 == self.forgotten_epochs && next.epoch == current.epoch.next();
+        if has_same_sums && follows {
             self.forgotten_epochs += 1;
         }
     }
 
-    /// The job goes back to `start`: epochs that end later are to come again.
-    pub(crate) fn forget_epochs_after(&mut self, start: StepIndex) {
+    /// Lowers `forgotten_epochs` for a rollback to step `start`, since later epochs will run again.
+    pub(crate) fn rewind_compacted_epochs(&mut self, start: StepIndex) {
         if start == StepIndex(0) {
             self.forgotten_epochs = self.spec.inherited_epochs().unwrap_or(0);
             return;
@@ -140,30 +142,33 @@ impl Job {
         }
     }
 
-    /// The first steps that were skipped, where workers list these. After a return to a checkpoint they know only of later ones.
+    /// Merges the skipped steps that workers `listed` with those before the last rollback, which
+    /// workers don't know. Returns only the first ones.
     #[must_use]
     pub fn skipped_steps(&self, listed: &[StepIndex]) -> Vec<StepIndex> {
-        let point = self.newest_restored().map(|point| point.start);
-        let recorded = self.progress.iter().flat_map(|at| &at.skipped_steps);
-        let before = recorded.filter(|step| point.is_some_and(|point| **step < point));
+        let rollback = self.last_rollback().map(|rollback| rollback.start);
+        let recorded = self
+            .progress
+            .iter()
+            .flat_map(|report| &report.skipped_steps);
+        let before = recorded.filter(|step| rollback.is_some_and(|rollback| **step < rollback));
         let all: BTreeSet<StepIndex> = before.chain(listed).copied().collect();
         all.into_iter().take(MAX_LISTED_SKIPPED_STEPS).collect()
     }
 
-    /// What an audit of the job looks at; its plan follows from its spec.
     #[must_use]
     pub fn ledger(&self) -> JobLedger {
-        let generation = |known: &GenerationRecord| LedgerGeneration {
-            number: known.number,
-            parent: known.parent,
-            start: known.start,
-            restored: known.restored.clone(),
-            reached: known.reached,
+        let generation = |record: &GenerationRecord| LedgerGeneration {
+            number: record.number,
+            parent: record.parent,
+            start: record.start,
+            restored: record.restored.clone(),
+            reached: record.reached,
         };
-        let end = |known: &Evaluation| {
+        let end = |record: &Evaluation| {
             Some(LedgerEpoch {
-                step: known.step,
-                sums: known
+                step: record.step,
+                sums: record
                     .epoch
                     .filter(|sums| sums.epoch.0 >= self.forgotten_epochs)?,
             })
@@ -177,7 +182,7 @@ impl Job {
             | JobPhase::Cancelled { .. } => self.reached(),
         };
         let progress = self.progress.as_ref();
-        let skipped = |known: &Evaluation| known.skipped_samples.as_deref().copied();
+        let skipped = |record: &Evaluation| record.skipped_samples.as_deref().copied();
         JobLedger {
             phase: self.phase.clone(),
             samples: self
@@ -188,8 +193,8 @@ impl Job {
             forgotten_epochs: self.forgotten_epochs,
             ends: self.evaluations.iter().filter_map(end).collect(),
             reached,
-            skipped_steps: progress.map_or_else(Vec::new, |at| at.skipped_steps.clone()),
-            skipped: progress.map_or(0, |at| at.skipped),
+            skipped_steps: progress.map_or_else(Vec::new, |report| report.skipped_steps.clone()),
+            skipped: progress.map_or(0, |report| report.skipped),
             skipped_samples: SkippedSamples::from_epochs(
                 self.evaluations.iter().filter_map(skipped),
             ),
@@ -199,9 +204,10 @@ impl Job {
         }
     }
 
-    /// The newest point that the job went back to; 0 if it never did. Nothing of an older generation counts.
+    /// The empty generation that marks the last rollback, if any. Worker states of older
+    /// generations are invalid.
     #[must_use]
-    pub fn newest_restored(&self) -> Option<&GenerationRecord> {
+    pub fn last_rollback(&self) -> Option<&GenerationRecord> {
         let mut newest_first = self.generations.iter().rev();
         newest_first.find(|generation| generation.restored.is_some())
     }

@@ -1,9 +1,9 @@
-//! One training run as the state machine holds it.
+//! A training job in the replicated state.
 
 mod endings;
-mod obituary;
+mod exit_report;
 mod phase;
-mod standing;
+mod scheduling;
 mod times;
 mod worker;
 
@@ -18,130 +18,131 @@ use convoy_common::scheduling::JobRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::curve::Curve;
-use crate::deaths::Deaths;
-use crate::hardware::Hardware;
+use crate::hardware::HardwareHistory;
 use crate::lost_copies::LostCopy;
-use crate::numerics::{Barred, NumericsClass};
-use crate::planned::Planned;
+use crate::member_losses::MemberLosses;
+use crate::numerics::{NodeExclusion, NumericsClass};
+use crate::planned::PlannedGeneration;
 use crate::records::{
     Checkpoint, ClassResults, DatasetFingerprint, Evaluation, GenerationRecord, Member, Progress,
 };
 use crate::spec::StoredSpec;
 use crate::suspicion::Suspicion;
 
-pub use crate::cluster::removals::Removed;
-pub use endings::Endings;
-pub use obituary::Obituary;
+pub use crate::cluster::removals::RemovalRecord;
+pub use endings::EndedJobCounts;
+pub use exit_report::ExitReport;
 pub use phase::{JobPhase, PhaseName};
-pub use standing::Standing;
+pub use scheduling::SchedulingState;
 pub use times::JobTimes;
-pub use worker::{AssignedWorker, Departing, WorkerProcess};
+pub use worker::{AssignedWorker, DepartingWorker, WorkerProcess};
 
 /// One training run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
-    /// Its spec's name and `number`.
+    /// The spec's name followed by `number`.
     pub id: JobId,
-    /// Counts the jobs of the cluster, from 1.
+    /// The job's sequence number in the cluster, from 1.
     pub number: u64,
-    /// Marks its folders; none if it was submitted before cluster version 5.
+    /// Marks the job's folders; `None` if it was submitted before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_token: Option<OwnerToken>,
-    /// Who submitted it; none if that was no user.
+    /// `None` if the submitter was not a user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<Actor>,
-    /// What to train.
     pub spec: StoredSpec,
-    /// The most workers that it may have.
-    pub wanted: u32,
-    /// What else it asks of the scheduler.
+    #[serde(rename = "wanted")]
+    pub max_workers: u32,
+    /// Minimum size, priority and required node labels.
     #[serde(default, skip_serializing_if = "JobRequest::is_default")]
     pub request: JobRequest,
-    /// What the scheduler has seen of it.
-    #[serde(default, skip_serializing_if = "Standing::is_untouched")]
-    pub standing: Standing,
-    /// Where it stands.
+    #[serde(default, skip_serializing_if = "SchedulingState::is_default")]
+    #[serde(rename = "standing")]
+    pub scheduling: SchedulingState,
     pub phase: JobPhase,
-    /// Why it rests, if someone paused it: its workers save the state and leave.
+    /// The reason, if the job was paused. Its workers then save the state and leave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// Set once its files were given up.
+    /// Set once the job's files are marked for deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub removed: Option<Removed>,
-    /// Its workers, each in its newest life, also those that ended.
+    pub removed: Option<RemovalRecord>,
+    /// The newest incarnation of each worker, including exited ones.
     pub workers: BTreeMap<WorkerId, AssignedWorker>,
-    /// Lives that were replaced before their end was reported: they hold their slots until then.
+    /// Replaced incarnations, which hold their slots until their exit is reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub departing: Vec<Departing>,
-    /// Its committed memberships, oldest first. Each names the one that it continues; see [`crate::history`].
+    pub departing: Vec<DepartingWorker>,
+    /// The committed generations, oldest first; see [`crate::history`].
     pub generations: Vec<GenerationRecord>,
-    /// The committed successor of the newest one, while nobody told that it began.
+    /// The committed successor of the newest generation, until its start is reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub planned: Option<Planned>,
-    /// From a recovery of the cluster until its next generation: no number up to this one is used.
+    pub planned: Option<PlannedGeneration>,
+    /// After a cluster recovery, the next generation's number must exceed this. Cleared when it
+    /// forms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_generations: Option<Generation>,
-    /// What its members train on, fixed by the first generation.
+    /// Fixed by the first generation.
     pub dataset: Option<DatasetFingerprint>,
-    /// The inputs that nodes pinned for it; [`Job::pins`] has the uploaded ones too.
+    /// The inputs pinned by nodes. [`Job::pins`] also includes the uploaded ones.
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     pub inputs: Pins,
-    /// How the build of the newest generation's members names itself, as far as is known.
+    /// The build of the newest generation's members, if known.
     #[serde(default)]
     pub build: Option<String>,
-    /// What the bits of its members depend on, fixed by the first generation or by a move; none where nobody said so.
+    /// The class that all members must have, if reported. Fixed by the first generation or a
+    /// hardware move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
-    /// Its moves to other hardware, and where that of its present kind is.
-    #[serde(default, skip_serializing_if = "Hardware::is_untouched")]
-    pub hardware: Hardware,
-    /// Completed steps up to which members were found to hold and compute the same; none until that was looked at.
+    #[serde(default, skip_serializing_if = "HardwareHistory::is_default")]
+    pub hardware: HardwareHistory,
+    /// The step up to which the members' states and results were verified to be identical.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<StepIndex>,
-    /// Machines that it does without, oldest first; at most [`crate::limits::MAX_BARRED_NODES`].
+    /// Oldest first; at most [`crate::limits::MAX_EXCLUDED_NODES`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub barred: Vec<Barred>,
-    /// The progress recorded last; coarse, since it goes through the log.
+    #[serde(rename = "barred")]
+    pub excluded_nodes: Vec<NodeExclusion>,
+    /// The last committed progress report. Coarse, since it goes through the Raft log.
     pub progress: Option<Progress>,
-    /// Where its time went until it last went back to a checkpoint, if it did.
+    /// The time breakdown up to the last checkpoint restore, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_before: Option<TimeAccount>,
-    /// The part of [`JobTimes::idle_ms`] that lies after the recorded account. It is left out of
-    /// the gap before the next one.
+    /// The part of [`JobTimes::idle_ms`] after the last reported time breakdown. It is subtracted
+    /// from the gap before the next one.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub pending_idle_ms: u64,
-    /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on also
-    /// the best one and those of `checkpoints`.
+    /// Newest last; the newest [`crate::limits::MAX_EVALUATIONS`], and from cluster version 5 on
+    /// also the best one and those of `checkpoints`.
     pub evaluations: Vec<Evaluation>,
-    /// Of the newest evaluation, class by class.
+    /// The per-class results of the newest evaluation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub classes: Option<Box<ClassResults>>,
-    /// Epochs whose evaluations are not kept any more, or are those of a fork's parent. They followed on each other, and each took the same as the one after it.
+    /// The number of leading epochs whose evaluations were dropped or belong to a fork's parent.
+    /// Each had the same sample count and hash sum as its successor.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub forgotten_epochs: u32,
     /// Newest last; at most [`crate::limits::MAX_CHECKPOINTS`].
     pub checkpoints: Vec<Checkpoint>,
-    /// Checkpoints that are not kept, and whose files may still be there; at most [`crate::limits::MAX_CHECKPOINTS`].
+    /// Checkpoints awaiting deletion; at most [`crate::limits::MAX_CHECKPOINTS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<Checkpoint>,
-    /// Copies that are gone and were not replaced, by step.
+    /// Checkpoint copies that were lost and not replaced, ordered by step.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_copies: Vec<LostCopy>,
-    /// Crashes of members that came one after the other without a step between them.
+    /// Consecutive member crashes with no completed step between them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crashes: Option<Crashes>,
-    /// Losses of members since it last made new progress.
+    /// Members lost since the job last made progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deaths: Option<Box<Deaths>>,
-    /// Why the next generation is not formed although all are heard, if it is not.
+    #[serde(rename = "deaths")]
+    pub member_losses: Option<Box<MemberLosses>>,
+    /// Failed attempts to form the next generation while all workers were connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspicion: Option<Suspicion>,
-    /// What people and tools noted about it; at most [`crate::limits::MAX_ANNOTATIONS`].
+    /// Notes from users and tools; at most [`crate::limits::MAX_ANNOTATIONS`].
     pub annotations: BTreeMap<String, String>,
-    /// When what happened to it.
     #[serde(default, skip_serializing_if = "JobTimes::is_unknown")]
     pub times: JobTimes,
-    /// How its loss, accuracy and speed went; coarse, as the progress is.
+    /// Loss, accuracy and throughput over time, sampled from `progress`.
     #[serde(default, skip_serializing_if = "Curve::is_empty")]
     pub curve: Curve,
 }
@@ -155,33 +156,31 @@ fn is_zero<T: Default + PartialEq>(count: &T) -> bool {
 pub struct Crashes {
     /// Completed steps when the generations of these members began.
     pub start: StepIndex,
-    /// Who crashed, in this order; only the first [`crate::limits::MAX_CRASHES`].
+    /// The first [`crate::limits::MAX_CRASHES`] workers that crashed, in order.
     pub workers: Vec<WorkerId>,
     /// The data shards that they owned.
     pub shards: Vec<ShardIndex>,
 }
 
 impl Job {
-    /// The newest committed membership.
     #[must_use]
     pub fn newest_generation(&self) -> Option<&GenerationRecord> {
         self.generations.last()
     }
 
-    /// The members of the newest committed membership, by rank.
+    /// The members of the newest generation, by rank.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         let newest = self.newest_generation().into_iter();
         newest.flat_map(|generation| &generation.members)
     }
 
-    /// Fewer members make no generation.
+    /// The minimum size of a generation.
     #[must_use]
-    pub fn least_members(&self) -> u32 {
-        let least = self.spec.bounds().min_workers;
-        least.clamp(1, self.wanted.max(1))
+    pub fn min_members(&self) -> u32 {
+        let min = self.spec.bounds().min_workers;
+        min.clamp(1, self.max_workers.max(1))
     }
 
-    /// The committed membership with this number.
     #[must_use]
     pub fn generation(&self, number: Generation) -> Option<&GenerationRecord> {
         let newest_first = self.generations.iter().rev();
@@ -189,28 +188,28 @@ impl Job {
         found.next()
     }
 
-    /// The newest committed membership in which work was reported.
+    /// The newest generation that has reported work.
     #[must_use]
     pub fn newest_started(&self) -> Option<&GenerationRecord> {
         let mut newest_first = self.generations.iter().rev();
         newest_first.find(|generation| generation.started)
     }
 
-    /// The number of the newest committed membership; 0 before the first.
+    /// The number of the newest generation; 0 before the first.
     #[must_use]
     pub fn current_generation(&self) -> Generation {
         self.newest_generation()
             .map_or(Generation(0), |newest| newest.number)
     }
 
-    /// The attempt that formed the newest committed membership; the smallest there is before the first.
+    /// The attempt that formed the newest generation; the lowest possible one before the first.
     #[must_use]
     pub fn current_attempt(&self) -> Attempt {
         self.newest_generation()
             .map_or_else(Attempt::default, |newest| newest.attempt)
     }
 
-    /// The full name of its worker `id`, if it has one.
+    /// The current incarnation of worker `id`.
     #[must_use]
     pub fn worker_ref(&self, id: WorkerId) -> Option<WorkerRef> {
         let incarnation = self.workers.get(&id)?.incarnation;
@@ -221,14 +220,14 @@ impl Job {
         })
     }
 
-    /// Whether exactly this life of a worker may work.
+    /// Whether this incarnation is current and has neither exited nor been evicted.
     #[must_use]
     pub fn is_live(&self, worker: &WorkerRef) -> bool {
         let assigned = self.workers.get(&worker.worker);
-        assigned.is_some_and(|known| known.incarnation == worker.incarnation && known.is_live())
+        assigned.is_some_and(|entry| entry.incarnation == worker.incarnation && entry.is_live())
     }
 
-    /// The full names of its workers that may work.
+    /// The workers that have neither exited nor been evicted.
     pub fn live_workers(&self) -> impl Iterator<Item = WorkerRef> {
         let live = self
             .workers
@@ -237,17 +236,21 @@ impl Job {
         live.filter_map(|(id, _)| self.worker_ref(*id))
     }
 
-    /// Where it stands as people see it: paused once nobody works at it any more, and waiting
-    /// while it has too few workers to train.
+    /// The phase shown to users: `Paused` only once all workers have left, and `Waiting` while
+    /// there are too few workers to train.
     #[must_use]
     pub fn state(&self) -> PhaseName {
-        let live = self.workers.values().filter(|one| one.is_live()).count();
+        let live = self
+            .workers
+            .values()
+            .filter(|worker| worker.is_live())
+            .count();
         let is_paused = self.paused.is_some() && !self.phase.is_over();
         if is_paused && live == 0 {
             PhaseName::Paused
         } else if self.phase == JobPhase::Training
             && !is_paused
-            && live < self.least_members() as usize
+            && live < self.min_members() as usize
         {
             PhaseName::Waiting
         } else {
@@ -255,25 +258,30 @@ impl Job {
         }
     }
 
-    /// Whether a process of one of its workers may still be there.
+    /// Whether any worker process may still be running.
     #[must_use]
     pub fn has_processes(&self) -> bool {
         !self.departing.is_empty() || self.workers.values().any(AssignedWorker::holds_slot)
     }
 
-    /// Epochs of the job: once it is finished, those that it trained, which may be fewer than its spec allows.
+    /// The epochs in the spec or, for a finished job, those it trained, which may be fewer.
     #[must_use]
     pub fn epochs(&self) -> u32 {
         let lost = self.lost_copies.last().map(|lost| &lost.checkpoint);
-        let last = self.last_checkpoint().or(lost.filter(|lost| lost.key.last));
+        let last = self
+            .final_checkpoint()
+            .or(lost.filter(|lost| lost.key.last));
         let last = last.map(|last| last.key.epoch.0);
-        let removed = self.removed.as_ref().map(|removed| removed.epochs);
-        last.or(removed).unwrap_or(self.spec.epochs())
+        let removal_record = self
+            .removed
+            .as_ref()
+            .map(|removal_record| removal_record.epochs);
+        last.or(removal_record).unwrap_or(self.spec.epochs())
     }
 
-    /// The checkpoint the job ends with, if it is committed.
+    /// `None` until the final checkpoint is committed.
     #[must_use]
-    pub fn last_checkpoint(&self) -> Option<&Checkpoint> {
+    pub fn final_checkpoint(&self) -> Option<&Checkpoint> {
         self.checkpoints
             .iter()
             .rev()

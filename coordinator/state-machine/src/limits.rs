@@ -1,26 +1,26 @@
-//! Limits on what the state may hold, each with its reason. Limits on messages are in `convoy_common::limits`.
+//! Size limits of the replicated state. Limits on messages are in `convoy_common::limits`.
 //!
-//! Replicas of two builds must decide alike: a limit that is changed takes effect with a new cluster version.
+//! Replicas of different builds must agree, so changing a limit needs a new cluster version.
 
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 pub use convoy_common::limits::{MAX_EVALUATIONS, MAX_LABELS};
 
-/// Jobs that are not over: each plan of the scheduler looks at all of them.
+/// Every scheduler pass visits all open jobs.
 pub const MAX_OPEN_JOBS: usize = 20_000;
-/// The same before cluster version 5.
+/// [`MAX_OPEN_JOBS`] before cluster version 5.
 pub const MAX_OPEN_JOBS_BEFORE_PORTABLE: usize = 1_000;
 
-/// Jobs that are over and still remembered; beyond, the oldest one without a worker's process is forgotten. What matters
-/// of them for longer lies beside their checkpoints.
+/// Beyond this, the oldest ended job without worker processes is dropped. Its lasting results are
+/// stored with its checkpoints.
 pub const MAX_ENDED_JOBS: usize = 10_000;
 
-/// Clients whose last command is remembered. The one that has been quiet for longest is forgotten first.
+/// Clients whose last result is stored for deduplication. The least recently seen is evicted first.
 pub const MAX_CLIENTS: usize = 10_000;
 
-/// A client's name for itself: a random number or a host's name and something more.
+/// Enough for a random number, or a host name with a suffix.
 pub const MAX_CLIENT_ID_BYTES: usize = 128;
 
-/// Machines; beyond, a lost one without workers is forgotten for each new one.
+/// At this limit, each new node displaces a lost node without workers.
 pub const MAX_NODES: usize = 20_000;
 
 /// See [`MAX_LABELS`].
@@ -28,91 +28,94 @@ pub const MAX_LABEL_KEY_BYTES: usize = 64;
 /// See [`MAX_LABELS`]; 500 nodes with all of their labels fit into one message.
 pub const MAX_LABEL_VALUE_BYTES: usize = 128;
 
-/// Annotations of one job: notes of people and tools, no store for data.
+/// Per job. Annotations are notes from users and tools, not a data store.
 pub const MAX_ANNOTATIONS: usize = 64;
 /// See [`MAX_ANNOTATIONS`].
 pub const MAX_ANNOTATION_KEY_BYTES: usize = 128;
 /// See [`MAX_ANNOTATIONS`].
 pub const MAX_ANNOTATION_VALUE_BYTES: usize = 4 << 10;
 
-/// Coordinators, learners included: five vote, and each of them may be in the middle of its replacement.
+/// Coordinators, including learners: five voters, each of which may be being replaced.
 pub const MAX_REPLICAS: usize = 16;
 
 /// A host name has at most 253 bytes, and a port follows.
 pub const MAX_ADDRESS_BYTES: usize = 300;
 
-/// How a build names itself.
+/// The length of a build's name.
 pub const MAX_BUILD_BYTES: usize = 128;
 
-/// A reason: one sentence, and for a dead worker the last lines of its log. Longer ones are cut.
+/// One sentence plus the last log lines of a crashed worker. Longer reasons are truncated.
 pub const MAX_REASON_BYTES: usize = 16 << 10;
 
-/// A path on a node: Linux knows none that is longer. Longer ones are cut.
+/// Linux's `PATH_MAX`. Longer paths are truncated.
 pub const MAX_PATH_BYTES: usize = 4 << 10;
 
-/// The reason in a summary, of which one message holds hundreds. Longer ones are cut.
+/// One message holds hundreds of job summaries. Longer reasons are truncated.
 pub const MAX_SUMMARY_REASON_BYTES: usize = 400;
 /// Warnings of a job or node in a list, so that a page fits into a message.
 pub const MAX_SUMMARY_WARNINGS: usize = 3;
 
-/// What decides about the bits of a worker's results, in words: versions, instruction set, threads, formats.
+/// The description of a numerics class: versions, instruction set, threads and formats.
 pub const MAX_CLASS_BYTES: usize = 256;
 
-/// Why a job does without a machine: both classes of numerics in words, and what to do. Longer reasons are cut.
-pub const MAX_BARRED_REASON_BYTES: usize = 1 << 10;
+/// Enough for two numerics class descriptions and a hint. Longer reasons are truncated.
+pub const MAX_EXCLUSION_REASON_BYTES: usize = 1 << 10;
 
-/// Machines that one job does without; beyond, the oldest one may be tried again.
-pub const MAX_BARRED_NODES: usize = 64;
+/// Per job. Beyond this, the oldest excluded node may be tried again.
+pub const MAX_EXCLUDED_NODES: usize = 64;
 
-/// Nodes of one job that are remembered to be of its kind; beyond, the oldest one is forgotten.
+/// Nodes per job that are remembered to be of its hardware kind. Beyond this, the oldest is
+/// dropped.
 pub const MAX_KNOWN_NODES: usize = 64;
 
-/// Steps of one job of which some members have said something that is compared, and others have not: they are said in order, a few
-/// are on their way.
+/// Steps per job for which only some members have reported a value to compare. Reports arrive in
+/// order, so few are in flight.
 pub const MAX_OPEN_POLLS: usize = 8;
 
-/// Lives of a node's agent that are remembered as replaced, so that an old agent that comes back is told so.
+/// Replaced agent incarnations remembered per node, so that they are rejected if they reconnect.
 pub const MAX_RETIRED_AGENTS: usize = 16;
 
-/// Newest generations of a job of which the members are kept. Who speaks about an older one is not listened to.
+/// The number of recent generations whose member lists are stored. Reports about older ones are
+/// rejected.
 pub const MAX_MEMBERSHIPS: usize = 64;
 
-/// Crashes of a job at one step that are counted: with so many it fails.
+/// A job fails after this many crashes at the same step.
 pub const MAX_CRASHES: usize = 3;
 
-/// Generations that lose a member without new progress, with which a job fails. Well beyond what
-/// bad luck with spot nodes does to a job that would get on.
-pub const MAX_DEATHS: u32 = 10;
+/// A job fails after this many generations lose a member without progress. Well above what unlucky
+/// spot preemptions do to a healthy job.
+pub const MAX_MEMBER_LOSSES: u32 = 10;
 
-/// The same where members run out of memory: once may be a neighbour's fault, and so may twice.
-pub const MAX_DEATHS_OUT_OF_MEMORY: u32 = 3;
+/// Like [`MAX_MEMBER_LOSSES`], for out-of-memory exits. One or two may be another process's fault.
+pub const MAX_OUT_OF_MEMORY_LOSSES: u32 = 3;
 
-/// How the last of them died, in one sentence. Longer ones are cut.
-pub const MAX_DEATH_BYTES: usize = 1 << 10;
+/// The description of the last member loss. Longer ones are truncated.
+pub const MAX_LOSS_DESCRIPTION_BYTES: usize = 1 << 10;
 
-/// Checkpoints kept of a job. Older ones stay on disk, each with its own manifest.
+/// Checkpoint records per job. Older checkpoints stay on disk, each with its own manifest.
 pub const MAX_CHECKPOINTS: usize = 32;
 
-/// Slices that are collected for checkpoints of one job: one checkpoint is in flight, and one more may begin meanwhile.
+/// Incomplete checkpoints per job: one is being written, and the next may start meanwhile.
 pub const MAX_CHECKPOINTS_IN_FLIGHT: usize = 2;
 
-/// Pieces of evidence kept about one job's trouble: the first ones matter, later ones are consequences.
+/// Failure reports stored per job. The first ones matter; later ones are consequences.
 pub const MAX_EVIDENCE: usize = 1_000;
 
-/// Events of the cluster that are kept: those of some hundred jobs.
+/// Enough for the events of a few hundred jobs.
 pub const MAX_EVENTS: usize = 10_000;
-/// The sentence of an event. Longer ones are cut.
+/// Longer event messages are truncated.
 pub const MAX_EVENT_BYTES: usize = 300;
-/// Metrics of an evaluation that its event keeps: its sentence has no room for more long names.
+/// Metrics stored in an evaluation's event. More long names would not fit in its message.
 pub const MAX_EVENT_METRICS: usize = 4;
 
-/// Points of a job's curve: more than a picture shows.
+/// Points in a job's training curve; more than a chart can show.
 pub const MAX_CURVE_POINTS: usize = 240;
-/// The same of a job that is over; all that are remembered together take some 20 MB.
+/// Points in an ended job's curve. All stored curves together take about 20 MB.
 pub const MAX_ENDED_CURVE_POINTS: usize = 120;
 
-/// One encoded command or answer: it holds at most what came in one message.
+/// An encoded command or result holds at most the content of one message.
 pub const MAX_COMMAND_BYTES: usize = MAX_MESSAGE_BYTES;
 
-/// One encoded state. All limits above at once would be more, which no cluster is; a length beyond is damage.
+/// A larger snapshot is treated as corrupt. Reaching all the limits above at once would exceed
+/// this, but no real cluster does.
 pub const MAX_SNAPSHOT_BYTES: u64 = 4 << 30;

@@ -1,7 +1,8 @@
-//! Copies of checkpoints that are missing or damaged, or whose node was forgotten.
+//! Tracks checkpoint copies that are missing or damaged, or whose node was removed.
 //!
-//! **Invariant:** a checkpoint leaves [`Job::checkpoints`] with its last copy, but its record stays
-//! here. The disk may only be unmounted, and the checkpoint is listed again once a copy is found.
+//! **Invariant:** a checkpoint leaves [`Job::checkpoints`] when its last copy is lost, but stays in
+//! [`Job::lost_copies`]. The disk may merely be unmounted, and the checkpoint is listed again once
+//! a copy is found.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,76 +14,83 @@ use crate::backups::COPIES;
 use crate::job::Job;
 use crate::limits::{MAX_CHECKPOINTS, MAX_EVENT_BYTES};
 use crate::records::{Checkpoint, Holder};
-use crate::text::cut;
+use crate::text::truncate_text;
 
-/// Jobs that a message names; the others are counted.
+/// A message names at most this many jobs, and only counts the other checkpoints.
 const MAX_LISTED_JOBS: usize = 8;
 
-/// Checkpoints that a warning counts, so that a list of nodes does not go through all jobs.
+/// A warning counts at most this many checkpoints, so that listing nodes does not scan all jobs.
 pub const MAX_COUNTED_CHECKPOINTS: usize = 500;
 
 /// A copy that a node no longer has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostCopy {
-    /// With that node as its only holder.
+    /// Has that node as its only holder.
     pub checkpoint: Checkpoint,
     /// What was wrong with the copy.
     pub reason: String,
 }
 
 impl Job {
-    /// The checkpoints of which no copy is left, each with a sentence that names its nodes.
+    /// The checkpoints with no copy left, each with a message that names its nodes.
     #[must_use]
     pub fn lost_checkpoints(&self) -> BTreeMap<StepIndex, String> {
-        let mut sentences = BTreeMap::new();
+        let mut messages = BTreeMap::new();
         for LostCopy { checkpoint, reason } in &self.lost_copies {
             let step = checkpoint.key.step;
-            let is_kept = self.checkpoints.iter().any(|kept| kept.key.step == step);
-            let Some(Holder { node, .. }) = checkpoint.holders.first().filter(|_| !is_kept) else {
+            let is_retained = self
+                .checkpoints
+                .iter()
+                .any(|retained| retained.key.step == step);
+            let Some(Holder { node, .. }) = checkpoint.holders.first().filter(|_| !is_retained)
+            else {
                 continue;
             };
             let cause = format!("with node {node} ({reason})");
             let noun = checkpoint.noun();
-            sentences
+            messages
                 .entry(step)
-                .and_modify(|sentence| *sentence = format!("{sentence} and {cause}"))
+                .and_modify(|message| *message = format!("{message} and {cause}"))
                 .or_insert_with(|| format!("the {noun} of step {step} was lost {cause}"));
         }
-        sentences
+        messages
     }
 
-    /// Whether it had checkpoints, and could now only start again from its first step.
+    /// Whether the job lost all its checkpoints and members, so that it could only restart from
+    /// step 0.
     #[must_use]
     pub fn has_lost_state(&self) -> bool {
         let newest_lost = self.lost_copies.last().map(|lost| lost.checkpoint.key.step);
         newest_lost > Some(StepIndex(0))
-            && self.checkpoint_by(None).is_none()
-            && !self.keepers().any(|member| self.is_live(&member.worker))
+            && self.restorable_checkpoint(None).is_none()
+            && !self
+                .last_members()
+                .any(|member| self.is_live(&member.worker))
     }
 
     /// Stops counting `node` as a holder of the checkpoint at `index`.
-    pub(crate) fn lose_copy(&mut self, index: usize, node: &NodeId, reason: &str) {
-        let kept = &mut self.checkpoints[index];
-        let holder = kept.holder(node).cloned().unwrap_or_else(|| Holder {
+    pub(crate) fn mark_copy_lost(&mut self, index: usize, node: &NodeId, reason: &str) {
+        let retained = &mut self.checkpoints[index];
+        let holder = retained.holder(node).cloned().unwrap_or_else(|| Holder {
             node: node.clone(),
-            folder: kept.key.folder.clone(),
+            folder: retained.key.folder.clone(),
             manifest_written: true,
             is_shared: false,
         });
-        kept.holders.retain(|other| other.node != *node);
-        if let Some(first) = kept.holders.first_mut() {
-            // A folder is listed with the first of the nodes that share it.
+        retained.holders.retain(|other| other.node != *node);
+        if let Some(first) = retained.holders.first_mut() {
+            // A shared folder counts as a copy on the first of the nodes that share it.
             first.is_shared = false;
         }
         let checkpoint = Checkpoint {
             holders: vec![holder],
-            ..kept.clone()
+            ..retained.clone()
         };
-        if kept.holders.is_empty() {
+        if retained.holders.is_empty() {
             self.checkpoints.remove(index);
         }
         if checkpoint.manifest_written {
-            let reason = cut(reason.to_owned(), MAX_EVENT_BYTES);
+            let reason = truncate_text(reason.to_owned(), MAX_EVENT_BYTES);
             self.lost_copies.push(LostCopy { checkpoint, reason });
             self.lost_copies
                 .sort_by_key(|lost| lost.checkpoint.key.step);
@@ -92,42 +100,43 @@ impl Job {
         }
     }
 
-    /// Records a copy, also of a checkpoint that was lost. Returns whether anything changed.
+    /// Records a copy, restoring the checkpoint if it was lost. Returns whether anything changed.
     pub(crate) fn add_copy(&mut self, id: (Generation, StepIndex), mut holder: Holder) -> bool {
         let (node, (_, step)) = (holder.node.clone(), id);
-        // An agent takes any copy that it did not just make for one in a shared folder.
+        // An agent reports any copy that it did not just make as shared, so trust an earlier
+        // record.
         let lost = self.lost_copies.iter().map(|lost| &lost.checkpoint);
         let mut records = self
             .checkpoints
             .iter()
             .chain(lost)
-            .filter(|known| known.id() == id);
+            .filter(|entry| entry.id() == id);
         holder.is_shared &= records
-            .find_map(|known| known.holder(&node))
+            .find_map(|entry| entry.holder(&node))
             .is_none_or(|before| before.is_shared);
         let mut copies = 1;
-        if let Some(kept) = self
+        if let Some(retained) = self
             .checkpoints
             .iter_mut()
-            .find(|kept| kept.key.step == step)
+            .find(|retained| retained.key.step == step)
         {
-            let is_recorded = kept
+            let is_recorded = retained
                 .holder(&node)
-                .is_some_and(|known| known.manifest_written);
-            if kept.id() != id || is_recorded {
+                .is_some_and(|entry| entry.manifest_written);
+            if retained.id() != id || is_recorded {
                 return false;
             }
-            kept.holders.retain(|known| known.node != node);
-            holder.is_shared &= !kept.holders.is_empty();
-            kept.holders.push(holder);
-            copies = kept.holders.len();
+            retained.holders.retain(|entry| entry.node != node);
+            holder.is_shared &= !retained.holders.is_empty();
+            retained.holders.push(holder);
+            copies = retained.holders.len();
         } else if let Some(lost) = self
             .lost_copies
             .iter()
             .find(|lost| lost.checkpoint.id() == id)
         {
             let holders = vec![holder];
-            self.list_checkpoint(
+            self.insert_checkpoint(
                 Checkpoint {
                     holders,
                     ..lost.checkpoint.clone()
@@ -143,7 +152,8 @@ impl Job {
         true
     }
 
-    /// Ends the search for the copies of these steps. Returns them, as damaged files may be left.
+    /// Stops tracking the lost copies of matching steps. Returns them, since damaged files may need
+    /// deleting.
     pub(crate) fn abandon_lost(&mut self, matches: impl Fn(StepIndex) -> bool) -> Vec<Checkpoint> {
         let abandoned = self
             .lost_copies
@@ -152,10 +162,10 @@ impl Job {
     }
 }
 
-/// Checkpoints of any number of jobs, for a message of bounded length.
+/// Summarizes checkpoints of any number of jobs in a message of bounded length.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointList {
-    /// The newest one of each job: its step, and whether it is final.
+    /// (step, is final) of each job's newest checkpoint.
     newest: BTreeMap<JobId, (StepIndex, bool)>,
     total: usize,
 }
@@ -170,7 +180,6 @@ impl CheckpointList {
         }
     }
 
-    /// Whether nothing was added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.total == 0

@@ -1,11 +1,13 @@
-//! The leader's side of forming a generation: Stop -> positions -> Prepare -> Ready -> `FormGeneration`.
+//! The leader's side of forming a generation: Stop -> positions -> Prepare -> Ready ->
+//! `FormGeneration`.
 //!
-//! A leader holds one [`Forming`] per job that has no running generation, and may lose it: the next leader starts a new
-//! attempt. Nothing is proposed before *all* candidates are ready; there is no subset. Where the candidates stand decides
-//! whose state the generation starts from ([`start`]); all others take it over.
+//! The leader holds one [`FormationAttempt`] for each job without a running generation. It is not
+//! replicated: a new leader starts a new attempt. Nothing is proposed until *all* candidates are
+//! ready. Their training positions decide whose state the generation starts from ([`start`]); the
+//! others receive that state.
 
-mod basis;
-mod disagreement;
+mod error;
+mod input;
 mod planning;
 mod start;
 
@@ -14,99 +16,95 @@ use std::collections::BTreeMap;
 use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerId, WorkerRef};
 
 use crate::command::Formation;
-use crate::crew::names;
 use crate::records::{DatasetFingerprint, Digest, Member};
-use crate::text::count;
-use crate::time::Moment;
+use crate::text::pluralize;
+use crate::time::MonotonicTime;
+use crate::worker_set::format_workers;
 
-pub use basis::{Basis, Candidate};
-use disagreement::same_states;
-pub use disagreement::{Disagreement, Named};
-pub(crate) use planning::next_members;
-pub use planning::{Planning, Succession, successors};
-pub use start::{Back, Past, Source, Start};
+use error::check_same_states;
+pub use error::{FormationError, WorkerLocation};
+pub use input::{Candidate, FormationInput};
+pub(crate) use planning::describe_members;
+pub use planning::{NextGeneration, SwitchAttempt, next_workers};
+pub use start::{HandoverSource, HistorySummary, Rollback, StartPoint};
 
-/// One attempt at a generation.
+/// One attempt to form a generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Forming {
+pub struct FormationAttempt {
     attempt: Attempt,
-    basis: Basis,
+    input: FormationInput,
     stage: Stage,
-    since: Moment,
+    started_at: MonotonicTime,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     Stopping(BTreeMap<WorkerId, WorkerState>),
     Preparing {
-        plan: Box<Plan>,
+        plan: Box<FormationPlan>,
         ready: BTreeMap<WorkerId, Digest>,
     },
     Proposed,
 }
 
-/// A worker's answer to Stop: where it stands.
+/// A worker's reply to Stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerState {
-    /// How far it is.
     pub position: Position,
-    /// What it trains on.
     pub dataset: DatasetFingerprint,
-    /// Of its replicated state at this position.
+    /// The digest of the worker's training state at `position`.
     pub state_digest: Digest,
-    /// Completed steps at the beginning of the position's generation.
+    /// The start step of the generation in `position`.
     pub generation_start: StepIndex,
 }
 
-/// What every candidate is told to prepare.
+/// The generation that all candidates are asked to prepare.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    /// By rank.
+pub struct FormationPlan {
+    /// Ordered by rank.
     pub members: Vec<Member>,
-    /// From where.
-    pub start: Start,
+    pub start: StartPoint,
     dataset: DatasetFingerprint,
 }
 
-/// What follows from an answer.
+/// What the leader must do after a worker's reply.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Next {
-    /// More answers are needed.
+pub enum FormationStep {
+    /// More replies are needed.
     Wait,
-    /// The answer belongs to another attempt or stage, and is not used.
-    Ignore(Stale),
-    /// Tell every candidate to prepare.
-    Prepare(Plan),
-    /// Nobody holds a state that counts: propose to go back, then begin another attempt.
-    GoBack(Back),
+    /// The reply belongs to another attempt or stage.
+    Ignore(StaleReply),
+    /// Send Prepare to every candidate.
+    Prepare(FormationPlan),
+    /// No candidate holds a valid state: propose a rollback, then start another attempt.
+    RollBack(Rollback),
     /// All are ready: propose the generation.
     Form(Formation),
 }
 
-/// An answer that came too late or twice.
+/// A late or duplicate reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} of {worker} for attempt {given} is not used: attempt {current} {stage}")]
-pub struct Stale {
-    what: &'static str,
+#[error("{message_kind} of {worker} for attempt {given} is not used: attempt {current} {stage}")]
+pub struct StaleReply {
+    message_kind: &'static str,
     worker: WorkerRef,
     given: Attempt,
     current: Attempt,
     stage: &'static str,
 }
 
-impl Forming {
-    /// Begins an attempt; Stop must go to every candidate.
+impl FormationAttempt {
+    /// Starts an attempt. The caller must send Stop to every candidate.
     #[must_use]
-    pub fn begin(attempt: Attempt, basis: Basis, now: Moment) -> Self {
+    pub fn new(attempt: Attempt, input: FormationInput, now: MonotonicTime) -> Self {
         Self {
             attempt,
-            basis,
+            input,
             stage: Stage::Stopping(BTreeMap::new()),
-            since: now,
+            started_at: now,
         }
     }
 
-    /// Which attempt this is.
     #[must_use]
     pub fn attempt(&self) -> Attempt {
         self.attempt
@@ -115,19 +113,19 @@ impl Forming {
     /// Whether `worker` is a candidate of this attempt.
     #[must_use]
     pub fn has_candidate(&self, worker: &WorkerRef) -> bool {
-        self.basis
+        self.input
             .candidates
             .get(&worker.worker)
-            .is_some_and(|known| known.worker == *worker)
+            .is_some_and(|candidate| candidate.worker == *worker)
     }
 
-    /// Everyone who is to become a member.
+    /// The prospective members.
     pub fn candidates(&self) -> impl Iterator<Item = &WorkerRef> {
-        let candidates = self.basis.candidates.values();
+        let candidates = self.input.candidates.values();
         candidates.map(|candidate| &candidate.worker)
     }
 
-    /// Whether `worker` said that it is ready.
+    /// Whether `worker` has reported Ready.
     #[must_use]
     pub fn is_ready(&self, worker: WorkerId) -> bool {
         match &self.stage {
@@ -137,115 +135,119 @@ impl Forming {
         }
     }
 
-    /// Takes a worker's answer to Stop.
+    /// Handles a worker's reply to Stop.
     ///
     /// # Errors
     /// If two candidates can't be members of one generation.
-    pub fn stopped(
+    pub fn on_stopped(
         &mut self,
         worker: &WorkerRef,
         attempt: Attempt,
         worker_state: WorkerState,
-    ) -> Result<Next, Box<Disagreement>> {
+    ) -> Result<FormationStep, Box<FormationError>> {
         if attempt != self.attempt || !self.has_candidate(worker) {
-            return Ok(Next::Ignore(self.stale("Stopped", worker, attempt)));
+            return Ok(FormationStep::Ignore(
+                self.stale("Stopped", worker, attempt),
+            ));
         }
         let stale = self.stale("Stopped", worker, attempt);
         let Stage::Stopping(worker_states) = &mut self.stage else {
-            return Ok(Next::Ignore(stale));
+            return Ok(FormationStep::Ignore(stale));
         };
         worker_states.insert(worker.worker, worker_state);
-        if worker_states.len() < self.basis.candidates.len() {
-            return Ok(Next::Wait);
+        if worker_states.len() < self.input.candidates.len() {
+            return Ok(FormationStep::Wait);
         }
-        let plan = match self.basis.plan(worker_states)? {
+        let plan = match self.input.plan(worker_states)? {
             Ok(plan) => plan,
-            Err(back) => {
+            Err(rollback) => {
                 self.stage = Stage::Proposed;
-                return Ok(Next::GoBack(back));
+                return Ok(FormationStep::RollBack(rollback));
             }
         };
         self.stage = Stage::Preparing {
             plan: Box::new(plan.clone()),
             ready: BTreeMap::new(),
         };
-        Ok(Next::Prepare(plan))
+        Ok(FormationStep::Prepare(plan))
     }
 
-    /// Takes a worker's answer to Prepare.
+    /// Handles a worker's reply to Prepare.
     ///
     /// # Errors
     /// If two candidates differ in the digest of their state.
-    pub fn ready(
+    pub fn on_ready(
         &mut self,
         worker: &WorkerRef,
         attempt: Attempt,
         state_digest: Digest,
-    ) -> Result<Next, Box<Disagreement>> {
+    ) -> Result<FormationStep, Box<FormationError>> {
         if attempt != self.attempt || !self.has_candidate(worker) {
-            return Ok(Next::Ignore(self.stale("Ready", worker, attempt)));
+            return Ok(FormationStep::Ignore(self.stale("Ready", worker, attempt)));
         }
         let stale = self.stale("Ready", worker, attempt);
         let Stage::Preparing { plan, ready } = &mut self.stage else {
-            return Ok(Next::Ignore(stale));
+            return Ok(FormationStep::Ignore(stale));
         };
         ready.insert(worker.worker, state_digest);
-        if ready.len() < self.basis.candidates.len() {
-            return Ok(Next::Wait);
+        if ready.len() < self.input.candidates.len() {
+            return Ok(FormationStep::Wait);
         }
-        same_states(
-            &self.basis,
+        check_same_states(
+            &self.input,
             plan.start.step,
             ready.iter().map(|(id, digest)| (*id, digest)),
         )?;
         let formation = Formation {
-            job: self.basis.job.clone(),
+            job: self.input.job.clone(),
             parent: plan.start.parent,
             parent_start: plan.start.parent_start,
-            // What a cluster that was not upgraded yet understands, as long as it says the same.
-            current: (plan.start.parent != self.basis.current).then_some(self.basis.current),
+            // Omitted if it equals the parent, so that older cluster versions accept the command.
+            current: (plan.start.parent != self.input.current).then_some(self.input.current),
             attempt,
             members: plan.members.clone(),
             start: plan.start.step,
             dataset: plan.dataset.clone(),
-            build: self.basis.build(),
-            numerics: basis::numerics(&self.basis.candidates),
+            build: self.input.build(),
+            numerics: input::common_numerics(&self.input.candidates),
         };
         self.stage = Stage::Proposed;
-        Ok(Next::Form(formation))
+        Ok(FormationStep::Form(formation))
     }
 
     /// What this attempt waits for, in one sentence.
     #[must_use]
-    pub fn waits_for(&self) -> String {
-        let generation = self.basis.past.next;
+    pub fn describe_wait(&self) -> String {
+        let generation = self.input.history.next;
         let attempt = self.attempt;
-        let wanted = u32::try_from(self.basis.candidates.len()).unwrap_or(u32::MAX);
-        let workers = count(wanted, "worker");
-        match self.missing() {
+        let candidate_count = u32::try_from(self.input.candidates.len()).unwrap_or(u32::MAX);
+        let workers = pluralize(candidate_count, "worker");
+        match self.pending_replies() {
             None => format!("forms generation {generation}: attempt {attempt} is being committed"),
-            Some((who, what)) => format!(
-                "forms generation {generation} with {workers}: attempt {attempt} waits for {who} to {what}"
+            Some((missing_workers, action)) => format!(
+                "forms generation {generation} with {workers}: attempt {attempt} waits for {missing_workers} to {action}"
             ),
         }
     }
 
-    /// Who did not answer in time, once an attempt took longer than `deadline_ms`.
+    /// An error naming the workers that have not replied, once `deadline_ms` has elapsed.
     #[must_use]
-    pub fn overdue(&self, deadline_ms: u64, now: Moment) -> Option<Disagreement> {
-        let waited_ms = now.ms_since(self.since);
-        let (who, what) = self.missing().filter(|_| waited_ms >= deadline_ms)?;
-        let (job, attempt) = (self.basis.job.clone(), self.attempt);
-        Some(Disagreement::Overdue {
+    pub fn overdue(&self, deadline_ms: u64, now: MonotonicTime) -> Option<FormationError> {
+        let waited_ms = now.ms_since(self.started_at);
+        let (missing_workers, action) = self
+            .pending_replies()
+            .filter(|_| waited_ms >= deadline_ms)?;
+        let (job, attempt) = (self.input.job.clone(), self.attempt);
+        Some(FormationError::Overdue {
             job,
-            who,
-            what,
+            missing_workers,
+            action,
             attempt,
             waited_ms,
         })
     }
 
-    /// Whose rank a member is told to have in this attempt.
+    /// The worker assigned to `rank`. Only known while the attempt is preparing.
     #[must_use]
     pub fn member(&self, rank: Rank) -> Option<&WorkerRef> {
         match &self.stage {
@@ -258,40 +260,45 @@ impl Forming {
         }
     }
 
-    /// Whose answers are missing, once some came.
+    /// The candidates that have not replied in the current stage.
     #[must_use]
-    pub fn silent(&self) -> Vec<WorkerRef> {
-        let has_answered = |id: &WorkerId| match &self.stage {
+    pub fn unresponsive(&self) -> Vec<WorkerRef> {
+        let has_replied = |id: &WorkerId| match &self.stage {
             Stage::Stopping(worker_states) => worker_states.contains_key(id),
             Stage::Preparing { ready, .. } => ready.contains_key(id),
             Stage::Proposed => true,
         };
-        let candidates = self.basis.candidates.iter();
-        let silent = candidates.filter(|(id, _)| !has_answered(id));
-        silent
+        let candidates = self.input.candidates.iter();
+        let unresponsive = candidates.filter(|(id, _)| !has_replied(id));
+        unresponsive
             .map(|(_, candidate)| candidate.worker.clone())
             .collect()
     }
 
-    /// Whose answer is missing, and to do what; none when nothing is.
-    fn missing(&self) -> Option<(String, &'static str)> {
-        let what = match &self.stage {
+    /// Describes which workers are awaited and what they must do; `None` once the generation is
+    /// proposed.
+    fn pending_replies(&self) -> Option<(String, &'static str)> {
+        let action = match &self.stage {
             Stage::Stopping(_) => "stop and tell its position",
             Stage::Preparing { .. } => "build the collective and be ready",
             Stage::Proposed => return None,
         };
-        let silent: Vec<WorkerId> = self.silent().iter().map(|silent| silent.worker).collect();
-        Some((names(&silent), what))
+        let unresponsive: Vec<WorkerId> = self
+            .unresponsive()
+            .iter()
+            .map(|unresponsive| unresponsive.worker)
+            .collect();
+        Some((format_workers(&unresponsive), action))
     }
 
-    fn stale(&self, what: &'static str, worker: &WorkerRef, given: Attempt) -> Stale {
+    fn stale(&self, message_kind: &'static str, worker: &WorkerRef, given: Attempt) -> StaleReply {
         let stage = match self.stage {
             Stage::Stopping(_) => "is stopping its workers",
             Stage::Preparing { .. } => "is preparing",
             Stage::Proposed => "is being committed",
         };
-        Stale {
-            what,
+        StaleReply {
+            message_kind,
             worker: worker.clone(),
             given,
             current: self.attempt,

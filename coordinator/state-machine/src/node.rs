@@ -1,104 +1,99 @@
-//! Machines that offer worker slots.
+//! The replicated state of nodes: the machines whose agents offer worker slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::text::cut_reason;
+use crate::text::truncate_reason;
 
-/// One life of an agent process: a random number that it draws at its start, so it can only be told apart, not ordered.
+/// Identifies one agent process. Chosen at random on start-up, so incarnations are not ordered.
 pub type AgentIncarnation = u64;
 
-/// A machine.
+/// A machine with an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// The life of the agent that speaks for it.
+    /// The incarnation of the current agent.
     pub incarnation: AgentIncarnation,
-    /// What that agent offers.
     pub offer: NodeOffer,
-    /// Whether its agent is heard.
     pub state: NodeState,
-    /// Lives of its agent that were replaced; one that comes back is refused.
+    /// Replaced agent incarnations, which are rejected if they reconnect.
     pub retired: BTreeSet<AgentIncarnation>,
-    /// Why its workers leave it, if someone wanted that: until it is undone.
+    /// The reason for a requested drain, until the drain is ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drained: Option<String>,
-    /// Why its agent is about to go, if it is: until its next life.
+    /// Why the agent is shutting down. Cleared by its next incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leaving: Option<String>,
-    /// Whether it is lost because its certificate was revoked: until it registers again.
+    /// Whether the node is lost because its certificate was revoked. Cleared when it registers
+    /// again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_revoked: bool,
 }
 
-/// What an agent offers, and what it is.
+/// The resources and properties that an agent registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeOffer {
-    /// Device slots: workers that it can run at the same time, each with a device of its own.
+    /// The number of workers that can run at once, each with its own device.
     pub slots: u32,
-    /// Address that other nodes reach its workers at.
+    /// The address at which other nodes reach this node's workers.
     pub advertised_host: String,
-    /// What its owner says about it, for people and tools.
+    /// Labels set by the node's operator.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// How the agent's build names itself.
+    /// The name of the agent's build.
     #[serde(default)]
     pub build: String,
     /// The protocol that the agent speaks.
     #[serde(default)]
     pub protocol_version: u32,
-    /// Bytes of memory that each worker may use; none leaves it to the machine.
+    /// The memory limit per worker, if any.
     #[serde(default)]
     pub worker_memory_bytes: Option<u64>,
-    /// Where other agents read its checkpoints, as `host:port`; empty if it copies none.
+    /// The `host:port` at which other agents read checkpoints; empty if this agent copies none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub copies_address: String,
     /// Slots that can't be used now, if there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub withheld: Option<Withheld>,
+    pub withheld: Option<WithheldSlots>,
     /// Whether its agent authenticated with a certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_certificate: bool,
 }
 
-/// Slots in which no worker can be started, as the agent found out.
+/// Slots in which the agent can't start a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Withheld {
-    /// So many, whichever.
+pub struct WithheldSlots {
+    /// A count; no particular slots are meant.
     pub slots: u32,
-    /// One sentence.
     pub reason: String,
 }
 
 /// Whether a node can be used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeState {
-    /// Its agent is heard.
+    /// The agent is in contact.
     Alive,
-    /// Its agent is not; workers that were running may still be.
-    Lost {
-        /// One sentence.
-        reason: String,
-    },
+    /// The agent is unreachable. Its workers may still be running.
+    Lost { reason: String },
 }
 
-impl Withheld {
-    /// None where all slots can be used. A long reason is cut.
+impl WithheldSlots {
+    /// `None` if `slots` is 0. A long reason is truncated.
     #[must_use]
-    pub fn of(slots: u32, reason: String) -> Option<Self> {
-        let reason = cut_reason(reason);
+    pub fn new(slots: u32, reason: String) -> Option<Self> {
+        let reason = truncate_reason(reason);
         (slots > 0).then_some(Self { slots, reason })
     }
 }
 
 impl Node {
-    /// Whether new workers may be placed on it.
+    /// Whether new workers may be placed on this node.
     #[must_use]
-    pub fn takes_workers(&self) -> bool {
-        self.is_alive() && self.drains().is_none() && self.usable_slots() > 0
+    pub fn accepts_workers(&self) -> bool {
+        self.is_alive() && self.drain_reason().is_none() && self.usable_slots() > 0
     }
 
-    /// Workers that can run on it at the same time, as things stand.
+    /// The offered slots minus the withheld ones.
     #[must_use]
     pub fn usable_slots(&self) -> u32 {
         let withheld = self.offer.withheld.as_ref();
@@ -106,19 +101,20 @@ impl Node {
         self.offer.slots.saturating_sub(withheld)
     }
 
-    /// Whether what is copied to it is likely to stay in reach, also where no worker can start.
+    /// Whether the node is alive and not draining. It can then store copies, even if it can't start
+    /// workers.
     #[must_use]
-    pub fn stays(&self) -> bool {
-        self.is_alive() && self.drains().is_none()
+    pub fn is_in_service(&self) -> bool {
+        self.is_alive() && self.drain_reason().is_none()
     }
 
-    /// Why its workers leave it, and no others are placed on it; none while that is not so.
+    /// Why the node is draining, if it is: its workers leave and no new ones are placed.
     #[must_use]
-    pub fn drains(&self) -> Option<&str> {
+    pub fn drain_reason(&self) -> Option<&str> {
         self.leaving.as_deref().or(self.drained.as_deref())
     }
 
-    /// Whether its agent is heard.
+    /// Whether the agent is in contact.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         match self.state {

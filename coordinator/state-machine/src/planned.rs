@@ -1,8 +1,9 @@
-//! A generation that is committed beside the running one. Its members go over to it by themselves, after a step that all of
-//! them complete; nobody stops for it.
+//! A planned generation is committed while its predecessor still trains. The members switch to it
+//! between two steps, without stopping.
 //!
-//! It is no part of the job's history, its members or its fences until a worker has told at which step it began. It may have
-//! begun without anyone having told: then whoever holds its state tells when the next generation is formed.
+//! It is ignored by the job's history, member list and fencing until a worker reports its start
+//! step. If that report is lost, a worker that holds its state supplies the step when the next
+//! generation forms.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +15,17 @@ use crate::records::{GenerationRecord, Member};
 
 /// The committed successor of a job's newest generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Planned {
-    /// Its number.
+pub struct PlannedGeneration {
     pub number: Generation,
     /// The attempt that built its collective.
     pub attempt: Attempt,
-    /// By rank. Nobody: the group saves its state, and all leave.
+    /// Ordered by rank. If empty, all workers save the state and leave.
     pub members: Vec<Member>,
 }
 
-impl Planned {
-    /// As a part of the history: it continued `parent` after `start` steps.
-    pub(crate) fn begun(self, parent: Generation, start: StepIndex) -> GenerationRecord {
+impl PlannedGeneration {
+    /// The history record of this generation, once it has continued `parent` at step `start`.
+    pub(crate) fn into_record(self, parent: Generation, start: StepIndex) -> GenerationRecord {
         GenerationRecord {
             number: self.number,
             attempt: self.attempt,
@@ -40,7 +40,8 @@ impl Planned {
 }
 
 impl Job {
-    /// The number of the generation that is committed next. None is used twice, also not that of a planned one that never began.
+    /// The number for the next generation. Numbers are never reused, even if a planned generation
+    /// never started.
     #[must_use]
     pub fn next_generation(&self) -> Generation {
         let planned = self.planned.as_ref().map(|planned| planned.number);
@@ -49,14 +50,14 @@ impl Job {
             .next()
     }
 
-    /// The newest attempt that was committed, of a generation that began or of the planned one.
+    /// The newest committed attempt, including the planned generation's.
     #[must_use]
     pub fn newest_attempt(&self) -> Attempt {
         let planned = self.planned.as_ref().map(|planned| planned.attempt);
         planned.unwrap_or(self.current_attempt())
     }
 
-    /// The attempt and the members of a committed generation, also of the planned one.
+    /// The attempt and members of a committed or planned generation.
     #[must_use]
     pub fn membership(&self, number: Generation) -> Option<(Attempt, &[Member])> {
         if let Some(planned) = self
@@ -66,26 +67,27 @@ impl Job {
         {
             return Some((planned.attempt, &planned.members));
         }
-        let known = self.generation(number)?;
-        Some((known.attempt, &known.members))
+        let record = self.generation(number)?;
+        Some((record.attempt, &record.members))
     }
 
-    /// Whether all members left the newest generation, and nobody went over to another.
+    /// Whether the newest generation is empty because all workers left.
     #[must_use]
     pub fn is_vacant(&self) -> bool {
         self.newest_generation()
             .is_some_and(|newest| newest.members.is_empty() && newest.restored.is_none())
     }
 
-    /// Whether the state of a job that everyone left can be read again, without any of them.
+    /// Whether a complete checkpoint exists at the newest generation's start step.
     #[must_use]
     pub fn is_saved(&self) -> bool {
         let start = self.newest_generation().map(|newest| newest.start);
         let mut checkpoints = self.checkpoints.iter();
-        checkpoints.any(|known| known.manifest_written && Some(known.key.step) == start)
+        checkpoints.any(|record| record.manifest_written && Some(record.key.step) == start)
     }
 
-    /// The attempt that formed the group which saves the state of a job that everyone leaves, until that is done.
+    /// While the leaving members of a vacant job save its state, the attempt that formed their
+    /// group.
     #[must_use]
     pub fn saving_attempt(&self) -> Option<Attempt> {
         let newest = self.newest_generation()?;
@@ -93,33 +95,35 @@ impl Job {
         (self.is_vacant() && !self.is_saved()).then_some(saving.attempt)
     }
 
-    /// The members of the newest generation; of a job that everyone left, those who did.
-    pub fn keepers(&self) -> impl Iterator<Item = &Member> {
+    /// The members of the newest generation or, if all workers left, of its parent.
+    pub fn last_members(&self) -> impl Iterator<Item = &Member> {
         let newest = self.newest_generation();
-        let keepers = match newest {
+        let generation = match newest {
             Some(newest) if self.is_vacant() => self.generation(newest.parent),
             Some(_) | None => newest,
         };
-        keepers.into_iter().flat_map(|keepers| &keepers.members)
+        generation
+            .into_iter()
+            .flat_map(|generation| &generation.members)
     }
 
-    /// Everyone whose loss the others can't ignore: the members, those of the planned generation, and whoever saves the state of a
-    /// job that everyone leaves.
+    /// The workers whose loss affects the others: current members, planned members, and leaving
+    /// members that are still saving the state.
     #[must_use]
     pub fn needed_workers(&self) -> BTreeSet<&WorkerRef> {
         let planned = self.planned.iter().flat_map(|planned| &planned.members);
-        let is_over = self.is_vacant() && self.is_saved();
-        let keepers = self.keepers().filter(|_| !is_over);
-        keepers
+        let may_exit = self.is_vacant() && self.is_saved();
+        let last_members = self.last_members().filter(|_| !may_exit);
+        last_members
             .chain(planned)
             .map(|member| &member.worker)
             .collect()
     }
 
-    /// Whether this life of a worker was ever a member, as far as that is remembered.
+    /// Whether this incarnation is in any stored member list.
     #[must_use]
     pub fn was_member(&self, worker: &WorkerRef) -> bool {
-        let mut members = self.generations.iter().flat_map(|known| &known.members);
+        let mut members = self.generations.iter().flat_map(|record| &record.members);
         members.any(|member| member.worker == *worker)
     }
 }

@@ -1,5 +1,5 @@
-//! What all members of a generation say of one step, as the leader hears of it. A new leader has heard nothing: members say it of a later
-//! step again.
+//! Collects one value per member for a given step, so that the leader can compare them. Not
+//! replicated: a new leader starts with the reports for a later step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use convoy_common::ids::{Generation, StepIndex, WorkerId};
 
 use crate::limits::MAX_OPEN_POLLS;
 
-/// Answers by generation and step.
+/// Incomplete sets of reports, by generation and step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Poll<T> {
     open: BTreeMap<(Generation, StepIndex), BTreeMap<WorkerId, T>>,
@@ -21,22 +21,22 @@ impl<T> Default for Poll<T> {
 }
 
 impl<T> Poll<T> {
-    /// Takes one member's answer; with the last, all of them.
+    /// Records one member's report. Returns all reports once every member has sent one.
     ///
-    /// Members say things in the order of steps, so that older questions end with it. When more than [`MAX_OPEN_POLLS`] wait for answers,
-    /// the oldest is given up.
-    pub fn answered(
+    /// Members report in step order, so completing a step drops all older ones. Beyond
+    /// [`MAX_OPEN_POLLS`] incomplete steps, the oldest is dropped.
+    pub fn record(
         &mut self,
-        about: (Generation, StepIndex),
+        key: (Generation, StepIndex),
         worker: WorkerId,
-        answer: T,
+        report: T,
         members: &BTreeSet<WorkerId>,
     ) -> Option<BTreeMap<WorkerId, T>> {
-        let answers = self.open.entry(about).or_default();
-        answers.insert(worker, answer);
-        if members.iter().all(|member| answers.contains_key(member)) {
-            let mut later = self.open.split_off(&about);
-            let complete = later.remove(&about);
+        let reports = self.open.entry(key).or_default();
+        reports.insert(worker, report);
+        if members.iter().all(|member| reports.contains_key(member)) {
+            let mut later = self.open.split_off(&key);
+            let complete = later.remove(&key);
             self.open = later;
             return complete;
         }
@@ -51,31 +51,31 @@ impl<T> Poll<T> {
 mod tests {
     use super::*;
 
-    fn answer(poll: &mut Poll<u32>, step: u64, worker: u32) -> Option<Vec<u32>> {
-        let about = (Generation(1), StepIndex(step));
+    fn report(poll: &mut Poll<u32>, step: u64, worker: u32) -> Option<Vec<u32>> {
+        let key = (Generation(1), StepIndex(step));
         let members = [0, 1].map(WorkerId).into();
-        let all = poll.answered(about, WorkerId(worker), 10 * worker, &members)?;
+        let all = poll.record(key, WorkerId(worker), 10 * worker, &members)?;
         Some(all.into_values().collect())
     }
 
     #[test]
-    fn answers_come_together_when_the_last_member_gave_its_own() {
+    fn reports_are_returned_once_all_members_have_reported() {
         let mut poll = Poll::default();
-        assert_eq!(answer(&mut poll, 5, 0), None);
-        assert_eq!(answer(&mut poll, 5, 0), None, "said again");
-        assert_eq!(answer(&mut poll, 6, 0), None);
-        assert_eq!(answer(&mut poll, 5, 1), Some(vec![0, 10]));
-        assert_eq!(answer(&mut poll, 6, 1), Some(vec![0, 10]));
+        assert_eq!(report(&mut poll, 5, 0), None);
+        assert_eq!(report(&mut poll, 5, 0), None, "said again");
+        assert_eq!(report(&mut poll, 6, 0), None);
+        assert_eq!(report(&mut poll, 5, 1), Some(vec![0, 10]));
+        assert_eq!(report(&mut poll, 6, 1), Some(vec![0, 10]));
     }
 
     #[test]
-    fn question_that_some_member_never_answers_is_given_up() {
+    fn step_that_a_member_never_reports_is_dropped() {
         let mut poll = Poll::default();
         for step in 0..100 {
-            assert_eq!(answer(&mut poll, step, 0), None);
+            assert_eq!(report(&mut poll, step, 0), None);
         }
         assert_eq!(poll.open.len(), MAX_OPEN_POLLS);
-        assert_eq!(answer(&mut poll, 99, 1), Some(vec![0, 10]));
+        assert_eq!(report(&mut poll, 99, 1), Some(vec![0, 10]));
         assert!(poll.open.is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! What is recorded about a job: members, progress, evaluations, checkpoints.
+//! The records stored for a job: generations, progress, evaluations and checkpoints.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ use convoy_common::skipped::SkippedSamples;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::text::cut;
+use crate::text::truncate_text;
 
 /// A digest of some bytes, shown in hexadecimal. Compared, never computed here.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,20 +31,20 @@ impl fmt::Display for Digest {
 
 impl Serialize for Digest {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // As bytes: derived, it would be a list of numbers, half of them two bytes long.
+        // The derived impl would write a list of integers, half of them two bytes long.
         serializer.serialize_bytes(&self.0)
     }
 }
 
 impl<'de> Deserialize<'de> for Digest {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_byte_buf(DigestBytes)
+        deserializer.deserialize_byte_buf(DigestVisitor)
     }
 }
 
-struct DigestBytes;
+struct DigestVisitor;
 
-impl<'de> Visitor<'de> for DigestBytes {
+impl<'de> Visitor<'de> for DigestVisitor {
     type Value = Digest;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,7 +59,7 @@ impl<'de> Visitor<'de> for DigestBytes {
         Ok(Digest(bytes))
     }
 
-    /// For formats without bytes, as JSON.
+    /// For formats without a byte type, such as JSON.
     fn visit_seq<A: SeqAccess<'de>>(self, mut bytes: A) -> Result<Digest, A::Error> {
         let mut digest = Vec::new();
         while let Some(byte) = bytes.next_element()? {
@@ -69,7 +69,8 @@ impl<'de> Visitor<'de> for DigestBytes {
     }
 }
 
-/// Lengths of both splits and a hash over their headers, lengths and labels: equal for all members of a job.
+/// Lengths of both splits and a hash over their headers, lengths and labels: equal for all members
+/// of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetFingerprint {
     /// Samples of the training split.
@@ -94,12 +95,11 @@ impl fmt::Display for DatasetFingerprint {
     }
 }
 
-/// One worker's part in a generation.
+/// A worker's role in a generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Who.
     pub worker: WorkerRef,
-    /// Its place in the ring.
+    /// The worker's index in the ring.
     pub rank: Rank,
     /// `host:port` of its ring listener.
     pub data_address: String,
@@ -107,10 +107,10 @@ pub struct Member {
     pub shards: Vec<ShardIndex>,
 }
 
-/// A committed membership of a job.
+/// A committed generation: a fixed set of workers that train together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GenerationRecord {
-    /// Its number, larger than that of any before it.
+    /// Higher than that of any earlier generation.
     pub number: Generation,
     /// The attempt that formed it.
     pub attempt: Attempt,
@@ -118,25 +118,24 @@ pub struct GenerationRecord {
     pub parent: Generation,
     /// Completed steps at its beginning.
     pub start: StepIndex,
-    /// Its members by rank; forgotten of old ones, see [`crate::limits::MAX_MEMBERSHIPS`].
+    /// Ordered by rank. Cleared for old generations; see [`crate::limits::MAX_MEMBERSHIPS`].
     pub members: Vec<Member>,
     /// Whether a member reported work in it.
     pub started: bool,
-    /// Why the job went back to a checkpoint, or to its beginning, if this stands for that. It has no members, and what
-    /// doesn't descend from it is no part of the job's history.
+    /// The reason, if this record marks a rollback. It then has no members, and all later history
+    /// descends from it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<String>,
-    /// Steps that were known to be complete when the job went back.
+    /// For a rollback, the step that the job had reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<StepIndex>,
 }
 
-/// How far a job is and how fast, over all workers.
+/// A job's progress and throughput over all workers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Where the reporting worker stands.
     pub position: Position,
-    /// The epoch it is in, from 0.
+    /// The current epoch, from 0.
     pub epoch: EpochIndex,
     /// Epochs of the whole job.
     pub epochs: u32,
@@ -144,7 +143,8 @@ pub struct Progress {
     pub steps: u64,
     /// Mean loss of the most recent reported step, or [`convoy_common::metrics::NO_LOSS`].
     pub loss: f64,
-    /// Training accuracy of the most recent reported step, 0 to 1; negative for a network that has none.
+    /// Training accuracy of the most recent reported step, 0 to 1; negative for a network that has
+    /// none.
     pub accuracy: f64,
     /// Images per second since training began, without evaluation and checkpoints.
     pub images_per_second: f64,
@@ -156,106 +156,111 @@ pub struct Progress {
     pub other_seconds: f64,
     /// The first steps whose gradients were not finite: consumed and skipped.
     pub skipped_steps: Vec<StepIndex>,
-    /// How many there are.
+    /// The total number of skipped steps.
     pub skipped: u64,
-    /// How often workers that trained had to wait for the coordinators to take their reports.
+    /// How often training workers had to wait for the coordinators to accept their reports.
     #[serde(default)]
     pub coordinator_waits: u64,
-    /// Where the job's time went, since it last went back to a checkpoint if it did.
+    /// The job's time breakdown since the last checkpoint restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Box<TimeAccount>>,
 }
 
-/// One evaluation over the whole test split, as it is logged. Views read [`Evaluation::measured`].
+/// One evaluation over the whole test split, as stored in the log. Views use
+/// [`Evaluation::all_metrics`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Evaluation {
     /// Completed steps of the evaluated state.
     pub step: StepIndex,
-    /// Samples looked at.
+    /// The number of samples evaluated.
     pub samples: u64,
     /// Samples that were classified correctly.
     pub correct: u64,
     /// Mean cross-entropy per sample.
     pub loss: f64,
-    /// What the epoch took that ended with it.
+    /// The sample count and hash sum of the epoch that ended at this step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<EpochSums>,
     /// The same counts over the validation split, where there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub validation: Option<EvaluationCounts>,
-    /// Metrics that the network has of its own; at most [`convoy_common::limits::MAX_METRICS`].
+    /// The network's custom metrics; at most [`convoy_common::limits::MAX_METRICS`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<Metric>,
-    /// Where something else than right answers decides which state is the best: the higher, the better.
+    /// Ranks checkpoints instead of `correct`, if set. Higher is better.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub score: Option<u64>,
-    /// The network declares inputs or targets: `correct` says nothing, and `loss` is its own.
+    /// Set if the network declares its own inputs or targets. `correct` is then meaningless, and
+    /// `loss` is the network's own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_accuracy: bool,
-    /// The metric that `score` is made of; none from older workers and below cluster version 5.
+    /// The metric behind `score`; `None` from older workers and before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ranking: Option<RankingMetric>,
-    /// None if none was skipped, from older workers and below cluster version 5.
+    /// `None` if no sample was skipped; also from older workers and before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_samples: Option<Box<SkippedSamples>>,
 }
 
-/// What an evaluation made of single classes.
+/// The per-class results of an evaluation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassResults {
     /// Completed steps of the evaluated state.
     pub step: StepIndex,
-    /// Those with the lowest accuracy, the lowest first; at most [`convoy_common::limits::MAX_LISTED_CLASSES`].
+    /// The least accurate classes, worst first; at most
+    /// [`convoy_common::limits::MAX_LISTED_CLASSES`].
     pub classes: Vec<ClassResult>,
 }
 
 impl ClassResults {
-    /// Leaves as many and as long names as are kept.
-    pub(crate) fn cut(&mut self) {
+    /// Limits the number of classes and the length of their names.
+    pub(crate) fn truncate_to_limits(&mut self) {
         self.classes.truncate(MAX_LISTED_CLASSES);
         for class in &mut self.classes {
             let other = class.confused.as_mut().map(|(name, _)| name);
             for name in other.into_iter().chain([&mut class.name]) {
-                *name = cut(std::mem::take(name), MAX_CLASS_NAME_BYTES);
+                *name = truncate_text(std::mem::take(name), MAX_CLASS_NAME_BYTES);
             }
         }
     }
 }
 
-/// What an evaluation made of a class.
+/// The evaluation result for one class.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassResult {
-    /// Its name.
     pub name: String,
-    /// Samples of it.
     pub samples: u64,
-    /// Samples of it that were classified correctly.
+    /// The samples that were classified correctly.
     pub correct: u64,
-    /// The class that the others were most often mistaken for, and how often.
+    /// The most frequent wrong prediction, and its count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confused: Option<(String, u64)>,
 }
 
 impl Evaluation {
-    /// What the best state is chosen by: the higher, the better.
+    /// The value by which the best checkpoint is chosen. Higher is better.
     #[must_use]
-    pub fn decisive(&self) -> u64 {
+    pub fn ranking_score(&self) -> u64 {
         let correct = self
             .validation
             .map_or(self.correct, |counts| counts.correct);
         self.score.unwrap_or(correct)
     }
 
-    /// Cuts what is over the limits: the number of metrics, and the length of their names.
-    pub(crate) fn cut(&mut self) {
+    /// Limits the number of metrics and the length of their names.
+    pub(crate) fn truncate_to_limits(&mut self) {
         self.metrics.truncate(MAX_METRICS);
         let names = self.metrics.iter_mut().map(|metric| &mut metric.name);
-        for name in names.chain(self.ranking.as_mut().map(|best| &mut best.metric)) {
-            *name = cut(std::mem::take(name), MAX_METRIC_NAME_BYTES);
+        for name in names.chain(
+            self.ranking
+                .as_mut()
+                .map(|ranking_metric| &mut ranking_metric.metric),
+        ) {
+            *name = truncate_text(std::mem::take(name), MAX_METRIC_NAME_BYTES);
         }
     }
 
-    /// Without its step and epoch.
+    /// The results without step and epoch.
     #[must_use]
     pub fn encoded(&self) -> EncodedEvaluation {
         EncodedEvaluation {
@@ -272,9 +277,9 @@ impl Evaluation {
         }
     }
 
-    /// All of its metrics by name.
+    /// The standard and custom metrics by name.
     #[must_use]
-    pub fn measured(&self) -> Metrics {
+    pub fn all_metrics(&self) -> Metrics {
         self.encoded().into()
     }
 }
@@ -292,16 +297,15 @@ pub struct Slice {
     pub blake3: Digest,
 }
 
-/// A slice together with what its writer says about the whole state.
+/// A slice with its writer's digest of the whole model.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SliceReport {
-    /// The slice.
     pub slice: Slice,
     /// SHA-256 over parameters and buffers in name order; the same for every rank.
     pub weights_sha256: Digest,
 }
 
-/// Which checkpoint: the state after `step` updates, as the collective of `attempt` reached it.
+/// Identifies a checkpoint: the state after `step` updates, as computed by the group of `attempt`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CheckpointKey {
     /// The generation that ran step `step - 1`.
@@ -314,33 +318,30 @@ pub struct CheckpointKey {
     pub epoch: EpochIndex,
     /// Folder of slices and manifest.
     pub folder: String,
-    /// Whether the job ends with it.
+    /// Whether this is the job's final checkpoint.
     pub last: bool,
 }
 
-/// A whole copy of a checkpoint, as whoever wrote it tells.
+/// A worker's report that it wrote a whole copy of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// The machine that keeps it.
     pub node: NodeId,
-    /// Where it lies there.
+    /// The copy's folder on that node.
     pub folder: String,
-    /// What it is.
     pub report: SliceReport,
 }
 
 /// A node that keeps a whole copy of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// The machine.
     pub node: NodeId,
-    /// Where the copy lies there.
+    /// The copy's folder on that node.
     pub folder: String,
-    /// Whether the manifest was reported to lie beside it.
+    /// Whether this copy's manifest was reported as written.
     #[serde(default)]
     pub manifest_written: bool,
-    /// Whether the node found the checkpoint in a folder that it shares with another holder. It can
-    /// read it like any holder, but is not listed as a copy.
+    /// Whether the node shares the folder with another holder. It can read the checkpoint, but is
+    /// not listed as a separate copy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_shared: bool,
 }
@@ -348,27 +349,25 @@ pub struct Holder {
 /// A committed checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Which one.
     pub key: CheckpointKey,
-    /// One slice per rank; a single one, which is all of it, where members on several nodes wrote a copy each.
+    /// One slice per rank, or a single complete slice if several nodes each wrote a copy.
     pub slices: Vec<Slice>,
     /// SHA-256 over parameters and buffers in name order.
     pub weights_sha256: Digest,
-    /// Whether it was reported that the manifest lies beside the slices; with holders, by one of them.
+    /// Whether a manifest was reported as written, for at least one copy.
     pub manifest_written: bool,
-    /// The nodes that each keep all of it, as they have no folder in common; none where one folder holds it.
+    /// The nodes that each have a whole copy; empty if the checkpoint is in one shared folder.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<Holder>,
 }
 
 impl Checkpoint {
-    /// Identifies it within its job.
+    /// Identifies the checkpoint within its job.
     #[must_use]
     pub fn id(&self) -> (Generation, StepIndex) {
         (self.key.generation, self.key.step)
     }
 
-    /// Its copy on this node.
     #[must_use]
     pub fn holder(&self, node: &NodeId) -> Option<&Holder> {
         self.holders.iter().find(|holder| holder.node == *node)
@@ -382,15 +381,19 @@ impl Checkpoint {
         }
     }
 
-    /// Where it lies, in words.
+    /// Lists the checkpoint's folders and nodes for users.
     #[must_use]
-    pub fn places(&self) -> String {
-        let place = |holder: &&Holder| format!("{} on node {}", holder.folder, holder.node);
+    pub fn describe_locations(&self) -> String {
+        let location = |holder: &&Holder| format!("{} on node {}", holder.folder, holder.node);
         let holders = Vec::from_iter(self.holders.iter().filter(|holder| !holder.is_shared));
         match holders.as_slice() {
             [] => self.key.folder.clone(),
             [writer] if writer.folder == self.key.folder => writer.folder.clone(),
-            holders => holders.iter().map(place).collect::<Vec<_>>().join(" and "),
+            holders => holders
+                .iter()
+                .map(location)
+                .collect::<Vec<_>>()
+                .join(" and "),
         }
     }
 }

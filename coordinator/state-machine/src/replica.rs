@@ -1,4 +1,4 @@
-//! Coordinators, as the state knows them: where they can be reached and what they support. Who votes is not here.
+//! The addresses and supported versions of coordinators. Raft membership is stored elsewhere.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ pub struct Replica {
     pub raft_address: String,
     /// `host:port` at which clients, agents and workers reach it.
     pub api_address: String,
-    /// How its build names itself.
+    /// The name of its build.
     pub build: String,
     /// The newest cluster version that its build knows.
     pub supports: ClusterVersion,

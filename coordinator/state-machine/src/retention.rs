@@ -1,4 +1,4 @@
-//! Which committed checkpoints are not kept.
+//! The checkpoint retention policy: decides which committed checkpoints can be deleted.
 
 #[cfg(test)]
 mod tests;
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::records::{Checkpoint, CheckpointKey, Evaluation};
 
-/// What a job's spec wants kept, besides what always is.
+/// The checkpoints that a job's spec retains, in addition to those that are always retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// So many of the newest; 0 is taken for 1.
+    /// The number of newest checkpoints; 0 is treated as 1.
     pub last: u32,
-    /// The first of each epoch whose number of completed epochs is a multiple of this.
+    /// Retains the first checkpoint after each multiple of this many epochs.
     pub every_epochs: Option<u32>,
-    /// So many of the best.
+    /// The number of best checkpoints.
     pub best: Option<u32>,
 }
 
@@ -33,11 +33,11 @@ impl From<&CheckpointSpec> for Retention {
     }
 }
 
-/// The checkpoints that go, oldest first. Whatever the rule says these stay: the newest, the final one, one without a manifest (it is
-/// still to be written, and nobody can restore from it), and those of the steps `in_use`, which members may still read. A job that loses
-/// its newest checkpoint restores from the one before: it stays if `last` is 2 or more.
+/// The checkpoints to delete, oldest first. Never includes the newest, the final one, one whose
+/// manifest is not written yet, or the steps `in_use`, which members may still read. With `last` of
+/// 2 or more, a job that loses its newest checkpoint can restore the previous one.
 #[must_use]
-pub fn superfluous<'c>(
+pub fn expired_checkpoints<'c>(
     checkpoints: &'c [Checkpoint],
     evaluations: &[Evaluation],
     rule: Retention,
@@ -49,19 +49,19 @@ pub fn superfluous<'c>(
         .map(|checkpoint| &checkpoint.key)
         .collect();
     complete.sort_by_key(|key| key.step);
-    let mut kept = newest(&complete, rule.last);
+    let mut retained = newest_steps(&complete, rule.last);
     if let Some(every) = rule.every_epochs {
-        kept.extend(of_epochs(&complete, every));
+        retained.extend(epoch_milestones(&complete, every));
     }
     if let Some(count) = rule.best {
-        kept.extend(best(&complete, evaluations, count));
+        retained.extend(best_steps(&complete, evaluations, count));
     }
-    kept.extend(in_use);
-    complete.retain(|key| !key.last && !kept.contains(&key.step));
+    retained.extend(in_use);
+    complete.retain(|key| !key.last && !retained.contains(&key.step));
     complete
 }
 
-/// The best checkpoint; none before one of them was evaluated.
+/// `None` until a checkpoint has been evaluated.
 #[must_use]
 pub fn best_checkpoint(
     checkpoints: &[Checkpoint],
@@ -71,32 +71,32 @@ pub fn best_checkpoint(
         .iter()
         .map(|checkpoint| &checkpoint.key)
         .collect();
-    best(&keys, evaluations, 1).next()
+    best_steps(&keys, evaluations, 1).next()
 }
 
-/// The step of the best evaluation, with or without a checkpoint. Of equally good ones it is that
-/// of [`best_checkpoint`].
+/// The step of the best evaluation, with or without a checkpoint. [`best_checkpoint`] wins a tie.
 #[must_use]
 pub fn best_step(checkpoints: &[Checkpoint], evaluations: &[Evaluation]) -> Option<StepIndex> {
-    let kept = best_checkpoint(checkpoints, evaluations);
+    let retained = best_checkpoint(checkpoints, evaluations);
     let best = evaluations
         .iter()
-        .max_by_key(|one| (rank(one), Some(one.step) == kept));
-    best.map(|one| one.step)
+        .max_by_key(|evaluation| (rank(evaluation), Some(evaluation.step) == retained));
+    best.map(|evaluation| evaluation.step)
 }
 
 /// Evaluations from before an upgrade of the cluster lack the validation split, and rank lowest.
 fn rank(evaluation: &Evaluation) -> (bool, u64) {
-    (evaluation.validation.is_some(), evaluation.decisive())
+    (evaluation.validation.is_some(), evaluation.ranking_score())
 }
 
-fn newest(complete: &[&CheckpointKey], count: u32) -> BTreeSet<StepIndex> {
+fn newest_steps(complete: &[&CheckpointKey], count: u32) -> BTreeSet<StepIndex> {
     let steps = complete.iter().rev().map(|key| key.step);
     steps.take(count.max(1) as usize).collect()
 }
 
-/// The first checkpoint after each multiple of so many epochs: that of the epoch's end, unless it was left out.
-fn of_epochs(complete: &[&CheckpointKey], every: u32) -> impl Iterator<Item = StepIndex> {
+/// The first checkpoint after each multiple of `every` epochs: the one at the epoch's end, unless
+/// that was skipped.
+fn epoch_milestones(complete: &[&CheckpointKey], every: u32) -> impl Iterator<Item = StepIndex> {
     let mut first: BTreeMap<EpochIndex, StepIndex> = BTreeMap::new();
     for key in complete {
         let epochs = key.epoch.0;
@@ -107,14 +107,16 @@ fn of_epochs(complete: &[&CheckpointKey], every: u32) -> impl Iterator<Item = St
     first.into_values()
 }
 
-/// Those with the best evaluations of the same step; of equally good ones the newer.
-pub(crate) fn best(
+/// The steps of the `count` checkpoints with the best evaluations. The newer one wins a tie.
+pub(crate) fn best_steps(
     complete: &[&CheckpointKey],
     evaluations: &[Evaluation],
     count: u32,
 ) -> impl Iterator<Item = StepIndex> {
     let evaluated = complete.iter().filter_map(|key| {
-        let evaluation = evaluations.iter().find(|found| found.step == key.step)?;
+        let evaluation = evaluations
+            .iter()
+            .find(|candidate| candidate.step == key.step)?;
         Some((rank(evaluation), key.step))
     });
     let mut ranked: Vec<_> = evaluated.collect();

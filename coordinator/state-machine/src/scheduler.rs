@@ -1,8 +1,8 @@
-//! Which job gets which slots: [`schedule`], a pure function from the state to a [`Plan`].
+//! Assigns slots to jobs. [`schedule`] is a pure function from the state to a [`Plan`].
 //!
-//! Each time, all slots are shared out anew among running and waiting jobs alike ([`shares`]). The
-//! plan is the difference between that and what jobs hold ([`changes`]). Backfilling, preemption
-//! and the return of lent slots all follow from this one order.
+//! Every pass allocates all slots from scratch, to running and waiting jobs alike ([`shares`]). The
+//! plan is the difference from what jobs hold now ([`changes`]). Backfilling, preemption and
+//! reclaiming borrowed slots all follow from this one allocation order.
 //!
 //! **Invariant:** `apply` checks slots and sizes, never the order, so the policy may change without
 //! a cluster version.
@@ -11,11 +11,11 @@ mod changes;
 mod claims;
 mod fit;
 mod forecast;
-mod homes;
 mod pools;
 mod reasons;
 mod replacements;
 mod reserved;
+mod restore_nodes;
 mod shares;
 mod spare;
 mod usage;
@@ -28,63 +28,62 @@ use convoy_common::inputs::Digest;
 use crate::cluster::Cluster;
 use crate::command::Command;
 use crate::job::Job;
-use reserved::Reserved;
+use reserved::Reservations;
 
 pub use fit::fits_without;
-pub(crate) use fit::{Fit, free_slots};
-pub use homes::{homecomer, is_out_of_reach, missing_homes};
+pub(crate) use fit::{NodeFilter, free_slots};
 pub use reasons::WaitReason;
-pub(crate) use replacements::has_room;
+pub(crate) use replacements::has_replacement_slot;
+pub use restore_nodes::{blocked_restore_nodes, is_state_unreachable, worker_to_relocate};
 pub use usage::{Usage, usage};
 
-/// What the scheduler takes from outside the state.
+/// The scheduler's inputs that are not part of the replicated state.
 #[derive(Clone, Copy, Debug)]
-pub struct Conditions<'a> {
+pub struct SchedulerContext<'a> {
     /// The leader's clock.
     pub now_unix_ms: u64,
-    /// The least time between two changes of a job's size, unless a more urgent job needs its
-    /// slots.
+    /// The minimum time between two resizes of a job, unless a more urgent job needs its slots.
     pub resize_ms: u64,
     /// The nodes that hold each input.
     pub holders: &'a BTreeMap<Digest, BTreeSet<NodeId>>,
 }
 
-/// What each job should have, and the next steps towards that.
+/// The target size of each job, and the next commands towards it.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// At most one for each job. They fit together, in any order and with any of them left out.
+    /// At most one per job. Any subset can be applied, in any order.
     pub commands: Vec<Command>,
-    /// Of the open jobs that no user has paused, by job number.
+    /// One per open job that no user has paused, ordered by job number.
     jobs: Vec<JobPlan>,
-    /// For each group of jobs with the same needs, the first that waits.
-    heads: Vec<Option<JobId>>,
-    reserved: Reserved,
+    /// The first waiting job for each placement constraint.
+    queue_heads: Vec<Option<JobId>>,
+    reserved: Reservations,
 }
 
-/// What a plan says about one job.
+/// The part of a plan about one job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobPlan {
     number: u64,
     constraint: usize,
-    /// The workers that it should have; 0 while it has to wait.
+    /// The target number of workers; 0 while the job has to wait.
     pub target: u32,
-    /// From 1; none unless it waits for slots that it can get.
+    /// The queue position, from 1. `None` unless the job waits for slots that it can get.
     pub position: Option<u32>,
-    /// Of a job in the queue, if the jobs before it have measured rates.
+    /// Set for a queued job if the jobs ahead of it have measured rates.
     pub expected_start_unix_ms: Option<u64>,
-    /// It waits for more slots than the nodes have that it may use.
+    /// Whether the job needs more slots than its eligible nodes have in total.
     pub never_fits: bool,
 }
 
-/// Shares the slots of the cluster out among its jobs.
+/// Allocates the cluster's slots to its jobs.
 #[must_use]
-pub fn schedule(cluster: &Cluster, conditions: Conditions<'_>) -> Plan {
+pub fn schedule(cluster: &Cluster, context: SchedulerContext<'_>) -> Plan {
     if cluster.open_jobs().next().is_none() {
         return Plan::default();
     }
-    let reserved = Reserved::new(cluster);
-    let (mut claims, pools) = claims::collect(cluster, &reserved, conditions);
-    let shares = shares::share_out(cluster, &mut claims, &pools, conditions);
+    let reservations = Reservations::new(cluster);
+    let (mut claims, pools) = claims::collect(cluster, &reservations, context);
+    let shares = shares::allocate(cluster, &mut claims, &pools, context);
     let mut plans = Vec::from_iter(claims.iter().map(|claim| JobPlan {
         number: claim.number,
         constraint: claim.constraint,
@@ -93,8 +92,8 @@ pub fn schedule(cluster: &Cluster, conditions: Conditions<'_>) -> Plan {
         expected_start_unix_ms: None,
         never_fits: claim.is_queued && claim.needed == 0 && !claim.job.has_leaving_workers(),
     }));
-    let mut heads = vec![None; pools.constraints()];
-    let mut forecast = forecast::Forecast::new(&claims, &shares.unused, conditions.now_unix_ms);
+    let mut queue_heads = vec![None; pools.constraint_count()];
+    let mut forecast = forecast::Forecast::new(&claims, &shares.unused, context.now_unix_ms);
     let queue = shares
         .order
         .iter()
@@ -102,14 +101,14 @@ pub fn schedule(cluster: &Cluster, conditions: Conditions<'_>) -> Plan {
     for (position, &index) in (1..).zip(queue) {
         let (claim, plan) = (&claims[index], &mut plans[index]);
         plan.position = Some(position);
-        plan.expected_start_unix_ms = forecast.start(claim, &pools);
-        heads[claim.constraint].get_or_insert_with(|| claim.job.id.clone());
+        plan.expected_start_unix_ms = forecast.estimate_start(claim, &pools);
+        queue_heads[claim.constraint].get_or_insert_with(|| claim.job.id.clone());
     }
     Plan {
-        commands: changes::commands(cluster, &claims, &shares.order, pools, conditions),
+        commands: changes::commands(cluster, &claims, &shares.order, pools, context),
         jobs: plans,
-        heads,
-        reserved,
+        queue_heads,
+        reserved: reservations,
     }
 }
 
@@ -123,10 +122,11 @@ impl Plan {
         Some(self.jobs[index.ok()?]).filter(|_| !job.phase.is_over() && job.paused.is_none())
     }
 
-    /// See [`JobPlan::never_fits`]; also for a job that is newer than the plan.
+    /// Like [`JobPlan::never_fits`], but also works for a job that is newer than the plan.
     #[must_use]
     pub fn never_fits(&self, cluster: &Cluster, job: &Job) -> bool {
-        let afresh = || !Fit::new(cluster, job).has_capacity(job.worker_range().min_workers());
-        job.is_queued() && self.job(job).map_or_else(afresh, |plan| plan.never_fits)
+        let recompute =
+            || !NodeFilter::new(cluster, job).has_capacity(job.worker_range().min_workers());
+        job.is_queued() && self.job(job).map_or_else(recompute, |plan| plan.never_fits)
     }
 }

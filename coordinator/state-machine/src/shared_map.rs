@@ -1,7 +1,7 @@
-//! An ordered map whose clones share what neither changes: so a snapshot can be written while the state goes on.
+//! An ordered copy-on-write map, so that a snapshot can be written while the state keeps changing.
 //!
-//! Entries lie in sorted chunks behind reference counts. A clone is one pointer; the first change after it copies the
-//! list of chunks, the keys of one chunk and one value, and whatever is changed again while nobody else holds it is
+//! Entries are stored in sorted, reference-counted chunks. A clone copies one pointer. The first
+//! change after that copies the chunk list, one chunk's keys and one value; unshared data is
 //! changed in place.
 
 #[cfg(test)]
@@ -16,45 +16,41 @@ use serde::de::{MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Most entries of one chunk: with ten thousand entries, the list of chunks and one chunk are about as long.
-const CHUNK_ENTRIES: usize = 64;
+/// With ten thousand entries, the chunk list and one chunk are of similar length.
+const MAX_CHUNK_ENTRIES: usize = 64;
 
 type Chunk<K, V> = Vec<(K, Arc<V>)>;
 
 /// An ordered map that is cheap to clone.
 ///
-/// **Invariant:** chunks are not empty, their keys ascend, and so do keys from chunk to chunk. How entries are divided
-/// among chunks is not part of the value: it depends on the history.
+/// **Invariant:** chunks are not empty, and keys ascend within and across chunks. Chunk boundaries
+/// depend on the order of changes, and are not part of the map's value.
 pub struct SharedMap<K, V> {
     chunks: Arc<Vec<Arc<Chunk<K, V>>>>,
     len: usize,
 }
 
 impl<K: Ord, V> SharedMap<K, V> {
-    /// How many entries there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there is no entry.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of `key`.
     #[must_use]
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
-        let chunk = self.chunks.get(self.chunk_of(key))?;
-        let place = find(chunk, key).ok()?;
-        chunk.get(place).map(|(_, value)| &**value)
+        let chunk = self.chunks.get(self.chunk_index(key))?;
+        let offset = find(chunk, key).ok()?;
+        chunk.get(offset).map(|(_, value)| &**value)
     }
 
-    /// Whether `key` has a value.
     #[must_use]
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
@@ -63,13 +59,13 @@ impl<K: Ord, V> SharedMap<K, V> {
         self.get(key).is_some()
     }
 
-    /// All entries by key.
+    /// Iterates in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         let entries = self.chunks.iter().flat_map(|chunk| chunk.iter());
         entries.map(|(key, value)| (key, &**value))
     }
 
-    /// All values by key.
+    /// Iterates in key order.
     pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
@@ -82,45 +78,44 @@ impl<K: Ord, V> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let first = self.chunk_of(key);
-        let passed = self
+        let first = self.chunk_index(key);
+        let skipped = self
             .chunks
             .get(first)
             .map_or(0, |chunk| find(chunk, key).unwrap_or_else(|next| next));
         let rest = self.chunks.iter().skip(first);
-        let entries = rest.flat_map(|chunk| chunk.iter()).skip(passed);
+        let entries = rest.flat_map(|chunk| chunk.iter()).skip(skipped);
         entries.map(|(key, value)| (key, &**value))
     }
 
-    /// The chunk that holds `key`, or would.
-    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    /// The index of the chunk that contains `key`, or into which it would be inserted.
+    fn chunk_index<Q: Ord + ?Sized>(&self, key: &Q) -> usize
     where
         K: Borrow<Q>,
     {
-        let begins_before = |chunk: &Arc<Chunk<K, V>>| {
+        let starts_before = |chunk: &Arc<Chunk<K, V>>| {
             let first = chunk.first();
             first.is_some_and(|(first, _)| first.borrow() <= key)
         };
-        self.chunks.partition_point(begins_before).saturating_sub(1)
+        self.chunks.partition_point(starts_before).saturating_sub(1)
     }
 }
 
 impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    /// The value of `key`, to change it: copied first where a clone holds it too.
+    /// Copies the value first if a clone shares it.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
-        let index = self.chunk_of(key);
-        // Looked up first: for a key without a value nothing is copied.
-        let place = find(self.chunks.get(index)?, key).ok()?;
+        let index = self.chunk_index(key);
+        // Search first, so that a missing key copies nothing.
+        let offset = find(self.chunks.get(index)?, key).ok()?;
         let chunk = Arc::make_mut(Arc::make_mut(&mut self.chunks).get_mut(index)?);
-        chunk.get_mut(place).map(|(_, value)| Arc::make_mut(value))
+        chunk.get_mut(offset).map(|(_, value)| Arc::make_mut(value))
     }
 
-    /// Gives `key` this value.
     pub fn insert(&mut self, key: K, value: V) {
-        let index = self.chunk_of(&key);
+        let index = self.chunk_index(&key);
         let chunks = Arc::make_mut(&mut self.chunks);
         let Some(chunk) = chunks.get_mut(index) else {
             chunks.push(Arc::new(vec![(key, Arc::new(value))]));
@@ -129,35 +124,39 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         };
         let chunk = Arc::make_mut(chunk);
         match find(chunk, &key) {
-            Ok(place) => chunk[place].1 = Arc::new(value),
-            Err(place) => {
-                chunk.insert(place, (key, Arc::new(value)));
+            Ok(offset) => chunk[offset].1 = Arc::new(value),
+            Err(offset) => {
+                chunk.insert(offset, (key, Arc::new(value)));
                 self.len += 1;
-                if chunk.len() > CHUNK_ENTRIES {
-                    // Keys that come in order leave full chunks behind.
-                    let at_end = place == CHUNK_ENTRIES;
-                    let kept = if at_end { place } else { CHUNK_ENTRIES / 2 };
-                    let rest = chunk.split_off(kept);
+                if chunk.len() > MAX_CHUNK_ENTRIES {
+                    // Split at the end when appending, so that ascending inserts fill each chunk.
+                    let at_end = offset == MAX_CHUNK_ENTRIES;
+                    let split_at = if at_end {
+                        offset
+                    } else {
+                        MAX_CHUNK_ENTRIES / 2
+                    };
+                    let rest = chunk.split_off(split_at);
                     chunks.insert(index + 1, Arc::new(rest));
                 }
             }
         }
     }
 
-    /// Takes `key` out; says whether it was there.
+    /// Returns whether `key` was present.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
-        let index = self.chunk_of(key);
-        let Some(Ok(place)) = self.chunks.get(index).map(|chunk| find(chunk, key)) else {
+        let index = self.chunk_index(key);
+        let Some(Ok(offset)) = self.chunks.get(index).map(|chunk| find(chunk, key)) else {
             return false;
         };
         let chunks = Arc::make_mut(&mut self.chunks);
         let chunk = Arc::make_mut(&mut chunks[index]);
-        chunk.remove(place);
+        chunk.remove(offset);
         self.len -= 1;
-        if chunk.len() < CHUNK_ENTRIES / 4 {
+        if chunk.len() < MAX_CHUNK_ENTRIES / 4 {
             merge(chunks, index);
         }
         true
@@ -170,19 +169,19 @@ where
     K: Borrow<Q>,
     Q: Ord + ?Sized,
 {
-    chunk.binary_search_by(|(known, _)| known.borrow().cmp(key))
+    chunk.binary_search_by(|(entry_key, _)| entry_key.borrow().cmp(key))
 }
 
-/// Puts a small chunk together with a neighbour, if both fit into one; takes away an empty one.
+/// Merges a small chunk with a neighbour if both fit into one. Removes an empty chunk.
 fn merge<K: Clone, V>(chunks: &mut Vec<Arc<Chunk<K, V>>>, index: usize) {
     let left = if index + 1 < chunks.len() {
         index
     } else {
         index.saturating_sub(1)
     };
-    let lengths = (chunks.get(left), chunks.get(left + 1));
-    match lengths {
-        (Some(one), Some(other)) if one.len() + other.len() <= CHUNK_ENTRIES => {
+    let neighbours = (chunks.get(left), chunks.get(left + 1));
+    match neighbours {
+        (Some(first), Some(other)) if first.len() + other.len() <= MAX_CHUNK_ENTRIES => {
             let other = chunks.remove(left + 1);
             Arc::make_mut(&mut chunks[left]).extend(other.iter().cloned());
         }
@@ -191,7 +190,7 @@ fn merge<K: Clone, V>(chunks: &mut Vec<Arc<Chunk<K, V>>>, index: usize) {
     }
 }
 
-// Derived, these would ask for more than they need of keys and values.
+// Implemented by hand, because deriving would add needless bounds on `K` and `V`.
 
 impl<K, V> Clone for SharedMap<K, V> {
     fn clone(&self) -> Self {
@@ -235,7 +234,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
 
 impl<K: Ord + Serialize, V: Serialize> Serialize for SharedMap<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // With its length, so that the entries can be streamed.
+        // Passing the length lets the serializer stream the entries.
         let mut map = serializer.serialize_map(Some(self.len))?;
         for (key, value) in self.iter() {
             map.serialize_entry(key, value)?;
@@ -250,13 +249,13 @@ where
     V: Clone + Deserialize<'de>,
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Entries(PhantomData))
+        deserializer.deserialize_map(MapVisitor(PhantomData))
     }
 }
 
-struct Entries<K, V>(PhantomData<(K, V)>);
+struct MapVisitor<K, V>(PhantomData<(K, V)>);
 
-impl<'de, K, V> Visitor<'de> for Entries<K, V>
+impl<'de, K, V> Visitor<'de> for MapVisitor<K, V>
 where
     K: Ord + Clone + Deserialize<'de>,
     V: Clone + Deserialize<'de>,
@@ -278,12 +277,12 @@ where
 
 #[cfg(test)]
 impl<K: Ord, V> SharedMap<K, V> {
-    /// Whether both are one memory altogether.
-    pub(crate) fn is_same_memory(&self, other: &Self) -> bool {
+    /// Whether both maps share all their storage.
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.chunks, &other.chunks)
     }
 
-    /// How many values both hold in one memory.
+    /// The number of values that both maps share.
     pub(crate) fn shared_values(&self, other: &Self) -> usize {
         let others = other.chunks.iter().flat_map(|chunk| chunk.iter());
         let others: std::collections::BTreeSet<_> =

@@ -1,5 +1,5 @@
-//! Slices of checkpoints that are not complete yet, as the leader hears of them. A new leader has none: the checkpoint
-//! in flight is then not committed, and the next one is.
+//! Collects workers' reports of checkpoint slices (one per rank) on the leader. Not replicated:
+//! after a leader change the checkpoint in flight is not committed, but the next one is.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,11 @@ pub struct SliceCollector {
 }
 
 impl SliceCollector {
-    /// Takes one slice that `worker` wrote; with the last of `members` slices, the command that commits the checkpoint.
+    /// Records a slice that `worker` wrote. Returns the commit command once all `members` slices
+    /// are reported.
     ///
-    /// When more than [`MAX_CHECKPOINTS_IN_FLIGHT`] are incomplete, the oldest is given up.
-    pub fn written(
+    /// Beyond [`MAX_CHECKPOINTS_IN_FLIGHT`] incomplete checkpoints, the oldest is dropped.
+    pub fn on_written(
         &mut self,
         worker: &WorkerRef,
         key: CheckpointKey,
@@ -42,7 +43,7 @@ impl SliceCollector {
         None
     }
 
-    /// The checkpoints that wait for slices, with how many have come.
+    /// The incomplete checkpoints, each with the number of slices reported.
     pub fn incomplete(&self) -> impl Iterator<Item = (&CheckpointKey, usize)> {
         self.in_flight
             .iter()

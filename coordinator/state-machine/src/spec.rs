@@ -1,7 +1,8 @@
-//! A job spec as the state keeps it: the text that was submitted, and the few facts that are decided by.
+//! A job spec as stored in the replicated state: the submitted JSON, and the few values that
+//! decisions depend on.
 //!
-//! **Invariant:** the text is never parsed here. Replicas of an older build carry keys that they don't know from one to
-//! the other, and all of them decide by the same facts.
+//! **Invariant:** the JSON is never parsed here. So older replicas preserve keys that they don't
+//! know, and all replicas decide by the same values.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::retention::Retention;
 
-/// A checked job spec: its text and what is decided by.
+/// A validated job spec.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredSpec {
     #[serde(with = "shared_text")]
@@ -19,10 +20,10 @@ pub struct StoredSpec {
     name: String,
     bounds: WorkerBounds,
     epochs: u32,
-    /// None from a coordinator that took no checkpoint away yet.
+    /// `None` if stored by a coordinator that predates checkpoint retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retention: Option<Retention>,
-    /// None from a coordinator that did not look for workers that stand still.
+    /// `None` if stored by a coordinator that predates stall detection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     step_timeout_s: Option<u32>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -38,13 +39,11 @@ pub struct StoredSpec {
 }
 
 impl StoredSpec {
-    /// What the state keeps of a checked spec.
-    ///
     /// # Errors
-    /// If a path in it is no UTF-8.
+    /// If a path in the spec is not valid UTF-8.
     pub fn new(spec: &JobSpec) -> Result<Self, SpecErrors> {
         let mut retention = Retention::from(&spec.checkpoints);
-        // Who ends when epochs get no better wants the state from before.
+        // With early stopping, retain the best checkpoint by default.
         retention.best = retention.best.or(spec.training.patience.map(|_| 1));
         Ok(Self {
             json: spec.to_json()?.into(),
@@ -66,51 +65,51 @@ impl StoredSpec {
         &self.json
     }
 
-    /// The job's name; its id is made from it.
+    /// The job's name, which is the prefix of its id.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// How many workers it allows, and how many data shards there are.
+    /// The allowed number of workers, and the number of data shards.
     #[must_use]
     pub fn bounds(&self) -> WorkerBounds {
         self.bounds
     }
 
-    /// Which checkpoints are kept; without a rule, all.
+    /// `None` retains all checkpoints.
     #[must_use]
     pub fn retention(&self) -> Option<Retention> {
         self.retention
     }
 
-    /// How long a worker may stand still while others wait for it; none leaves it to them.
+    /// How long a worker may stall while others wait for it. `None` leaves that to the workers.
     #[must_use]
     pub fn step_timeout_ms(&self) -> Option<u64> {
         self.step_timeout_s
             .map(|seconds| u64::from(seconds) * 1_000)
     }
 
-    /// Whether the job must not move to hardware that computes other bits.
+    /// Whether the job must not move to hardware whose results are not bit-identical.
     #[must_use]
     pub fn needs_same_hardware(&self) -> bool {
         self.same_hardware
     }
 
-    /// The inputs that its submitter put into the stores of nodes.
+    /// The inputs that the submitter uploaded to nodes.
     #[must_use]
     pub fn uploads(&self) -> &Pins {
         &self.uploads
     }
 
-    /// Of a fork, the epochs that its parent has proven.
+    /// For a fork, the number of epochs that its parent has verifiably completed.
     #[must_use]
     pub fn inherited_epochs(&self) -> Option<u32> {
         self.inherited_epochs
     }
 
-    /// The slots of one node that each worker takes. It is known by one of them, and which the
-    /// others are is the agent's affair.
+    /// The number of slots that each worker takes on its node. The state records one of them; the
+    /// agent picks the others.
     #[must_use]
     pub fn slots_per_worker(&self) -> u32 {
         self.slots_per_worker.unwrap_or(1).max(1)

@@ -1,34 +1,40 @@
-//! Who is in the way where a generation can't be formed although all are heard.
+//! Finds the worker to blame when a generation can't be formed although all workers are connected
+//! to the leader.
 
 use std::collections::BTreeMap;
 
 use convoy_common::ids::WorkerId;
 use serde::{Deserialize, Serialize};
 
-/// Attempts that failed one after the other since the newest generation.
+/// The consecutive failed attempts since the newest generation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspicion {
-    /// How many.
+    /// The number of failed attempts.
     pub failed: u32,
-    /// How often each worker could not be reached by another one in them.
-    pub accused: BTreeMap<WorkerId, u32>,
+    /// How often each worker was reported as unreachable by a peer.
+    #[serde(rename = "accused")]
+    pub suspected: BTreeMap<WorkerId, u32>,
 }
 
 impl Suspicion {
-    /// One more attempt failed, in which these could not be reached.
-    pub(crate) fn note(&mut self, accused: impl Iterator<Item = WorkerId>) {
+    /// Records a failed attempt in which these workers were unreachable.
+    pub(crate) fn record_failure(&mut self, suspected: impl Iterator<Item = WorkerId>) {
         self.failed = self.failed.saturating_add(1);
-        for worker in accused {
-            let times = self.accused.entry(worker).or_default();
-            *times = times.saturating_add(1);
+        for worker in suspected {
+            let count = self.suspected.entry(worker).or_default();
+            *count = count.saturating_add(1);
         }
     }
 
-    /// Who of those that are there was accused most, and how often; of several the newest.
+    /// The present worker that was unreachable most often, with that count. The highest id wins a
+    /// tie.
     #[must_use]
-    pub fn most_accused(&self, is_there: impl Fn(WorkerId) -> bool) -> Option<(WorkerId, u32)> {
-        let there = self.accused.iter().filter(|(worker, _)| is_there(**worker));
-        let by_blame = there.map(|(worker, times)| (*times, *worker));
-        by_blame.max().map(|(times, worker)| (worker, times))
+    pub fn top_suspect(&self, is_present: impl Fn(WorkerId) -> bool) -> Option<(WorkerId, u32)> {
+        let present = self
+            .suspected
+            .iter()
+            .filter(|(worker, _)| is_present(**worker));
+        let by_count = present.map(|(worker, count)| (*count, *worker));
+        by_count.max().map(|(count, worker)| (worker, count))
     }
 }

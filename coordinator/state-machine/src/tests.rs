@@ -1,11 +1,11 @@
-//! Stories of whole jobs, one refusal after another, random histories, and what is kept on disk.
+//! Tests of the state machine: job scenarios, rejected commands, random histories and the stored
+//! format.
 
 mod accounts;
 mod backups;
 mod causes;
 mod clients;
 mod codec;
-mod deaths;
 mod elastic;
 mod fences;
 mod files;
@@ -13,20 +13,21 @@ mod fixtures;
 mod golden;
 mod goodput;
 mod hardware;
-mod kept;
 mod ledger;
+mod lifecycle;
 mod lists;
 mod lost_copies;
-mod machines;
+mod member_losses;
+mod nodes;
 mod numerics;
-mod observed;
+mod observability;
 mod pauses;
 mod planned;
 mod properties;
 mod recovery;
-mod refusals;
+mod rejections;
 mod removals;
+mod reservations;
 mod sharing;
-mod stories;
 mod suspicion;
 mod upgrades;

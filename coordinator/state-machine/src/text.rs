@@ -1,4 +1,5 @@
-//! Texts of bounded length.
+//! Validates and truncates the strings stored in the replicated state, and formats parts of
+//! messages.
 
 use std::fmt;
 
@@ -6,49 +7,42 @@ use convoy_common::ids::WorkerId;
 use convoy_common::limits::{MAX_LAST_LINE_BYTES, MAX_LAST_LINES};
 use serde::{Deserialize, Serialize};
 
-use crate::job::Obituary;
+use crate::job::ExitReport;
 use crate::limits::{
     MAX_ADDRESS_BYTES, MAX_ANNOTATION_KEY_BYTES, MAX_ANNOTATION_VALUE_BYTES, MAX_BUILD_BYTES,
     MAX_CLIENT_ID_BYTES, MAX_LABEL_KEY_BYTES, MAX_LABEL_VALUE_BYTES, MAX_PATH_BYTES,
     MAX_REASON_BYTES,
 };
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 /// "1 node", "2 nodes".
-pub(crate) fn count(number: u32, noun: &str) -> String {
+pub(crate) fn pluralize(number: u32, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Describes a straggler; `percent` is that of [`crate::command::SlowWorker`].
 #[must_use]
-pub fn slow_worker(worker: WorkerId, node: &str, percent: u32) -> String {
+pub fn describe_slow_worker(worker: WorkerId, node: &str, percent: u32) -> String {
     let ratio = f64::from(percent) / 100.0;
     format!(
         "worker {worker} on node {node} is slow: it takes {ratio:.1} times as long for a data shard as the others"
     )
 }
 
-/// A text that is refused when it has the wrong length.
+/// The kinds of string that are rejected, not truncated, if their length is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Text {
-    /// Names a client.
+pub enum TextField {
     ClientId,
-    /// Names an annotation of a job.
     AnnotationKey,
-    /// What an annotation says.
     AnnotationValue,
-    /// Names a label of a node.
     LabelKey,
-    /// What a label says.
     LabelValue,
-    /// Where somebody can be reached.
     Address,
-    /// Names a build.
     Build,
 }
 
-impl Text {
-    /// The fewest and the most bytes it may have.
+impl TextField {
+    /// The minimum and maximum length in bytes.
     #[must_use]
     pub fn bounds(self) -> (usize, usize) {
         match self {
@@ -62,25 +56,23 @@ impl Text {
         }
     }
 
-    /// That `text` has a length that this kind of text may have.
-    ///
     /// # Errors
-    /// If it has not.
-    pub fn check(self, text: &str) -> Result<(), Refusal> {
-        let ((least, most), bytes) = (self.bounds(), text.len());
-        if bytes < least || bytes > most {
-            return Err(Refusal::TextLength {
-                what: self,
+    /// If the length of `text` is out of range.
+    pub fn check(self, text: &str) -> Result<(), Rejection> {
+        let ((min, max), bytes) = (self.bounds(), text.len());
+        if bytes < min || bytes > max {
+            return Err(Rejection::TextLength {
+                field: self,
                 bytes,
-                least,
-                most,
+                min,
+                max,
             });
         }
         Ok(())
     }
 }
 
-impl fmt::Display for Text {
+impl fmt::Display for TextField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::ClientId => "a client's id",
@@ -94,45 +86,47 @@ impl fmt::Display for Text {
     }
 }
 
-/// Stands where a text was cut.
-const CUT: &str = " ...";
+const ELLIPSIS: &str = " ...";
 
-/// The text, cut to `most` bytes at the boundary of a character: what explains something is never refused for its length.
+/// Truncates to `max` bytes at a character boundary. Used for explanatory text, which is never
+/// rejected for its length.
 #[must_use]
-pub(crate) fn cut(mut text: String, most: usize) -> String {
-    if text.len() > most {
-        text.truncate(text.floor_char_boundary(most.saturating_sub(CUT.len())));
-        text.push_str(CUT);
+pub(crate) fn truncate_text(mut text: String, max: usize) -> String {
+    if text.len() > max {
+        text.truncate(text.floor_char_boundary(max.saturating_sub(ELLIPSIS.len())));
+        text.push_str(ELLIPSIS);
     }
     text
 }
 
-pub(crate) fn cut_reason(reason: String) -> String {
-    cut(reason, MAX_REASON_BYTES)
+pub(crate) fn truncate_reason(reason: String) -> String {
+    truncate_text(reason, MAX_REASON_BYTES)
 }
 
-pub(crate) fn cut_path(path: String) -> String {
-    cut(path, MAX_PATH_BYTES)
+pub(crate) fn truncate_path(path: String) -> String {
+    truncate_text(path, MAX_PATH_BYTES)
 }
 
-/// The obituary with at most as many and as long lines as the limits allow, the last ones.
-pub(crate) fn cut_obituary(obituary: Obituary) -> Obituary {
-    let Obituary {
+/// Truncates the report's strings, and keeps only its last log lines.
+pub(crate) fn truncate_exit_report(exit_report: ExitReport) -> ExitReport {
+    let ExitReport {
         pid,
-        how,
+        description,
         clean,
         mut last_lines,
         log_path,
         cause,
-    } = obituary;
+    } = exit_report;
     last_lines.drain(..last_lines.len().saturating_sub(MAX_LAST_LINES));
     let lines = last_lines.into_iter();
-    Obituary {
+    ExitReport {
         pid,
-        how: cut_reason(how),
+        description: truncate_reason(description),
         clean,
-        last_lines: lines.map(|line| cut(line, MAX_LAST_LINE_BYTES)).collect(),
-        log_path: cut_path(log_path),
+        last_lines: lines
+            .map(|line| truncate_text(line, MAX_LAST_LINE_BYTES))
+            .collect(),
+        log_path: truncate_path(log_path),
         cause,
     }
 }
@@ -142,9 +136,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_text_is_cut_between_characters_and_short_text_stays() {
-        assert_eq!(cut("short".to_owned(), 5), "short");
-        assert_eq!(cut("a longer text".to_owned(), 10), "a long ...");
-        assert_eq!(cut("ääääää".to_owned(), 9), "ää ...");
+    fn truncation_respects_character_boundaries() {
+        assert_eq!(truncate_text("short".to_owned(), 5), "short");
+        assert_eq!(truncate_text("a longer text".to_owned(), 10), "a long ...");
+        assert_eq!(truncate_text("ääääää".to_owned(), 9), "ää ...");
     }
 }

@@ -1,28 +1,26 @@
-//! Time as data: it comes in with events and is never asked for.
+//! Time types. The state machine never reads a clock: callers pass the time in.
 
 use std::fmt;
 
-/// A moment of the leader's own monotonic clock: milliseconds since the leader began.
+/// A reading of the leader's monotonic clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment {
-    /// Milliseconds since the leader began.
+pub struct MonotonicTime {
+    /// Milliseconds since the leader started.
     pub ms: u64,
 }
 
-impl Moment {
-    /// The moment `ms` milliseconds after the leader began.
+impl MonotonicTime {
     #[must_use]
     pub fn from_ms(ms: u64) -> Self {
         Self { ms }
     }
 
-    /// Milliseconds from `earlier` to this moment; 0 if it lies in the future.
+    /// Milliseconds elapsed since `earlier`; 0 if that is in the future.
     #[must_use]
     pub fn ms_since(self, earlier: Self) -> u64 {
         self.ms.saturating_sub(earlier.ms)
     }
 
-    /// The moment `ms` milliseconds later.
     #[must_use]
     pub fn plus_ms(self, ms: u64) -> Self {
         Self {
@@ -31,10 +29,9 @@ impl Moment {
     }
 }
 
-/// A duration for people: "3.0 s".
+/// Displays a duration as "3.0 s".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seconds {
-    /// The duration in milliseconds.
     pub ms: u64,
 }
 

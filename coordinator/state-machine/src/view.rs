@@ -1,4 +1,4 @@
-//! What a job looks like from outside: its state together with what the leader knows beyond it.
+//! Builds the views of jobs that users see, from the replicated state and the leader's soft state.
 
 mod inputs;
 mod lists;
@@ -16,8 +16,8 @@ use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use crate::cause::Evidence;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobTimes, PhaseName};
-use crate::membership::{Forming, Planning};
-use crate::numerics::Barred;
+use crate::membership::{FormationAttempt, SwitchAttempt};
+use crate::numerics::NodeExclusion;
 use crate::records::{Checkpoint, ClassResult, Evaluation, Progress};
 use crate::scheduler::Plan;
 
@@ -26,70 +26,66 @@ use workers::worker_view;
 
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
-pub use scheduling::Scheduling;
+pub use scheduling::SchedulingView;
 pub use workers::{Pace, StepTimes, WorkerStage, WorkerView};
 
 /// A job as a user sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobView {
-    /// Which job.
     pub id: JobId,
-    /// The name in its spec.
+    /// The name in the spec.
     pub name: String,
-    /// The user who submitted it.
+    /// The user who submitted the job.
     pub owner: Option<UserName>,
-    /// Where it stands.
     pub state: PhaseName,
-    /// One sentence with subject and numbers, in every phase.
+    /// A one-sentence status message, present in every phase.
     pub reason: String,
-    /// Its current generation; 0 before the first.
+    /// 0 before the first generation.
     pub generation: Generation,
-    /// The most workers that it may have.
-    pub wanted: u32,
-    /// Its priority and its place in the queue.
-    pub scheduling: Scheduling,
-    /// Parts of the data, which workers own.
+    pub max_workers: u32,
+    /// Priority and queue position.
+    pub scheduling: SchedulingView,
+    /// The number of parts into which each batch is split.
     pub data_shards: u32,
-    /// When what happened to it.
     pub times: JobTimes,
-    /// Its workers, also those that ended.
+    /// Includes exited workers.
     pub workers: Vec<WorkerView>,
-    /// How far it is, once known.
+    /// `None` while unknown.
     pub progress: Option<Progress>,
-    /// What its time was worth, once it trains.
+    /// The time breakdown, once the job trains.
     pub goodput: Option<Goodput>,
     /// Newest last.
     pub evaluations: Vec<Evaluation>,
-    /// Of the newest one, class by class.
+    /// The per-class results of the newest evaluation.
     pub classes: Vec<ClassResult>,
-    /// Those with a manifest, newest last.
+    /// The checkpoints with a manifest, newest last.
     pub checkpoints: Vec<Checkpoint>,
-    /// What people and tools noted about it.
+    /// Notes from users and tools.
     pub annotations: BTreeMap<String, String>,
-    /// Machines that it does without, oldest first.
-    pub barred: Vec<Barred>,
+    /// Oldest first.
+    pub excluded_nodes: Vec<NodeExclusion>,
     /// See [`Job::comparable_until`].
     pub comparable_until: Option<StepIndex>,
-    /// What somebody should do something about.
+    /// Problems that need the user's attention.
     pub warnings: Vec<String>,
     /// Whether a worker can't write a checkpoint.
     pub cannot_save: bool,
     /// See [`Job::lost_checkpoints`].
     pub lost_checkpoints: BTreeMap<StepIndex, String>,
-    /// See [`Live::repeated_breaks`].
+    /// See [`LiveState::repeated_breaks`].
     pub repeated_breaks: Option<String>,
-    /// What it is bound to.
+    /// The pinned inputs.
     pub inputs: Vec<InputView>,
-    /// While a node stages its inputs.
+    /// Set while a node stages the job's inputs.
     pub staging: Option<StagingView>,
 }
 
-/// What the leader knows about a job beyond the state.
+/// The leader's soft state about a job, which is not replicated.
 #[derive(Clone, Copy, Debug)]
-pub struct Live<'a> {
+pub struct LiveState<'a> {
     /// Workers that have a session.
     pub attached: &'a BTreeSet<WorkerId>,
-    /// Of these, those that have loaded the job.
+    /// The attached workers that have loaded the job.
     pub loaded: &'a BTreeSet<WorkerId>,
     /// Why the collective of the newest generation is broken, if it is.
     pub broken: Option<&'a str>,
@@ -97,29 +93,28 @@ pub struct Live<'a> {
     pub repeated_breaks: Option<&'a str>,
     /// Workers that are done with every step, evaluation and checkpoint.
     pub trained: &'a BTreeSet<WorkerId>,
-    /// The attempt that is going on.
-    pub forming: Option<&'a Forming>,
-    /// The next generation that is being prepared beside the running one.
-    pub planning: Option<&'a Planning>,
-    /// How fast each worker is, as far as is known.
+    /// The attempt to form a generation that is in progress.
+    pub forming: Option<&'a FormationAttempt>,
+    /// The planned switch that is being prepared.
+    pub planning: Option<&'a SwitchAttempt>,
+    /// Each worker's speed, if known.
     pub paces: &'a BTreeMap<WorkerId, Pace>,
-    /// What workers can't write at the moment, each in one sentence.
-    pub unwritten: &'a BTreeMap<WorkerId, Vec<String>>,
-    /// About missing copies and slow workers.
+    /// Each worker's current errors in writing checkpoints.
+    pub write_errors: &'a BTreeMap<WorkerId, Vec<String>>,
+    /// Warnings about missing copies and slow workers.
     pub warnings: &'a [String],
-    /// Newer than what the state holds.
+    /// Reported progress that is newer than the committed one.
     pub progress: Option<&'a Progress>,
-    /// What is known about its trouble.
+    /// The problems reported for the job.
     pub evidence: &'a Evidence,
-    /// Where its inputs are.
+    /// The locations and staging status of inputs.
     pub inputs: LiveInputs<'a>,
-    /// The scheduler's newest plan, which may be a moment older than the state.
+    /// The scheduler's newest plan, which may lag slightly behind the state.
     pub plan: &'a Plan,
 }
 
-/// What `job` looks like from outside.
 #[must_use]
-pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
+pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
     let progress = progress(job, live);
     let goodput = job.goodput(live.progress);
     let written = job
@@ -133,8 +128,8 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
         state: job.state(),
         reason: reason(cluster, job, live),
         generation: job.current_generation(),
-        wanted: job.wanted,
-        scheduling: Scheduling::new(cluster, job, live.plan),
+        max_workers: job.max_workers,
+        scheduling: SchedulingView::new(cluster, job, live.plan),
         data_shards: job.spec.bounds().data_shards,
         times: job.times,
         workers: job
@@ -142,7 +137,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
             .iter()
             .map(|(id, worker)| worker_view(job, *id, worker, live))
             .collect(),
-        progress: progress.map(|progress| of_the_whole_job(progress, goodput.as_ref())),
+        progress: progress.map(|progress| with_total_times(progress, goodput.as_ref())),
         goodput,
         evaluations: job.evaluations.clone(),
         classes: job
@@ -151,58 +146,60 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: Live<'_>) -> JobView {
             .map_or_else(Vec::new, |results| results.classes.clone()),
         checkpoints: written.cloned().collect(),
         annotations: job.annotations.clone(),
-        barred: job.barred.clone(),
+        excluded_nodes: job.excluded_nodes.clone(),
         repeated_breaks: live
             .repeated_breaks
             .filter(|_| !job.phase.is_over())
             .map(str::to_owned),
         comparable_until: job.comparable_until(),
         warnings: warnings(job, live),
-        cannot_save: !job.phase.is_over() && !live.unwritten.is_empty(),
+        cannot_save: !job.phase.is_over() && !live.write_errors.is_empty(),
         lost_checkpoints: job.lost_checkpoints(),
         inputs: live.inputs.views(job),
-        staging: live.inputs.staging_of(job),
+        staging: live.inputs.active_staging(job),
     }
 }
 
 /// The most serious first.
-fn warnings(job: &Job, live: Live<'_>) -> Vec<String> {
+fn warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     let mut lost = job.lost_checkpoints().into_values();
     let newest_lost = lost.next_back().map(|newest| match lost.len() {
         0 => newest,
         older => format!("{newest}; older checkpoints lost: {older}"),
     });
-    let all = newest_lost.into_iter().chain(unwritten(job, live));
+    let all = newest_lost.into_iter().chain(write_warnings(job, live));
     all.chain(live.warnings.iter().cloned()).collect()
 }
 
-/// Checkpoints that the disks of workers don't take.
-fn unwritten(job: &Job, live: Live<'_>) -> Vec<String> {
+/// Warnings about checkpoints that workers fail to write.
+fn write_warnings(job: &Job, live: LiveState<'_>) -> Vec<String> {
     if job.phase.is_over() {
         return Vec::new();
     }
-    let of_worker = |(id, sentences): (&WorkerId, &Vec<String>)| {
+    let worker_warnings = |(id, messages): (&WorkerId, &Vec<String>)| {
         let node = job.workers.get(id).map(|worker| worker.node.clone());
-        let place = node.map_or_else(String::new, |node| format!(" on node {node}"));
-        let told = |sentence: &String| format!("worker {id}{place}: {sentence}");
-        sentences.iter().map(told).collect::<Vec<_>>()
+        let location = node.map_or_else(String::new, |node| format!(" on node {node}"));
+        let format_warning = |message: &String| format!("worker {id}{location}: {message}");
+        messages.iter().map(format_warning).collect::<Vec<_>>()
     };
-    live.unwritten.iter().flat_map(of_worker).collect()
+    live.write_errors.iter().flat_map(worker_warnings).collect()
 }
 
-/// How far the job is, without a value that was not measured at that step. None also while its
-/// members have not reported to this leader: they are past the step in the log.
-fn progress(job: &Job, live: Live<'_>) -> Option<Progress> {
+/// The job's progress, without values that were not measured at that step. `None` until training
+/// members have reported to this leader, because they are past the committed step.
+fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
     let mut progress = live.progress.or(job.progress.as_ref())?.clone();
     let (step, reached) = (progress.position.step, job.reached());
-    let restored = job.newest_restored();
-    let is_undone = restored.is_some_and(|point| progress.position.generation < point.number);
-    let trains = !job.phase.is_over() && job.members().any(|member| job.is_live(&member.worker));
-    if live.progress.is_none() && trains && !is_undone {
+    let restored = job.last_rollback();
+    let is_rolled_back =
+        restored.is_some_and(|rollback| progress.position.generation < rollback.number);
+    let is_training =
+        !job.phase.is_over() && job.members().any(|member| job.is_live(&member.worker));
+    if live.progress.is_none() && is_training && !is_rolled_back {
         return None;
     }
-    // Its workers saved the state some steps after their last recorded report.
-    if is_undone || (job.is_queued() && step < reached) {
+    // The job rolled back, or its workers saved the state some steps after their last report.
+    if is_rolled_back || (job.is_queued() && step < reached) {
         let steps_per_epoch = (progress.steps / u64::from(progress.epochs.max(1))).max(1);
         let epoch = reached.0.saturating_sub(1) / steps_per_epoch;
         progress.epoch = EpochIndex(u32::try_from(epoch).unwrap_or(u32::MAX));
@@ -210,21 +207,21 @@ fn progress(job: &Job, live: Live<'_>) -> Option<Progress> {
         progress.position.step = reached;
     }
     // Older workers report zeros until their first step.
-    if is_undone || (progress.images_per_second == 0.0 && progress.loss == 0.0) {
+    if is_rolled_back || (progress.images_per_second == 0.0 && progress.loss == 0.0) {
         (progress.loss, progress.accuracy) = (NO_LOSS, NO_ACCURACY);
     }
-    // A finished job is behind its last epoch.
+    // A finished job has completed its last epoch.
     if job.state() == PhaseName::Finished {
         progress.epoch = EpochIndex(job.epochs());
     }
     Some(progress)
 }
 
-/// Workers know the time since the job last went back to a checkpoint.
-fn of_the_whole_job(mut progress: Progress, goodput: Option<&Goodput>) -> Progress {
-    if let Some(whole) = goodput {
-        progress.step_seconds = whole.steps_seconds;
-        progress.other_seconds = whole.evaluation_seconds + whole.checkpoints_seconds;
+/// Replaces the workers' times, which only count from the last restore, with the job's totals.
+fn with_total_times(mut progress: Progress, goodput: Option<&Goodput>) -> Progress {
+    if let Some(total) = goodput {
+        progress.step_seconds = total.steps_seconds;
+        progress.other_seconds = total.evaluation_seconds + total.checkpoints_seconds;
     }
     progress
 }

@@ -13,7 +13,7 @@ use convoy_journal::{JournalLimits, SimulatedDisk};
 use convoy_proto::v1;
 use convoy_state_machine::Command;
 use convoy_state_machine::spec::StoredSpec;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use prost::Message as _;
 
@@ -37,7 +37,7 @@ const MOST_ROUNDS: u32 = 100;
 /// The leader of one job, and the ends of the sessions with it.
 struct Stage {
     leader: Coordinator<SimulatedDisk>,
-    now: Moment,
+    now: MonotonicTime,
     agent: Option<AgentSession>,
     workers: [Option<WorkerSession>; WORKERS],
     told_agent: Vec<v1::AgentDirective>,
@@ -60,7 +60,7 @@ impl Stage {
         let workers = WORKERS as u32;
         let mut stage = Self {
             leader: alone(),
-            now: Moment::from_ms(0),
+            now: MonotonicTime::from_ms(0),
             agent: None,
             workers: [None, None],
             told_agent: Vec::new(),

@@ -1,7 +1,7 @@
 //! What the log and snapshots hold: commands, answers, the whole state.
 
 use convoy_state_machine::codec::{
-    CodecError, decode_answer, decode_command, encode_answer, encode_command, read_snapshot,
+    CodecError, decode_command, decode_result, encode_command, encode_result, read_snapshot,
     write_snapshot,
 };
 use convoy_state_machine::version::ClusterVersion;
@@ -13,12 +13,12 @@ pub(crate) fn command(bytes: &[u8]) {
     };
     let mut cluster = full();
     let answer = cluster.apply(command);
-    encode_answer(&answer).expect("an answer can be sent");
+    encode_result(&answer).expect("an answer can be sent");
     state_has_one_form(&cluster);
 }
 
 pub(crate) fn answer(bytes: &[u8]) {
-    has_one_form(bytes, decode_answer, encode_answer);
+    has_one_form(bytes, decode_result, encode_result);
 }
 
 /// What the bytes say, if they are right. Written and read again it has the same bytes; compared are those, since a number may be none.

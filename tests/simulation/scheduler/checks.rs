@@ -49,7 +49,7 @@ pub(super) fn proposed(state: &Cluster, command: &Command) -> Checked {
     } = command
     {
         let is_whole = job.current_workers().all(|(_, worker)| {
-            worker.is_live() && state.node(&worker.node).unwrap().takes_workers()
+            worker.is_live() && state.node(&worker.node).unwrap().accepts_workers()
         });
         let left = job.size() - workers.len() as u32;
         is_whole
@@ -103,7 +103,7 @@ pub(super) fn settled(cluster: &ModelCluster, is_uniform: bool, record: &mut Rec
     if let Some(command) = cluster.commands(&plan).first() {
         return violated(format!("it does not settle: {command:?}"));
     }
-    if let Some(job) = state.open_jobs().find(|job| job.size() > job.wanted) {
+    if let Some(job) = state.open_jobs().find(|job| job.size() > job.max_workers) {
         return violated(format!("job {} has more workers than it may", job.id));
     }
     let slots: u32 = state.nodes().map(|(_, node)| node.offer.slots).sum();

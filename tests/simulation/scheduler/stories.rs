@@ -211,10 +211,10 @@ fn quota_pauses_no_job_whose_slots_are_left_over() {
     });
     let small = story.submit("a 1:3", LONG_S);
     let large = story.submit("a 2 high", LONG_S);
-    let started = story.job(&small).standing.since_unix_ms;
+    let started = story.job(&small).scheduling.since_unix_ms;
     let owner = story.submit("b 2 low", LONG_S);
     assert_eq!(story.sizes([&small, &large, &owner]), [1, 0, 2]);
-    assert_eq!(story.job(&small).standing.since_unix_ms, started);
+    assert_eq!(story.job(&small).scheduling.since_unix_ms, started);
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn resumed_job_queues_like_a_new_one() {
     });
     story.order(Command::ResumeJob {
         job: first.clone(),
-        anew: None,
+        from_start: None,
         may_move: false,
     });
     story.pass_s(110);
@@ -373,7 +373,7 @@ fn displaced_job_does_not_return_to_the_slot_that_it_has_to_give_up() {
     story.0.add_node(node, 1, label("x")).unwrap();
     let resume = Command::ResumeJob {
         job: urgent.clone(),
-        anew: None,
+        from_start: None,
         may_move: false,
     };
     story.0.apply(resume).unwrap();

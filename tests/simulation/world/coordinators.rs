@@ -18,7 +18,7 @@ use convoy_coordinator::simulation::Coordinator;
 use convoy_journal::SimulatedDisk;
 use convoy_proto::raft::v1;
 use convoy_state_machine::Cluster;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::plan::Plan;
 use super::{Event, World};
@@ -190,7 +190,7 @@ impl Coordinators {
         id: u64,
         life: u64,
         now_us: u64,
-    ) -> Option<(&mut Coordinator<SimulatedDisk>, Moment)> {
+    ) -> Option<(&mut Coordinator<SimulatedDisk>, MonotonicTime)> {
         let machine = self.machines.get_mut(&id)?;
         let now = machine.moment(now_us);
         let running = machine.running.as_mut().filter(|_| machine.life == life)?;
@@ -198,7 +198,7 @@ impl Coordinators {
     }
 
     /// The process of a coordinator, if it runs, with what it takes for the time.
-    fn process(&mut self, id: u64, now_us: u64) -> Option<(&mut Running, Moment)> {
+    fn process(&mut self, id: u64, now_us: u64) -> Option<(&mut Running, MonotonicTime)> {
         let machine = self.machines.get_mut(&id)?;
         let now = machine.moment(now_us);
         Some((machine.running.as_mut()?, now))

@@ -5,7 +5,7 @@ use convoy_common::ids::{Attempt, EpochIndex, JobId, Phase, Position, Rank, Step
 use convoy_common::partition::owned_shards;
 use convoy_state_machine::Command;
 use convoy_state_machine::command::{Fence, Formation};
-use convoy_state_machine::job::{Job, Obituary};
+use convoy_state_machine::job::{ExitReport, Job};
 use convoy_state_machine::node::Node;
 use convoy_state_machine::records::{DatasetFingerprint, Digest, Member, Progress};
 
@@ -103,9 +103,9 @@ impl ModelCluster {
             .map(|life| &life.node)
             .or_else(current)
             .context("a worker has no node")?;
-        let obituary = Obituary {
+        let obituary = ExitReport {
             pid: 0,
-            how: "exit code 0".to_owned(),
+            description: "exit code 0".to_owned(),
             clean: true,
             last_lines: Vec::new(),
             log_path: String::new(),
@@ -114,7 +114,7 @@ impl ModelCluster {
         self.apply(Command::WorkerEnded {
             agent: Self::agent(node.clone()),
             worker,
-            obituary,
+            exit_report: obituary,
         })?;
         Ok(())
     }

@@ -46,7 +46,7 @@ pub(in crate::api) fn events(page: EventPage) -> v1::EventsReply {
 
 fn event(number: u64, event: Event) -> v1::Event {
     let (kind, text) = (event.kind.to_string(), event.text());
-    let about = event.about;
+    let about = event.subject;
     v1::Event {
         number,
         unix_ms: event.unix_ms,

@@ -2,7 +2,7 @@
 
 use convoy_common::owner::OwnerToken;
 use convoy_proto::v1;
-use convoy_state_machine::job::Obituary;
+use convoy_state_machine::job::ExitReport;
 use convoy_wire::exit::parse_exit_cause;
 use convoy_wire::parse_worker_ref;
 use tonic::Status;
@@ -14,9 +14,9 @@ pub(super) fn exited(wire: v1::WorkerExited) -> Result<AgentReport, Status> {
     Ok(AgentReport::Exited {
         worker: parse_worker_ref(wire.worker.as_ref()).map_err(malformed)?,
         token: wire.owner_token.map(OwnerToken),
-        obituary: Obituary {
+        obituary: ExitReport {
             pid: wire.pid,
-            how: wire.how,
+            description: wire.how,
             clean: wire.clean,
             last_lines: wire.last_lines,
             log_path: wire.log_path,

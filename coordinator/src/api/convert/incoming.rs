@@ -10,7 +10,7 @@ use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::worker_report::Report as FromWorker;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::membership::WorkerState;
-use convoy_state_machine::node::{NodeOffer, Withheld};
+use convoy_state_machine::node::{NodeOffer, WithheldSlots};
 use convoy_state_machine::records::{
     CheckpointKey, ClassResult, DatasetFingerprint, Digest, Evaluation, Progress, Slice,
     SliceReport,
@@ -113,9 +113,9 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
     })
 }
 
-fn withheld(message: v1::Withheld) -> Option<Withheld> {
+fn withheld(message: v1::Withheld) -> Option<WithheldSlots> {
     let v1::Withheld { slots, reason } = message;
-    Withheld::of(slots, reason)
+    WithheldSlots::new(slots, reason)
 }
 
 pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentReport, Status> {

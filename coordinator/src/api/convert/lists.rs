@@ -89,7 +89,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         reason: job.reason,
         warnings: job.warnings,
         has_lost_checkpoints: job.has_lost_checkpoints,
-        workers_wanted: job.wanted,
+        workers_wanted: job.max_workers,
         scheduling: Some(super::scheduling::scheduling(&job.scheduling)),
         workers_live: job.live,
         workers_training: Some(job.training),
@@ -101,7 +101,7 @@ fn job_summary(job: JobSummary) -> v1::JobSummary {
         images_per_second: job.images_per_second,
         times: Some(times(job.times)),
         loss: job.loss,
-        test_accuracy: newest.and_then(|one| one.measured().get(ACCURACY)),
+        test_accuracy: newest.and_then(|one| one.all_metrics().get(ACCURACY)),
         evaluation: newest.map(super::outgoing::evaluation),
         staging: job.staging.as_ref().map(convoy_wire::inputs::staging),
     }
@@ -129,7 +129,7 @@ pub(in crate::api) fn node(listed: ListedNode) -> v1::NodeView {
         copies_address: node.copies_address,
         protocol_version: node.protocol_version,
         worker_memory_bytes: node.worker_memory_bytes,
-        drains: node.drains,
+        drains: node.drain_reason,
         withheld: node.withheld.map(|withheld| v1::Withheld {
             slots: withheld.slots,
             reason: withheld.reason,

@@ -2,13 +2,13 @@
 
 use convoy_common::ids::{Generation, ShardIndex, StepIndex};
 use convoy_proto::v1;
-use convoy_state_machine::numerics::{Barred, NumericsClass};
+use convoy_state_machine::numerics::{NodeExclusion, NumericsClass};
 use tonic::Status;
 
 use super::incoming::{dataset, state_digest};
 use crate::leader::{ShardComputed, StateHeld, WorkerReport};
 
-pub(super) fn barred(barred: &Barred) -> v1::BarredNode {
+pub(super) fn barred(barred: &NodeExclusion) -> v1::BarredNode {
     v1::BarredNode {
         node_id: barred.node.to_string(),
         reason: barred.reason.clone(),

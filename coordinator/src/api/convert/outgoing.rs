@@ -5,9 +5,9 @@ use convoy_common::ids::{Attempt, JobId};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::worker_directive::Directive as ToWorker;
-use convoy_state_machine::Refusal;
+use convoy_state_machine::Rejection;
 use convoy_state_machine::job::{JobTimes, PhaseName};
-use convoy_state_machine::membership::{Plan, Start, Succession};
+use convoy_state_machine::membership::{FormationPlan, NextGeneration, StartPoint};
 use convoy_state_machine::records::{ClassResult, Evaluation, Member, Progress};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{WorkerStage, WorkerView};
@@ -32,10 +32,10 @@ pub(in crate::api) fn status(refused: &Refused) -> Status {
             Redirect { leader }.undecided_status()
         }
         Refused::NoSuchJob { .. }
-        | Refused::State(Refusal::UnknownJob { .. } | Refusal::UnknownNode { .. }) => {
+        | Refused::State(Rejection::UnknownJob { .. } | Rejection::UnknownNode { .. }) => {
             Status::not_found(text)
         }
-        Refused::State(Refusal::NotOwner { .. }) => Status::permission_denied(text),
+        Refused::State(Rejection::NotOwner { .. }) => Status::permission_denied(text),
         Refused::Invalid(_) | Refused::SequenceReused { .. } => Status::invalid_argument(text),
         Refused::DiskFull { .. } => Status::resource_exhausted(text),
         // Who was silent or slow comes back: it was paused or cut off, and its next session begins anew.
@@ -170,8 +170,8 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
     }
 }
 
-fn prepare(job: &JobId, attempt: Attempt, plan: &Plan) -> v1::Prepare {
-    let Start {
+fn prepare(job: &JobId, attempt: Attempt, plan: &FormationPlan) -> v1::Prepare {
+    let StartPoint {
         parent,
         parent_start: _,
         step,
@@ -194,8 +194,8 @@ fn prepare(job: &JobId, attempt: Attempt, plan: &Plan) -> v1::Prepare {
     }
 }
 
-fn prepare_next(attempt: Attempt, succession: &Succession) -> v1::PrepareNext {
-    let Succession {
+fn prepare_next(attempt: Attempt, succession: &NextGeneration) -> v1::PrepareNext {
+    let NextGeneration {
         parent,
         members,
         source,
@@ -245,11 +245,11 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         term: numbered.term,
         annotations: view.annotations.clone(),
         goodput: view.goodput.as_ref().map(goodput),
-        barred_nodes: view.barred.iter().map(numerics::barred).collect(),
+        barred_nodes: view.excluded_nodes.iter().map(numerics::barred).collect(),
         repeated_breaks: view.repeated_breaks.clone(),
         comparable_until_step: view.comparable_until.map(|step| step.0),
         times: Some(times(view.times)),
-        workers_wanted: view.wanted,
+        workers_wanted: view.max_workers,
         scheduling: Some(super::scheduling::scheduling(&view.scheduling)),
         data_shards: view.data_shards,
         warnings: view.warnings.clone(),
@@ -327,7 +327,7 @@ fn worker_view(worker: &WorkerView) -> v1::WorkerView {
         node_id: worker.node.to_string(),
         slot: worker.slot.0,
         pid: worker.pid,
-        gone: worker.gone.clone(),
+        gone: worker.exit_reason.clone(),
         is_lost: worker.is_lost,
         log_path: worker.log_path.clone(),
         state: state.to_owned(),

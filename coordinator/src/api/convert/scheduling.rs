@@ -3,12 +3,12 @@
 use convoy_common::scheduling::WorkerRange;
 use convoy_proto::v1;
 use convoy_state_machine::Cluster;
-use convoy_state_machine::view::Scheduling;
+use convoy_state_machine::view::SchedulingView;
 use tonic::Status;
 
 use crate::leader::JobOrder;
 
-pub(super) fn scheduling(scheduling: &Scheduling) -> v1::Scheduling {
+pub(super) fn scheduling(scheduling: &SchedulingView) -> v1::Scheduling {
     v1::Scheduling {
         request: Some(convoy_wire::scheduling::request(&scheduling.request)),
         size: scheduling.size,

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use convoy_common::metrics::ACCURACY;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_server::Coordinators;
-use convoy_state_machine::job::Endings;
+use convoy_state_machine::job::EndedJobCounts;
 use convoy_state_machine::view::JobSummary;
 use convoy_status::{Job, JobState, NodeState};
 use convoy_telemetry::metrics_page;
@@ -208,7 +208,7 @@ async fn endings(registry: &mut Registry, api: &Api) -> Result<(), Status> {
     let known = api
         .ask(|reply| Event::Coordinator(CoordinatorRequest::Known { reply }))
         .await?;
-    let Endings {
+    let EndedJobCounts {
         finished,
         failed,
         cancelled,
@@ -237,7 +237,7 @@ struct Evaluations {
 impl Evaluations {
     fn add(&self, job: &JobSummary) {
         let id = ("job", job.id.to_string());
-        for metric in job.evaluation.iter().flat_map(|one| one.measured().all) {
+        for metric in job.evaluation.iter().flat_map(|one| one.all_metrics().all) {
             if metric.name == ACCURACY {
                 self.accuracy
                     .get_or_create(&vec![id.clone()])

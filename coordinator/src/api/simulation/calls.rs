@@ -9,7 +9,7 @@ use convoy_journal::Disk;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_server::Coordinators;
 use convoy_proto::v1::jobs_server::Jobs;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use tonic::{Request, Response, Status};
 
 use super::{Api, Coordinator, address_of};
@@ -29,7 +29,11 @@ impl<T> Call<T> {
 }
 
 impl<D: Disk> Coordinator<D> {
-    fn call<T: Send + 'static, F>(&mut self, call: impl FnOnce(Api) -> F, now: Moment) -> Call<T>
+    fn call<T: Send + 'static, F>(
+        &mut self,
+        call: impl FnOnce(Api) -> F,
+        now: MonotonicTime,
+    ) -> Call<T>
     where
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
@@ -44,20 +48,28 @@ impl<D: Disk> Coordinator<D> {
     }
 
     /// The leader loop hears what was asked.
-    pub fn take_calls(&mut self, now: Moment) {
+    pub fn take_calls(&mut self, now: MonotonicTime) {
         while let Ok(event) = self.calls.try_recv() {
             self.leader.handle(event, now);
         }
     }
 
     /// Submits a job.
-    pub fn submit(&mut self, request: v1::SubmitRequest, now: Moment) -> Call<v1::SubmitReply> {
+    pub fn submit(
+        &mut self,
+        request: v1::SubmitRequest,
+        now: MonotonicTime,
+    ) -> Call<v1::SubmitReply> {
         let call = |api: Api| async move { api.submit(Request::new(request)).await };
         self.call(call, now)
     }
 
     /// Cancels a job.
-    pub fn cancel(&mut self, request: v1::CancelRequest, now: Moment) -> Call<v1::CancelReply> {
+    pub fn cancel(
+        &mut self,
+        request: v1::CancelRequest,
+        now: MonotonicTime,
+    ) -> Call<v1::CancelReply> {
         let call = |api: Api| async move { api.cancel(Request::new(request)).await };
         self.call(call, now)
     }
@@ -66,7 +78,7 @@ impl<D: Disk> Coordinator<D> {
     pub fn annotate(
         &mut self,
         request: v1::AnnotateRequest,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Call<v1::AnnotateReply> {
         let call = |api: Api| async move { api.annotate(Request::new(request)).await };
         self.call(call, now)
@@ -76,32 +88,40 @@ impl<D: Disk> Coordinator<D> {
     pub fn drain_node(
         &mut self,
         request: v1::DrainNodeRequest,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Call<v1::DrainNodeReply> {
         let call = |api: Api| async move { api.drain_node(Request::new(request)).await };
         self.call(call, now)
     }
 
     /// Resumes a job.
-    pub fn resume(&mut self, request: v1::ResumeRequest, now: Moment) -> Call<v1::ResumeReply> {
+    pub fn resume(
+        &mut self,
+        request: v1::ResumeRequest,
+        now: MonotonicTime,
+    ) -> Call<v1::ResumeReply> {
         let call = |api: Api| async move { api.resume(Request::new(request)).await };
         self.call(call, now)
     }
 
     /// Lists the nodes.
-    pub fn list_nodes(&mut self, now: Moment) -> Call<v1::ListNodesReply> {
+    pub fn list_nodes(&mut self, now: MonotonicTime) -> Call<v1::ListNodesReply> {
         let request = Request::new(v1::ListNodesRequest::default());
         self.call(|api: Api| async move { api.list_nodes(request).await }, now)
     }
 
     /// Looks at a job.
-    pub fn describe(&mut self, request: v1::DescribeRequest, now: Moment) -> Call<v1::JobView> {
+    pub fn describe(
+        &mut self,
+        request: v1::DescribeRequest,
+        now: MonotonicTime,
+    ) -> Call<v1::JobView> {
         let call = |api: Api| async move { api.describe(Request::new(request)).await };
         self.call(call, now)
     }
 
     /// Adds a coordinator, which begins to learn.
-    pub fn add(&mut self, id: ReplicaId, now: Moment) -> Call<v1::AddReply> {
+    pub fn add(&mut self, id: ReplicaId, now: MonotonicTime) -> Call<v1::AddReply> {
         let (id, address) = (id.0, url_of(id));
         let request = v1::AddRequest { id, address };
         let call = |api: Api| async move { api.add(Request::new(request)).await };
@@ -109,7 +129,7 @@ impl<D: Disk> Coordinator<D> {
     }
 
     /// Removes a coordinator for good.
-    pub fn remove(&mut self, id: ReplicaId, now: Moment) -> Call<v1::RemoveReply> {
+    pub fn remove(&mut self, id: ReplicaId, now: MonotonicTime) -> Call<v1::RemoveReply> {
         let request = v1::RemoveRequest { id: id.0 };
         let call = |api: Api| async move { api.remove(Request::new(request)).await };
         self.call(call, now)
@@ -120,7 +140,7 @@ impl<D: Disk> Coordinator<D> {
         &mut self,
         old: ReplicaId,
         new: ReplicaId,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Call<v1::ReplaceReply> {
         let request = v1::ReplaceRequest {
             old_id: old.0,

@@ -3,7 +3,7 @@
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_journal::Disk;
 use convoy_proto::v1;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use futures::FutureExt;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -35,7 +35,7 @@ impl<D: Disk> Coordinator<D> {
     pub fn open_agent(
         &mut self,
         hello: v1::AgentReport,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Result<AgentSession, Status> {
         let hello = convert::agent_hello(hello)?;
         let (id, peer) = (self.next_session(), hello.agent.node.clone());
@@ -54,7 +54,12 @@ impl<D: Disk> Coordinator<D> {
     }
 
     /// An agent reports something on its session.
-    pub fn agent_reports(&mut self, session: &AgentSession, report: v1::AgentReport, now: Moment) {
+    pub fn agent_reports(
+        &mut self,
+        session: &AgentSession,
+        report: v1::AgentReport,
+        now: MonotonicTime,
+    ) {
         let (node, session) = (session.peer.clone(), session.id);
         let event = match convert::agent_report(report) {
             Ok(report) => Event::AgentReport {
@@ -72,7 +77,7 @@ impl<D: Disk> Coordinator<D> {
     }
 
     /// The session of an agent ended at its side.
-    pub fn agent_hung_up(&mut self, session: &AgentSession, now: Moment) {
+    pub fn agent_hung_up(&mut self, session: &AgentSession, now: MonotonicTime) {
         let event = Event::AgentDetached {
             node: session.peer.clone(),
             session: session.id,
@@ -88,7 +93,7 @@ impl<D: Disk> Coordinator<D> {
     pub fn open_worker(
         &mut self,
         hello: v1::WorkerReport,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Result<WorkerSession, Status> {
         let hello = convert::worker_hello(hello)?;
         let (id, peer) = (self.next_session(), hello.worker.clone());
@@ -110,7 +115,7 @@ impl<D: Disk> Coordinator<D> {
         &mut self,
         session: &WorkerSession,
         report: v1::WorkerReport,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         let (worker, session) = (session.peer.clone(), session.id);
         let event = match convert::worker_report(report) {
@@ -129,7 +134,7 @@ impl<D: Disk> Coordinator<D> {
     }
 
     /// The session of a worker ended at its side.
-    pub fn worker_hung_up(&mut self, session: &WorkerSession, now: Moment) {
+    pub fn worker_hung_up(&mut self, session: &WorkerSession, now: MonotonicTime) {
         let event = Event::WorkerDetached {
             worker: session.peer.clone(),
             session: session.id,

@@ -2,8 +2,8 @@
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::node::Node;
-use convoy_state_machine::time::Moment;
-use convoy_state_machine::{Cluster, Refusal};
+use convoy_state_machine::time::MonotonicTime;
+use convoy_state_machine::{Cluster, Rejection};
 
 use super::questions::{Question, Questions, Unasked, why_away};
 use crate::leader::sessions::{SessionId, Sessions};
@@ -38,10 +38,10 @@ impl Disturbances {
         reply: Reply<String>,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         let Some(known) = cluster.node(&node) else {
-            return reply.give(Err(Refused::State(Refusal::UnknownNode { node })));
+            return reply.give(Err(Refused::State(Rejection::UnknownNode { node })));
         };
         let agent = sessions.agent(&node);
         if agent.is_some_and(|agent| !agent.allows_chaos) {
@@ -77,7 +77,7 @@ impl Disturbances {
         }
     }
 
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
         let given_up = self.0.give_up(ANSWER_LIMIT_MS, cluster, sessions, now);
         for (Question { node, reply, .. }, why) in given_up {
             reply.give(Err(Refused::PerhapsDisturbed { node, why }));

@@ -56,8 +56,8 @@ impl<L: Log> Leader<L> {
         let is_wanted = |(_, event): &(u64, &Event)| {
             let (job, node) = (wanted.job.as_ref(), wanted.node.as_ref());
             let mut kinds = wanted.kinds.iter();
-            job.is_none_or(|job| event.about.job.as_ref() == Some(job))
-                && node.is_none_or(|node| event.about.node.as_ref() == Some(node))
+            job.is_none_or(|job| event.subject.job.as_ref() == Some(job))
+                && node.is_none_or(|node| event.subject.node.as_ref() == Some(node))
                 && (wanted.kinds.is_empty() || kinds.any(|kind| kind == event.kind.as_ref()))
         };
         let owned = |(number, event): (u64, &Event)| (number, event.clone());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, UserName};
 use convoy_common::scheduling::JobRequest;
-use convoy_state_machine::Refusal;
+use convoy_state_machine::Rejection;
 use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::job::{Job, PhaseName};
 use convoy_state_machine::limits::MAX_SUMMARY_WARNINGS;
@@ -136,7 +136,7 @@ impl<L: Log> Leader<L> {
     pub(super) fn listed_node(&self, id: NodeId) -> Result<ListedNode, Refused> {
         match self.cluster.node(&id) {
             Some(node) => Ok(self.listed(&id, node)),
-            None => Err(Refused::State(Refusal::UnknownNode { node: id })),
+            None => Err(Refused::State(Rejection::UnknownNode { node: id })),
         }
     }
 
@@ -204,7 +204,7 @@ impl<L: Log> Leader<L> {
             None => Err(Refused::NoSuchJob { job: id }),
             Some(job) => Ok(SubmittedSpec {
                 json: Arc::clone(job.spec.json()),
-                workers: job.wanted,
+                workers: job.max_workers,
                 request: job.request.clone(),
                 owner: job.owner_name().cloned(),
             }),

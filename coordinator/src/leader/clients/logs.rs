@@ -9,7 +9,7 @@ use convoy_common::limits::MAX_LOG_READS;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::WorkerProcess;
 use convoy_state_machine::node::Node;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::questions::{Question, Questions, Unasked, why_away};
 use crate::leader::sessions::{SessionId, Sessions};
@@ -128,7 +128,7 @@ impl FileReads {
         reply: Reply<LogPart>,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         let worker = wanted.worker.clone();
         let (node, has_ended, owner) = match cluster.current_worker(&worker) {
@@ -199,7 +199,7 @@ impl FileReads {
     }
 
     /// Reads whose agent went away or takes too long.
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
         let given_up = self.0.give_up(ANSWER_LIMIT_MS, cluster, sessions, now);
         for (question, why) in given_up {
             let refused = question.about.away(question.node, why);

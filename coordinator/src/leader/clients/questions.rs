@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use convoy_common::ids::NodeId;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::node::NodeState;
-use convoy_state_machine::time::{Moment, Seconds};
+use convoy_state_machine::time::{MonotonicTime, Seconds};
 
 use crate::leader::sessions::{SessionId, Sessions, Unsent};
 use crate::leader::{AgentDirective, Reply};
@@ -23,7 +23,7 @@ pub(super) struct Questions<S, T> {
 pub(super) struct Question<S, T> {
     pub(super) about: S,
     pub(super) node: NodeId,
-    pub(super) since: Moment,
+    pub(super) since: MonotonicTime,
     pub(super) reply: Reply<T>,
 }
 
@@ -103,7 +103,7 @@ impl<S, T> Questions<S, T> {
         limit_ms: u64,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Vec<(Question<S, T>, String)> {
         let given_up = self.waiting.extract_if(.., |_, (session, question)| {
             sessions.agent_in(&question.node, *session).is_none()

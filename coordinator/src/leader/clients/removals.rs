@@ -9,10 +9,10 @@ use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_common::inputs::Digest;
 use convoy_common::limits::{MAX_CLEANED_JOBS, MAX_SPEC_BYTES};
 use convoy_common::owner::{Adoption, OwnerToken};
-use convoy_state_machine::job::{Job, Removed};
+use convoy_state_machine::job::{Job, RemovalRecord};
 use convoy_state_machine::node::Node;
-use convoy_state_machine::time::Moment;
-use convoy_state_machine::{Cluster, Refusal};
+use convoy_state_machine::time::MonotonicTime;
+use convoy_state_machine::{Cluster, Rejection};
 
 use super::questions::{Question, Questions, Unasked, why_away};
 use crate::leader::sessions::{SessionId, Sessions};
@@ -49,7 +49,7 @@ pub(crate) struct RemovedJob {
     pub(crate) token: OwnerToken,
     pub(crate) adopts_logs: bool,
     /// With the folders of this node only.
-    pub(crate) removed: Removed,
+    pub(crate) removed: RemovalRecord,
     pub(crate) kept_steps: Vec<StepIndex>,
     pub(crate) inputs: Vec<Digest>,
 }
@@ -82,7 +82,7 @@ impl Cleanings {
         reply: Reply<Vec<u8>>,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         let checked = check_node(&wanted.node, cluster, sessions);
         let jobs = match checked.and_then(|()| jobs_to_clean(&wanted, cluster)) {
@@ -128,7 +128,7 @@ impl Cleanings {
         }
     }
 
-    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn give_up(&mut self, cluster: &Cluster, sessions: &Sessions, now: MonotonicTime) {
         for (question, why) in self.0.give_up(ANSWER_LIMIT_MS, cluster, sessions, now) {
             question.reply.give(Err(Refused::NotCleaned(why)));
         }
@@ -142,7 +142,7 @@ impl Cleanings {
 }
 
 fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(), Refused> {
-    let unknown = || Refused::State(Refusal::UnknownNode { node: node.clone() });
+    let unknown = || Refused::State(Rejection::UnknownNode { node: node.clone() });
     let known = cluster.node(node).ok_or_else(unknown)?;
     let why = match sessions.agent(node) {
         Some(agent) if !agent.cleans => {
@@ -202,7 +202,9 @@ fn removed_job(job: &Job, wanted: &CleanWanted, cluster: &Cluster) -> Result<Rem
     let CleanOptions {
         dry_run, models, ..
     } = wanted.options;
-    let (mut removed, kept_steps) = job.removal(dry_run && models).map_err(Refused::State)?;
+    let (mut removed, kept_steps) = job
+        .plan_removal(dry_run && models)
+        .map_err(Refused::State)?;
     let is_there = |node: &Option<NodeId>| node.as_ref().is_none_or(|node| *node == wanted.node);
     removed.folders.retain(|(node, _)| is_there(node));
     let id = &job.id;

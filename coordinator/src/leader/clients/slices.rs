@@ -6,7 +6,7 @@
 use convoy_common::ids::{JobId, NodeId, Rank, StepIndex};
 use convoy_state_machine::Cluster;
 use convoy_state_machine::records::Checkpoint;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::logs::{FileReads, ReadOf};
 use super::questions::Question;
@@ -43,7 +43,7 @@ impl FileReads {
         reply: Reply<LogPart>,
         cluster: &Cluster,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         let SliceWanted {
             job, step, node, ..

@@ -13,7 +13,7 @@ use convoy_common::ids::{JobId, NodeId};
 use convoy_state_machine::command::{AgentRef, CopyLoss};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::Checkpoint;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
 use super::{Copied, CopyOutcome, KeptCheckpoint};
@@ -58,7 +58,7 @@ struct NodeInventory {
     is_verified: bool,
     /// The job number at which the pass continues.
     cursor: u64,
-    next_pass: Moment,
+    next_pass: MonotonicTime,
     /// The open request.
     pending: Vec<ExpectedCopy>,
 }
@@ -131,7 +131,12 @@ impl Inventory {
     }
 
     /// Starts the passes that are due.
-    pub(in crate::leader) fn poll(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(in crate::leader) fn poll(
+        &mut self,
+        cluster: &Cluster,
+        sessions: &Sessions,
+        now: MonotonicTime,
+    ) {
         for (node, known) in &mut self.nodes {
             let Some(agent) = sessions.agent(node).filter(|agent| can_be_asked(agent)) else {
                 continue;
@@ -184,7 +189,7 @@ impl Inventory {
         agent: &AgentSession,
         problems: Vec<String>,
         cluster: &Cluster,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Vec<Command> {
         let is_answered = |known: &&mut NodeInventory| {
             known.session == Some(agent.id) && (1..=known.pending.len()).contains(&problems.len())
@@ -209,7 +214,7 @@ impl NodeInventory {
         node: &NodeId,
         agent: &AgentSession,
         cluster: &Cluster,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         while self.pending.len() < BATCH_COPIES
             && let Some(number) = self.jobs.range(self.cursor..).next().copied()
@@ -252,7 +257,8 @@ fn can_be_asked(agent: &AgentSession) -> bool {
 
 fn expected_copies(job: &Job, node: &NodeId, rehash: bool) -> Vec<ExpectedCopy> {
     // Workers that end with a checkpoint would not write it again, so it is verified after them.
-    let is_ending = (job.is_vacant() || job.last_checkpoint().is_some()) && job.has_writer_on(node);
+    let is_ending =
+        (job.is_vacant() || job.final_checkpoint().is_some()) && job.has_writer_on(node);
     let kept = job.checkpoints.iter().rev().skip(usize::from(is_ending));
     let lost = job
         .lost_copies

@@ -104,13 +104,13 @@ impl<L: Log> Leader<L> {
             .any(|(_, asked)| asked.from.contains(node));
         let can_be_saved = |(job, one): (&Job, Shortfall<'_>)| {
             // A usable node is worth another try.
-            let is_usable = |node| self.cluster.node(node).is_some_and(Node::takes_workers);
+            let is_usable = |node| self.cluster.node(node).is_some_and(Node::accepts_workers);
             let has_target = one.candidates().any(|(node, _)| is_usable(node))
                 || self.obstacle(job, &one).is_none();
             one.copies == 0 && one.sources().next().is_some() && has_target
         };
         // Until its departure is committed, its own copies would count as safe.
-        let still_counts = self.cluster.node(node).is_some_and(Node::stays);
+        let still_counts = self.cluster.node(node).is_some_and(Node::is_in_service);
         !still_counts
             && !self.cluster.has_workers_on(node)
             && !self.inputs.needs(node)
@@ -123,7 +123,7 @@ impl<L: Log> Leader<L> {
         let inventory = &self.copies.inventory;
         let unverified = inventory.partners(node).into_iter().find(|other| {
             self.verifies_copies()
-                && self.cluster.node(other).is_some_and(Node::stays)
+                && self.cluster.node(other).is_some_and(Node::is_in_service)
                 && (!inventory.is_verified(other, &self.sessions)
                     || self.proposals.has_copy_loss(other))
         })?;

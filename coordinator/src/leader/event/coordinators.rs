@@ -1,7 +1,7 @@
 //! Requests about the coordinators themselves.
 
 use convoy_consensus::ReplicaId;
-use convoy_state_machine::job::Endings;
+use convoy_state_machine::job::EndedJobCounts;
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
 
@@ -54,7 +54,7 @@ impl CoordinatorRequest {
 pub(crate) struct KnownCoordinators {
     pub(crate) version: ClusterVersion,
     /// Of all its jobs.
-    pub(crate) endings: Endings,
+    pub(crate) endings: EndedJobCounts,
     pub(crate) replicas: Vec<(ReplicaId, Replica)>,
 }
 

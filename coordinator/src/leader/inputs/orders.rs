@@ -8,7 +8,7 @@ use convoy_common::inputs::{InputKind, InputOrders, InputSource, JobInputOrder, 
 use convoy_common::limits::MAX_INPUT_SOURCES;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::{Inputs, source};
 use crate::leader::AgentDirective;
@@ -20,7 +20,7 @@ impl Inputs {
         &mut self,
         cluster: &Cluster,
         sessions: &mut Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         self.forget_gone(cluster, sessions);
         self.note_unreported(cluster, sessions, now);

@@ -10,7 +10,7 @@ use convoy_common::spec::JobSpec;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::node::Node;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::{Inputs, source};
 use crate::leader::planner::Planner;
@@ -23,7 +23,7 @@ const REPORT_MS: u64 = 10_000;
 /// as after a change of leader.
 #[derive(Debug, Default)]
 pub(super) struct Unreported {
-    since: BTreeMap<NodeId, Moment>,
+    since: BTreeMap<NodeId, MonotonicTime>,
     /// Whether one of them is still expected to.
     pub(super) is_awaited: bool,
 }
@@ -53,7 +53,7 @@ impl Repairs {
         node: &NodeId,
         subject: &RepairSubject,
         why: &str,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         if self
             .planner
@@ -87,7 +87,12 @@ impl Repairs {
 
 impl Inputs {
     /// Looks for them while an input of an open job is on no node that is known to stay.
-    pub(super) fn note_unreported(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn note_unreported(
+        &mut self,
+        cluster: &Cluster,
+        sessions: &Sessions,
+        now: MonotonicTime,
+    ) {
         let before = std::mem::take(&mut self.unreported.since);
         let is_safe = |id| {
             self.holders_of(&id)
@@ -109,10 +114,15 @@ impl Inputs {
         let is_leaving = sessions
             .agent(node)
             .is_none_or(|agent| agent.leaves.is_some());
-        self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::stays)
+        self.has_store(node) && !is_leaving && cluster.node(node).is_some_and(Node::is_in_service)
     }
 
-    pub(super) fn plan_repairs(&mut self, cluster: &Cluster, sessions: &Sessions, now: Moment) {
+    pub(super) fn plan_repairs(
+        &mut self,
+        cluster: &Cluster,
+        sessions: &Sessions,
+        now: MonotonicTime,
+    ) {
         let mut repairs = std::mem::take(&mut self.repairs);
         if self.stores.is_empty() {
             return;
@@ -182,7 +192,7 @@ impl Inputs {
         subject: RepairSubject,
         stays: impl Fn(&NodeId) -> bool,
         sessions: &Sessions,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         let candidates = || {
             let others = self

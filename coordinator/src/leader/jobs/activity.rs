@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use convoy_common::balance::{MIN_SAVED_PERCENT, ShardAssignment};
 use convoy_common::ids::{Generation, Position, WorkerId, WorkerRef};
 use convoy_state_machine::records::Member;
-use convoy_state_machine::time::{Moment, Seconds};
+use convoy_state_machine::time::{MonotonicTime, Seconds};
 use convoy_state_machine::view::{Pace, StepTimes};
 
 /// Another division of data shards must be better for so long before members are moved for it.
@@ -39,7 +39,7 @@ pub(crate) struct Activity {
 pub(super) struct Activities {
     newest: BTreeMap<WorkerId, Seen>,
     /// Since when another division of data shards is better than the running one.
-    better_since: Option<Moment>,
+    better_since: Option<MonotonicTime>,
 }
 
 #[derive(Debug)]
@@ -47,9 +47,9 @@ struct Seen {
     worker: WorkerRef,
     activity: Activity,
     /// It has been just there since.
-    since: Moment,
+    since: MonotonicTime,
     /// It was heard last. Who is silent says nothing about whether it stands still.
-    at: Moment,
+    at: MonotonicTime,
 }
 
 /// Why a group does not get on.
@@ -75,7 +75,7 @@ impl Seen {
 
 impl Activities {
     /// `worker` was there at `now`.
-    pub(super) fn heard(&mut self, worker: &WorkerRef, activity: Activity, now: Moment) {
+    pub(super) fn heard(&mut self, worker: &WorkerRef, activity: Activity, now: MonotonicTime) {
         let whereabouts =
             |activity: &Activity| (activity.position, activity.waits_for_others, activity.moves);
         let before = self.newest.get(&worker.worker);
@@ -166,7 +166,7 @@ impl Activities {
     pub(super) fn better_division(
         &mut self,
         members: &[Member],
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<ShardAssignment> {
         let times = members.iter();
         let times: Vec<u64> = times

@@ -8,12 +8,13 @@ use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::Formation;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::{
-    Back, Basis, Candidate, Disagreement, Forming, Next, Past, WorkerState,
+    Candidate, FormationAttempt, FormationError, FormationInput, FormationStep, HistorySummary,
+    Rollback, WorkerState,
 };
 use convoy_state_machine::records::Digest;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Command};
+use convoy_state_machine::{Command, CommandResult};
 
 use super::{Context, LiveJob};
 use crate::config::ms;
@@ -24,22 +25,22 @@ use crate::leader::proposals::Waiting;
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     /// The one that is going on.
-    current: Option<Forming>,
+    current: Option<FormationAttempt>,
     /// When the first of them began: those that follow on it get no more time.
-    since: Option<Moment>,
+    since: Option<MonotonicTime>,
     /// When this leader saw that the job's workers have slots.
-    placed_at: Option<Moment>,
+    placed_at: Option<MonotonicTime>,
     /// Whether all workers were attached at one time.
     was_complete: bool,
 }
 
 impl Attempts {
-    pub(super) fn current(&self) -> Option<&Forming> {
+    pub(super) fn current(&self) -> Option<&FormationAttempt> {
         self.current.as_ref()
     }
 
     /// The one that is going on comes to nothing.
-    pub(super) fn drop_current(&mut self) -> Option<Forming> {
+    pub(super) fn drop_current(&mut self) -> Option<FormationAttempt> {
         self.current.take()
     }
 
@@ -61,17 +62,17 @@ impl Attempts {
         self.was_complete = false;
     }
 
-    pub(super) fn placed(&mut self, now: Moment) {
+    pub(super) fn placed(&mut self, now: MonotonicTime) {
         self.placed_at = Some(now);
     }
 
     /// Since when workers are awaited that have slots, as long as they were not all there.
-    pub(super) fn awaits_workers_since(&self) -> Option<Moment> {
+    pub(super) fn awaits_workers_since(&self) -> Option<MonotonicTime> {
         self.placed_at.filter(|_| !self.was_complete)
     }
 
     /// As [`Self::awaits_workers_since`], from now on if this leader did not see that they got their slots.
-    pub(super) fn await_workers(&mut self, now: Moment) {
+    pub(super) fn await_workers(&mut self, now: MonotonicTime) {
         self.placed_at.get_or_insert(now);
     }
 
@@ -84,7 +85,7 @@ impl Attempts {
     /// Someone who does not answer, although it is heard, stands in everyone's way.
     pub(super) fn overdue(&mut self, cx: &Context<'_>) -> Option<Command> {
         let reason = self.late_answers(cx)?;
-        let worker = self.current.as_ref()?.silent().into_iter().next()?;
+        let worker = self.current.as_ref()?.unresponsive().into_iter().next()?;
         self.end();
         Some(Command::EvictWorker { worker, reason })
     }
@@ -100,7 +101,7 @@ impl LiveJob {
         attempts.was_complete = true;
         // A worker that comes and goes begins one attempt after the other: all of them share one deadline.
         let since = *attempts.since.get_or_insert(cx.now);
-        attempts.current = Some(Forming::begin(attempt, basis, since));
+        attempts.current = Some(FormationAttempt::new(attempt, basis, since));
         // Whatever comes of it, nobody goes on in the generation before.
         self.recovery
             .breaks(format!("its members were stopped for attempt {attempt}"));
@@ -146,7 +147,7 @@ impl LiveJob {
         match &mut self.attempts.current {
             None => self.speaks_of_the_past(cx, worker, attempt),
             Some(forming) => {
-                let next = forming.stopped(worker, attempt, worker_state);
+                let next = forming.on_stopped(worker, attempt, worker_state);
                 self.formed_further(cx, attempt, next);
             }
         }
@@ -163,7 +164,7 @@ impl LiveJob {
         match &mut self.attempts.current {
             None => self.speaks_of_the_past(cx, worker, attempt),
             Some(forming) => {
-                let next = forming.ready(worker, attempt, state);
+                let next = forming.on_ready(worker, attempt, state);
                 self.formed_further(cx, attempt, next);
             }
         }
@@ -174,12 +175,12 @@ impl LiveJob {
         &mut self,
         cx: &mut Context<'_>,
         attempt: Attempt,
-        next: Result<Next, Box<Disagreement>>,
+        next: Result<FormationStep, Box<FormationError>>,
     ) {
         match next {
-            Ok(Next::Wait) => cx.mark(),
-            Ok(Next::Ignore(stale)) => tracing::info!(%stale, "answer not used"),
-            Ok(Next::Prepare(plan)) => {
+            Ok(FormationStep::Wait) => cx.mark(),
+            Ok(FormationStep::Ignore(stale)) => tracing::info!(%stale, "answer not used"),
+            Ok(FormationStep::Prepare(plan)) => {
                 cx.mark();
                 let plan = Arc::new(plan);
                 let uses_job_key = cx.have_tokens(plan.members.iter().map(|member| &member.worker));
@@ -193,21 +194,21 @@ impl LiveJob {
                     self.tell(cx, &member.worker, directive);
                 }
             }
-            Ok(Next::GoBack(back)) if skips_checkpoint(cx, &back) => {
+            Ok(FormationStep::RollBack(back)) if skips_checkpoint(cx, &back) => {
                 tracing::info!(%attempt, "a newer checkpoint was completed during the attempt");
                 self.form_anew();
                 cx.mark();
             }
-            Ok(Next::GoBack(back)) => self.go_back(cx, attempt, back),
-            Ok(Next::Form(formation)) => commit(cx, formation),
+            Ok(FormationStep::RollBack(back)) => self.go_back(cx, attempt, back),
+            Ok(FormationStep::Form(formation)) => commit(cx, formation),
             Err(disagreement) => match *disagreement {
-                Disagreement::States(dispute) => self.settle_dispute(cx, &dispute),
-                other @ (Disagreement::Datasets { .. }
-                | Disagreement::OtherDataset { .. }
-                | Disagreement::Numerics { .. }
-                | Disagreement::OtherNumerics { .. }
-                | Disagreement::Overdue { .. }) => {
-                    self.note(cx, Cause::Decided(other.to_string()));
+                FormationError::States(dispute) => self.settle_dispute(cx, &dispute),
+                other @ (FormationError::Datasets { .. }
+                | FormationError::OtherDataset { .. }
+                | FormationError::Numerics { .. }
+                | FormationError::OtherNumerics { .. }
+                | FormationError::Overdue { .. }) => {
+                    self.note(cx, Cause::CoordinatorDecision(other.to_string()));
                 }
             },
         }
@@ -218,7 +219,7 @@ impl LiveJob {
         &mut self,
         cx: &mut Context<'_>,
         formation: Formation,
-        answer: Answer,
+        answer: CommandResult,
     ) {
         match answer {
             Ok(_) => cx.decide(Command::FormGeneration(formation)),
@@ -232,8 +233,11 @@ impl LiveJob {
 
 /// Whether the manifest of a newer checkpoint is recorded by now, or on its way to the state. An attempt knows only those from before
 /// it began, and going back abandons all later checkpoints. True also if the last one was lost.
-fn skips_checkpoint(cx: &Context<'_>, back: &Back) -> bool {
-    let recorded = cx.job.checkpoint_by(None).map(|known| known.key.step);
+fn skips_checkpoint(cx: &Context<'_>, back: &Rollback) -> bool {
+    let recorded = cx
+        .job
+        .restorable_checkpoint(None)
+        .map(|known| known.key.step);
     let under_way = cx.proposals.under_way().filter_map(|command| {
         let Command::ManifestWritten { by, step } = command else {
             return None;
@@ -257,11 +261,11 @@ fn commit(cx: &mut Context<'_>, formation: Formation) {
     }
 }
 
-fn basis(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> Basis {
-    Basis {
+fn basis(job: &Job, candidates: BTreeMap<WorkerId, Candidate>) -> FormationInput {
+    FormationInput {
         job: job.id.clone(),
         current: job.current_generation(),
-        past: Past::of(job),
+        history: HistorySummary::from_job(job),
         dataset: job.dataset.clone(),
         data_shards: job.spec.bounds().data_shards,
         candidates,

@@ -6,13 +6,13 @@ use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::{Requeue, Resize};
-use convoy_state_machine::crew::MAX_FAILED_STARTS;
 use convoy_state_machine::job::{AssignedWorker, JobPhase, WorkerProcess};
-use convoy_state_machine::limits::MAX_BARRED_NODES;
+use convoy_state_machine::limits::MAX_EXCLUDED_NODES;
 use convoy_state_machine::node::{Node, NodeState};
 use convoy_state_machine::scheduler::fits_without;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::version::ClusterVersion;
+use convoy_state_machine::worker_set::MAX_FAILED_STARTS;
 
 use super::{Context, LiveJob};
 use crate::config::ms;
@@ -54,12 +54,15 @@ impl LiveJob {
             let cause = match &assigned.process {
                 WorkerProcess::Ended(obituary) => {
                     let obituary = obituary.clone();
-                    Cause::Ended { worker, obituary }
+                    Cause::Ended {
+                        worker,
+                        exit_report: obituary,
+                    }
                 }
                 // By a leader that was about to find it another place.
                 WorkerProcess::Evicted { reason, .. } => {
                     let reason = reason.clone();
-                    Cause::Unfit { worker, reason }
+                    Cause::Unusable { worker, reason }
                 }
                 WorkerProcess::Assigned | WorkerProcess::Started { .. } => {
                     let node = cx.cluster.node(&assigned.node);
@@ -120,7 +123,7 @@ impl LiveJob {
                 tracing::warn!(job = %job.id, reason, "tries other nodes");
                 Command::ReplaceWorkers {
                     job: job.id.clone(),
-                    places,
+                    placements: places,
                 }
             }
         })
@@ -152,14 +155,14 @@ impl LiveJob {
                 format!("its process {pid} was started; its log is {log_path}")
             }
             WorkerProcess::Evicted { reason, .. } => reason.clone(),
-            WorkerProcess::Ended(obituary) => obituary.how.clone(),
+            WorkerProcess::Ended(obituary) => obituary.description.clone(),
         };
         let reason = format!(
             "worker {worker} on node {node} did not attach and load the job within {waited} of its placement or its last progress (attach_ms): {process}; if it is only slow, raise that or {}",
             convoy_process::STARTUP_TIMEOUT.name
         );
         let worker = *worker;
-        Some(Cause::Unfit { worker, reason })
+        Some(Cause::Unusable { worker, reason })
     }
 }
 
@@ -174,10 +177,10 @@ fn avoid_bad_nodes(
         return None;
     }
     let mut nodes = BTreeSet::from_iter(stuck.values().map(|worker| worker.node.clone()));
-    nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::takes_workers));
+    nodes.retain(|node| cx.cluster.node(node).is_some_and(Node::accepts_workers));
     let avoid = Vec::from_iter(nodes);
     let can_avoid = DISK_ERRORS.iter().any(|error| reason.contains(error))
-        && cx.job.barred.len() + avoid.len() <= MAX_BARRED_NODES
+        && cx.job.excluded_nodes.len() + avoid.len() <= MAX_EXCLUDED_NODES
         && fits_without(cx.cluster, cx.job, &avoid);
     (avoid.is_empty() || can_avoid).then(|| {
         Command::RequeueJob(Requeue {

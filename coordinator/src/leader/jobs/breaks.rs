@@ -4,7 +4,7 @@
 use convoy_common::ids::{Attempt, StepIndex, WorkerRef};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::Progress;
-use convoy_state_machine::time::{Moment, Seconds};
+use convoy_state_machine::time::{MonotonicTime, Seconds};
 
 use super::deaths::MIN_STALL_MS;
 use super::recovery::doubled;
@@ -31,8 +31,8 @@ pub(super) struct BreakWatch(Option<Streak>);
 struct Streak {
     group_state: GroupState,
     count: u32,
-    first: Moment,
-    last: Moment,
+    first: MonotonicTime,
+    last: MonotonicTime,
     /// The newest that broke.
     attempt: Attempt,
     /// What its members have reported so far.
@@ -70,7 +70,7 @@ impl BreakWatch {
         group_state: GroupState,
         attempt: Attempt,
         reason: &str,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<String> {
         self.0.take_if(|streak| streak.group_state != group_state);
         let streak = self.0.get_or_insert(Streak {
@@ -102,7 +102,11 @@ impl BreakWatch {
     }
 
     /// Whether the next attempt has to wait.
-    pub(super) fn is_pausing(&self, group_state: impl FnOnce() -> GroupState, now: Moment) -> bool {
+    pub(super) fn is_pausing(
+        &self,
+        group_state: impl FnOnce() -> GroupState,
+        now: MonotonicTime,
+    ) -> bool {
         self.repeated(group_state).is_some_and(|streak| {
             let pause_ms = doubled(PAUSE_MS, streak.count - FREE_BREAKS - 1, MAX_PAUSE_MS);
             now.ms_since(streak.last) < pause_ms

@@ -3,7 +3,7 @@
 use convoy_common::ids::{Attempt, Generation, Rank, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::membership::Back;
+use convoy_state_machine::membership::Rollback;
 
 use super::{Context, LiveJob};
 
@@ -54,7 +54,7 @@ impl LiveJob {
     pub(super) fn count_break(&mut self, cx: &mut Context<'_>, attempt: Attempt, reason: &str) {
         let group_state = self.group_state(cx.job, cx.sessions);
         if let Some(failure) = self.breaks.broke(group_state, attempt, reason, cx.now) {
-            self.note(cx, Cause::Decided(failure));
+            self.note(cx, Cause::CoordinatorDecision(failure));
         }
     }
 
@@ -95,7 +95,7 @@ impl LiveJob {
         cx.propose(Command::AttemptFailed {
             job,
             attempt,
-            accused,
+            suspected: accused,
         });
         cx.changed();
     }
@@ -109,7 +109,7 @@ impl LiveJob {
         attempt: Attempt,
     ) {
         tracing::info!(%worker, %attempt, "no such attempt is going on");
-        let mut members = cx.job.keepers();
+        let mut members = cx.job.last_members();
         let has_left =
             attempt > cx.job.newest_attempt() && members.any(|member| member.worker == *worker);
         if has_left && cx.outlives_workers() {
@@ -120,8 +120,8 @@ impl LiveJob {
     }
 
     /// Proposes to go back to a checkpoint, or to the job's beginning.
-    pub(super) fn go_back(&mut self, cx: &mut Context<'_>, attempt: Attempt, back: Back) {
-        let Back { checkpoint, reason } = back;
+    pub(super) fn go_back(&mut self, cx: &mut Context<'_>, attempt: Attempt, back: Rollback) {
+        let Rollback { checkpoint, reason } = back;
         let job = cx.job;
         tracing::warn!(job = %job.id, reason, "goes back");
         let newest = job.newest_generation();
@@ -131,7 +131,7 @@ impl LiveJob {
         if is_there {
             // To go there again and again would never end.
             let text = format!("the job is where it should go back to, and can't go on: {reason}");
-            return self.note(cx, Cause::Decided(text));
+            return self.note(cx, Cause::CoordinatorDecision(text));
         }
         cx.decide(Command::RestoreFrom {
             job: job.id.clone(),

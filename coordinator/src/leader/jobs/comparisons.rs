@@ -16,12 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use convoy_common::ids::{Generation, ShardIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::dispute::Dispute;
+use convoy_state_machine::digest_mismatch::DigestMismatch;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::membership::{Back, Disagreement, Named};
+use convoy_state_machine::membership::{FormationError, Rollback, WorkerLocation};
 use convoy_state_machine::poll::Poll;
 use convoy_state_machine::records::{CheckpointKey, Digest, Member};
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::{Context, LiveJob};
@@ -56,11 +56,11 @@ pub(super) struct Comparisons {
     states: Poll<StateHeld>,
     shards: Poll<ShardComputed>,
     /// When it was last proposed to record how far all was right.
-    recorded_at: Option<Moment>,
+    recorded_at: Option<MonotonicTime>,
     /// The job went back because no side had a majority, and nothing was agreed on since.
     is_undecided: bool,
     /// Where the job has to go back to, until it did: what else is committed meanwhile may come first.
-    owed: Option<Back>,
+    owed: Option<Rollback>,
 }
 
 impl Comparisons {
@@ -100,15 +100,15 @@ pub(super) fn stranger(cx: &Context<'_>) -> Option<Command> {
     let of_members = || members.find_map(|member| class(&member.worker));
     let pinned = job.numerics.as_ref().or_else(of_members)?;
     job.live_workers().find_map(|worker| {
-        let given = class(&worker).filter(|given| !given.is_that_of(pinned))?;
-        let reason = Disagreement::OtherNumerics {
+        let given = class(&worker).filter(|given| !given.matches(pinned))?;
+        let reason = FormationError::OtherNumerics {
             job: job.id.clone(),
             worker: cx.named(&worker)?,
             given: given.clone(),
             pinned: pinned.clone(),
         };
         let keeps_kinds = cx.cluster.version() >= ClusterVersion::PORTABLE;
-        Some(Command::BarNode {
+        Some(Command::ExcludeNode {
             worker,
             reason: reason.to_string(),
             numerics: keeps_kinds.then(|| given.clone()),
@@ -175,7 +175,7 @@ impl LiveJob {
                 let text = format!(
                     "{dispute}; one of these machines computes wrong, and nothing tells which"
                 );
-                self.note(cx, Cause::Decided(text));
+                self.note(cx, Cause::CoordinatorDecision(text));
             }
             (true, None) => {
                 tracing::warn!(job = %cx.job.id, %step, %shard, "a data shard came to different results, and not when it was computed again");
@@ -206,18 +206,18 @@ impl LiveJob {
     }
 
     /// Members that should hold the same state do not.
-    pub(super) fn settle_dispute(&mut self, cx: &mut Context<'_>, dispute: &Dispute) {
+    pub(super) fn settle_dispute(&mut self, cx: &mut Context<'_>, dispute: &DigestMismatch) {
         let guilty = dispute.minority();
         let is_undecided = &mut self.comparisons.is_undecided;
         let was_undecided = std::mem::replace(is_undecided, guilty.is_empty());
         if !cx.outlives_workers() {
-            return self.note(cx, Cause::Decided(dispute.to_string()));
+            return self.note(cx, Cause::CoordinatorDecision(dispute.to_string()));
         }
         if guilty.is_empty() && was_undecided {
             let text = format!(
                 "{dispute}; no side has a majority, and it was so before the job went back for it"
             );
-            return self.note(cx, Cause::Decided(text));
+            return self.note(cx, Cause::CoordinatorDecision(text));
         }
         let verified = cx.job.verified;
         if guilty.is_empty() {
@@ -241,7 +241,7 @@ impl LiveJob {
             if let Some(worker) = cx.job.worker_ref(*worker) {
                 tracing::warn!(%worker, reason, "evicts a worker and avoids its node");
                 let reason = reason.clone();
-                cx.propose(Command::BarNode {
+                cx.propose(Command::ExcludeNode {
                     worker,
                     reason,
                     numerics: None,
@@ -253,13 +253,15 @@ impl LiveJob {
     /// The job goes on from the newest checkpoint that is no later than this, or from its beginning.
     fn go_back_to(&mut self, cx: &mut Context<'_>, verified: Option<StepIndex>, why: &str) {
         let job = cx.job;
-        let checkpoint = job.checkpoint_by(verified).map(|known| known.key.step);
+        let checkpoint = job
+            .restorable_checkpoint(verified)
+            .map(|known| known.key.step);
         let from = match checkpoint {
             Some(step) => format!("the checkpoint of step {step}"),
             None => "its beginning".to_owned(),
         };
         let reason = format!("{why}: the job continues from {from}");
-        self.comparisons.owed = Some(Back { checkpoint, reason });
+        self.comparisons.owed = Some(Rollback { checkpoint, reason });
         self.goes_back(cx);
         if checkpoint.is_none() {
             // Only a new life holds the job's beginning.
@@ -286,12 +288,12 @@ fn dispute<'a>(
     job: &Job,
     subject: String,
     said: impl Iterator<Item = (WorkerId, &'a Digest)>,
-) -> Option<Dispute> {
+) -> Option<DigestMismatch> {
     let named = said.filter_map(|(worker, digest)| {
         let node = job.workers.get(&worker)?.node.clone();
-        Some((Named { worker, node }, digest))
+        Some((WorkerLocation { worker, node }, digest))
     });
-    Dispute::of(&job.id, subject, named)
+    DigestMismatch::detect(&job.id, subject, named)
 }
 
 /// Takes what a member of the current generation says; with the last, what all say.
@@ -310,5 +312,5 @@ fn answered_by_all<T>(
     cx.ensure_started(worker, generation);
     let members = cx.members_of(generation).iter();
     let members: BTreeSet<WorkerId> = members.map(|member| member.worker.worker).collect();
-    poll.answered(about, worker.worker, answer, &members)
+    poll.record(about, worker.worker, answer, &members)
 }

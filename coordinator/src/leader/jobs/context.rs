@@ -3,10 +3,10 @@
 use convoy_common::ids::{Generation, JobId, NodeId, WorkerRef};
 use convoy_state_machine::command::Fence;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::membership::Named;
+use convoy_state_machine::membership::WorkerLocation;
 use convoy_state_machine::records::Member;
 use convoy_state_machine::scheduler::Plan;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
 use super::LiveJob;
@@ -27,7 +27,7 @@ pub(in crate::leader) struct Context<'a> {
     pub(super) timings: &'a Timings,
     /// None unless it is current.
     pub(super) plan: Option<&'a Plan>,
-    pub(super) now: Moment,
+    pub(super) now: MonotonicTime,
     /// See [`crate::leader::Beginning::is_run`].
     pub(super) is_run: bool,
     pub(super) sessions: &'a mut Sessions,
@@ -121,14 +121,14 @@ impl<'a> Context<'a> {
 
     /// A worker got on with loading the job.
     pub(super) fn note_loading(&mut self, worker: &WorkerRef) {
-        if let Some(Named { node, .. }) = self.named(worker) {
+        if let Some(WorkerLocation { node, .. }) = self.named(worker) {
             self.inputs.note_move(&worker.job, Some(&node), self.now);
         }
     }
 
     /// For how long a worker on `node` that is awaited `since` has not got on with staging and
     /// loading the job.
-    pub(super) fn stalled_ms(&self, node: &NodeId, since: Moment) -> u64 {
+    pub(super) fn stalled_ms(&self, node: &NodeId, since: MonotonicTime) -> u64 {
         let moved = self.inputs.moved_at(&self.job.id, node);
         self.now
             .ms_since(moved.map_or(since, |moved| moved.max(since)))
@@ -136,12 +136,12 @@ impl<'a> Context<'a> {
 
     /// See [`Cluster::outlives_workers`].
     pub(super) fn outlives_workers(&self) -> bool {
-        self.cluster.outlives_workers(self.job)
+        self.cluster.survives_worker_loss(self.job)
     }
 
-    pub(super) fn named(&self, worker: &WorkerRef) -> Option<Named> {
+    pub(super) fn named(&self, worker: &WorkerRef) -> Option<WorkerLocation> {
         let (_, assigned) = self.cluster.current_worker(worker).ok()?;
-        Some(Named {
+        Some(WorkerLocation {
             worker: worker.worker,
             node: assigned.node.clone(),
         })

@@ -1,7 +1,7 @@
 //! When a job fails because its members die again and again: see [`convoy_state_machine::deaths`].
 
 use convoy_common::ids::StepIndex;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::Context;
 
@@ -17,7 +17,7 @@ pub(super) struct DeathWatch(Option<Stall>);
 struct Stall {
     /// The furthest step and the newest checkpoint, which did not change since.
     at: (StepIndex, StepIndex),
-    since: Moment,
+    since: MonotonicTime,
     /// Deaths that were judged already.
     count: u32,
 }
@@ -25,7 +25,7 @@ struct Stall {
 impl DeathWatch {
     /// Why the job fails, if it does. Only a new death fails it: it may be catching up meanwhile.
     pub(super) fn failure(&mut self, cx: &Context<'_>) -> Option<String> {
-        let Some(deaths) = cx.job.deaths_without_progress() else {
+        let Some(deaths) = cx.job.losses_without_progress() else {
             self.0 = None;
             return None;
         };

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Generation, Position, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
-use convoy_state_machine::actions::outcome;
+use convoy_state_machine::actions::describe_outcome;
 use convoy_state_machine::job::{Job, JobPhase};
-use convoy_state_machine::time::{Moment, Seconds};
+use convoy_state_machine::time::{MonotonicTime, Seconds};
 
 use super::{Context, LiveJob};
 use crate::config::ms;
@@ -17,11 +17,11 @@ pub(super) struct Ending {
     /// Workers that are done with every step, evaluation and checkpoint.
     trained: BTreeSet<WorkerId>,
     /// When the newest of them was.
-    trained_at: Option<Moment>,
+    trained_at: Option<MonotonicTime>,
     /// What workers can't write at the moment.
     unwritten: BTreeMap<WorkerRef, Vec<String>>,
     /// When this leader saw that the job is over.
-    over_since: Option<Moment>,
+    over_since: Option<MonotonicTime>,
 }
 
 impl Ending {
@@ -40,7 +40,7 @@ impl Ending {
         &mut self,
         worker: &WorkerRef,
         sentences: Vec<String>,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         if sentences.is_empty() {
             self.unwritten.remove(worker);
@@ -119,7 +119,7 @@ impl LiveJob {
     pub(super) fn late_last_checkpoint(&self, cx: &Context<'_>) -> Option<String> {
         let job = cx.job;
         let waited = self.ending.overdue(cx)?;
-        let last = job.last_checkpoint();
+        let last = job.final_checkpoint();
         if last.is_some_and(|last| last.manifest_written)
             || !self.ending.unwritten(job).is_empty()
             || !self.ending.are_all_trained(job)
@@ -158,8 +158,9 @@ impl LiveJob {
         // end may switch a node off, so it also waits for a copy that is being made.
         let is_busy =
             || cx.copies.is_busy(&job.id) || cx.copies.is_deleting(job, cx.cluster, cx.sessions);
-        let is_tidy = self.ending.overdue(cx).is_some() || (job.is_tidy() && !is_busy());
-        let last = job.last_checkpoint();
+        let is_tidy =
+            self.ending.overdue(cx).is_some() || (job.has_no_file_actions() && !is_busy());
+        let last = job.final_checkpoint();
         let last = last.filter(|last| last.manifest_written && is_tidy)?;
         let evaluation = job.evaluations.last().map(|last| last.step);
         Some(Command::FinishJob {
@@ -178,7 +179,7 @@ impl LiveJob {
         }
         self.ending.over_since = Some(cx.now);
         self.attempts.drop_current();
-        let reason = outcome(job);
+        let reason = describe_outcome(job);
         match job.phase {
             JobPhase::Failed { .. } => tracing::error!(job = %job.id, %reason, "job failed"),
             JobPhase::Finished { .. } | JobPhase::Cancelled { .. } => {
@@ -189,12 +190,12 @@ impl LiveJob {
     }
 
     /// The job was over before this leader began to lead: its workers get the time to end by themselves anew.
-    pub(in crate::leader) fn is_over_since(&mut self, now: Moment) {
+    pub(in crate::leader) fn is_over_since(&mut self, now: MonotonicTime) {
         self.ending.over_since = Some(now);
     }
 
     /// When this leader saw that the job is over.
-    pub(in crate::leader) fn over_since(&self) -> Option<Moment> {
+    pub(in crate::leader) fn over_since(&self) -> Option<MonotonicTime> {
         self.ending.over_since
     }
 }

@@ -1,8 +1,8 @@
 //! When a job moves to other hardware: see [`convoy_state_machine::hardware`].
 
-use convoy_state_machine::hardware::Search;
+use convoy_state_machine::hardware::HardwareSearch;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
@@ -13,7 +13,7 @@ use crate::leader::sessions::Sessions;
 /// How long a job has lacked nodes of its kind. A new leader begins to count anew.
 #[derive(Debug, Default)]
 pub(super) struct HardwareWait {
-    since: Option<Moment>,
+    since: Option<MonotonicTime>,
 }
 
 impl HardwareWait {
@@ -25,7 +25,7 @@ impl HardwareWait {
             Some((&job.workers.get(&worker.worker)?.node, class))
         });
         let reported: Vec<_> = reported.collect();
-        let Some(search) = Search::new(cx.cluster, job, &reported) else {
+        let Some(search) = HardwareSearch::new(cx.cluster, job, &reported) else {
             self.since = None;
             return None;
         };
@@ -45,6 +45,6 @@ impl HardwareWait {
 pub(in crate::leader) fn may_move(cluster: &Cluster, job: &Job, sessions: &Sessions) -> bool {
     let members = job.members().map(|member| &member.worker);
     let at_work = members.filter(|worker| job.is_live(worker) && sessions.is_present(worker));
-    let is_training = !job.phase.is_over() && at_work.count() >= job.least_members() as usize;
+    let is_training = !job.phase.is_over() && at_work.count() >= job.min_members() as usize;
     cluster.version() >= ClusterVersion::PORTABLE && job.numerics.is_some() && !is_training
 }

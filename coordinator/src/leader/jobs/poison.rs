@@ -4,9 +4,9 @@ use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::order::SampleOrder;
 use convoy_common::partition::EpochPlan;
 use convoy_common::spec::JobSpec;
-use convoy_state_machine::crew::names;
 use convoy_state_machine::job::{Crashes, Job, WorkerProcess};
 use convoy_state_machine::limits::MAX_CRASHES;
+use convoy_state_machine::worker_set::format_workers;
 
 /// Samples that are named; a data shard may have thousands.
 const NAMED_SAMPLES: usize = 8;
@@ -31,7 +31,7 @@ pub(super) fn poisoned(job: &Job) -> Option<String> {
             let lines = obituary.last_lines.iter().map(|line| format!("\n  {line}"));
             format!(
                 "; the last one: {}{}",
-                obituary.how,
+                obituary.description,
                 lines.collect::<String>()
             )
         }
@@ -43,7 +43,7 @@ pub(super) fn poisoned(job: &Job) -> Option<String> {
     Some(format!(
         "{times} crashes in a row soon after step {} on {}, which owned data shards {}{}: another try makes no sense{last}",
         crashes.start,
-        names(&workers),
+        format_workers(&workers),
         shards.join(", "),
         samples(job, crashes).unwrap_or_default(),
     ))

@@ -6,7 +6,7 @@ use convoy_common::ids::{WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::curve::{Curve, CurvePoint};
 use convoy_state_machine::records::Progress;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::Context;
 use crate::config::ms;
@@ -21,7 +21,7 @@ pub(super) struct LiveProgress {
     /// How often each worker says that it waited for the coordinators.
     coordinator_waits: BTreeMap<WorkerId, u64>,
     /// When progress was recorded in the log.
-    recorded_at: Option<Moment>,
+    recorded_at: Option<MonotonicTime>,
 }
 
 impl LiveProgress {
@@ -58,7 +58,8 @@ impl LiveProgress {
         let newest = self.newest().map(|newest| newest.position);
         if newest.is_none_or(|newest| progress.position >= newest) {
             let unix_ms = cx.proposals.unix_ms();
-            self.curve.add(CurvePoint::of(&progress, unix_ms));
+            self.curve
+                .add(CurvePoint::from_progress(&progress, unix_ms));
             self.newest = Some((worker.clone(), progress));
             cx.views.mark_for_tick(&cx.job.id);
         }

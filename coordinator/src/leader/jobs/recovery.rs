@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use convoy_common::ids::{Incarnation, NodeId, WorkerId, WorkerRef};
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::crew::{Crew, hopeless};
 use convoy_state_machine::job::Job;
-use convoy_state_machine::membership::Forming;
+use convoy_state_machine::membership::FormationAttempt;
 use convoy_state_machine::node::NodeState;
-use convoy_state_machine::scheduler::{homecomer, is_out_of_reach};
-use convoy_state_machine::time::{Moment, Seconds};
+use convoy_state_machine::scheduler::{is_state_unreachable, worker_to_relocate};
+use convoy_state_machine::time::{MonotonicTime, Seconds};
+use convoy_state_machine::worker_set::{WorkerSet, startup_failure};
 
 use super::activity::Standstill;
 use super::comparisons::stranger;
@@ -44,9 +44,9 @@ pub(super) struct Recovery {
     /// Why the collective of the newest generation is broken, if a member said so.
     broken: Option<String>,
     /// When some workers were first seen that could begin while others still load the job.
-    gathering_since: Option<Moment>,
+    gathering_since: Option<MonotonicTime>,
     /// No attempt begins before.
-    retry_at: Moment,
+    retry_at: MonotonicTime,
     /// Workers that said why they can't go on.
     failed: BTreeSet<WorkerRef>,
     /// Each worker's newest life, and since when this leader has seen it as it is.
@@ -62,7 +62,7 @@ struct Life {
     /// Whether it may work.
     is_live: bool,
     /// For one that may and is there: now.
-    since: Moment,
+    since: MonotonicTime,
 }
 
 impl Recovery {
@@ -175,7 +175,7 @@ impl Recovery {
 impl LiveJob {
     /// Decides what a job needs that outlives its workers.
     pub(super) fn keep_going(&mut self, cx: &mut Context<'_>) {
-        let crew = Crew::of(cx.job, |worker| cx.sessions.is_present(worker));
+        let crew = WorkerSet::new(cx.job, |worker| cx.sessions.is_present(worker));
         self.drop_void_attempt(cx);
         self.recovery.note_lives(cx);
         if self.goes_back(cx) {
@@ -240,7 +240,7 @@ impl LiveJob {
     /// An attempt with a candidate that is not there any more can't succeed.
     fn drop_void_attempt(&mut self, cx: &mut Context<'_>) {
         let current = self.attempts.current().into_iter();
-        let mut candidates = current.flat_map(Forming::candidates);
+        let mut candidates = current.flat_map(FormationAttempt::candidates);
         let is_there =
             |worker: &WorkerRef| cx.job.is_live(worker) && cx.sessions.is_present(worker);
         if candidates.any(|worker| !is_there(worker)) {
@@ -251,7 +251,7 @@ impl LiveJob {
     }
 
     /// Whether the newest generation can't go on, and whoever the next one needs is there.
-    fn may_begin(&mut self, cx: &Context<'_>, crew: &Crew) -> bool {
+    fn may_begin(&mut self, cx: &Context<'_>, crew: &WorkerSet) -> bool {
         let job = cx.job;
         let is_forming = self.attempts.current().is_some();
         let is_pausing = self
@@ -262,7 +262,7 @@ impl LiveJob {
         if is_forming || is_pausing || cx.now < recovery.retry_at || !self.evidence.is_empty() {
             return false;
         }
-        let least = job.least_members() as usize;
+        let least = job.min_members() as usize;
         let newest = job.newest_generation();
         let Some(newest) = newest.filter(|_| crew.present.len() >= least) else {
             return false;
@@ -277,7 +277,7 @@ impl LiveJob {
         if crew.holds_state() {
             return true;
         }
-        if is_out_of_reach(job) || awaits_verification {
+        if is_state_unreachable(job) || awaits_verification {
             return false;
         }
         let since = *recovery.gathering_since.get_or_insert(cx.now);
@@ -292,7 +292,7 @@ impl LiveJob {
         let left = job.members().filter(|member| job.is_live(&member.worker));
         let left: Vec<&WorkerId> = left.map(|member| &member.worker.worker).collect();
         let trained = self.ending.trained();
-        let is_ending = left.len() >= job.least_members() as usize
+        let is_ending = left.len() >= job.min_members() as usize
             && left.iter().any(|worker| trained.contains(worker));
         if is_ending || self.is_in_trouble() || self.attempts.current().is_some() {
             return None;
@@ -305,15 +305,15 @@ impl LiveJob {
         let places = cx.plan?.replacements(cx.cluster, job, may_start, is_tried);
         (!places.is_empty()).then(|| Command::ReplaceWorkers {
             job: job.id.clone(),
-            places,
+            placements: places,
         })
     }
 
     /// Why a job that outlives its workers can't go on all the same.
     pub(super) fn note_hopeless(&mut self, cx: &mut Context<'_>) {
-        let reason = poisoned(cx.job).or_else(|| hopeless(cx.job));
+        let reason = poisoned(cx.job).or_else(|| startup_failure(cx.job));
         if let Some(reason) = reason.or_else(|| self.deaths.failure(cx)) {
-            self.note_once(cx, Cause::Decided(reason));
+            self.note_once(cx, Cause::CoordinatorDecision(reason));
         }
     }
 }
@@ -323,7 +323,7 @@ fn homecoming(cx: &Context<'_>) -> Option<Command> {
     if !cx.copies.has_failed(cx.job, cx.now) {
         return None;
     }
-    let worker = homecomer(cx.cluster, cx.job)?;
+    let worker = worker_to_relocate(cx.cluster, cx.job)?;
     let reason =
         "the newest checkpoint could not be copied to its node: it is started where that is kept";
     Some(Command::EvictWorker {
@@ -337,7 +337,7 @@ fn suspect(job: &Job) -> Option<Command> {
     let suspicion = job.suspicion.as_ref()?;
     let failed = suspicion.failed;
     let live = |worker| job.worker_ref(worker).filter(|worker| job.is_live(worker));
-    let (worker, times) = suspicion.most_accused(|worker| live(worker).is_some())?;
+    let (worker, times) = suspicion.top_suspect(|worker| live(worker).is_some())?;
     let worker = live(worker)?;
     let reason = format!(
         "its neighbours could not reach it {times} times in {failed} attempts to form a generation"
@@ -347,8 +347,8 @@ fn suspect(job: &Job) -> Option<Command> {
 
 /// Whether a worker that still loads the job may bring the checkpoint that it goes on from: its node keeps a copy, and nobody knows yet
 /// who can read theirs.
-fn may_bring_checkpoint(job: &Job, crew: &Crew) -> bool {
-    let homes = job.homes();
+fn may_bring_checkpoint(job: &Job, crew: &WorkerSet) -> bool {
+    let homes = job.restore_nodes();
     let mut loading = crew.loading.iter().filter_map(|id| job.workers.get(id));
     loading.any(|worker| homes.contains(&&worker.node))
 }

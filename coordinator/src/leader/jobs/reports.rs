@@ -2,11 +2,11 @@
 
 use convoy_common::ids::{Generation, WorkerRef};
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::membership::Disagreement;
+use convoy_state_machine::membership::FormationError;
 use convoy_state_machine::numerics::NumericsClass;
 use convoy_state_machine::records::{ClassResult, ClassResults, DatasetFingerprint, Evaluation};
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Command};
+use convoy_state_machine::{Command, CommandResult};
 
 use super::{Context, LiveJob};
 use crate::leader::WorkerReport;
@@ -106,7 +106,7 @@ impl LiveJob {
         &mut self,
         cx: &mut Context<'_>,
         worker: &WorkerRef,
-        answer: Answer,
+        answer: CommandResult,
     ) {
         match answer {
             Ok(_) => {}
@@ -115,7 +115,7 @@ impl LiveJob {
             }
             Err(refusal) => {
                 let text = format!("a report of {worker} was refused: {refusal}");
-                self.note(cx, Cause::Decided(text));
+                self.note(cx, Cause::CoordinatorDecision(text));
             }
         }
         // This may be the evaluation for which others waited.
@@ -148,7 +148,7 @@ fn loaded(
         && cx.outlives_workers()
         && let Some(named) = cx.named(worker)
     {
-        let reason = Disagreement::OtherDataset {
+        let reason = FormationError::OtherDataset {
             job: worker.job.clone(),
             worker: named,
             given: dataset,

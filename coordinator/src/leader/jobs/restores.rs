@@ -10,9 +10,9 @@ use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::{CopyLoss, Resize};
 use convoy_state_machine::job::Job;
-use convoy_state_machine::membership::Back;
+use convoy_state_machine::membership::Rollback;
 use convoy_state_machine::records::Checkpoint;
-use convoy_state_machine::scheduler::is_out_of_reach;
+use convoy_state_machine::scheduler::is_state_unreachable;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::{Context, LiveJob};
@@ -58,7 +58,7 @@ impl LiveJob {
         if is_durable
             && !cx.is_run
             && !checkpoint.holders.is_empty()
-            && (!is_verified || is_out_of_reach(job))
+            && (!is_verified || is_state_unreachable(job))
         {
             self.failed_restore = Some(FailedRestore { attempt, step });
             let nodes = Vec::from_iter(checkpoint.holders.iter().map(|holder| holder.node.clone()));
@@ -82,7 +82,7 @@ impl LiveJob {
         self.go_back(
             cx,
             attempt,
-            Back {
+            Rollback {
                 checkpoint: older,
                 reason,
             },
@@ -118,7 +118,7 @@ impl LiveJob {
         let text = format!(
             "{reason}, and there is no older one: restore its files and resume the job, or start again with {restart}"
         );
-        self.note(cx, Cause::Decided(text));
+        self.note(cx, Cause::CoordinatorDecision(text));
     }
 
     /// The loss of a copy is in the state.
@@ -166,7 +166,7 @@ fn track_shared(cx: &mut Context<'_>, reader: &WorkerRef) -> bool {
 
 /// A job whose state is lost waits without slots.
 pub(super) fn release_slots(job: &Job) -> Option<Command> {
-    (job.has_lost_state() && !job.is_resting()).then(|| Command::ResizeJob {
+    (job.has_lost_state() && !job.is_suspended()).then(|| Command::ResizeJob {
         job: job.id.clone(),
         resize: Resize::Shrink {
             workers: job.current_workers().map(|(id, _)| *id).collect(),

@@ -41,7 +41,7 @@ impl Results {
     /// The most parts that were reported of a checkpoint that is not complete.
     pub(super) fn most_parts(&self) -> usize {
         let slices = self.slices.incomplete().map(|(_, slices)| slices).max();
-        self.copies.most().or(slices).unwrap_or(0)
+        self.copies.max_reported_copies().or(slices).unwrap_or(0)
     }
 
     /// All members say the same: the first is proposed, the others are kept until it is recorded. So is a later evaluation: a proposal may be
@@ -159,12 +159,12 @@ impl LiveJob {
         let given = report.slice.rank;
         if own != given {
             let text = format!("{worker} reported a slice of rank {given}, its rank is {own}");
-            return self.note(cx, Cause::Decided(text));
+            return self.note(cx, Cause::CoordinatorDecision(text));
         }
         cx.ensure_started(worker, key.generation);
         let members = cx.members_of(key.generation).len();
         let slices = &mut self.results.slices;
-        let Some(command) = slices.written(worker, key, report, members) else {
+        let Some(command) = slices.on_written(worker, key, report, members) else {
             return;
         };
         if let Command::CommitCheckpoint { key, slices, .. } = &command {
@@ -201,7 +201,7 @@ impl LiveJob {
             report,
         };
         let copies = &mut self.results.copies;
-        let Some(command) = copies.written(worker, key, copy, keepers.len()) else {
+        let Some(command) = copies.on_written(worker, key, copy, keepers.len()) else {
             return;
         };
         if let Command::CommitCopies { key, copies, .. } = &command {

@@ -5,8 +5,8 @@ use convoy_common::ids::WorkerRef;
 use convoy_state_machine::Command;
 use convoy_state_machine::command::SlowWorker;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::text::slow_worker;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::text::describe_slow_worker;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::{Activity, Context, LiveJob};
@@ -21,7 +21,7 @@ const WARNING_SCORE: u32 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Stragglers {
-    next_sample: Moment,
+    next_sample: MonotonicTime,
     suspect: Option<SlowWorker>,
     score: u32,
     is_reported: bool,
@@ -82,6 +82,6 @@ impl LiveJob {
         let SlowWorker { worker, percent } = self.stragglers.suspect.as_ref()?;
         let node = job.workers.get(&worker.worker)?.node.as_str();
         let is_slow = self.stragglers.is_reported && job.is_live(worker) && !job.phase.is_over();
-        is_slow.then(|| (worker, slow_worker(worker.worker, node, *percent)))
+        is_slow.then(|| (worker, describe_slow_worker(worker.worker, node, *percent)))
     }
 }

@@ -12,10 +12,10 @@ use convoy_common::ids::{
 };
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Fence;
-use convoy_state_machine::crew::Crew;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::membership::{Planning, successors};
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::membership::{SwitchAttempt, next_workers};
+use convoy_state_machine::time::MonotonicTime;
+use convoy_state_machine::worker_set::WorkerSet;
 
 use super::recovery::doubled;
 use super::{Context, LiveJob};
@@ -52,22 +52,22 @@ pub(crate) enum SwitchReport {
 #[derive(Debug, Default)]
 pub(super) struct Switch {
     /// The next generation, while its collective is built.
-    planning: Option<Planning>,
+    planning: Option<SwitchAttempt>,
     /// The newest generation in which each worker said that it trains, and which life said so.
     entered: BTreeMap<WorkerId, (Incarnation, Generation)>,
     /// When a change was first wanted while others still load the job.
-    gathering_since: Option<Moment>,
+    gathering_since: Option<MonotonicTime>,
     /// Plans that failed since the last one that was committed.
     failed: u32,
     /// No plan begins before.
-    retry_at: Moment,
+    retry_at: MonotonicTime,
     /// How often each newcomer was the reason.
     accused: BTreeMap<WorkerRef, u32>,
 }
 
 impl Switch {
     /// The next generation, while its collective is built.
-    pub(super) fn planning(&self) -> Option<&Planning> {
+    pub(super) fn planning(&self) -> Option<&SwitchAttempt> {
         self.planning.as_ref()
     }
 
@@ -78,7 +78,8 @@ impl Switch {
 
     /// What `worker` was told in a session that ended may be lost.
     pub(super) fn drop_plan_of(&mut self, worker: &WorkerRef) {
-        self.planning.take_if(|planning| planning.concerns(worker));
+        self.planning
+            .take_if(|planning| planning.has_participant(worker));
     }
 
     /// The next generation is committed.
@@ -118,13 +119,13 @@ impl Switch {
         let needed = job.needed_workers();
         // A paused job gets nobody to replace those who are lost.
         let is_short =
-            job.is_resting() && job.live_workers().count() < job.least_members() as usize;
+            job.is_suspended() && job.live_workers().count() < job.min_members() as usize;
         let may_go = |worker: &WorkerRef| {
             is_short
                 || !needed.contains(worker) && (!job.was_member(worker) || self.is_settled(job))
         };
         job.live_workers().find_map(|worker| {
-            let reason = cx.cluster.why_leaves(&worker)?;
+            let reason = cx.cluster.leave_reason(&worker)?;
             may_go(&worker).then_some(Command::EvictWorker { worker, reason })
         })
     }
@@ -133,9 +134,9 @@ impl Switch {
     pub(super) fn judge_plan(&mut self, cx: &mut Context<'_>) -> Option<Command> {
         let job = cx.job;
         if let Some(planning) = &self.planning {
-            let is_undone = planning.dismisses_members()
+            let is_undone = planning.removes_members()
                 && !job.members().any(|member| leaves(cx, &member.worker));
-            let is_void = planning.concerned().any(|worker| {
+            let is_void = planning.participants().any(|worker| {
                 let joins_and_leaves = !job.was_member(worker) && leaves(cx, worker);
                 !job.is_live(worker) || !cx.sessions.is_present(worker) || joins_and_leaves
             });
@@ -143,7 +144,7 @@ impl Switch {
                 self.drop_plan();
                 cx.mark();
             } else if planning.is_overdue(ms(cx.timings.switch), cx.now) {
-                let late: Vec<WorkerRef> = planning.late_newcomers().cloned().collect();
+                let late: Vec<WorkerRef> = planning.late_joiners().cloned().collect();
                 tracing::warn!(job = %job.id, ?late, "the next generation is not ready in time");
                 self.fail(&late, cx.now);
                 cx.mark();
@@ -163,7 +164,7 @@ impl Switch {
         is_newcomer.then_some(Command::EvictWorker { worker, reason })
     }
 
-    fn fail(&mut self, accused: &[WorkerRef], now: Moment) {
+    fn fail(&mut self, accused: &[WorkerRef], now: MonotonicTime) {
         self.planning = None;
         self.failed += 1;
         self.retry_at = now.plus_ms(doubled(RETRY_MS, self.failed, MOST_RETRY_MS));
@@ -177,7 +178,7 @@ impl Switch {
         let Some(planning) = &mut self.planning else {
             return tracing::info!(%worker, %attempt, "NextReady not used: nothing is prepared");
         };
-        match planning.ready(worker, attempt) {
+        match planning.on_ready(worker, attempt) {
             Ok(None) => {}
             Ok(Some(command)) => cx.decide(command),
             Err(stale) => return tracing::info!(%stale, "answer not used"),
@@ -233,14 +234,14 @@ impl LiveJob {
     }
 
     /// Begins to prepare the next generation if another one is better, and nothing is in its way.
-    pub(super) fn plan(&mut self, cx: &mut Context<'_>, crew: &Crew) {
+    pub(super) fn plan(&mut self, cx: &mut Context<'_>, crew: &WorkerSet) {
         let Some(next) = self.next_members(cx, crew) else {
             return;
         };
         let attempt = cx.leadership.next_attempt();
-        let planning = Planning::begin(attempt, cx.job, &self.candidates(cx, &next), cx.now);
-        let succession = Arc::new(planning.succession().clone());
-        let concerned: Vec<WorkerRef> = planning.concerned().cloned().collect();
+        let planning = SwitchAttempt::new(attempt, cx.job, &self.candidates(cx, &next), cx.now);
+        let succession = Arc::new(planning.next_generation().clone());
+        let concerned: Vec<WorkerRef> = planning.participants().cloned().collect();
         tracing::info!(job = %cx.job.id, %attempt, members = next.len(), "prepares the next generation");
         self.switch.planning = Some(planning);
         cx.mark();
@@ -257,7 +258,7 @@ impl LiveJob {
     }
 
     /// Who should be in the next generation, if there should be one now.
-    fn next_members(&mut self, cx: &Context<'_>, crew: &Crew) -> Option<Vec<WorkerRef>> {
+    fn next_members(&mut self, cx: &Context<'_>, crew: &WorkerSet) -> Option<Vec<WorkerRef>> {
         let job = cx.job;
         let is_whole = crew.lost.is_empty() && crew.absent.is_empty();
         let is_ending = !self.ending.trained().is_empty() || self.is_in_trouble();
@@ -266,7 +267,7 @@ impl LiveJob {
         if !is_whole || is_ending || is_forming || !runs || !self.switch.is_settled(job) {
             return None;
         }
-        let next = successors(job, crew, |worker| leaves(cx, worker));
+        let next = next_workers(job, crew, |worker| leaves(cx, worker));
         let is_urgent = job.members().any(|member| leaves(cx, &member.worker));
         let members = &job.newest_generation()?.members;
         let division = self.activities.better_division(members, cx.now);
@@ -301,7 +302,7 @@ impl LiveJob {
         if planning.is_complete() {
             self.recovery.breaks(reason.to_owned());
         }
-        let accused = planning.accused(worker, unreachable);
+        let accused = planning.suspects(worker, unreachable);
         self.switch.fail(&accused, cx.now);
         tracing::warn!(%worker, %attempt, reason, "the next generation could not be built");
         true
@@ -310,7 +311,7 @@ impl LiveJob {
 
 /// Whether this worker is to leave its job in order.
 fn leaves(cx: &Context<'_>, worker: &WorkerRef) -> bool {
-    cx.cluster.why_leaves(worker).is_some()
+    cx.cluster.leave_reason(worker).is_some()
 }
 
 /// Proposes that the planned generation began, if this is said of it.

@@ -2,11 +2,11 @@
 
 use convoy_common::ids::WorkerRef;
 use convoy_proto::PROTOCOL_VERSION;
-use convoy_state_machine::actions::{Owed, owed_to};
+use convoy_state_machine::actions::{WorkerAction, pending_actions};
 use convoy_state_machine::cause::Cause;
-use convoy_state_machine::text::Text;
+use convoy_state_machine::text::TextField;
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::{Cluster, Refusal};
+use convoy_state_machine::{Cluster, Rejection};
 
 use super::{Context, LiveJob};
 use crate::leader::sessions::Peer;
@@ -19,11 +19,13 @@ impl LiveJob {
         cx: &mut Context<'_>,
         hello: &WorkerHello,
     ) -> Result<(), Refused> {
-        Text::Build.check(&hello.build).map_err(Refused::State)?;
+        TextField::Build
+            .check(&hello.build)
+            .map_err(Refused::State)?;
         let fits = check_protocol(hello);
         if let Err(refused) = &fits {
             // The worker will end without having said why; this is the reason.
-            let cause = Cause::Unfit {
+            let cause = Cause::Unusable {
                 worker: hello.worker.worker,
                 reason: refused.to_string(),
             };
@@ -35,7 +37,7 @@ impl LiveJob {
     /// A worker has a session, perhaps in the place of an older one.
     pub(in crate::leader) fn attached(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
         self.ending.forget_unwritten(worker);
-        self.evidence.came_back(worker.worker);
+        self.evidence.on_reconnected(worker.worker);
         self.drop_attempts_of(worker);
         cx.changed();
     }
@@ -119,11 +121,11 @@ impl LiveJob {
 
     /// Tells a worker what the state owes it, once per session.
     pub(in crate::leader) fn tell_owed(&mut self, cx: &mut Context<'_>, worker: &WorkerRef) {
-        let owed = owed_to(cx.cluster, worker);
+        let owed = pending_actions(cx.cluster, worker);
         let Some(session) = cx.sessions.worker_mut(worker) else {
             return;
         };
-        let (told, new): (Vec<Owed>, Vec<Owed>) = owed
+        let (told, new): (Vec<WorkerAction>, Vec<WorkerAction>) = owed
             .into_iter()
             .partition(|owed| session.told.contains(owed));
         session.told = told;
@@ -135,19 +137,23 @@ impl LiveJob {
     }
 }
 
-fn directive(worker: &WorkerRef, owed: Owed) -> WorkerDirective {
+fn directive(worker: &WorkerRef, owed: WorkerAction) -> WorkerDirective {
     let job = worker.job.clone();
     match owed {
-        Owed::Go {
+        WorkerAction::Go {
             attempt,
             generation,
         } => WorkerDirective::Go {
             attempt,
             generation,
         },
-        Owed::WriteManifest(checkpoint) => WorkerDirective::WriteManifest { job, checkpoint },
-        Owed::DeleteCheckpoint(checkpoint) => WorkerDirective::DeleteCheckpoint { job, checkpoint },
-        Owed::Finish { reason } => WorkerDirective::Finish { reason },
+        WorkerAction::WriteManifest(checkpoint) => {
+            WorkerDirective::WriteManifest { job, checkpoint }
+        }
+        WorkerAction::DeleteCheckpoint(checkpoint) => {
+            WorkerDirective::DeleteCheckpoint { job, checkpoint }
+        }
+        WorkerAction::Finish { reason } => WorkerDirective::Finish { reason },
     }
 }
 
@@ -160,9 +166,12 @@ pub(in crate::leader) fn check_life(cluster: &Cluster, worker: &WorkerRef) -> Re
     }
     let known = cluster.current_worker(worker);
     let (_, assigned) = known.map_err(Refused::State)?;
-    if let Some(how) = assigned.gone() {
+    if let Some(how) = assigned.exit_reason() {
         let (worker, how) = (worker.clone(), how.to_owned());
-        return Err(Refused::State(Refusal::WorkerHasEnded { worker, how }));
+        return Err(Refused::State(Rejection::WorkerHasEnded {
+            worker,
+            description: how,
+        }));
     }
     Ok(())
 }

@@ -5,8 +5,8 @@
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::command::AgentRef;
-use convoy_state_machine::node::{NodeState, Withheld};
-use convoy_state_machine::time::{Moment, Seconds};
+use convoy_state_machine::node::{NodeState, WithheldSlots};
+use convoy_state_machine::time::{MonotonicTime, Seconds};
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
@@ -59,7 +59,7 @@ impl Sessions {
         &mut self,
         node: &NodeId,
         new: AgentSession,
-        now: Moment,
+        now: MonotonicTime,
     ) {
         self.heard(Peer::Node(node.clone()), now);
         self.unsettled.insert(node.clone());
@@ -106,7 +106,7 @@ impl Sessions {
     pub(in crate::leader) fn keep_withheld(
         &mut self,
         node: &NodeId,
-        withheld: Option<Option<Withheld>>,
+        withheld: Option<Option<WithheldSlots>>,
         cluster: &Cluster,
         proposals: &mut Proposals,
     ) {

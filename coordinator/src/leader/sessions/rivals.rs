@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::NodeId;
 use convoy_state_machine::Cluster;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 use super::{AgentSession, Sessions};
 use crate::leader::{AgentAttach, Refused};
@@ -22,13 +22,13 @@ const RETURN_MS: u64 = 2_000;
 #[derive(Debug, Default)]
 pub(super) struct Rivals {
     waiting: BTreeMap<NodeId, Rival>,
-    leads_since: Moment,
+    leads_since: MonotonicTime,
 }
 
 #[derive(Debug)]
 struct Rival {
     attach: AgentAttach,
-    since: Moment,
+    since: MonotonicTime,
 }
 
 /// Who has a node.
@@ -42,7 +42,7 @@ enum Holder {
 }
 
 impl Rivals {
-    pub(super) fn begin_term(&mut self, now: Moment) {
+    pub(super) fn begin_term(&mut self, now: MonotonicTime) {
         self.leads_since = now;
     }
 
@@ -60,7 +60,7 @@ impl Sessions {
         &mut self,
         attach: AgentAttach,
         cluster: &Cluster,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<AgentAttach> {
         let agent = &attach.hello.agent;
         let mut since = now;
@@ -79,7 +79,7 @@ impl Sessions {
     pub(in crate::leader) fn admit_waiting(
         &mut self,
         cluster: &Cluster,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Vec<AgentAttach> {
         let waiting = std::mem::take(&mut self.rivals.waiting).into_values();
         let waiting = waiting.filter(|rival| rival.attach.reply.is_awaited());
@@ -88,7 +88,12 @@ impl Sessions {
             .collect()
     }
 
-    fn judge(&mut self, rival: Rival, cluster: &Cluster, now: Moment) -> Option<AgentAttach> {
+    fn judge(
+        &mut self,
+        rival: Rival,
+        cluster: &Cluster,
+        now: MonotonicTime,
+    ) -> Option<AgentAttach> {
         match self.holder(&rival, cluster, now) {
             Holder::None => return Some(rival.attach),
             Holder::Unclear => {
@@ -112,7 +117,7 @@ impl Sessions {
         None
     }
 
-    fn holder(&self, rival: &Rival, cluster: &Cluster, now: Moment) -> Holder {
+    fn holder(&self, rival: &Rival, cluster: &Cluster, now: MonotonicTime) -> Holder {
         let agent = &rival.attach.hello.agent;
         let Some(known) = cluster.node(&agent.node) else {
             return Holder::None;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{NodeId, WorkerRef};
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 
 /// Someone who sends heartbeats. Nodes come first, so that a lost node explains its workers' silence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub(super) struct SilenceDetector {
 
 #[derive(Clone, Copy, Debug)]
 struct Heard {
-    at: Moment,
+    at: MonotonicTime,
     /// Silence that is borne beyond the timeout.
     grace_ms: u64,
 }
@@ -40,7 +40,7 @@ impl SilenceDetector {
     }
 
     /// Something was heard of `peer`, which is watched from now on.
-    pub(super) fn heard(&mut self, peer: Peer, now: Moment) {
+    pub(super) fn heard(&mut self, peer: Peer, now: MonotonicTime) {
         let heard = Heard {
             at: now,
             grace_ms: 0,
@@ -49,7 +49,7 @@ impl SilenceDetector {
     }
 
     /// `peer` was heard by somebody else until now, and gets so much longer to be heard here.
-    pub(super) fn expect(&mut self, peer: Peer, grace_ms: u64, now: Moment) {
+    pub(super) fn expect(&mut self, peer: Peer, grace_ms: u64, now: MonotonicTime) {
         let heard = Heard { at: now, grace_ms };
         self.heard.insert(peer, heard);
     }
@@ -64,13 +64,13 @@ impl SilenceDetector {
     }
 
     /// For how long nothing was heard of `peer`, if it is watched.
-    pub(super) fn silent_ms(&self, peer: &Peer, now: Moment) -> Option<u64> {
+    pub(super) fn silent_ms(&self, peer: &Peer, now: MonotonicTime) -> Option<u64> {
         let heard = self.heard.get(peer)?;
         Some(now.ms_since(heard.at))
     }
 
     /// Who is lost, with the milliseconds of their silence; they are watched no longer.
-    pub(super) fn lost(&mut self, now: Moment) -> Vec<(Peer, u64)> {
+    pub(super) fn lost(&mut self, now: MonotonicTime) -> Vec<(Peer, u64)> {
         let lost = self.heard.extract_if(.., |peer, heard| {
             let timeout_ms = match peer {
                 Peer::Node(_) => self.timeout_ms * u64::from(self.node_slowdown),

@@ -1,7 +1,7 @@
 //! Faults that agents cause on purpose, or don't.
 
 use convoy_common::ids::NodeId;
-use convoy_state_machine::Refusal;
+use convoy_state_machine::Rejection;
 use tokio::sync::oneshot;
 
 use super::super::{AgentDirective, AgentReport, ClientRequest, Event, Refused, Reply, WireFault};
@@ -53,7 +53,7 @@ fn agent_says_what_it_did_or_why_it_did_nothing() {
 fn unknown_node_is_refused_and_agent_that_does_not_answer_is_not_waited_for_without_end() {
     let mut scene = Scene::training();
     let refused = disturb(&mut scene, "n7").try_recv().unwrap().unwrap_err();
-    let unknown = matches!(refused, Refused::State(Refusal::UnknownNode { .. }));
+    let unknown = matches!(refused, Refused::State(Rejection::UnknownNode { .. }));
     assert!(unknown, "{refused}");
 
     let mut answer = disturb(&mut scene, "n1");

@@ -2,7 +2,7 @@
 
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::job::{JobPhase, PhaseName};
-use convoy_state_machine::{Outcome, Refusal};
+use convoy_state_machine::{Outcome, Rejection};
 
 use super::super::{ClientRequest, JobOrder, JobsWanted, Note, Refused, Selection};
 use super::scene::{Scene, job_id, origin};
@@ -59,7 +59,7 @@ fn request_that_is_sent_again_runs_once() {
     assert_eq!(note(&mut scene).as_deref(), Some("other"));
     assert_eq!(scene.submit(3, 2), Ok(job_id("talk-2")));
     assert_eq!(scene.submit(3, 2), Ok(job_id("talk-2")));
-    let stale = Refusal::StaleSequence {
+    let stale = Rejection::StaleSequence {
         client_id: "cli".to_owned(),
         given: 2,
         newest: 3,

@@ -2,7 +2,7 @@
 
 use convoy_common::ids::{Generation, Phase, Rank, StepIndex, WorkerId};
 use convoy_state_machine::job::{JobPhase, WorkerProcess};
-use convoy_state_machine::membership::Source;
+use convoy_state_machine::membership::HandoverSource;
 
 use super::broken;
 use super::scene::{Scene, checkpoint, dataset, job_id, position, progress};
@@ -28,7 +28,7 @@ fn members(scene: &Scene<InMemoryLog>) -> Vec<u32> {
 }
 
 /// Whose state the generation starts from, as worker `index` was told last.
-fn source(scene: &mut Scene<InMemoryLog>, index: u32) -> Option<Source> {
+fn source(scene: &mut Scene<InMemoryLog>, index: u32) -> Option<HandoverSource> {
     let told = scene.read_all(index);
     let mut plans = told.into_iter().rev().filter_map(|told| match told {
         WorkerDirective::Prepare { plan, .. } => Some(plan),
@@ -292,7 +292,7 @@ fn neighbour_that_cannot_be_reached_again_and_again_is_left_out() {
         scene.pass_ms(500, &[0, 1]);
     }
     let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
-    let gone = job.workers[&WorkerId(1)].gone().unwrap();
+    let gone = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
         gone.contains("could not reach it 3 times in 3 attempts"),
         "{gone}"
@@ -367,7 +367,7 @@ fn worker_that_never_answers_stop_is_evicted() {
     scene.stopped_at(0, attempt, position(1, 5, Phase::Train));
     scene.pass_ms(121_000, &[0, 1]);
     let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
-    let gone = job.workers[&WorkerId(1)].gone().unwrap();
+    let gone = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
         gone.contains("worker 1 of job talk-1 did not stop and tell its position"),
         "{gone}"
@@ -396,7 +396,7 @@ fn newcomer_with_other_data_is_evicted_and_nobody_stops_for_it() {
         },
     );
     let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
-    let gone = job.workers[&WorkerId(1)].gone().unwrap();
+    let gone = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(gone.contains("restore the files it began with"), "{gone}");
     assert!(scene.read_all(0).is_empty());
 }

@@ -4,7 +4,7 @@ use convoy_common::ids::{Generation, NodeId, Rank, ReplicaId, WorkerId};
 use convoy_common::owner::OwnerToken;
 use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
-use convoy_state_machine::node::Withheld;
+use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::version::ClusterVersion;
 
@@ -23,7 +23,7 @@ fn place(scene: &Scene<InMemoryLog>, worker: u32) -> NodeId {
 fn fails_on_n2(scene: &mut Scene<InMemoryLog>, session: SessionId) {
     let worker = scene.next_life_again(1);
     let mut obituary = killed();
-    obituary.how = NO_LIBRARY.to_owned();
+    obituary.description = NO_LIBRARY.to_owned();
     let report = AgentReport::Exited {
         worker,
         token: None,
@@ -105,7 +105,7 @@ fn worker_that_its_neighbours_can_not_reach_is_tried_on_another_node() {
 fn slots_that_were_unusable_before_the_cluster_knew_of_that_get_no_workers() {
     let mut scene = Scene::of_new_cluster();
     let mut hello = agent_hello("n1", 2);
-    hello.offer.withheld = Withheld::of(2, NO_LIBRARY.to_owned());
+    hello.offer.withheld = WithheldSlots::new(2, NO_LIBRARY.to_owned());
     scene.attach_agent_with(hello).unwrap();
     scene.submit(1, 2).unwrap();
     scene.pass_ms(1_000, &[]);
@@ -128,7 +128,7 @@ fn old_coordinator_that_is_gone_holds_up_no_job() {
     };
     scene.leader.cluster.apply(known).unwrap();
     let mut hello = agent_hello("n1", 2);
-    hello.offer.withheld = Withheld::of(1, NO_LIBRARY.to_owned());
+    hello.offer.withheld = WithheldSlots::new(1, NO_LIBRARY.to_owned());
     scene.attach_agent_with(hello).unwrap();
     scene.submit(1, 1).unwrap();
     scene.pass_ms(1_000, &[]);
@@ -140,7 +140,7 @@ fn job_waits_for_a_node_that_can_start_workers_and_says_why() {
     let mut scene = Scene::attached();
     let withheld = |slots| {
         let reason = "there is no libtorch".to_owned();
-        let withheld = Some(Withheld::of(slots, reason));
+        let withheld = Some(WithheldSlots::new(slots, reason));
         AgentReport::Heartbeat {
             load: None,
             withheld,
@@ -219,6 +219,6 @@ fn job_avoids_a_disk_that_refuses_its_files_and_fails_once_all_do() {
         scene.pass_ms(1_000, &[0]);
         let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
         assert_eq!(job.phase.is_over(), is_failed);
-        assert_eq!(job.barred(&node("n1")).is_none(), is_failed);
+        assert_eq!(job.exclusion(&node("n1")).is_none(), is_failed);
     }
 }

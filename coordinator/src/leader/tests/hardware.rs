@@ -32,7 +32,7 @@ fn has_moved_to_new(fleet: &Fleet) {
     assert_eq!(fleet.job().comparable_until(), Some(StepIndex(4)));
     let events = fleet.scene.leader.cluster.events().after(0);
     let moves = events.filter(|(_, event)| event.kind == EventKind::JobMoved);
-    let steps: Vec<_> = moves.map(|(_, event)| event.about.step).collect();
+    let steps: Vec<_> = moves.map(|(_, event)| event.subject.step).collect();
     assert_eq!(steps, [Some(StepIndex(4))]);
 }
 

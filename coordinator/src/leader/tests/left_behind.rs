@@ -121,7 +121,7 @@ fn job_whose_workers_died_after_the_last_step_gets_others_to_end_it() {
         };
         scene.report(worker, report);
     }
-    let how = killed().how;
+    let how = killed().description;
     scene.dies(0, &how);
     scene.dies(1, &how);
     scene.next_life(0);
@@ -209,7 +209,7 @@ fn what_a_dead_worker_evaluated_does_not_overtake_the_start_of_its_generation() 
     evaluated(&mut scene, 2, 8);
     let waiting = scene.leader.proposals.pending().keys().copied().collect();
     put_off(&mut scene, waiting);
-    scene.buried(0, &killed().how);
+    scene.buried(0, &killed().description);
     scene.pass_ms(100, &[1]);
     let waiting = scene.leader.proposals.pending().values();
     let mut commands = waiting.filter_map(|one| Some(&one.command.as_ref()?.command));
@@ -231,7 +231,7 @@ fn what_a_worker_evaluated_is_recorded_before_its_end_is() {
     scene.leader.proposals.log.is_held = true;
     evaluated(&mut scene, 1, 2);
     evaluated(&mut scene, 1, 4);
-    scene.buried(0, &killed().how);
+    scene.buried(0, &killed().description);
     let waiting = scene.leader.proposals.pending().values();
     let commands = waiting.filter_map(|one| Some(&one.command.as_ref()?.command));
     let told: Vec<Option<StepIndex>> = commands
@@ -253,7 +253,7 @@ fn job_that_went_back_records_its_evaluations_again_at_once() {
     let mut scene = Scene::training();
     scene.read_agent();
     assert_eq!(evaluated(&mut scene, 1, 2), 1);
-    let how = killed().how;
+    let how = killed().description;
     scene.dies(0, &how);
     scene.dies(1, &how);
     scene.next_life(0);
@@ -297,7 +297,9 @@ fn member_that_is_not_done_long_after_the_others_is_given_up_on() {
 
 fn gone(scene: &Scene<InMemoryLog>, index: u32) -> Option<String> {
     let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
-    job.workers[&WorkerId(index)].gone().map(str::to_owned)
+    job.workers[&WorkerId(index)]
+        .exit_reason()
+        .map(str::to_owned)
 }
 
 #[test]

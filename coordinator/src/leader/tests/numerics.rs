@@ -22,12 +22,12 @@ fn job(scene: &Scene<InMemoryLog>) -> &Job {
 }
 
 fn gone(scene: &Scene<InMemoryLog>, worker: u32) -> Option<String> {
-    let gone = job(scene).workers[&WorkerId(worker)].gone();
+    let gone = job(scene).workers[&WorkerId(worker)].exit_reason();
     gone.map(str::to_owned)
 }
 
 fn barred(scene: &Scene<InMemoryLog>) -> Vec<String> {
-    let barred = job(scene).barred.iter();
+    let barred = job(scene).excluded_nodes.iter();
     barred.map(|barred| barred.node.to_string()).collect()
 }
 
@@ -86,7 +86,7 @@ fn compute(scene: &mut Scene<InMemoryLog>, made: &[(u8, Option<u8>)]) {
 
 /// The checkpoint that the job went back to, and why.
 fn restored(scene: &Scene<InMemoryLog>) -> (u64, String) {
-    let point = job(scene).newest_restored().expect("it went back");
+    let point = job(scene).last_rollback().expect("it went back");
     (point.start.0, point.restored.clone().unwrap())
 }
 
@@ -133,7 +133,7 @@ fn newcomer_that_computes_other_bits_is_turned_away_with_its_node() {
         "{why}"
     );
     assert_eq!(barred(&scene), ["n2"]);
-    assert_eq!(job(&scene).barred[0].reason, why);
+    assert_eq!(job(&scene).excluded_nodes[0].reason, why);
 }
 
 #[test]

@@ -20,7 +20,7 @@ use convoy_state_machine::records::{
 };
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::spec::StoredSpec;
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::{oneshot, watch};
@@ -217,7 +217,8 @@ impl<L: Log> Scene<L> {
     }
 
     pub(super) fn handle(&mut self, event: Event) {
-        self.leader.handle(event, Moment::from_ms(self.now_ms));
+        self.leader
+            .handle(event, MonotonicTime::from_ms(self.now_ms));
     }
 
     /// Ticks every 100 ms; heartbeats come from these workers, and from the agent while it is heard.
@@ -330,7 +331,7 @@ impl<L: Log> Scene<L> {
     pub(super) fn buried(&mut self, index: u32, how: &str) {
         let worker = self.worker(index);
         let mut obituary = killed();
-        obituary.how = how.to_owned();
+        obituary.description = how.to_owned();
         self.agent_reports(AgentReport::Exited {
             worker,
             token: None,

@@ -34,7 +34,7 @@ fn worker_that_stands_still_is_evicted_and_the_other_goes_on() {
     assert!(scene.read_all(0).is_empty(), "it may only be slow");
     stand(&mut scene, 1_000, [true, false]);
     let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
-    let gone = job.workers[&WorkerId(1)].gone().unwrap();
+    let gone = job.workers[&WorkerId(1)].exit_reason().unwrap();
     assert!(
         gone.starts_with("it stood still after step 5 for 300.") && gone.contains("worker 0"),
         "{gone}"

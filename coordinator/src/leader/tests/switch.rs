@@ -2,7 +2,7 @@
 
 use convoy_common::ids::{Attempt, Generation, Phase, Rank, StepIndex, WorkerId};
 use convoy_state_machine::job::JobPhase;
-use convoy_state_machine::membership::Succession;
+use convoy_state_machine::membership::NextGeneration;
 use convoy_state_machine::records::Member;
 
 use super::leadership::{lose, win};
@@ -35,7 +35,7 @@ fn joining() -> (Scene<InMemoryLog>, Attempt) {
 }
 
 /// What a worker was told to prepare beside the running generation; nothing else was it told.
-fn prepared(scene: &mut Scene<InMemoryLog>, index: u32) -> (Attempt, Succession) {
+fn prepared(scene: &mut Scene<InMemoryLog>, index: u32) -> (Attempt, NextGeneration) {
     let told = scene.read_all(index);
     match &told[..] {
         [
@@ -45,7 +45,7 @@ fn prepared(scene: &mut Scene<InMemoryLog>, index: u32) -> (Attempt, Succession)
                 succession,
                 ..
             },
-        ] if !told.iter().any(is_stop) => (*attempt, Succession::clone(succession)),
+        ] if !told.iter().any(is_stop) => (*attempt, NextGeneration::clone(succession)),
         _ => panic!("worker {index} was told {told:?}"),
     }
 }
@@ -110,7 +110,9 @@ fn drain(scene: &mut Scene<InMemoryLog>, reason: Option<&str>) {
 
 fn gone(scene: &Scene<InMemoryLog>, index: u32) -> Option<String> {
     let job = scene.leader.cluster.job(&job_id("talk-1")).unwrap();
-    job.workers[&WorkerId(index)].gone().map(str::to_owned)
+    job.workers[&WorkerId(index)]
+        .exit_reason()
+        .map(str::to_owned)
 }
 
 fn members(scene: &Scene<InMemoryLog>) -> Vec<u32> {

@@ -1,25 +1,24 @@
-//! Users in the replicated state: their accounts, and which jobs they may change.
+//! User accounts in the replicated state, and which jobs each user may change.
 
 use convoy_common::accounts::{AccountChange, Accounts, Actor, Role};
 use convoy_common::ids::UserName;
 
 use super::Cluster;
-use crate::command::{Answer, Command, Outcome};
+use crate::command::{Command, CommandResult, Outcome};
 use crate::job::Job;
 use crate::node::Node;
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 impl Cluster {
-    /// Who is let in.
     #[must_use]
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
     }
 
-    pub(super) fn change_accounts(&mut self, change: AccountChange) -> Answer {
+    pub(super) fn change_accounts(&mut self, change: AccountChange) -> CommandResult {
         self.accounts
             .apply(change.clone())
-            .map_err(Refusal::Account)?;
+            .map_err(Rejection::Account)?;
         if let AccountChange::RevokeNode { node } = change {
             self.mark_revoked(&node);
         }
@@ -27,15 +26,15 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Only an admin changes the jobs of others.
+    /// Only an admin may change another user's job.
     pub(super) fn check_owner(
         &self,
         command: &Command,
         actor: Option<&Actor>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         let job = command.job().and_then(|id| self.jobs.get(id));
         match job.zip(actor) {
-            Some((job, actor)) if !actor.manages(job.owner_name()) => Err(Refusal::NotOwner {
+            Some((job, actor)) if !actor.manages(job.owner_name()) => Err(Rejection::NotOwner {
                 job: job.id.clone(),
                 user: actor.name.clone(),
             }),
@@ -45,13 +44,13 @@ impl Cluster {
 }
 
 impl Job {
-    /// The user who submitted it.
+    /// The user who submitted the job.
     #[must_use]
     pub fn owner_name(&self) -> Option<&UserName> {
         self.owner.as_ref().map(|owner| &owner.name)
     }
 
-    /// Whether agents restrict it by [`convoy_common::confinement`].
+    /// Whether agents apply [`convoy_common::confinement`] to the job.
     #[must_use]
     pub fn is_confined(&self) -> bool {
         self.owner
@@ -59,7 +58,8 @@ impl Job {
             .is_some_and(|owner| owner.role < Role::Admin)
     }
 
-    /// An agent without a certificate may be too old to confine a job, and would give it the cluster key.
+    /// An agent without a certificate may be too old to confine a job, and would give it the
+    /// cluster key.
     pub(crate) fn may_run_on(&self, node: &Node) -> bool {
         node.offer.has_certificate || !self.is_confined()
     }

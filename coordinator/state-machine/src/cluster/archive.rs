@@ -1,25 +1,26 @@
-//! The jobs of several `convoy run` commands as one cluster without nodes, to be looked at.
+//! Merges the states of ended `convoy run` commands into one cluster without nodes, so that their
+//! jobs can be inspected.
 
 use convoy_common::ids::WorkerRef;
 
 use super::Cluster;
 use crate::job::Job;
 
-/// Why such a job is paused.
+/// The pause reason of an archived job that had not ended.
 pub(crate) const RUN_ENDED: &str = "its run has ended";
 
 impl Cluster {
-    /// The jobs and events of these clusters, in the order of their submission. Jobs that have not
-    /// ended are paused. It is no command: the caller stores the result as the first snapshot of a
+    /// Merges the jobs and events of `runs` in submission order, pausing jobs that have not ended.
+    /// This is not a replicated command: the caller stores the result as the first snapshot of a
     /// new log.
     #[must_use]
     pub fn archive(mut runs: Vec<Self>) -> Self {
         runs.sort_by_key(|run| run.jobs().next().map(|job| job.times.submitted));
-        let mut archive = Self::of_one_command(1);
+        let mut archive = Self::for_single_run(1);
         for mut run in runs {
             let holders = run.slot_holders().map(|(_, _, worker)| worker.clone());
             for worker in holders.collect::<Vec<WorkerRef>>() {
-                run.bury(&worker, "ended with its run".to_owned());
+                run.mark_exited(&worker, "ended with its run".to_owned());
             }
             let mut ended_unix_ms = None;
             for (_, event) in run.events.after(0) {

@@ -1,10 +1,10 @@
-//! The last command of each client and its answer, so that a repeated one runs once.
+//! Deduplicates client retries by storing each client's newest sequence number and result.
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Answer, Origin};
+use crate::command::{CommandResult, Origin};
 use crate::limits::MAX_CLIENTS;
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 use crate::shared_map::SharedMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -13,44 +13,46 @@ pub(super) struct Clients(SharedMap<String, ClientRecord>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ClientRecord {
-    /// Of its newest command.
+    /// The sequence number of the client's newest command.
     sequence: u64,
-    answer: Answer,
-    /// Value of `Cluster::applied` when that command came, or came again.
-    last_heard: u64,
+    answer: CommandResult,
+    /// The value of `Cluster::applied` when that command was last received.
+    #[serde(rename = "last_heard")]
+    last_seen: u64,
 }
 
 impl Clients {
-    /// What is answered without running the command: as the first time, or that it is too old. None for a new command.
-    pub(super) fn recall(&mut self, origin: &Origin, now: u64) -> Option<Answer> {
+    /// The stored result for a retry, a rejection for a stale command, or `None` for a new command.
+    pub(super) fn cached_result(&mut self, origin: &Origin, now: u64) -> Option<CommandResult> {
         let newest = self.0.get(&origin.client_id)?.sequence;
         if origin.sequence > newest {
             return None;
         }
         if origin.sequence < newest {
-            return Some(Err(Refusal::StaleSequence {
+            return Some(Err(Rejection::StaleSequence {
                 client_id: origin.client_id.clone(),
                 given: origin.sequence,
                 newest,
             }));
         }
-        let known = self.0.get_mut(&origin.client_id)?;
-        known.last_heard = now;
-        Some(known.answer.clone())
+        let client = self.0.get_mut(&origin.client_id)?;
+        client.last_seen = now;
+        Some(client.answer.clone())
     }
 
-    /// Keeps the answer to a client's newest command; of too many clients, the quietest is forgotten.
-    pub(super) fn remember(&mut self, origin: Origin, answer: Answer, now: u64) {
-        let record = ClientRecord {
+    /// Stores the result of a client's newest command. Beyond [`MAX_CLIENTS`], evicts the least
+    /// recently seen client.
+    pub(super) fn record(&mut self, origin: Origin, result: CommandResult, now: u64) {
+        let entry = ClientRecord {
             sequence: origin.sequence,
-            answer,
-            last_heard: now,
+            answer: result,
+            last_seen: now,
         };
-        self.0.insert(origin.client_id, record);
+        self.0.insert(origin.client_id, entry);
         if self.0.len() > MAX_CLIENTS {
-            let by_silence = self.0.iter().min_by_key(|(_, client)| client.last_heard);
-            if let Some(quietest) = by_silence.map(|(id, _)| id.clone()) {
-                self.0.remove(&quietest);
+            let least_recent = self.0.iter().min_by_key(|(_, client)| client.last_seen);
+            if let Some(evicted) = least_recent.map(|(id, _)| id.clone()) {
+                self.0.remove(&evicted);
             }
         }
     }
@@ -62,7 +64,7 @@ impl Clients {
         self.0.len()
     }
 
-    pub(super) fn is_same_memory(&self, other: &Self) -> bool {
-        self.0.is_same_memory(&other.0)
+    pub(super) fn ptr_eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
     }
 }

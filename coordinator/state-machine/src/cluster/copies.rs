@@ -1,16 +1,17 @@
-//! Checkpoints of which nodes keep a copy each, as they have no folder in common.
+//! Commands that track which nodes (*holders*) have a copy of a checkpoint, for nodes without a
+//! shared folder.
 
 use std::collections::BTreeSet;
 
 use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerRef};
 
 use super::Cluster;
-use super::results::check_reach;
-use crate::command::{AgentRef, Answer, CopyLoss, Fence, Outcome};
+use super::results::check_step_in_generation;
+use crate::command::{AgentRef, CommandResult, CopyLoss, Fence, Outcome};
 use crate::job::Job;
 use crate::records::{Checkpoint, CheckpointKey, CopyReport, Holder, Member};
-use crate::refusal::Refusal;
-use crate::text::cut_path;
+use crate::rejection::Rejection;
+use crate::text::truncate_path;
 use crate::version::ClusterVersion;
 
 impl Cluster {
@@ -19,14 +20,14 @@ impl Cluster {
         worker: WorkerRef,
         mut key: CheckpointKey,
         copies: Vec<CopyReport>,
-    ) -> Answer {
-        let by = Fence {
+    ) -> CommandResult {
+        let fence = Fence {
             worker,
             generation: key.generation,
             attempt: key.attempt,
         };
-        let (job, generation) = self.fenced(&by)?;
-        check_reach(job, generation, key.step, true)?;
+        let (job, generation) = self.check_fence(&fence)?;
+        check_step_in_generation(job, generation, key.step, true)?;
         let first = check_copies(key.step, &copies)?.report.clone();
         let holders = copies.into_iter().map(|copy| Holder {
             node: copy.node,
@@ -39,7 +40,7 @@ impl Cluster {
             key.folder.clone_from(&first.folder);
         }
         self.add_checkpoint(
-            &by.worker.job,
+            &fence.worker.job,
             Checkpoint {
                 key,
                 slices: vec![first.slice],
@@ -52,74 +53,75 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// A node made a copy, or found that it has the folder in which the checkpoint lies.
-    pub(super) fn copy_kept(
+    /// Records that a node copied the checkpoint, or found it in a shared folder.
+    pub(super) fn on_copy_stored(
         &mut self,
         agent: AgentRef,
         id: &JobId,
         (generation, step): (Generation, StepIndex),
         folder: String,
         is_shared: bool,
-    ) -> Answer {
+    ) -> CommandResult {
         self.current_agent(&agent)?;
-        let known = self
-            .known_job(id)?
+        let checkpoint = self
+            .require_job(id)?
             .checkpoints
             .iter()
-            .find(|known| known.id() == (generation, step));
-        // Older versions neither complete a copy whose writer left no manifest, nor begin to track
-        // a checkpoint in a folder that all nodes share.
-        let is_ignored = |known: &Checkpoint| match self.version >= ClusterVersion::DURABLE {
-            true => known.holders.is_empty() && !is_shared,
-            false => known.holders.is_empty() || known.holder(&agent.node).is_some(),
+            .find(|checkpoint| checkpoint.id() == (generation, step));
+        // Older cluster versions neither complete a copy whose writer left no manifest, nor start
+        // tracking a checkpoint in a folder that all nodes share.
+        let is_ignored = |checkpoint: &Checkpoint| match self.version >= ClusterVersion::DURABLE {
+            true => checkpoint.holders.is_empty() && !is_shared,
+            false => checkpoint.holders.is_empty() || checkpoint.holder(&agent.node).is_some(),
         };
-        if known.is_some_and(is_ignored) {
+        if checkpoint.is_some_and(is_ignored) {
             return Ok(Outcome::Unchanged);
         }
         let holder = Holder {
             node: agent.node,
-            folder: cut_path(folder),
+            folder: truncate_path(folder),
             manifest_written: true,
             is_shared,
         };
         Ok(
-            match self.changed_job(id)?.add_copy((generation, step), holder) {
+            match self.job_mut(id)?.add_copy((generation, step), holder) {
                 true => Outcome::Done,
                 false => Outcome::Unchanged,
             },
         )
     }
 
-    pub(super) fn copy_lost(&mut self, loss: &CopyLoss) -> Answer {
-        let is_meant = |known: &Checkpoint| {
-            known.id() == (loss.generation, loss.step)
-                && (known.holders.is_empty() || known.holder(&loss.node).is_some())
+    pub(super) fn on_copy_lost(&mut self, loss: &CopyLoss) -> CommandResult {
+        let is_target = |checkpoint: &Checkpoint| {
+            checkpoint.id() == (loss.generation, loss.step)
+                && (checkpoint.holders.is_empty() || checkpoint.holder(&loss.node).is_some())
         };
         let Some(index) = self
-            .known_job(&loss.job)?
+            .require_job(&loss.job)?
             .checkpoints
             .iter()
-            .position(is_meant)
+            .position(is_target)
         else {
             return Ok(Outcome::Unchanged);
         };
-        self.changed_job(&loss.job)?
-            .lose_copy(index, &loss.node, &loss.reason);
+        self.job_mut(&loss.job)?
+            .mark_copy_lost(index, &loss.node, &loss.reason);
         Ok(Outcome::Done)
     }
 
-    /// Before version 4, a checkpoint on one node's disk had no holder, like one in a shared folder.
-    /// Those of ended jobs get theirs, so that they are copied too.
-    pub(super) fn name_holders_of_old_checkpoints(&mut self) {
-        let mut found = Vec::new();
+    /// Before cluster version 4, a checkpoint on one node's disk had no holder, like one in a
+    /// shared folder. Adds the holders for ended jobs, so that their checkpoints are replicated
+    /// too.
+    pub(super) fn backfill_checkpoint_holders(&mut self) {
+        let mut new_holders = Vec::new();
         for job in self.jobs_from(0).filter(|job| job.phase.is_over()) {
             let untracked = job
                 .checkpoints
                 .iter()
-                .filter(|kept| kept.manifest_written && kept.holders.is_empty());
-            for kept in untracked {
+                .filter(|checkpoint| checkpoint.manifest_written && checkpoint.holders.is_empty());
+            for checkpoint in untracked {
                 let members = job
-                    .generation(kept.key.generation)
+                    .generation(checkpoint.key.generation)
                     .into_iter()
                     .flat_map(|writers| &writers.members);
                 let nodes = BTreeSet::from_iter(members.map(|member| job.node_of(&member.worker)));
@@ -128,55 +130,55 @@ impl Cluster {
                 {
                     let holder = Holder {
                         node: node.clone(),
-                        folder: kept.key.folder.clone(),
+                        folder: checkpoint.key.folder.clone(),
                         manifest_written: true,
                         is_shared: false,
                     };
-                    found.push((job.id.clone(), kept.id(), holder));
+                    new_holders.push((job.id.clone(), checkpoint.id(), holder));
                 }
             }
         }
-        for (id, checkpoint, holder) in found {
+        for (id, checkpoint_id, holder) in new_holders {
             if let Some(job) = self.jobs.get_mut(&id) {
-                job.add_copy(checkpoint, holder);
+                job.add_copy(checkpoint_id, holder);
             }
         }
     }
 
-    /// The node that alone keeps a checkpoint which all of these members wrote; none where they are on several, which then have one folder,
-    /// or where its agent is too old to copy checkpoints.
-    pub(super) fn only_holder(&self, job: &Job, members: &[Member], folder: &str) -> Vec<Holder> {
+    /// The holder of a checkpoint whose writers all run on one node. Empty if they run on several
+    /// nodes (which then share a folder), or if the agent is too old to copy checkpoints.
+    pub(super) fn sole_holder(&self, job: &Job, members: &[Member], folder: &str) -> Vec<Holder> {
         if self.version < ClusterVersion::RESUMABLE {
             return Vec::new();
         }
         let nodes = members.iter().filter_map(|member| {
-            let known = job.workers.get(&member.worker.worker)?;
-            (known.incarnation == member.worker.incarnation).then_some(&known.node)
+            let assigned = job.workers.get(&member.worker.worker)?;
+            (assigned.incarnation == member.worker.incarnation).then_some(&assigned.node)
         });
         let nodes: BTreeSet<&NodeId> = nodes.collect();
-        let copies = |id: &&NodeId| {
+        let can_copy = |id: &&NodeId| {
             let node = self.nodes.get(id);
             node.is_some_and(|node| !node.offer.copies_address.is_empty())
         };
-        let only = nodes.first().copied().filter(|_| nodes.len() == 1);
-        let only = only.filter(copies).map(|node| Holder {
+        let sole = nodes.first().copied().filter(|_| nodes.len() == 1);
+        let sole = sole.filter(can_copy).map(|node| Holder {
             node: node.clone(),
             folder: folder.to_owned(),
             manifest_written: false,
             is_shared: false,
         });
-        only.into_iter().collect()
+        sole.into_iter().collect()
     }
 }
 
-/// The same bytes lie on several nodes. Returns the first copy.
-fn check_copies(step: StepIndex, copies: &[CopyReport]) -> Result<&CopyReport, Refusal> {
+/// Checks that there are at least two copies, identical and on distinct nodes. Returns the first.
+fn check_copies(step: StepIndex, copies: &[CopyReport]) -> Result<&CopyReport, Rejection> {
     let nodes: BTreeSet<&NodeId> = copies.iter().map(|copy| &copy.node).collect();
     let is_same = |first: &CopyReport| copies.iter().all(|copy| copy.report == first.report);
     let first = copies.first().filter(|first| is_same(first));
     first
         .filter(|_| nodes.len() > 1 && nodes.len() == copies.len())
-        .ok_or_else(|| Refusal::CopiesDiffer {
+        .ok_or_else(|| Rejection::CopiesDiffer {
             step,
             nodes: copies.iter().map(|copy| copy.node.clone()).collect(),
         })

@@ -1,11 +1,11 @@
-//! Which method carries out which command.
+//! Dispatches each command to the method that applies it.
 
 use super::Cluster;
-use crate::command::{Answer, Command, Outcome};
+use crate::command::{Command, CommandResult, Outcome};
 
 impl Cluster {
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-    pub(super) fn run(&mut self, command: Command) -> Answer {
+    pub(super) fn dispatch(&mut self, command: Command) -> CommandResult {
         self.check_version(&command)?;
         match command {
             Command::SubmitJob {
@@ -24,39 +24,47 @@ impl Cluster {
             Command::PauseJob { job, reason } => self.pause_job(&job, reason),
             Command::ResumeJob {
                 job,
-                anew,
+                from_start,
                 may_move,
-            } => self.resume_job(&job, anew, may_move),
+            } => self.resume_job(&job, from_start, may_move),
             Command::RemoveJob { job, models } => self.remove_job(&job, models),
             Command::AnnotateJob { job, key, value } => self.annotate_job(&job, key, value),
             Command::PinInputs { job, pins } => self.pin_inputs(&job, pins),
             Command::RegisterNode { agent, offer } => self.register_node(agent, offer),
-            Command::NodeLost { agent, reason } => self.node_lost(&agent, reason),
-            Command::AgentLeaves { agent, reason } => self.agent_leaves(&agent, reason),
+            Command::NodeLost { agent, reason } => self.on_node_lost(&agent, reason),
+            Command::AgentLeaves { agent, reason } => self.on_agent_leaving(&agent, reason),
             Command::DrainNode { node, reason } => self.drain_node(node, reason),
             Command::RemoveNode { node } => self.remove_node(node),
             Command::ForgetNode(removal) => self.forget_node(removal),
             Command::RequeueJob(requeue) => self.requeue_job(requeue),
             Command::WorkerSlow(slow) => self.current_worker(&slow.worker).map(|_| Outcome::Done),
-            Command::CopyLost(loss) => self.copy_lost(&loss),
+            Command::CopyLost(loss) => self.on_copy_lost(&loss),
             Command::PlaceWorkers { job, slots } => self.place_workers(&job, &slots),
             Command::WorkerStarted {
                 agent,
                 worker,
                 pid,
                 log_path,
-            } => self.worker_started(&agent, &worker, pid, log_path),
+            } => self.on_worker_started(&agent, &worker, pid, log_path),
             Command::WorkerEnded {
                 agent,
                 worker,
-                obituary,
-            } => self.worker_ended(&agent, &worker, obituary),
+                exit_report,
+            } => self.on_worker_exited(&agent, &worker, exit_report),
             Command::FormGeneration(formation) => self.form_generation(formation),
             Command::PlanGeneration(formation) => self.plan_generation(formation),
-            Command::GenerationStarted { by, start } => self.generation_started(&by, start),
-            Command::RecordProgress { by, progress } => self.record_progress(&by, progress),
-            Command::RecordEvaluation { by, evaluation } => self.record_evaluation(&by, evaluation),
-            Command::RecordClasses { by, results } => self.record_classes(&by, results),
+            Command::GenerationStarted { by: fence, start } => {
+                self.on_generation_started(&fence, start)
+            }
+            Command::RecordProgress {
+                by: fence,
+                progress,
+            } => self.record_progress(&fence, progress),
+            Command::RecordEvaluation {
+                by: fence,
+                evaluation,
+            } => self.record_evaluation(&fence, evaluation),
+            Command::RecordClasses { by: fence, results } => self.record_classes(&fence, results),
             Command::CommitCheckpoint {
                 worker,
                 key,
@@ -74,14 +82,14 @@ impl Cluster {
                 step,
                 folder,
                 is_shared,
-            } => self.copy_kept(agent, &job, (generation, step), folder, is_shared),
+            } => self.on_copy_stored(agent, &job, (generation, step), folder, is_shared),
             Command::CopyDeleted {
                 agent,
                 job,
                 generation,
                 step,
-            } => self.copy_deleted(&agent, &job, (generation, step)),
-            Command::ManifestWritten { by, step } => self.manifest_written(&by, step),
+            } => self.on_copy_deleted(&agent, &job, (generation, step)),
+            Command::ManifestWritten { by: fence, step } => self.on_manifest_written(&fence, step),
             Command::FinishJob {
                 job,
                 generation,
@@ -89,11 +97,11 @@ impl Cluster {
                 checkpoint,
             } => self.finish_job(&job, generation, evaluation, checkpoint),
             Command::EvictWorker { worker, reason } => self.evict_worker(&worker, reason),
-            Command::BarNode {
+            Command::ExcludeNode {
                 worker,
                 reason,
                 numerics,
-            } => self.bar_node(&worker, reason, numerics),
+            } => self.exclude_node(&worker, reason, numerics),
             Command::MoveJob {
                 job,
                 current,
@@ -102,10 +110,10 @@ impl Cluster {
             Command::AttemptFailed {
                 job,
                 attempt,
-                accused,
-            } => self.attempt_failed(&job, attempt, &accused),
-            Command::RecordVerified { by, step } => self.record_verified(&by, step),
-            Command::ReplaceWorkers { job, places } => self.replace_workers(&job, &places),
+                suspected,
+            } => self.on_attempt_failed(&job, attempt, &suspected),
+            Command::RecordVerified { by: fence, step } => self.record_verified(&fence, step),
+            Command::ReplaceWorkers { job, placements } => self.replace_workers(&job, &placements),
             Command::RestoreFrom {
                 job,
                 current,
@@ -118,7 +126,7 @@ impl Cluster {
                 worker,
                 generation,
                 step,
-            } => self.checkpoint_deleted(&worker, generation, step),
+            } => self.on_checkpoint_deleted(&worker, generation, step),
             Command::AdoptCheckpoint(adopted) => self.adopt_checkpoint(*adopted),
             Command::FailJob { job, reason } => self.fail_job(&job, reason),
             Command::ChangeAccounts(change) => self.change_accounts(change),
@@ -128,7 +136,7 @@ impl Cluster {
                 description,
             } => self.set_coordinator(replica, description),
             Command::RemoveCoordinator { replica } => Ok(self.remove_coordinator(replica)),
-            // Only to be told: who leads is decided by consensus, not here.
+            // Only recorded as an event: Raft decides the leader.
             Command::LeaderElected { .. } => Ok(Outcome::Done),
         }
     }

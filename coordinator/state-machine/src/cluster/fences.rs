@@ -1,4 +1,5 @@
-//! Whose words count: every report names its worker's life, its generation and its attempt, or its agent's life.
+//! Fencing checks that reject stale reports. A worker's report carries its incarnation, generation
+//! and attempt; an agent's report carries its incarnation.
 
 use convoy_common::ids::{StepIndex, WorkerRef};
 
@@ -6,40 +7,46 @@ use super::Cluster;
 use crate::command::{AgentRef, Fence};
 use crate::job::{AssignedWorker, Job};
 use crate::records::GenerationRecord;
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 impl Cluster {
-    /// The job and generation of a report: the worker is the current life of a member of that generation, which this
-    /// attempt formed.
-    pub(super) fn fenced(&self, by: &Fence) -> Result<(&Job, &GenerationRecord), Refusal> {
-        let (job, generation) = self.fenced_worker(by)?;
+    /// Checks that the reporter is the current incarnation of a member of the generation, and that
+    /// the attempt matches.
+    pub(super) fn check_fence(
+        &self,
+        fence: &Fence,
+    ) -> Result<(&Job, &GenerationRecord), Rejection> {
+        let (job, generation) = self.check_fence_of_any_worker(fence)?;
         let members = &generation.members;
-        if !members.iter().any(|member| member.worker == by.worker) {
-            return Err(Refusal::NotAMember {
-                worker: by.worker.clone(),
+        if !members.iter().any(|member| member.worker == fence.worker) {
+            return Err(Rejection::NotAMember {
+                worker: fence.worker.clone(),
                 generation: generation.number,
             });
         }
         Ok((job, generation))
     }
 
-    /// As [`Cluster::fenced`], but the worker may be one that was no member of that generation.
-    pub(super) fn fenced_worker(&self, by: &Fence) -> Result<(&Job, &GenerationRecord), Refusal> {
+    /// Like [`Cluster::check_fence`], but the worker need not be a member of the generation.
+    pub(super) fn check_fence_of_any_worker(
+        &self,
+        fence: &Fence,
+    ) -> Result<(&Job, &GenerationRecord), Rejection> {
         let Fence {
             worker,
             generation: given,
             attempt,
-        } = by;
-        let job = self.speaking(worker)?;
+        } = fence;
+        let job = self.check_reporter(worker)?;
         let Some(generation) = job.generation(*given) else {
-            return Err(Refusal::StaleGeneration {
+            return Err(Rejection::StaleGeneration {
                 job: job.id.clone(),
                 given: *given,
                 current: job.current_generation(),
             });
         };
         if generation.attempt != *attempt {
-            return Err(Refusal::WrongAttempt {
+            return Err(Rejection::WrongAttempt {
                 job: job.id.clone(),
                 generation: *given,
                 given: *attempt,
@@ -49,32 +56,37 @@ impl Cluster {
         Ok((job, generation))
     }
 
-    /// The job of a worker that is listened to: this is its current life, and nobody gave up on it.
-    pub(super) fn speaking(&self, worker: &WorkerRef) -> Result<&Job, Refusal> {
+    /// Checks that the worker is the current incarnation and was not evicted. Returns its job.
+    pub(super) fn check_reporter(&self, worker: &WorkerRef) -> Result<&Job, Rejection> {
         let job = self.training_job(&worker.job)?;
         let (_, assigned) = self.current_worker(worker)?;
-        if let Some(how) = assigned.gone().filter(|_| assigned.is_evicted) {
-            return Err(Refusal::WorkerHasEnded {
+        if let Some(description) = assigned.exit_reason().filter(|_| assigned.is_evicted) {
+            return Err(Rejection::WorkerHasEnded {
                 worker: worker.clone(),
-                how: how.to_owned(),
+                description: description.to_owned(),
             });
         }
         Ok(job)
     }
 
-    /// As [`Cluster::fenced`], and the state after `step` steps is one that this generation held or came from, as a part of the job's
-    /// history: what it was worth counts also when the next one trains already, and whoever has a state knows of those before it.
-    pub(super) fn fenced_history(&self, by: &Fence, step: StepIndex) -> Result<&Job, Refusal> {
-        let (job, generation) = self.fenced(by)?;
+    /// Like [`Cluster::check_fence`], and requires that the generation is in the job's history and
+    /// did not end before `step`. A generation may report results after its successor has started,
+    /// also for steps that it inherited.
+    pub(super) fn check_fence_in_history(
+        &self,
+        fence: &Fence,
+        step: StepIndex,
+    ) -> Result<&Job, Rejection> {
+        let (job, generation) = self.check_fence(fence)?;
         if !generation.started {
-            return Err(Refusal::NotStarted {
+            return Err(Rejection::NotStarted {
                 job: job.id.clone(),
                 generation: generation.number,
             });
         }
         let contribution = job.contribution(generation.number);
-        if !contribution.is_some_and(|part| part.has_passed(step)) {
-            return Err(Refusal::StaleGeneration {
+        if !contribution.is_some_and(|part| part.reaches(step)) {
+            return Err(Rejection::StaleGeneration {
                 job: job.id.clone(),
                 given: generation.number,
                 current: job.current_generation(),
@@ -83,34 +95,34 @@ impl Cluster {
         Ok(job)
     }
 
-    /// As [`Cluster::fenced`], and the generation is the newest one in which work was reported.
-    pub(super) fn fenced_newest(&self, by: &Fence) -> Result<&Job, Refusal> {
-        let (job, generation) = self.fenced(by)?;
+    /// Like [`Cluster::check_fence`], and requires the newest generation that has reported work.
+    pub(super) fn check_fence_is_newest(&self, fence: &Fence) -> Result<&Job, Rejection> {
+        let (job, generation) = self.check_fence(fence)?;
         let given = generation.number;
         match job.newest_started() {
             Some(newest) if newest.number == given => Ok(job),
-            Some(newest) if newest.number > given => Err(Refusal::StaleGeneration {
+            Some(newest) if newest.number > given => Err(Rejection::StaleGeneration {
                 job: job.id.clone(),
                 given,
                 current: newest.number,
             }),
-            Some(_) | None => Err(Refusal::NotStarted {
+            Some(_) | None => Err(Rejection::NotStarted {
                 job: job.id.clone(),
                 generation: given,
             }),
         }
     }
 
-    /// A worker that this agent's machine runs; the agent is the one that speaks for the machine now.
-    pub(super) fn fenced_process(
+    /// Checks that `agent` is the current agent of the node on which `worker` is placed.
+    pub(super) fn check_agent_runs_worker(
         &self,
         agent: &AgentRef,
         worker: &WorkerRef,
-    ) -> Result<&AssignedWorker, Refusal> {
+    ) -> Result<&AssignedWorker, Rejection> {
         self.current_agent(agent)?;
         let (_, assigned) = self.current_worker(worker)?;
         if assigned.node != agent.node {
-            return Err(Refusal::OnAnotherNode {
+            return Err(Rejection::OnAnotherNode {
                 worker: worker.clone(),
                 given: agent.node.clone(),
                 current: assigned.node.clone(),

@@ -1,21 +1,22 @@
-//! Memberships: committed by compare-and-set, never a subset of what was wanted.
+//! Commands that form, start and roll back generations (fixed sets of workers that train together).
+//! A generation is committed by compare-and-set, with all proposed members or not at all.
 
 use std::collections::BTreeSet;
 
 use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId};
 
 use super::Cluster;
-use super::kept::forget_abandoned;
-use crate::command::{Answer, Fence, Formation, Outcome};
+use super::released_checkpoints::discard_results_after;
+use crate::command::{CommandResult, Fence, Formation, Outcome};
 use crate::job::{Job, JobPhase, PhaseName};
 use crate::limits::MAX_MEMBERSHIPS;
 use crate::numerics::NumericsClass;
 use crate::records::{GenerationRecord, Member};
-use crate::refusal::Refusal;
-use crate::text::cut_reason;
+use crate::rejection::Rejection;
+use crate::text::truncate_reason;
 
 impl Cluster {
-    pub(super) fn form_generation(&mut self, formation: Formation) -> Answer {
+    pub(super) fn form_generation(&mut self, formation: Formation) -> CommandResult {
         self.check_formation(&formation)?;
         let Formation {
             job: id,
@@ -29,12 +30,13 @@ impl Cluster {
             numerics,
             current: _,
         } = formation;
-        let job = self.changed_job(&id)?;
+        let job = self.job_mut(&id)?;
         let number = job.next_generation();
-        // Whoever went over to the planned generation tells its start now; else it never began.
+        // The planned generation started only if a worker that switched to it reports its start
+        // step.
         if let (Some(planned), Some(start)) = (job.planned.take(), parent_start) {
             let before = job.current_generation();
-            add_generation(job, planned.begun(before, start));
+            add_generation(job, planned.into_record(before, start));
         }
         let formed = GenerationRecord {
             number,
@@ -55,7 +57,8 @@ impl Cluster {
         Ok(Outcome::Formed(number))
     }
 
-    /// Rule 7 of the protocol: an empty generation, from which everything that comes later descends.
+    /// Rolls back (protocol rule 7) by adding an empty generation from which all later ones
+    /// descend.
     pub(super) fn restore_from(
         &mut self,
         id: &JobId,
@@ -63,18 +66,18 @@ impl Cluster {
         attempt: Attempt,
         checkpoint: Option<StepIndex>,
         reason: String,
-    ) -> Answer {
+    ) -> CommandResult {
         let job = self.training_job(id)?;
         check_current(job, current)?;
         check_attempt(job, attempt)?;
         let parent = match checkpoint {
             None => Generation(0),
             Some(step) => {
-                let mut known = job.checkpoints.iter();
-                let found = known.find(|known| known.key.step == step);
+                let mut candidate = job.checkpoints.iter();
+                let found = candidate.find(|candidate| candidate.key.step == step);
                 found.map(|found| found.key.generation).ok_or_else(|| {
                     let newest = job.checkpoints.last().map(|newest| newest.key.step);
-                    Refusal::UnknownCheckpoint {
+                    Rejection::UnknownCheckpoint {
                         generation: current,
                         step,
                         newest,
@@ -83,26 +86,28 @@ impl Cluster {
             }
         };
         let start = checkpoint.unwrap_or_default();
-        let number = go_back(self.changed_job(id)?, attempt, (parent, start), reason);
+        let number = roll_back(self.job_mut(id)?, attempt, (parent, start), reason);
         Ok(Outcome::Formed(number))
     }
 
-    pub(super) fn attempt_failed(
+    pub(super) fn on_attempt_failed(
         &mut self,
         id: &JobId,
         attempt: Attempt,
-        accused: &[WorkerId],
-    ) -> Answer {
+        suspected: &[WorkerId],
+    ) -> CommandResult {
         check_attempt(self.training_job(id)?, attempt)?;
-        let job = self.changed_job(id)?;
-        let known = accused.iter().copied();
-        let known = known.filter(|worker| job.workers.contains_key(worker));
-        job.suspicion.get_or_insert_default().note(known);
+        let job = self.job_mut(id)?;
+        let job_workers = suspected.iter().copied();
+        let job_workers = job_workers.filter(|worker| job.workers.contains_key(worker));
+        job.suspicion
+            .get_or_insert_default()
+            .record_failure(job_workers);
         Ok(Outcome::Done)
     }
 
-    fn check_formation(&self, formation: &Formation) -> Result<(), Refusal> {
-        let job = self.known_job(&formation.job)?;
+    fn check_formation(&self, formation: &Formation) -> Result<(), Rejection> {
+        let job = self.require_job(&formation.job)?;
         check_may_form(job)?;
         check_current(job, formation.current())?;
         check_attempt(job, formation.attempt)?;
@@ -112,45 +117,45 @@ impl Cluster {
         check_shards(job.spec.bounds().data_shards, &formation.members)
     }
 
-    pub(super) fn check_members(&self, job: &Job, members: &[Member]) -> Result<(), Refusal> {
-        let (given, wanted) = (members.len(), job.wanted);
-        let least = match self.is_elastic() {
-            true => job.least_members(),
+    pub(super) fn check_members(&self, job: &Job, members: &[Member]) -> Result<(), Rejection> {
+        let (given, wanted) = (members.len(), job.max_workers);
+        let min_members = match self.is_elastic() {
+            true => job.min_members(),
             false => wanted,
         };
-        // Those that a scaled-down job is about to lose may be members once more.
-        if given < least as usize || given > job.workers.len().max(wanted as usize) {
-            return Err(Refusal::WrongMemberCount {
+        // Workers that a scaled-down job is about to release may still be members.
+        if given < min_members as usize || given > job.workers.len().max(wanted as usize) {
+            return Err(Rejection::WrongMemberCount {
                 job: job.id.clone(),
                 given,
                 wanted,
             });
         }
-        let mut named = BTreeSet::new();
-        for (place, member) in members.iter().enumerate() {
+        let mut seen = BTreeSet::new();
+        for (index, member) in members.iter().enumerate() {
             let worker = &member.worker;
             if worker.job != job.id {
-                return Err(Refusal::UnknownJob {
+                return Err(Rejection::UnknownJob {
                     job: worker.job.clone(),
                 });
             }
             let (_, assigned) = self.current_worker(worker)?;
-            if let Some(how) = assigned.gone() {
-                return Err(Refusal::WorkerHasEnded {
+            if let Some(description) = assigned.exit_reason() {
+                return Err(Rejection::WorkerHasEnded {
                     worker: worker.clone(),
-                    how: how.to_owned(),
+                    description: description.to_owned(),
                 });
             }
-            if member.rank.0 as usize != place {
+            if member.rank.0 as usize != index {
                 let (worker, rank) = (worker.clone(), member.rank);
-                return Err(Refusal::RanksOutOfOrder {
+                return Err(Rejection::RanksOutOfOrder {
                     worker,
-                    place,
+                    index,
                     rank,
                 });
             }
-            if !named.insert(worker.worker) {
-                return Err(Refusal::MemberNamedTwice {
+            if !seen.insert(worker.worker) {
+                return Err(Rejection::MemberNamedTwice {
                     worker: worker.clone(),
                 });
             }
@@ -158,15 +163,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// `start` is told of a planned generation.
-    pub(super) fn generation_started(&mut self, by: &Fence, start: Option<StepIndex>) -> Answer {
+    /// `start` is set only for a planned generation.
+    pub(super) fn on_generation_started(
+        &mut self,
+        fence: &Fence,
+        start: Option<StepIndex>,
+    ) -> CommandResult {
         if let Some(start) = start {
-            return self.planned_began(by, start);
+            return self.on_planned_started(fence, start);
         }
-        let (job, generation) = self.fenced(by)?;
+        let (job, generation) = self.check_fence(fence)?;
         let (given, current) = (generation.number, job.current_generation());
         if given != current {
-            return Err(Refusal::StaleGeneration {
+            return Err(Rejection::StaleGeneration {
                 job: job.id.clone(),
                 given,
                 current,
@@ -175,7 +184,7 @@ impl Cluster {
         if generation.started {
             return Ok(Outcome::Unchanged);
         }
-        let newest = self.changed_job(&by.worker.job)?.generations.last_mut();
+        let newest = self.job_mut(&fence.worker.job)?.generations.last_mut();
         if let Some(newest) = newest {
             newest.started = true;
         }
@@ -183,27 +192,27 @@ impl Cluster {
     }
 }
 
-/// The job has slots and is not over.
-fn check_may_form(job: &Job) -> Result<(), Refusal> {
+/// Checks that the job has slots and has not ended.
+fn check_may_form(job: &Job) -> Result<(), Rejection> {
     let (id, phase) = (job.id.clone(), job.phase.name());
     match &job.phase {
         JobPhase::Forming | JobPhase::Training => Ok(()),
-        JobPhase::Waiting => Err(Refusal::WrongPhase {
+        JobPhase::Waiting => Err(Rejection::WrongPhase {
             job: id,
             phase,
             wanted: PhaseName::Forming,
         }),
         JobPhase::Finished { .. } | JobPhase::Failed { .. } | JobPhase::Cancelled { .. } => {
-            Err(Refusal::JobOver { job: id, phase })
+            Err(Rejection::JobOver { job: id, phase })
         }
     }
 }
 
-/// What was decided is about the newest generation.
-pub(super) fn check_current(job: &Job, given: Generation) -> Result<(), Refusal> {
+/// Checks that the command was proposed against the newest generation.
+pub(super) fn check_current(job: &Job, given: Generation) -> Result<(), Rejection> {
     let current = job.current_generation();
     if given != current {
-        return Err(Refusal::StaleGeneration {
+        return Err(Rejection::StaleGeneration {
             job: job.id.clone(),
             given,
             current,
@@ -212,10 +221,10 @@ pub(super) fn check_current(job: &Job, given: Generation) -> Result<(), Refusal>
     Ok(())
 }
 
-pub(super) fn check_attempt(job: &Job, given: Attempt) -> Result<(), Refusal> {
+pub(super) fn check_attempt(job: &Job, given: Attempt) -> Result<(), Rejection> {
     let newest = job.newest_attempt();
     if given <= newest {
-        return Err(Refusal::StaleAttempt {
+        return Err(Rejection::StaleAttempt {
             job: job.id.clone(),
             given,
             newest,
@@ -224,12 +233,13 @@ pub(super) fn check_attempt(job: &Job, given: Attempt) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The formation continues a generation that counts, not before its beginning, and on the same data.
-fn check_continues(job: &Job, formation: &Formation) -> Result<(), Refusal> {
+/// Checks that the formation has a valid parent, does not start before it, and uses the same
+/// dataset.
+fn check_continues(job: &Job, formation: &Formation) -> Result<(), Rejection> {
     let id = &job.id;
     let parent_start = match formation.parent_start {
         Some(start) => {
-            check_unheard_parent(job, formation.parent)?;
+            check_planned_parent(job, formation.parent)?;
             check_start(
                 job,
                 start,
@@ -246,7 +256,7 @@ fn check_continues(job: &Job, formation: &Formation) -> Result<(), Refusal> {
         .filter(|pinned| **pinned != formation.dataset)
     {
         let (given, pinned) = (formation.dataset.clone(), pinned.clone());
-        return Err(Refusal::DatasetDiffers {
+        return Err(Rejection::DatasetDiffers {
             job: id.clone(),
             given,
             pinned,
@@ -255,10 +265,10 @@ fn check_continues(job: &Job, formation: &Formation) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The members compute the bits that the job began with.
-pub(super) fn check_numerics(job: &Job, given: Option<&NumericsClass>) -> Result<(), Refusal> {
+/// Checks that the members compute bit-identical results to the job's pinned numerics class.
+pub(super) fn check_numerics(job: &Job, given: Option<&NumericsClass>) -> Result<(), Rejection> {
     match (&job.numerics, given) {
-        (Some(pinned), Some(given)) if !given.is_that_of(pinned) => Err(Refusal::NumericsDiffer {
+        (Some(pinned), Some(given)) if !given.matches(pinned) => Err(Rejection::NumericsDiffer {
             job: job.id.clone(),
             given: given.canary.clone(),
             pinned: pinned.canary.clone(),
@@ -267,14 +277,14 @@ pub(super) fn check_numerics(job: &Job, given: Option<&NumericsClass>) -> Result
     }
 }
 
-/// A generation does not begin before the one that it continues, if there is one.
+/// Checks that a generation does not start before its parent.
 fn check_start(
     job: &Job,
     given: StepIndex,
     parent_start: Option<StepIndex>,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     match parent_start {
-        Some(parent_start) if given < parent_start => Err(Refusal::StartBeforeParent {
+        Some(parent_start) if given < parent_start => Err(Rejection::StartBeforeParent {
             job: job.id.clone(),
             given,
             parent_start,
@@ -283,30 +293,30 @@ fn check_start(
     }
 }
 
-/// The planned generation is continued, of which nobody had heard that it began.
-fn check_unheard_parent(job: &Job, given: Generation) -> Result<(), Refusal> {
+/// Checks that the parent is the planned generation, whose start was never reported.
+fn check_planned_parent(job: &Job, given: Generation) -> Result<(), Rejection> {
     let planned = job.planned.as_ref().map(|planned| planned.number);
     if planned == Some(given) {
         return Ok(());
     }
-    Err(Refusal::StaleGeneration {
+    Err(Rejection::StaleGeneration {
         job: job.id.clone(),
         given,
         current: job.current_generation(),
     })
 }
 
-/// The generation that is continued: none for the first, or where a job begins anew.
-fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord>, Refusal> {
+/// Looks up the parent, which must not predate the last rollback. `None` for the first generation.
+fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord>, Rejection> {
     let oldest = job
-        .newest_restored()
-        .map_or(Generation(0), |point| point.number);
+        .last_rollback()
+        .map_or(Generation(0), |rollback| rollback.number);
     if given == Generation(0) && job.generations.is_empty() {
         return Ok(None);
     }
     match job.generation(given).filter(|_| given >= oldest) {
         Some(parent) => Ok(Some(parent)),
-        None => Err(Refusal::StaleGeneration {
+        None => Err(Rejection::StaleGeneration {
             job: job.id.clone(),
             given,
             current: job.current_generation(),
@@ -314,16 +324,16 @@ fn check_parent(job: &Job, given: Generation) -> Result<Option<&GenerationRecord
     }
 }
 
-/// The first members whose bits may not differ decide about all that follow.
+/// The first reported numerics class binds all later generations.
 pub(super) fn pin_numerics(job: &mut Job, given: Option<NumericsClass>) {
     if job.numerics.is_none() {
-        job.numerics = given.map(NumericsClass::cut);
+        job.numerics = given.map(NumericsClass::truncated);
     }
 }
 
-/// What comes later descends from the state of `parent` after `start` steps, and nothing else is part of the history. Returns the number of
-/// the empty generation that stands for it.
-pub(super) fn go_back(
+/// Rolls the job back to the state of `parent` after `start` steps, dropping later work from its
+/// history. Returns the number of the empty generation that marks the rollback.
+pub(super) fn roll_back(
     job: &mut Job,
     attempt: Attempt,
     (parent, start): (Generation, StepIndex),
@@ -332,33 +342,34 @@ pub(super) fn go_back(
     let (number, reached) = (job.next_generation(), job.reached());
     job.close_account(start);
     job.planned = None;
-    let point = GenerationRecord {
+    let rollback = GenerationRecord {
         number,
         attempt,
         parent,
         start,
         members: Vec::new(),
         started: true,
-        restored: Some(cut_reason(reason)),
+        restored: Some(truncate_reason(reason)),
         reached: Some(reached),
     };
-    add_generation(job, point);
+    add_generation(job, rollback);
     number
 }
 
-/// Makes a generation the newest one.
+/// Appends a generation, and discards results recorded after its start step.
 pub(super) fn add_generation(job: &mut Job, generation: GenerationRecord) {
     let start = generation.start;
     job.suspicion = None;
-    job.barred.retain(|barred| !barred.is_temporary);
+    job.excluded_nodes
+        .retain(|exclusion| !exclusion.is_temporary);
     job.generations.push(generation);
-    forget_abandoned(job, start);
-    forget_memberships(job);
+    discard_results_after(job, start);
+    prune_member_lists(job);
 }
 
-fn forget_memberships(job: &mut Job) {
+fn prune_member_lists(job: &mut Job) {
     let old = job.generations.len().saturating_sub(MAX_MEMBERSHIPS);
-    // All before this one were forgotten when they became old.
+    // Earlier calls already cleared all older generations.
     if let Some(oldest) = old
         .checked_sub(1)
         .and_then(|last| job.generations.get_mut(last))
@@ -367,19 +378,19 @@ fn forget_memberships(job: &mut Job) {
     }
 }
 
-/// Every shard has exactly one owner, and no shard beyond the last is owned.
-pub(super) fn check_shards(data_shards: u32, members: &[Member]) -> Result<(), Refusal> {
+/// Checks that every data shard has exactly one owner, and that none is out of range.
+pub(super) fn check_shards(data_shards: u32, members: &[Member]) -> Result<(), Rejection> {
     let owned = || {
         members
             .iter()
             .flat_map(|member| member.shards.iter().copied())
     };
-    let beyond = owned().filter(|shard| shard.0 >= data_shards);
-    let own = (0..data_shards).map(ShardIndex);
-    for shard in own.chain(beyond) {
+    let out_of_range = owned().filter(|shard| shard.0 >= data_shards);
+    let in_range = (0..data_shards).map(ShardIndex);
+    for shard in in_range.chain(out_of_range) {
         let owners = owned().filter(|other| *other == shard).count();
         if owners != 1 || shard.0 >= data_shards {
-            return Err(Refusal::ShardsDoNotTile {
+            return Err(Rejection::ShardsDoNotTile {
                 shard,
                 data_shards,
                 owners,

@@ -1,12 +1,13 @@
-//! Jobs move to other hardware, and try nodes again whose kind may have changed.
+//! Moves a job to another hardware kind (nodes that compute bit-identical results), and lifts the
+//! exclusions of nodes whose kind may have changed.
 
 use convoy_common::ids::{Generation, JobId, NodeId, WorkerId};
 
 use super::Cluster;
 use super::generations::check_current;
-use crate::command::{Answer, Outcome};
+use crate::command::{CommandResult, Outcome};
 use crate::job::Job;
-use crate::numerics::{Barred, NumericsClass};
+use crate::numerics::{NodeExclusion, NumericsClass};
 
 impl Cluster {
     pub(super) fn move_job(
@@ -14,24 +15,25 @@ impl Cluster {
         id: &JobId,
         current: Generation,
         numerics: NumericsClass,
-    ) -> Answer {
+    ) -> CommandResult {
         let job = self.training_job(id)?;
         check_current(job, current)?;
         let pinned = job.numerics.as_ref();
-        if pinned.is_some_and(|pinned| pinned.is_that_of(&numerics)) {
+        if pinned.is_some_and(|pinned| pinned.matches(&numerics)) {
             return Ok(Outcome::Unchanged);
         }
-        let job = self.changed_job(id)?;
-        // Too few to train, and they can't hand their state to another kind in one generation.
+        let job = self.job_mut(id)?;
+        // The remaining members are too few to train, and can't hand over their state because a
+        // generation can't mix hardware kinds.
         let members = job.live_workers().filter(|worker| job.was_member(worker));
         let members: Vec<WorkerId> = members.map(|worker| worker.worker).collect();
         for worker in members {
-            job.dismiss(worker, "the job moves to other hardware".to_owned());
+            job.evict_without_fault(worker, "the job moves to other hardware".to_owned());
         }
-        let is_of_new_kind = |class: &NumericsClass| class.is_that_of(&numerics);
-        job.barred
-            .retain(|barred| !barred.numerics.as_ref().is_some_and(is_of_new_kind));
-        job.numerics = Some(numerics.cut());
+        let is_of_new_kind = |class: &NumericsClass| class.matches(&numerics);
+        job.excluded_nodes
+            .retain(|exclusion| !exclusion.numerics.as_ref().is_some_and(is_of_new_kind));
+        job.numerics = Some(numerics.truncated());
         let first = job.next_generation();
         job.hardware.nodes.clear();
         job.hardware.moves.push(first);
@@ -39,26 +41,29 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Open jobs try nodes again that they barred for their kind: this one, or all.
-    pub(super) fn retry_other_kinds(&mut self, node: Option<&NodeId>) {
-        let lapses = |barred: &Barred| {
-            (barred.is_for_its_kind() || barred.is_temporary)
-                && node.is_none_or(|id| barred.node == *id)
+    /// Lifts the temporary and hardware-kind exclusions of all open jobs, for `node` or for all
+    /// nodes.
+    pub(super) fn lift_hardware_exclusions(&mut self, node: Option<&NodeId>) {
+        let is_lifted = |exclusion: &NodeExclusion| {
+            (exclusion.is_kind_mismatch() || exclusion.is_temporary)
+                && node.is_none_or(|id| exclusion.node == *id)
         };
-        let concerned = self.open_jobs().filter(|job| job.barred.iter().any(lapses));
-        let concerned: Vec<JobId> = concerned.map(|job| job.id.clone()).collect();
-        for id in concerned {
+        let affected = self
+            .open_jobs()
+            .filter(|job| job.excluded_nodes.iter().any(is_lifted));
+        let affected: Vec<JobId> = affected.map(|job| job.id.clone()).collect();
+        for id in affected {
             if let Some(job) = self.jobs.get_mut(&id) {
-                job.barred.retain(|barred| !lapses(barred));
+                job.excluded_nodes.retain(|exclusion| !is_lifted(exclusion));
             }
         }
     }
 }
 
 impl Job {
-    /// Gives up on a worker for no fault of its own or of the job: it is no failed start.
-    pub(super) fn dismiss(&mut self, worker: WorkerId, reason: String) {
-        self.give_up(worker, reason);
+    /// Evicts a worker without counting a failed start.
+    pub(super) fn evict_without_fault(&mut self, worker: WorkerId, reason: String) {
+        self.evict(worker, reason);
         if let Some(assigned) = self.workers.get_mut(&worker) {
             (assigned.is_drained, assigned.failed_starts) = (true, 0);
         }

@@ -1,40 +1,41 @@
-//! Jobs are bound to their inputs: by whoever uploaded them, or by the first node that lists them.
+//! Pins a job's inputs (network, starting weights, data) to content hashes. A pin comes from the
+//! upload, or from the first node that lists the input's files.
 
 use convoy_common::ids::JobId;
 use convoy_common::inputs::{InputKind, Pins};
 
 use super::Cluster;
-use crate::command::{Answer, Outcome};
+use crate::command::{CommandResult, Outcome};
 use crate::job::Job;
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// The kinds of input that a node may still pin for `job`. Not the data of a job that trained
-    /// on them unpinned: what a node finds now need not be what it began with.
+    /// The input kinds that a node may still pin for `job`. Excludes the data if the job has
+    /// trained on it unpinned, because the files may have changed since.
     #[must_use]
     pub fn unpinned_inputs(&self, job: &Job) -> Vec<InputKind> {
         let pins = job.pins();
-        let is_open = |kind: &InputKind| {
+        let can_pin = |kind: &InputKind| {
             let is_too_late = *kind == InputKind::Data && job.dataset.is_some();
             self.version >= ClusterVersion::PORTABLE && !is_too_late && !pins.contains_key(kind)
         };
-        InputKind::ALL.into_iter().filter(is_open).collect()
+        InputKind::ALL.into_iter().filter(can_pin).collect()
     }
 
     /// The first pin of each kind wins.
-    pub(super) fn pin_inputs(&mut self, id: &JobId, mut pins: Pins) -> Answer {
+    pub(super) fn pin_inputs(&mut self, id: &JobId, mut pins: Pins) -> CommandResult {
         let unpinned = self.unpinned_inputs(self.open_job(id)?);
         pins.retain(|kind, _| unpinned.contains(kind));
         if pins.is_empty() {
             return Ok(Outcome::Unchanged);
         }
-        self.changed_job(id)?.inputs.append(&mut pins);
+        self.job_mut(id)?.inputs.append(&mut pins);
         Ok(Outcome::Done)
     }
 }
 
 impl Job {
-    /// The inputs that it is bound to.
+    /// All pinned inputs, whether uploaded or listed by a node.
     #[must_use]
     pub fn pins(&self) -> Pins {
         let all = self.inputs.iter().chain(self.spec.uploads());

@@ -1,4 +1,4 @@
-//! What only tests see of the state.
+//! Test-only access to the internals of the state.
 
 use super::Cluster;
 use crate::version::ClusterVersion;
@@ -15,15 +15,15 @@ impl Cluster {
         self.clients.len()
     }
 
-    /// That every order in which jobs are looked for is what follows from the jobs.
-    pub(crate) fn check_orders(&self) {
+    /// Asserts that the job table's indexes match its jobs.
+    pub(crate) fn check_indexes(&self) {
         self.jobs.check();
     }
 
-    pub(crate) fn is_same_memory(&self, other: &Self) -> bool {
-        self.clients.is_same_memory(&other.clients)
-            && self.nodes.is_same_memory(&other.nodes)
-            && self.jobs.by_number().is_same_memory(other.jobs.by_number())
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
+        self.clients.ptr_eq(&other.clients)
+            && self.nodes.ptr_eq(&other.nodes)
+            && self.jobs.by_number().ptr_eq(other.jobs.by_number())
     }
 
     pub(crate) fn shared_jobs(&self, other: &Self) -> usize {

@@ -1,7 +1,7 @@
-//! All jobs, and the orders in which they are looked for: by id, by number, those that are open, who holds which slot.
+//! Stores all jobs by number, with indexes by id, of open and started jobs, and of occupied slots.
 //!
-//! **Invariant:** the other orders follow from the jobs. Only the jobs are kept in snapshots; whatever changes a job's
-//! phase, or a worker's slot, goes through a method of this table.
+//! **Invariant:** the indexes are derived from the jobs, and only the jobs are stored in snapshots.
+//! Every change of a job's phase or a worker's slot goes through this table.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,16 @@ use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::job::{AssignedWorker, Departing, Job, JobPhase, Obituary, WorkerProcess};
+use crate::job::{AssignedWorker, DepartingWorker, ExitReport, Job, JobPhase, WorkerProcess};
 use crate::shared_map::SharedMap;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct JobTable {
-    /// By number, so that a walk through the queue compares no names.
+    /// Keyed by job number, so that iterating over the queue compares no strings.
     jobs: SharedMap<u64, Job>,
     numbers: SharedMap<JobId, u64>,
     open: SharedMap<u64, ()>,
-    /// The open ones that are past [`JobPhase::Waiting`].
+    /// The open jobs that are past [`JobPhase::Waiting`].
     started: SharedMap<u64, ()>,
     holders: SharedMap<(NodeId, SlotIndex), WorkerRef>,
 }
@@ -28,7 +28,7 @@ impl JobTable {
         self.jobs.len()
     }
 
-    /// How many are not over.
+    /// The number of jobs that have not ended.
     pub(super) fn open_len(&self) -> usize {
         self.open.len()
     }
@@ -37,58 +37,56 @@ impl JobTable {
         self.jobs.get(self.numbers.get(id)?)
     }
 
-    /// All by id.
+    /// All jobs, ordered by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Job> {
         let numbers = self.numbers.values();
         numbers.filter_map(|number| self.jobs.get(number))
     }
 
-    /// Those with this number or a larger one, in the order of their submission.
+    /// The jobs from `number` on, in submission order.
     pub(super) fn starting_at(&self, number: u64) -> impl Iterator<Item = &Job> {
         self.jobs.starting_at(&number).map(|(_, job)| job)
     }
 
-    /// Those with a smaller number, newest first.
+    /// The jobs before `number`, newest first.
     pub(super) fn before(&self, number: u64) -> impl Iterator<Item = &Job> {
         let newest_first = self.jobs.values().rev();
         newest_first.skip_while(move |job| job.number >= number)
     }
 
-    /// Those that are not over, in the order of their submission.
+    /// The jobs that have not ended, in submission order.
     pub(super) fn open(&self) -> impl Iterator<Item = &Job> {
         self.open
             .iter()
             .filter_map(|(number, ())| self.jobs.get(number))
     }
 
-    /// Those that are open and were placed, in the same order.
+    /// The open jobs that were given slots, in submission order.
     pub(super) fn started(&self) -> impl Iterator<Item = &Job> {
         self.started
             .iter()
             .filter_map(|(number, ())| self.jobs.get(number))
     }
 
-    /// Who holds which slot.
+    /// All occupied slots with their workers.
     pub(super) fn holders(&self) -> impl Iterator<Item = (&(NodeId, SlotIndex), &WorkerRef)> {
         self.holders.iter()
     }
 
-    /// Who holds this slot.
     pub(super) fn holder(&self, node: &NodeId, slot: SlotIndex) -> Option<&WorkerRef> {
         self.holders.get(&(node.clone(), slot))
     }
 
-    /// Who holds slots of this node.
     pub(super) fn holders_on<'a>(
         &'a self,
         node: &'a NodeId,
     ) -> impl Iterator<Item = (SlotIndex, &'a WorkerRef)> {
         let from = self.holders.starting_at(&(node.clone(), SlotIndex(0)));
-        from.take_while(move |((on, _), _)| on == node)
+        from.take_while(move |((holder_node, _), _)| holder_node == node)
             .map(|((_, slot), worker)| (*slot, worker))
     }
 
-    /// A job to change, but for its phase and its workers.
+    /// The caller must not change the job's phase or its workers' slots, which are indexed.
     pub(super) fn get_mut(&mut self, id: &JobId) -> Option<&mut Job> {
         self.jobs.get_mut(self.numbers.get(id)?)
     }
@@ -121,61 +119,62 @@ impl JobTable {
         let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) else {
             return;
         };
-        let place = (assigned.node.clone(), assigned.slot);
+        let key = (assigned.node.clone(), assigned.slot);
         job.workers.insert(worker, assigned);
         if let Some(worker) = job.worker_ref(worker) {
-            self.holders.insert(place, worker);
+            self.holders.insert(key, worker);
         }
     }
 
-    /// Gives a worker another life. The one before it holds its slot until its end is reported.
+    /// Assigns a new incarnation of a worker. The previous one holds its slot until its exit is
+    /// reported.
     pub(super) fn replace(&mut self, id: &JobId, worker: WorkerId, next: AssignedWorker) {
         let Some(job) = self.numbers.get(id).and_then(|n| self.jobs.get_mut(n)) else {
             return;
         };
-        if let (Some(name), Some(old)) = (job.worker_ref(worker), job.workers.get(&worker))
+        if let (Some(old_ref), Some(old)) = (job.worker_ref(worker), job.workers.get(&worker))
             && old.holds_slot()
         {
-            let departing = Departing {
-                worker: name,
+            let departing = DepartingWorker {
+                worker: old_ref,
                 node: old.node.clone(),
                 slot: old.slot,
             };
             job.departing.push(departing);
         }
-        // What was said of the life before says nothing about the next.
+        // Suspicion of the previous incarnation does not carry over.
         if let Some(suspicion) = &mut job.suspicion {
-            suspicion.accused.remove(&worker);
+            suspicion.suspected.remove(&worker);
         }
         self.assign(id, worker, next);
     }
 
-    /// Ends a worker's process, whose slot becomes free.
-    pub(super) fn end_worker(&mut self, worker: &WorkerRef, obituary: Obituary) {
+    /// Records a worker's exit and frees its slot.
+    pub(super) fn end_worker(&mut self, worker: &WorkerRef, exit_report: ExitReport) {
         let number = self.numbers.get(&worker.job);
         let Some(job) = number.and_then(|number| self.jobs.get_mut(number)) else {
             return;
         };
-        let is_departing = |life: &Departing| life.worker == *worker;
-        if let Some(place) = job.departing.iter().position(is_departing) {
-            let Departing { node, slot, .. } = job.departing.remove(place);
+        let is_departing = |entry: &DepartingWorker| entry.worker == *worker;
+        if let Some(position) = job.departing.iter().position(is_departing) {
+            let DepartingWorker { node, slot, .. } = job.departing.remove(position);
             self.holders.remove(&(node, slot));
             return;
         }
         let Some(assigned) = job.workers.get_mut(&worker.worker) else {
             return;
         };
-        assigned.process = WorkerProcess::Ended(obituary);
+        assigned.process = WorkerProcess::Ended(exit_report);
         self.holders.remove(&(assigned.node.clone(), assigned.slot));
     }
 
-    /// Forgets the oldest job that is over and has no worker's process left, if there is one.
-    pub(super) fn forget_oldest_ended(&mut self) {
-        let forgotten = self
+    /// Removes the oldest ended job that has no worker process left, if any.
+    pub(super) fn remove_oldest_ended(&mut self) {
+        let oldest = self
             .starting_at(0)
             .find(|job| job.phase.is_over() && !job.has_processes())
             .map(|job| (job.number, job.id.clone()));
-        if let Some((number, id)) = forgotten {
+        if let Some((number, id)) = oldest {
             self.jobs.remove(&number);
             self.numbers.remove(&id);
         }
@@ -191,11 +190,11 @@ impl JobTable {
         }
         for (id, assigned) in &job.workers {
             if let Some(worker) = job.worker_ref(*id).filter(|_| assigned.holds_slot()) {
-                let place = (assigned.node.clone(), assigned.slot);
-                self.holders.insert(place, worker);
+                let key = (assigned.node.clone(), assigned.slot);
+                self.holders.insert(key, worker);
             }
         }
-        for Departing { worker, node, slot } in &job.departing {
+        for DepartingWorker { worker, node, slot } in &job.departing {
             self.holders.insert((node.clone(), *slot), worker.clone());
         }
     }
@@ -236,13 +235,13 @@ impl<'de> Deserialize<'de> for JobTable {
 
 #[cfg(test)]
 impl JobTable {
-    /// That every order is what follows from the jobs.
+    /// Asserts that the indexes match the jobs.
     pub(super) fn check(&self) {
-        let afresh = Self::from_iter(self.jobs.values().cloned());
-        assert_eq!(self.numbers, afresh.numbers, "numbers of jobs");
-        assert_eq!(self.open, afresh.open, "open jobs");
-        assert_eq!(self.started, afresh.started, "started jobs");
-        assert_eq!(self.holders, afresh.holders, "holders of slots");
+        let rebuilt = Self::from_iter(self.jobs.values().cloned());
+        assert_eq!(self.numbers, rebuilt.numbers, "numbers of jobs");
+        assert_eq!(self.open, rebuilt.open, "open jobs");
+        assert_eq!(self.started, rebuilt.started, "started jobs");
+        assert_eq!(self.holders, rebuilt.holders, "holders of slots");
     }
 
     pub(super) fn by_number(&self) -> &SharedMap<u64, Job> {

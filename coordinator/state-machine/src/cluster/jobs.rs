@@ -1,4 +1,4 @@
-//! Jobs come and go: submission, notes, cancellation, the end.
+//! Commands that submit, annotate, cancel, fail and finish jobs.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use convoy_common::scheduling::JobRequest;
 
 use super::Cluster;
 use super::queue::check_request;
-use crate::command::{Answer, Outcome};
+use crate::command::{CommandResult, Outcome};
 use crate::curve::Curve;
-use crate::hardware::Hardware;
-use crate::job::{Job, JobPhase, JobTimes, Standing};
+use crate::hardware::HardwareHistory;
+use crate::job::{Job, JobPhase, JobTimes, SchedulingState};
 use crate::limits::{
     MAX_ANNOTATIONS, MAX_ENDED_JOBS, MAX_OPEN_JOBS, MAX_OPEN_JOBS_BEFORE_PORTABLE,
 };
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
-use crate::text::{Text, cut_reason};
+use crate::text::{TextField, truncate_reason};
 use crate::version::ClusterVersion;
 
 impl Cluster {
@@ -25,31 +25,31 @@ impl Cluster {
         spec: StoredSpec,
         workers: u32,
         request: JobRequest,
-    ) -> Answer {
+    ) -> CommandResult {
         check_request(&spec, workers, &request)?;
         self.check_open_jobs()?;
         let number = self.newest_job + 1;
         let Ok(id) = JobId::try_from(format!("{}-{number}", spec.name())) else {
             let name = spec.name().to_owned();
-            return Err(Refusal::InvalidName { name });
+            return Err(Rejection::InvalidName { name });
         };
         self.newest_job = number;
         self.jobs
             .insert(new_job(id.clone(), number, spec, workers, request));
         if self.jobs.len() - self.jobs.open_len() > MAX_ENDED_JOBS {
-            self.jobs.forget_oldest_ended();
+            self.jobs.remove_oldest_ended();
         }
         Ok(Outcome::Submitted(id))
     }
 
-    /// That there is room for one more.
-    pub(super) fn check_open_jobs(&self) -> Result<(), Refusal> {
+    /// Checks that the limit on open jobs allows one more.
+    pub(super) fn check_open_jobs(&self) -> Result<(), Rejection> {
         let limit = match self.version >= ClusterVersion::PORTABLE {
             true => MAX_OPEN_JOBS,
             false => MAX_OPEN_JOBS_BEFORE_PORTABLE,
         };
         match self.jobs.open_len() {
-            open if open >= limit => Err(Refusal::TooManyOpenJobs { open }),
+            open if open >= limit => Err(Rejection::TooManyOpenJobs { open }),
             _ => Ok(()),
         }
     }
@@ -59,41 +59,41 @@ impl Cluster {
         id: &JobId,
         key: String,
         value: Option<String>,
-    ) -> Answer {
-        Text::AnnotationKey.check(&key)?;
-        let known = &self.known_job(id)?.annotations;
-        if known.get(&key) == value.as_ref() {
+    ) -> CommandResult {
+        TextField::AnnotationKey.check(&key)?;
+        let existing = &self.require_job(id)?.annotations;
+        if existing.get(&key) == value.as_ref() {
             return Ok(Outcome::Unchanged);
         }
         let Some(value) = value else {
-            self.changed_job(id)?.annotations.remove(&key);
+            self.job_mut(id)?.annotations.remove(&key);
             return Ok(Outcome::Done);
         };
-        Text::AnnotationValue.check(&value)?;
-        let annotations = known.len();
-        if annotations >= MAX_ANNOTATIONS && !known.contains_key(&key) {
-            return Err(Refusal::TooManyAnnotations {
+        TextField::AnnotationValue.check(&value)?;
+        let annotations = existing.len();
+        if annotations >= MAX_ANNOTATIONS && !existing.contains_key(&key) {
+            return Err(Rejection::TooManyAnnotations {
                 job: id.clone(),
                 annotations,
             });
         }
-        self.changed_job(id)?.annotations.insert(key, value);
+        self.job_mut(id)?.annotations.insert(key, value);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn cancel_job(&mut self, id: &JobId, reason: String) -> Answer {
-        if let JobPhase::Cancelled { .. } = self.known_job(id)?.phase {
+    pub(super) fn cancel_job(&mut self, id: &JobId, reason: String) -> CommandResult {
+        if let JobPhase::Cancelled { .. } = self.require_job(id)?.phase {
             return Ok(Outcome::Unchanged);
         }
         self.open_job(id)?;
-        let reason = cut_reason(reason);
+        let reason = truncate_reason(reason);
         self.jobs.set_phase(id, JobPhase::Cancelled { reason });
         Ok(Outcome::Done)
     }
 
-    pub(super) fn fail_job(&mut self, id: &JobId, reason: String) -> Answer {
+    pub(super) fn fail_job(&mut self, id: &JobId, reason: String) -> CommandResult {
         self.open_job(id)?;
-        let reason = cut_reason(reason);
+        let reason = truncate_reason(reason);
         self.jobs.set_phase(id, JobPhase::Failed { reason });
         Ok(Outcome::Done)
     }
@@ -104,34 +104,34 @@ impl Cluster {
         generation: Generation,
         evaluation: Option<StepIndex>,
         checkpoint: StepIndex,
-    ) -> Answer {
+    ) -> CommandResult {
         let job = self.training_job(id)?;
         let current = job.newest_started().map(|newest| newest.number);
         if current != Some(generation) {
-            return Err(Refusal::StaleGeneration {
+            return Err(Rejection::StaleGeneration {
                 job: id.clone(),
                 given: generation,
                 current: current.unwrap_or_default(),
             });
         }
-        let last = job.last_checkpoint();
+        let last = job.final_checkpoint();
         if last.is_none_or(|last| last.key.step != checkpoint) {
             let last = last.map(|last| last.key.step);
-            return Err(Refusal::NotTheLastCheckpoint {
+            return Err(Rejection::NotTheLastCheckpoint {
                 job: id.clone(),
                 given: checkpoint,
                 last,
             });
         }
         if last.is_some_and(|last| !last.manifest_written) {
-            return Err(Refusal::ManifestMissing {
+            return Err(Rejection::ManifestMissing {
                 job: id.clone(),
                 step: checkpoint,
             });
         }
         let last = job.evaluations.last().map(|evaluation| evaluation.step);
         if last != evaluation {
-            return Err(Refusal::NotTheLastEvaluation {
+            return Err(Rejection::NotTheLastEvaluation {
                 job: id.clone(),
                 given: evaluation,
                 last,
@@ -146,7 +146,7 @@ impl Cluster {
     }
 }
 
-fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32, request: JobRequest) -> Job {
+fn new_job(id: JobId, number: u64, spec: StoredSpec, max_workers: u32, request: JobRequest) -> Job {
     Job {
         id,
         number,
@@ -154,9 +154,9 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32, request: JobRe
         owner: None,
         forgotten_epochs: spec.inherited_epochs().unwrap_or(0),
         spec,
-        wanted,
+        max_workers,
         request,
-        standing: Standing::default(),
+        scheduling: SchedulingState::default(),
         phase: JobPhase::Waiting,
         paused: None,
         removed: None,
@@ -169,9 +169,9 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32, request: JobRe
         inputs: BTreeMap::new(),
         build: None,
         numerics: None,
-        hardware: Hardware::default(),
+        hardware: HardwareHistory::default(),
         verified: None,
-        barred: Vec::new(),
+        excluded_nodes: Vec::new(),
         progress: None,
         time_before: None,
         pending_idle_ms: 0,
@@ -181,7 +181,7 @@ fn new_job(id: JobId, number: u64, spec: StoredSpec, wanted: u32, request: JobRe
         released: Vec::new(),
         lost_copies: Vec::new(),
         crashes: None,
-        deaths: None,
+        member_losses: None,
         suspicion: None,
         annotations: BTreeMap::new(),
         times: JobTimes::default(),

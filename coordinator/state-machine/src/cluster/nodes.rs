@@ -1,4 +1,4 @@
-//! Machines come, come back and go.
+//! Commands that register, drain and remove nodes, or mark them as lost.
 
 use std::collections::BTreeSet;
 
@@ -7,27 +7,28 @@ use convoy_common::ids::{JobId, NodeId, WorkerRef};
 use convoy_common::limits::MAX_SLOTS;
 
 use super::Cluster;
-use crate::command::{AgentRef, Answer, NodeRemoval, Outcome};
-use crate::job::Obituary;
+use crate::command::{AgentRef, CommandResult, NodeRemoval, Outcome};
+use crate::job::ExitReport;
 use crate::limits::{MAX_LABELS, MAX_NODES, MAX_RETIRED_AGENTS};
 use crate::lost_copies::CheckpointList;
 use crate::node::{AgentIncarnation, Node, NodeOffer, NodeState};
 use crate::records::Holder;
-use crate::refusal::Refusal;
-use crate::text::{Text, cut_reason};
+use crate::rejection::Rejection;
+use crate::text::{TextField, truncate_reason};
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// The same with the slots withheld that these agents withhold now: the state may be about to learn it, or too old to keep it.
+    /// A copy of the state with the slots that agents withhold right now. Those may not be
+    /// committed yet, or the cluster version may be too old to store them.
     #[must_use]
-    pub fn as_offered<'a>(
+    pub fn with_current_offers<'a>(
         &self,
         offers: impl Iterator<Item = (&'a NodeId, &'a NodeOffer)>,
     ) -> Self {
         let mut cluster = self.clone();
         for (id, offer) in offers {
-            let known = self.nodes.get(id).map(|node| &node.offer.withheld);
-            if known.is_some_and(|withheld| *withheld != offer.withheld)
+            let existing = self.nodes.get(id).map(|node| &node.offer.withheld);
+            if existing.is_some_and(|withheld| *withheld != offer.withheld)
                 && let Some(node) = cluster.nodes.get_mut(id)
             {
                 node.offer.withheld.clone_from(&offer.withheld);
@@ -42,13 +43,13 @@ impl Cluster {
         let is_alive = self.nodes.get(id).is_some_and(Node::is_alive);
         match is_alive {
             true => self.holders_on(id).next().is_some(),
-            // Nobody will report the ends of those who were given up on.
-            false => self.working_on(id).next().is_some(),
+            // A lost agent will never report the exits of evicted workers.
+            false => self.live_workers_on(id).next().is_some(),
         }
     }
 
-    /// Workers on this machine that may work for a job.
-    fn working_on<'a>(&'a self, id: &'a NodeId) -> impl Iterator<Item = &'a WorkerRef> {
+    /// The live workers of open jobs on this node.
+    fn live_workers_on<'a>(&'a self, id: &'a NodeId) -> impl Iterator<Item = &'a WorkerRef> {
         let holders = self.holders_on(id).map(|(_, worker)| worker);
         holders.filter(|worker| {
             let job = self.jobs.get(&worker.job);
@@ -56,62 +57,62 @@ impl Cluster {
         })
     }
 
-    pub(super) fn register_node(&mut self, agent: AgentRef, mut offer: NodeOffer) -> Answer {
+    pub(super) fn register_node(&mut self, agent: AgentRef, mut offer: NodeOffer) -> CommandResult {
         if self.version < ClusterVersion::RESUMABLE {
-            // Older builds don't keep them, and replicas must not differ.
+            // Older builds drop these fields, and replicas must not diverge.
             offer.copies_address.clear();
             offer.withheld = None;
         }
         check_offer(&agent.node, &offer)?;
         match self.nodes.get(&agent.node) {
             None => self.add_node(agent, offer),
-            Some(known) if known.incarnation == agent.incarnation => {
-                Ok(self.come_back(&agent, offer))
+            Some(existing) if existing.incarnation == agent.incarnation => {
+                Ok(self.reconnect_agent(&agent, offer))
             }
-            Some(known) if known.retired.contains(&agent.incarnation) => {
-                Err(replaced(agent, known.incarnation))
+            Some(existing) if existing.retired.contains(&agent.incarnation) => {
+                Err(agent_replaced_error(agent, existing.incarnation))
             }
-            Some(known) => {
-                let (old, retired) = (known.incarnation, known.retired.clone());
+            Some(existing) => {
+                let (old, retired) = (existing.incarnation, existing.retired.clone());
                 Ok(self.replace_agent(agent, offer, old, retired))
             }
         }
     }
 
-    fn add_node(&mut self, agent: AgentRef, offer: NodeOffer) -> Answer {
+    fn add_node(&mut self, agent: AgentRef, offer: NodeOffer) -> CommandResult {
         let nodes = self.nodes.len();
-        if nodes >= MAX_NODES && !self.forget_a_lost_node() {
+        if nodes >= MAX_NODES && !self.remove_one_lost_node() {
             let node = agent.node;
-            return Err(Refusal::TooManyNodes { node, nodes });
+            return Err(Rejection::TooManyNodes { node, nodes });
         }
         let AgentRef { node, incarnation } = agent;
         let retired = BTreeSet::new();
-        let known = alive(incarnation, offer, retired, None);
-        self.nodes.insert(node, known);
+        let record = new_node(incarnation, offer, retired, None);
+        self.nodes.insert(node, record);
         Ok(Outcome::Done)
     }
 
-    /// The first one by id that has no workers; says whether there was one.
-    fn forget_a_lost_node(&mut self) -> bool {
-        let is_left = |id: &NodeId| self.jobs.holders_on(id).next().is_none();
+    /// Removes the first lost node without workers. Returns whether there was one.
+    fn remove_one_lost_node(&mut self) -> bool {
+        let has_no_workers = |id: &NodeId| self.jobs.holders_on(id).next().is_none();
         let found = self
             .nodes
             .iter()
-            .find(|(id, node)| !node.is_alive() && is_left(id))
+            .find(|(id, node)| !node.is_alive() && has_no_workers(id))
             .map(|(id, _)| id.clone());
         found.is_some_and(|id| self.nodes.remove(&id))
     }
 
-    /// The same life again: its workers live on.
-    fn come_back(&mut self, agent: &AgentRef, offer: NodeOffer) -> Outcome {
-        let known = self.nodes.get(&agent.node);
-        if known.is_some_and(|known| known.is_alive() && known.offer == offer) {
+    /// The same agent incarnation registers again, so its workers are kept.
+    fn reconnect_agent(&mut self, agent: &AgentRef, offer: NodeOffer) -> Outcome {
+        let existing = self.nodes.get(&agent.node);
+        if existing.is_some_and(|existing| existing.is_alive() && existing.offer == offer) {
             return Outcome::Unchanged;
         }
-        if let Some(known) = self.nodes.get_mut(&agent.node) {
-            known.state = NodeState::Alive;
-            known.is_revoked = false;
-            known.offer = offer;
+        if let Some(existing) = self.nodes.get_mut(&agent.node) {
+            existing.state = NodeState::Alive;
+            existing.is_revoked = false;
+            existing.offer = offer;
         }
         Outcome::Done
     }
@@ -131,49 +132,51 @@ impl Cluster {
         self.end_workers_of(&node, old, incarnation);
         if self.version >= ClusterVersion::PORTABLE {
             // It may be another machine or release under the same name.
-            self.retry_other_kinds(Some(&node));
+            self.lift_hardware_exclusions(Some(&node));
         }
-        let known = self.nodes.get(&node);
-        let drained = known.and_then(|known| known.drained.clone());
+        let existing = self.nodes.get(&node);
+        let drained = existing.and_then(|existing| existing.drained.clone());
         self.nodes
-            .insert(node, alive(incarnation, offer, retired, drained));
+            .insert(node, new_node(incarnation, offer, retired, drained));
         Outcome::Done
     }
 
-    /// Workers die with their agent, so a new life of the agent proves that the old one's workers are gone.
+    /// Workers exit with their agent, so a new agent incarnation proves that the old workers are
+    /// gone.
     fn end_workers_of(&mut self, node: &NodeId, old: AgentIncarnation, new: AgentIncarnation) {
         let holders = self.jobs.holders_on(node);
         let workers: Vec<WorkerRef> = holders.map(|(_, worker)| worker.clone()).collect();
         for worker in workers {
-            let how =
+            let description =
                 format!("ended with its agent: agent incarnation {old} was replaced by {new}");
-            self.bury(&worker, how);
+            self.mark_exited(&worker, description);
         }
     }
 
-    /// Ends a worker of which no agent will report the end.
-    pub(super) fn bury(&mut self, worker: &WorkerRef, how: String) {
-        let known = self.current_worker(worker).ok();
-        let obituary = Obituary {
-            pid: known.map_or(0, |(_, assigned)| assigned.pid()),
-            how,
+    /// Records the exit of a worker for which no agent will send an exit report.
+    pub(super) fn mark_exited(&mut self, worker: &WorkerRef, description: String) {
+        let existing = self.current_worker(worker).ok();
+        let exit_report = ExitReport {
+            pid: existing.map_or(0, |(_, assigned)| assigned.pid()),
+            description,
             clean: false,
             last_lines: Vec::new(),
-            log_path: known.map_or_else(String::new, |(_, known)| known.log_path().to_owned()),
+            log_path: existing
+                .map_or_else(String::new, |(_, existing)| existing.log_path().to_owned()),
             cause: (self.version >= ClusterVersion::PORTABLE).then_some(ExitCause::Killed),
         };
-        if known.is_some_and(|(_, assigned)| assigned.is_live()) {
-            self.count_death(worker, ExitCause::Killed, &obituary.how);
+        if existing.is_some_and(|(_, assigned)| assigned.is_live()) {
+            self.count_member_loss(worker, ExitCause::Killed, &exit_report.description);
         }
-        self.note_order(worker);
-        self.jobs.end_worker(worker, obituary);
+        self.mark_if_planned_exit(worker);
+        self.jobs.end_worker(worker, exit_report);
     }
 
-    pub(super) fn node_lost(&mut self, agent: &AgentRef, reason: String) -> Answer {
+    pub(super) fn on_node_lost(&mut self, agent: &AgentRef, reason: String) -> CommandResult {
         if !self.current_agent(agent)?.is_alive() {
             return Ok(Outcome::Unchanged);
         }
-        let reason = cut_reason(reason);
+        let reason = truncate_reason(reason);
         if let Some(node) = self.nodes.get_mut(&agent.node) {
             node.state = NodeState::Lost { reason };
         }
@@ -192,22 +195,22 @@ impl Cluster {
         }
     }
 
-    pub(super) fn agent_leaves(&mut self, agent: &AgentRef, reason: String) -> Answer {
+    pub(super) fn on_agent_leaving(&mut self, agent: &AgentRef, reason: String) -> CommandResult {
         if self.current_agent(agent)?.leaving.is_some() {
             return Ok(Outcome::Unchanged);
         }
         if let Some(node) = self.nodes.get_mut(&agent.node) {
-            node.leaving = Some(cut_reason(reason));
+            node.leaving = Some(truncate_reason(reason));
         }
         Ok(Outcome::Done)
     }
 
-    pub(super) fn drain_node(&mut self, id: NodeId, reason: Option<String>) -> Answer {
-        let Some(known) = self.nodes.get(&id) else {
-            return Err(Refusal::UnknownNode { node: id });
+    pub(super) fn drain_node(&mut self, id: NodeId, reason: Option<String>) -> CommandResult {
+        let Some(existing) = self.nodes.get(&id) else {
+            return Err(Rejection::UnknownNode { node: id });
         };
-        let reason = reason.map(cut_reason);
-        if known.drained == reason {
+        let reason = reason.map(truncate_reason);
+        if existing.drained == reason {
             return Ok(Outcome::Unchanged);
         }
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -216,38 +219,46 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    fn check_removable(&self, id: &NodeId) -> Result<(), Refusal> {
-        let (node, workers) = (id.clone(), self.working_on(id).count());
+    fn check_removable(&self, id: &NodeId) -> Result<(), Rejection> {
+        let (node, workers) = (id.clone(), self.live_workers_on(id).count());
         match self.nodes.get(id) {
-            None => Err(Refusal::UnknownNode { node }),
-            Some(known) if known.is_alive() => Err(Refusal::NodeIsHeard { node }),
-            Some(_) if workers > 0 => Err(Refusal::NodeHasWorkers { node, workers }),
+            None => Err(Rejection::UnknownNode { node }),
+            Some(existing) if existing.is_alive() => Err(Rejection::NodeIsAlive { node }),
+            Some(_) if workers > 0 => Err(Rejection::NodeHasWorkers { node, workers }),
             Some(_) => Ok(()),
         }
     }
 
-    /// Whether a node can be forgotten without a loss.
+    /// Checks that removing the node loses no data.
     ///
     /// # Errors
     /// If it has the only copy of a checkpoint.
-    pub fn check_last_copies(&self, node: &NodeId) -> Result<(), Refusal> {
+    pub fn check_last_copies(&self, node: &NodeId) -> Result<(), Rejection> {
         let mut copies = CheckpointList::default();
         let is_elsewhere = |holder: &Holder| holder.node != *node && holder.manifest_written;
         for job in self.jobs_from(0) {
-            for kept in job.checkpoints.iter().filter(|kept| kept.manifest_written) {
-                if kept.holder(node).is_some() && !kept.holders.iter().any(is_elsewhere) {
-                    copies.push(&job.id, kept);
+            for checkpoint in job
+                .checkpoints
+                .iter()
+                .filter(|checkpoint| checkpoint.manifest_written)
+            {
+                if checkpoint.holder(node).is_some() && !checkpoint.holders.iter().any(is_elsewhere)
+                {
+                    copies.push(&job.id, checkpoint);
                 }
             }
         }
         let node = node.clone();
         match copies.is_empty() {
             true => Ok(()),
-            false => Err(Refusal::NodeHasLastCopies { node, copies }),
+            false => Err(Rejection::NodeHasLastCopies { node, copies }),
         }
     }
 
-    pub(super) fn forget_node(&mut self, NodeRemoval { node, force }: NodeRemoval) -> Answer {
+    pub(super) fn forget_node(
+        &mut self,
+        NodeRemoval { node, force }: NodeRemoval,
+    ) -> CommandResult {
         self.check_removable(&node)?;
         if !force {
             self.check_last_copies(&node)?;
@@ -256,50 +267,50 @@ impl Cluster {
         for job in self.jobs_from(0) {
             // Backwards, so that the indexes stay valid while checkpoints are removed.
             let checkpoints = job.checkpoints.iter().enumerate().rev();
-            let there = checkpoints.filter(|(_, kept)| kept.holder(&node).is_some());
-            held.extend(there.map(|(index, _)| (job.id.clone(), index)));
+            let on_node = checkpoints.filter(|(_, checkpoint)| checkpoint.holder(&node).is_some());
+            held.extend(on_node.map(|(index, _)| (job.id.clone(), index)));
         }
         for (job, index) in held {
-            self.changed_job(&job)?
-                .lose_copy(index, &node, "the node was forgotten");
+            self.job_mut(&job)?
+                .mark_copy_lost(index, &node, "the node was forgotten");
         }
         self.remove_node(node)
     }
 
-    pub(super) fn remove_node(&mut self, id: NodeId) -> Answer {
+    pub(super) fn remove_node(&mut self, id: NodeId) -> CommandResult {
         self.check_removable(&id)?;
         let holders = self.jobs.holders_on(&id);
         let holders: Vec<WorkerRef> = holders.map(|(_, worker)| worker.clone()).collect();
         for worker in holders {
-            self.bury(
+            self.mark_exited(
                 &worker,
                 "gone with its machine, which was removed".to_owned(),
             );
         }
-        // One that is over may be resumed, and would wait for the machine.
-        let kept = self.jobs_from(0).filter(|job| job.has_files_on(&id));
-        let kept: Vec<JobId> = kept.map(|job| job.id.clone()).collect();
-        for job in kept {
-            self.changed_job(&job)?.forget_files_on(&id);
+        // Includes ended jobs: they may be resumed, and would then wait for this node.
+        let affected = self.jobs_from(0).filter(|job| job.has_files_on(&id));
+        let affected: Vec<JobId> = affected.map(|job| job.id.clone()).collect();
+        for job in affected {
+            self.job_mut(&job)?.remove_copies_on(&id);
         }
         self.nodes.remove(&id);
         Ok(Outcome::Done)
     }
 
-    /// The machine of an agent that speaks for it now.
-    pub(super) fn current_agent(&self, agent: &AgentRef) -> Result<&Node, Refusal> {
+    /// Returns the agent's node if `agent` is its current incarnation.
+    pub(super) fn current_agent(&self, agent: &AgentRef) -> Result<&Node, Rejection> {
         let Some(node) = self.nodes.get(&agent.node) else {
             let node = agent.node.clone();
-            return Err(Refusal::UnknownNode { node });
+            return Err(Rejection::UnknownNode { node });
         };
         if node.incarnation != agent.incarnation {
-            return Err(replaced(agent.clone(), node.incarnation));
+            return Err(agent_replaced_error(agent.clone(), node.incarnation));
         }
         Ok(node)
     }
 }
 
-fn alive(
+fn new_node(
     incarnation: AgentIncarnation,
     offer: NodeOffer,
     retired: BTreeSet<AgentIncarnation>,
@@ -316,35 +327,35 @@ fn alive(
     }
 }
 
-fn replaced(agent: AgentRef, current: AgentIncarnation) -> Refusal {
-    Refusal::AgentReplaced {
+fn agent_replaced_error(agent: AgentRef, current: AgentIncarnation) -> Rejection {
+    Rejection::AgentReplaced {
         node: agent.node,
         given: agent.incarnation,
         current,
     }
 }
 
-fn check_offer(node: &NodeId, offer: &NodeOffer) -> Result<(), Refusal> {
+fn check_offer(node: &NodeId, offer: &NodeOffer) -> Result<(), Rejection> {
     let slots = offer.slots;
     if slots == 0 || slots > MAX_SLOTS {
-        return Err(Refusal::SlotsOutOfRange {
+        return Err(Rejection::SlotsOutOfRange {
             node: node.clone(),
             slots,
-            most: MAX_SLOTS,
+            max: MAX_SLOTS,
         });
     }
     let labels = offer.labels.len();
     if labels > MAX_LABELS {
         let node = node.clone();
-        return Err(Refusal::TooManyLabels { node, labels });
+        return Err(Rejection::TooManyLabels { node, labels });
     }
     for (key, value) in &offer.labels {
-        Text::LabelKey.check(key)?;
-        Text::LabelValue.check(value)?;
+        TextField::LabelKey.check(key)?;
+        TextField::LabelValue.check(value)?;
     }
-    Text::Address.check(&offer.advertised_host)?;
+    TextField::Address.check(&offer.advertised_host)?;
     if !offer.copies_address.is_empty() {
-        Text::Address.check(&offer.copies_address)?;
+        TextField::Address.check(&offer.copies_address)?;
     }
-    Text::Build.check(&offer.build)
+    TextField::Build.check(&offer.build)
 }

@@ -1,20 +1,25 @@
-//! Owner tokens of jobs; see [`convoy_common::owner`].
+//! Assigns owner tokens, which mark the folders that belong to a job; see [`convoy_common::owner`].
 
 use convoy_common::ids::NodeId;
 use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
 
 use super::Cluster;
-use crate::command::{Answer, Origin, Outcome};
+use crate::command::{CommandResult, Origin, Outcome};
 use crate::job::Job;
 use crate::records::Checkpoint;
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// Gives a job that was just submitted its user and its token. Clients draw their ids at random;
-    /// the time separates those that choose a fixed one.
-    pub(super) fn assign_owner(&mut self, answer: &Answer, origin: &Origin, unix_ms: Option<u64>) {
+    /// Sets the user and owner token of a newly submitted job. Client ids are normally random; the
+    /// timestamp keeps tokens distinct for clients with a fixed id.
+    pub(super) fn assign_owner(
+        &mut self,
+        result: &CommandResult,
+        origin: &Origin,
+        unix_ms: Option<u64>,
+    ) {
         if self.version >= ClusterVersion::PORTABLE
-            && let Ok(Outcome::Submitted(id)) = answer
+            && let Ok(Outcome::Submitted(id)) = result
             && let Some(job) = self.jobs.get_mut(id)
         {
             job.owner.clone_from(&origin.actor);
@@ -31,17 +36,17 @@ impl Job {
     /// What the agent of `node` needs to find this job's folders.
     #[must_use]
     pub fn owner_on(&self, node: &NodeId) -> JobOwner {
-        let is_there = |checkpoint: &&Checkpoint| {
+        let is_on_node = |checkpoint: &&Checkpoint| {
             let holders = &checkpoint.holders;
             holders.is_empty() || holders.iter().any(|holder| holder.node == *node)
         };
         let all = self.checkpoints.iter().chain(&self.released);
-        let mut there = all.filter(is_there);
+        let mut on_node = all.filter(is_on_node);
         let predates_tokens = self.owner_token.is_none() && !self.generations.is_empty();
-        // A job with a token has unmarked checkpoints where an agent of an older build ran it.
-        let checkpoints = if there.clone().any(|checkpoint| checkpoint.key.last) {
+        // Even a job with a token has unmarked checkpoints if an older agent ran it.
+        let checkpoints = if on_node.clone().any(|checkpoint| checkpoint.key.last) {
             Adoption::Always
-        } else if predates_tokens || there.next().is_some() {
+        } else if predates_tokens || on_node.next().is_some() {
             Adoption::Unfinished
         } else {
             Adoption::Never
@@ -56,7 +61,7 @@ impl Job {
         }
     }
 
-    /// Identifies it among all jobs with its id.
+    /// Distinguishes this job from other jobs with the same id.
     #[must_use]
     pub fn token(&self) -> OwnerToken {
         let from_spec = || OwnerToken::from_spec(&self.id, self.spec.json());

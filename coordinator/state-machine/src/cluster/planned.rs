@@ -1,4 +1,5 @@
-//! Generations that are committed beside the running one, and begin when their members say so.
+//! Commands for planned generations, which are committed while the current generation still trains
+//! and start when a worker reports the switch.
 
 use convoy_common::ids::StepIndex;
 
@@ -6,13 +7,13 @@ use super::Cluster;
 use super::generations::{
     add_generation, check_attempt, check_current, check_numerics, check_shards, pin_numerics,
 };
-use crate::command::{Answer, Fence, Outcome, PlannedFormation};
-use crate::planned::Planned;
+use crate::command::{CommandResult, Fence, Outcome, PlannedFormation};
+use crate::planned::PlannedGeneration;
 use crate::records::{GenerationRecord, Member};
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
 impl Cluster {
-    pub(super) fn plan_generation(&mut self, formation: PlannedFormation) -> Answer {
+    pub(super) fn plan_generation(&mut self, formation: PlannedFormation) -> CommandResult {
         let PlannedFormation {
             job: id,
             current,
@@ -23,14 +24,14 @@ impl Cluster {
         let job = self.training_job(&id)?;
         check_current(job, current)?;
         if let Some(planned) = &job.planned {
-            return Err(Refusal::PlannedAlready {
+            return Err(Rejection::PlannedAlready {
                 job: id,
                 planned: planned.number,
             });
         }
         check_attempt(job, attempt)?;
         if !job.newest_generation().is_some_and(is_running) {
-            return Err(Refusal::NotStarted {
+            return Err(Rejection::NotStarted {
                 job: id,
                 generation: current,
             });
@@ -41,9 +42,9 @@ impl Cluster {
             check_shards(job.spec.bounds().data_shards, &members)?;
         }
         let number = job.next_generation();
-        let job = self.changed_job(&id)?;
+        let job = self.job_mut(&id)?;
         pin_numerics(job, numerics);
-        job.planned = Some(Planned {
+        job.planned = Some(PlannedGeneration {
             number,
             attempt,
             members,
@@ -51,54 +52,55 @@ impl Cluster {
         Ok(Outcome::Planned(number))
     }
 
-    /// A worker says after how many steps its group went over to the planned generation.
-    pub(super) fn planned_began(&mut self, by: &Fence, start: StepIndex) -> Answer {
-        let job = self.speaking(&by.worker)?;
-        let Some((attempt, members)) = job.membership(by.generation) else {
-            return Err(Refusal::StaleGeneration {
+    /// Handles a worker's report that its group switched to the planned generation after `start`
+    /// steps.
+    pub(super) fn on_planned_started(&mut self, fence: &Fence, start: StepIndex) -> CommandResult {
+        let job = self.check_reporter(&fence.worker)?;
+        let Some((attempt, members)) = job.membership(fence.generation) else {
+            return Err(Rejection::StaleGeneration {
                 job: job.id.clone(),
-                given: by.generation,
+                given: fence.generation,
                 current: job.current_generation(),
             });
         };
-        if attempt != by.attempt {
-            return Err(Refusal::WrongAttempt {
+        if attempt != fence.attempt {
+            return Err(Rejection::WrongAttempt {
                 job: job.id.clone(),
-                generation: by.generation,
-                given: by.attempt,
+                generation: fence.generation,
+                given: fence.attempt,
                 formed: attempt,
             });
         }
-        if job.generation(by.generation).is_some() {
+        if job.generation(fence.generation).is_some() {
             return Ok(Outcome::Unchanged);
         }
-        // Who left tells it as well as who went over.
-        let is_witness = |member: &Member| member.worker == by.worker;
-        if !members.iter().any(is_witness) && !job.members().any(is_witness) {
-            return Err(Refusal::NotAMember {
-                worker: by.worker.clone(),
-                generation: by.generation,
+        // Members of both the old and the new generation may report the switch.
+        let is_reporter = |member: &Member| member.worker == fence.worker;
+        if !members.iter().any(is_reporter) && !job.members().any(is_reporter) {
+            return Err(Rejection::NotAMember {
+                worker: fence.worker.clone(),
+                generation: fence.generation,
             });
         }
         let parent = job.newest_generation();
         let parent_start = parent.map(|parent| parent.start).unwrap_or_default();
         if start < parent_start {
-            return Err(Refusal::StartBeforeParent {
+            return Err(Rejection::StartBeforeParent {
                 job: job.id.clone(),
                 given: start,
                 parent_start,
             });
         }
-        let job = self.changed_job(&by.worker.job)?;
+        let job = self.job_mut(&fence.worker.job)?;
         if let Some(planned) = job.planned.take() {
             let parent = job.current_generation();
-            add_generation(job, planned.begun(parent, start));
+            add_generation(job, planned.into_record(parent, start));
         }
         Ok(Outcome::Done)
     }
 }
 
-/// Whether its members train in it.
+/// Whether the generation has started and has members.
 fn is_running(newest: &GenerationRecord) -> bool {
     newest.started && !newest.members.is_empty()
 }

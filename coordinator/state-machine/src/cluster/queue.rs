@@ -1,4 +1,5 @@
-//! The commands of the scheduler and those that steer it. They came with cluster version 5.
+//! Scheduling commands: quotas, priorities, and shrinking, growing and requeueing jobs. Available
+//! from cluster version 5.
 
 use std::collections::BTreeSet;
 
@@ -8,57 +9,57 @@ use convoy_common::scheduling::{JobRequest, Priority, WorkerRange};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use super::numerics::check_not_barred;
-use crate::command::{Answer, Outcome, Requeue, Resize};
+use super::numerics::check_not_excluded;
+use crate::command::{CommandResult, Outcome, Requeue, Resize};
 use crate::job::{Job, JobPhase};
-use crate::limits::{MAX_BARRED_NODES, MAX_BARRED_REASON_BYTES, MAX_LABELS};
-use crate::numerics::Barred;
-use crate::refusal::Refusal;
+use crate::limits::{MAX_EXCLUDED_NODES, MAX_EXCLUSION_REASON_BYTES, MAX_LABELS};
+use crate::numerics::NodeExclusion;
+use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
-use crate::text::{Text, cut, cut_reason};
+use crate::text::{TextField, truncate_reason, truncate_text};
 use crate::version::ClusterVersion;
 
-/// What the scheduler keeps about a user.
+/// A user's scheduling state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Share {
+pub(super) struct UserShare {
     quota: u32,
-    /// When a job of theirs last started for the first time, or ended while it had slots.
+    /// When one of the user's jobs last started for the first time, or ended while it had slots.
     served_unix_ms: u64,
 }
 
 impl Cluster {
-    /// Slots that the user's jobs get before those of anyone else; 0 without a quota.
+    /// The number of slots guaranteed to the user; 0 without a quota.
     #[must_use]
     pub fn quota(&self, user: &UserName) -> u32 {
         self.shares.get(user).map_or(0, |share| share.quota)
     }
 
-    /// The users that have one.
+    /// All non-zero quotas.
     pub fn quotas(&self) -> impl Iterator<Item = (&UserName, u32)> {
         let quotas = self.shares.iter().map(|(user, share)| (user, share.quota));
         quotas.filter(|(_, quota)| *quota > 0)
     }
 
-    /// When the user last had a turn; 0 for jobs without an owner.
+    /// When the scheduler last served the user; 0 for jobs without an owner.
     pub(crate) fn served_unix_ms(&self, user: Option<&UserName>) -> u64 {
         let share = user.and_then(|name| self.shares.get(name));
         share.map_or(0, |share| share.served_unix_ms)
     }
 
-    pub(super) fn set_quota(&mut self, user: UserName, quota: u32) -> Answer {
+    pub(super) fn set_quota(&mut self, user: UserName, quota: u32) -> CommandResult {
         let may_be_revoked = self.version < ClusterVersion::DURABLE || quota == 0;
         if !self
             .accounts
             .users()
-            .any(|(name, known)| *name == user && (may_be_revoked || !known.is_revoked))
+            .any(|(name, entry)| *name == user && (may_be_revoked || !entry.is_revoked))
         {
-            return Err(Refusal::Account(AccountError::UnknownUser { name: user }));
+            return Err(Rejection::Account(AccountError::UnknownUser { name: user }));
         }
         let share = self.shares.get(&user).copied().unwrap_or_default();
         if share.quota == quota {
             return Ok(Outcome::Unchanged);
         }
-        self.shares.insert(user, Share { quota, ..share });
+        self.shares.insert(user, UserShare { quota, ..share });
         Ok(Outcome::Done)
     }
 
@@ -75,7 +76,7 @@ impl Cluster {
         id: &JobId,
         workers: Option<WorkerRange>,
         priority: Option<Priority>,
-    ) -> Answer {
+    ) -> CommandResult {
         let job = self.open_job(id)?;
         let before = (job.worker_range(), job.request.priority);
         let (workers, priority) = (workers.unwrap_or(before.0), priority.unwrap_or(before.1));
@@ -83,39 +84,39 @@ impl Cluster {
         if (workers, priority) == before {
             return Ok(Outcome::Unchanged);
         }
-        let job = self.changed_job(id)?;
-        (job.wanted, job.request.min_workers) = (workers.max, workers.min);
+        let job = self.job_mut(id)?;
+        (job.max_workers, job.request.min_workers) = (workers.max, workers.min);
         job.request.priority = priority;
         if workers != before.0 && !job.has_leaving_workers() {
-            job.standing.resized_unix_ms = None;
+            job.scheduling.resized_unix_ms = None;
         }
         Ok(Outcome::Done)
     }
 
-    pub(super) fn resize_job(&mut self, id: &JobId, resize: Resize) -> Answer {
+    pub(super) fn resize_job(&mut self, id: &JobId, resize: Resize) -> CommandResult {
         match resize {
             Resize::Shrink { workers, reason } => {
-                self.shrink_job(id, &workers, &cut_reason(reason))
+                self.shrink_job(id, &workers, &truncate_reason(reason))
             }
-            Resize::Grow { places } => self.grow_job(id, &places),
+            Resize::Grow { placements } => self.grow_job(id, &placements),
             Resize::Readmit { workers } => self.readmit_job(id, workers),
         }
     }
 
-    fn shrink_job(&mut self, id: &JobId, workers: &[WorkerId], reason: &str) -> Answer {
+    fn shrink_job(&mut self, id: &JobId, workers: &[WorkerId], reason: &str) -> CommandResult {
         let job = self.open_job(id)?;
         let is_current = |worker: &WorkerId| {
             job.workers
                 .get(worker)
-                .is_some_and(|known| known.released.is_none())
+                .is_some_and(|entry| entry.released.is_none())
         };
-        check_size(
+        ensure_resize_is_current(
             job,
             job.size() > 0 && !workers.is_empty() && workers.iter().all(is_current),
         )?;
-        let job = self.changed_job(id)?;
+        let job = self.job_mut(id)?;
         if job.phase == JobPhase::Forming {
-            job.give_up_all(reason);
+            job.evict_all(reason);
             job.release(|_| true, reason);
             self.jobs.set_phase(id, JobPhase::Waiting);
         } else {
@@ -124,64 +125,68 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn requeue_job(&mut self, requeue: Requeue) -> Answer {
+    pub(super) fn requeue_job(&mut self, requeue: Requeue) -> CommandResult {
         let job = self.open_job(&requeue.job)?;
-        let has_room = job.barred.len() + requeue.avoid.len() <= MAX_BARRED_NODES;
-        check_size(job, job.phase == JobPhase::Forming && has_room)?;
+        let is_within_limit = job.excluded_nodes.len() + requeue.avoid.len() <= MAX_EXCLUDED_NODES;
+        ensure_resize_is_current(job, job.phase == JobPhase::Forming && is_within_limit)?;
         let workers = Vec::from_iter(job.current_workers().map(|(id, _)| *id));
-        let reason = cut(requeue.reason, MAX_BARRED_REASON_BYTES);
+        let reason = truncate_text(requeue.reason, MAX_EXCLUSION_REASON_BYTES);
         self.shrink_job(&requeue.job, &workers, &reason)?;
-        let avoided = requeue.avoid.into_iter().map(|node| Barred {
+        let avoided = requeue.avoid.into_iter().map(|node| NodeExclusion {
             node,
             reason: reason.clone(),
             numerics: None,
             is_temporary: true,
         });
-        self.changed_job(&requeue.job)?.barred.extend(avoided);
+        self.job_mut(&requeue.job)?.excluded_nodes.extend(avoided);
         Ok(Outcome::Done)
     }
 
-    fn grow_job(&mut self, id: &JobId, places: &[(WorkerId, NodeId, SlotIndex)]) -> Answer {
+    fn grow_job(
+        &mut self,
+        id: &JobId,
+        placements: &[(WorkerId, NodeId, SlotIndex)],
+    ) -> CommandResult {
         let job = self.training_job(id)?;
         let is_unused = |worker: &&WorkerId| match job.workers.get(worker) {
-            Some(known) => known.released.is_some() && !known.is_live(),
+            Some(entry) => entry.released.is_some() && !entry.is_live(),
             None => worker.0 < job.spec.bounds().max_workers,
         };
-        let unused: BTreeSet<&WorkerId> = places
+        let unused: BTreeSet<&WorkerId> = placements
             .iter()
             .map(|(worker, ..)| worker)
             .filter(is_unused)
             .collect();
-        let has_room = job.size() as usize + places.len() <= job.wanted as usize;
-        check_size(
+        let is_within_limit = job.size() as usize + placements.len() <= job.max_workers as usize;
+        ensure_resize_is_current(
             job,
-            !job.is_resting() && has_room && unused.len() == places.len(),
+            !job.is_suspended() && is_within_limit && unused.len() == placements.len(),
         )?;
-        check_not_barred(job, places.iter().map(|(_, node, _)| node))?;
-        self.check_slots(job, places.iter().map(|(_, node, slot)| (node, *slot)))?;
-        self.changed_job(id)?.remember_nodes();
+        check_not_excluded(job, placements.iter().map(|(_, node, _)| node))?;
+        self.check_slots(job, placements.iter().map(|(_, node, slot)| (node, *slot)))?;
+        self.job_mut(id)?.remember_nodes();
         let mut placed = Vec::new();
-        for (worker, node, slot) in places {
+        for (worker, node, slot) in placements {
             placed.push(self.assign(id, *worker, node, *slot, 0));
         }
         Ok(Outcome::Placed(placed))
     }
 
-    fn readmit_job(&mut self, id: &JobId, workers: u32) -> Answer {
+    fn readmit_job(&mut self, id: &JobId, workers: u32) -> CommandResult {
         let job = self.training_job(id)?;
-        check_size(
+        ensure_resize_is_current(
             job,
             job.is_queued() && !job.has_leaving_workers() && workers > 0,
         )?;
-        let job = self.changed_job(id)?;
-        let count = workers.min(job.wanted) as usize;
+        let job = self.job_mut(id)?;
+        let count = workers.min(job.max_workers) as usize;
         for worker in job.workers.values_mut().take(count) {
             (worker.released, worker.failed_starts) = (None, 0);
         }
         Ok(Outcome::Done)
     }
 
-    /// The size of a job that takes part in scheduling.
+    /// The job's size, or `None` if it is paused or has ended, or before cluster version 5.
     pub(super) fn scheduled_size(&self, id: &JobId) -> Option<u32> {
         let job = self
             .jobs
@@ -190,54 +195,56 @@ impl Cluster {
         (job.paused.is_none() && !job.phase.is_over()).then(|| job.size())
     }
 
-    /// Records the time of a change from this [`Self::scheduled_size`].
-    pub(super) fn note_size(&mut self, id: &JobId, before: Option<u32>, unix_ms: u64) {
+    /// Updates the job's queue timestamps if its [`Self::scheduled_size`] differs from `before`.
+    pub(super) fn record_size_change(&mut self, id: &JobId, before: Option<u32>, unix_ms: u64) {
         let size = self.scheduled_size(id);
         let Some(job) = self.jobs.get(id).filter(|_| size != before) else {
             return;
         };
-        let mut standing = job.standing;
+        let mut scheduling = job.scheduling;
         match (before, size) {
             (None, Some(0)) => {
-                standing.since_unix_ms = Some(unix_ms);
-                if job.standing.since_unix_ms.is_none() || job.phase == JobPhase::Training {
-                    (standing.queued_unix_ms, standing.turn_unix_ms) = (unix_ms, None);
+                scheduling.since_unix_ms = Some(unix_ms);
+                if job.scheduling.since_unix_ms.is_none() || job.phase == JobPhase::Training {
+                    (scheduling.queued_unix_ms, scheduling.turn_unix_ms) = (unix_ms, None);
                 }
             }
-            // It ended, was paused, or was resumed before its workers had left.
+            // The job ended, was paused, or was resumed before its workers had left.
             (None, _) | (_, None) => {}
             (Some(0), _) => {
-                let since = standing.since_unix_ms.replace(unix_ms);
-                standing.waited_ms = since.map_or(0, |since| unix_ms.saturating_sub(since));
-                (standing.turn_unix_ms, standing.resized_unix_ms) = (
+                let since = scheduling.since_unix_ms.replace(unix_ms);
+                scheduling.waited_ms = since.map_or(0, |since| unix_ms.saturating_sub(since));
+                (scheduling.turn_unix_ms, scheduling.resized_unix_ms) = (
                     Some(job.turn_unix_ms(self.served_unix_ms(job.owner_name()))),
                     None,
                 );
             }
             (Some(_), Some(0)) => {
-                (standing.since_unix_ms, standing.resized_unix_ms) = (Some(unix_ms), Some(unix_ms))
+                (scheduling.since_unix_ms, scheduling.resized_unix_ms) =
+                    (Some(unix_ms), Some(unix_ms))
             }
-            (Some(_), _) => standing.resized_unix_ms = Some(unix_ms),
+            (Some(_), _) => scheduling.resized_unix_ms = Some(unix_ms),
         }
-        let is_first_start = job.standing.turn_unix_ms.is_none() && size > Some(0);
+        let is_first_start = job.scheduling.turn_unix_ms.is_none() && size > Some(0);
         let is_served = is_first_start || (before > Some(0) && size.is_none());
         if let Some(user) = job.owner_name().filter(|_| is_served).cloned() {
-            let share = Share {
+            let share = UserShare {
                 quota: self.quota(&user),
                 served_unix_ms: unix_ms,
             };
             self.shares.insert(user, share);
         }
         if let Some(job) = self.jobs.get_mut(id) {
-            job.standing = standing;
+            job.scheduling = scheduling;
         }
     }
 }
 
 impl Job {
-    /// Those that are released already keep their reason, until none is left: then it is the job's.
-    pub(super) fn release(&mut self, is_meant: impl Fn(WorkerId) -> bool, reason: &str) {
-        for (_, worker) in self.workers.iter_mut().filter(|(id, _)| is_meant(**id)) {
+    /// Releases the selected workers: they leave and are not replaced. Workers released earlier
+    /// keep their reason, unless the job now has no workers left.
+    pub(super) fn release(&mut self, is_target: impl Fn(WorkerId) -> bool, reason: &str) {
+        for (_, worker) in self.workers.iter_mut().filter(|(id, _)| is_target(**id)) {
             worker.released.get_or_insert_with(|| reason.to_owned());
         }
         if self.size() == 0 {
@@ -252,7 +259,7 @@ pub(super) fn check_request(
     spec: &StoredSpec,
     workers: u32,
     request: &JobRequest,
-) -> Result<(), Refusal> {
+) -> Result<(), Rejection> {
     check_range(
         spec,
         WorkerRange {
@@ -262,31 +269,31 @@ pub(super) fn check_request(
     )?;
     let labels = &request.required_labels;
     if labels.len() > MAX_LABELS {
-        return Err(Refusal::TooManyRequirements {
+        return Err(Rejection::TooManyRequirements {
             labels: labels.len(),
         });
     }
     labels.iter().try_for_each(|(key, value)| {
-        Text::LabelKey.check(key)?;
-        Text::LabelValue.check(value)
+        TextField::LabelKey.check(key)?;
+        TextField::LabelValue.check(value)
     })
 }
 
-fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Refusal> {
-    workers.validated().map_err(Refusal::Range)?;
+fn check_range(spec: &StoredSpec, workers: WorkerRange) -> Result<(), Rejection> {
+    workers.validated().map_err(Rejection::Range)?;
     let check = |count| spec.bounds().check(count);
     check(workers.max)
         .and(check(workers.min_workers()))
-        .map_err(|why| Refusal::Workers {
+        .map_err(|reason| Rejection::Workers {
             name: spec.name().to_owned(),
-            why,
+            reason,
         })
 }
 
-fn check_size(job: &Job, holds: bool) -> Result<(), Refusal> {
-    match holds {
+fn ensure_resize_is_current(job: &Job, is_valid: bool) -> Result<(), Rejection> {
+    match is_valid {
         true => Ok(()),
-        false => Err(Refusal::StaleResize {
+        false => Err(Rejection::StaleResize {
             job: job.id.clone(),
             size: job.size(),
         }),

@@ -1,7 +1,8 @@
-//! The state of a lost cluster becomes that of a new one, whose jobs continue from their files.
+//! Disaster recovery: turns the saved state of a lost cluster into that of a new cluster, whose
+//! jobs continue from their checkpoint files.
 //!
-//! The lost cluster may have gone on after this state, for any length of time. So every number that
-//! names a file or fences a process continues above what it can have used.
+//! The lost cluster may have run for any length of time after this state was saved. So every
+//! counter that names a file or fences a process skips past the values that it may have used.
 
 use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
@@ -11,24 +12,24 @@ use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use super::generations::{check_attempt, go_back};
-use crate::command::{Answer, FoundCheckpoint, Outcome};
-use crate::event::{About, Event, Fact};
+use super::generations::{check_attempt, roll_back};
+use crate::command::{CommandResult, FoundCheckpoint, Outcome};
+use crate::event::{Event, EventSubject, Fact};
 use crate::job::{Job, JobPhase};
 use crate::node::NodeState;
 use crate::records::{Checkpoint, GenerationRecord, Holder};
 use crate::shared_map::SharedMap;
-use crate::text::cut_path;
+use crate::text::truncate_path;
 use crate::version::ClusterVersion;
 
-/// Job numbers and generations that are skipped. People read them, so they are not taken from the
-/// clock. Where the lost cluster used more, owner tokens and attempts still keep files apart.
+/// How many job and generation numbers to skip. Users read these numbers, so they are not derived
+/// from the clock. If the lost cluster used more, owner tokens and attempts still keep files apart.
 const SKIPPED_NUMBERS: u64 = 1_000;
 
 /// The newest recovery of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// Above that of every cluster that this one replaces.
+    /// Higher than the epoch of every cluster that this one replaces.
     pub epoch: ClusterEpoch,
     /// The Raft term that the new log begins with; earlier terms belong to lost clusters.
     pub first_term: u64,
@@ -41,18 +42,20 @@ impl Cluster {
         self.recovery
     }
 
-    /// The epoch that agents and workers compare.
+    /// Agents and workers ignore coordinators with a lower epoch than they have seen.
     #[must_use]
     pub fn epoch(&self) -> ClusterEpoch {
         self.recovery
             .map_or_else(ClusterEpoch::default, |recovery| recovery.epoch)
     }
 
-    /// Makes this the first state of a new cluster, without coordinators, agents or workers. It is
-    /// no command: the caller stores the result as the first snapshot of a new log.
+    /// Makes this the initial state of a new cluster, without coordinators, agents or workers. This
+    /// is not a replicated command: the caller stores the result as the first snapshot of a new
+    /// log.
     ///
-    /// Epoch, term and incarnations follow the clock `unix_ms`, which alone orders two recoveries
-    /// from one backup. No cluster has an election a second or starts a worker a millisecond.
+    /// Epoch, term and incarnations are derived from `unix_ms`, the only thing that orders two
+    /// recoveries from one backup. This assumes fewer than one election per second and one worker
+    /// start per millisecond.
     pub fn recover(&mut self, unix_ms: u64) -> Recovery {
         let terms = self.jobs().map(|job| job.newest_attempt().term);
         let terms = terms.chain(self.recovery.map(|before| before.first_term));
@@ -63,27 +66,27 @@ impl Cluster {
         };
         self.recovery = Some(recovery);
         self.replicas = SharedMap::default();
-        // Only a coordinator or a newer committed version could stand against it, and neither is here.
+        // Can't fail: there are no coordinators left, and no newer version is committed.
         let _ = self.set_version(ClusterVersion::NEWEST);
         self.newest_incarnation = self.newest_incarnation.max(Incarnation(unix_ms));
         self.newest_job = self.newest_job.saturating_add(SKIPPED_NUMBERS);
-        self.lose_nodes();
+        self.mark_nodes_lost();
         self.end_workers();
         let jobs: Vec<JobId> = self.jobs().map(|job| job.id.clone()).collect();
         for job in jobs {
             self.recover_job(&job, recovery.epoch);
         }
         let (unix_ms, first_job) = (
-            self.events.moment(Some(unix_ms)),
+            self.events.advance_clock(Some(unix_ms)),
             self.newest_job.saturating_add(1),
         );
         let fact = Fact::ClusterRecovered { first_job };
-        let event = Event::new(self.version, unix_ms, fact, About::default());
+        let event = Event::new(self.version, unix_ms, fact, EventSubject::default());
         self.events.add(event);
         recovery
     }
 
-    fn lose_nodes(&mut self) {
+    fn mark_nodes_lost(&mut self) {
         let alive = self.nodes().filter(|(_, node)| node.is_alive());
         let alive: Vec<NodeId> = alive.map(|(id, _)| id.clone()).collect();
         for id in alive {
@@ -95,14 +98,14 @@ impl Cluster {
         }
     }
 
-    /// Workers that still run may be in generations of which this state knows nothing.
+    /// Marks all workers as exited: any that still run may be in generations unknown to this state.
     fn end_workers(&mut self) {
         let holders = self.slot_holders().map(|(_, _, worker)| worker.clone());
         for worker in holders.collect::<Vec<WorkerRef>>() {
-            self.bury(&worker, "ended as the cluster was recovered".to_owned());
+            self.mark_exited(&worker, "ended as the cluster was recovered".to_owned());
             let job = self.jobs.get_mut(&worker.job);
             if let Some(assigned) = job.and_then(|job| job.workers.get_mut(&worker.worker)) {
-                // Nothing that it says counts, and its end is no fault of the job.
+                // Ignore the worker's reports, and don't count its exit against the job.
                 (assigned.is_evicted, assigned.is_drained) = (true, true);
             }
         }
@@ -115,11 +118,11 @@ impl Cluster {
         };
         if !job.generations.is_empty() {
             job.skip_generations_after(job.next_generation());
-            job.forget_unwritten_manifests();
-            (job.planned, job.suspicion, job.deaths) = (None, None, None);
+            job.drop_checkpoints_without_manifest();
+            (job.planned, job.suspicion, job.member_losses) = (None, None, None);
             return;
         }
-        // The lost cluster may have trained it to its end. This one begins it in other folders.
+        // The lost cluster may have finished this job. A new token makes it start in other folders.
         let parts = [job.token().0.to_le_bytes(), epoch.0.to_le_bytes()];
         job.owner_token = Some(OwnerToken::from_parts(&[&parts[0], &parts[1]]));
         if job.phase == JobPhase::Forming {
@@ -127,8 +130,9 @@ impl Cluster {
         }
     }
 
-    /// A manifest on a disk proves that the lost cluster committed its checkpoint.
-    pub(super) fn adopt_checkpoint(&mut self, found: FoundCheckpoint) -> Answer {
+    /// Continues a job from a checkpoint that an agent found on disk. Its manifest proves that the
+    /// lost cluster committed it.
+    pub(super) fn adopt_checkpoint(&mut self, found: FoundCheckpoint) -> CommandResult {
         let FoundCheckpoint {
             agent,
             job: ref id,
@@ -137,14 +141,17 @@ impl Cluster {
         } = found;
         self.current_agent(&agent)?;
         let job = self.training_job(id)?;
-        if !job.seeks_checkpoint() {
+        if !job.may_adopt_checkpoint() {
             return Ok(Outcome::Unchanged);
         }
         let (generation, step) = (found.key.generation, found.key.step);
-        let folder = cut_path(std::mem::take(&mut found.key.folder));
-        let newest = job.checkpoints.iter().rfind(|known| known.manifest_written);
+        let folder = truncate_path(std::mem::take(&mut found.key.folder));
+        let newest = job
+            .checkpoints
+            .iter()
+            .rfind(|existing| existing.manifest_written);
         if newest.is_some_and(|newest| newest.key.step >= step) {
-            return self.copy_kept(agent, id, (generation, step), folder, false);
+            return self.on_copy_stored(agent, id, (generation, step), folder, false);
         }
         if !job.may_descend_from(generation, step) {
             return Ok(Outcome::Unchanged);
@@ -162,18 +169,18 @@ impl Cluster {
             manifest_written: true,
             is_shared: false,
         }];
-        let job = self.changed_job(id)?;
+        let job = self.job_mut(id)?;
         job.add_adopted(found);
-        let point = go_back(job, attempt, (generation, step), reason);
-        Ok(Outcome::Formed(point))
+        let rollback = roll_back(job, attempt, (generation, step), reason);
+        Ok(Outcome::Formed(rollback))
     }
 }
 
 impl Job {
-    /// Whether it has not trained since the cluster was recovered, so that nodes may have newer
-    /// checkpoints than the state knows.
+    /// Whether the job has not trained since the cluster was recovered, so that nodes may have
+    /// newer checkpoints than the state records.
     #[must_use]
-    pub fn seeks_checkpoint(&self) -> bool {
+    pub fn may_adopt_checkpoint(&self) -> bool {
         self.skipped_generations.is_some()
     }
 
@@ -182,38 +189,41 @@ impl Job {
         self.skipped_generations = self.skipped_generations.max(Some(last));
     }
 
-    /// The lost cluster may have deleted their folders since, and a worker would try for ever to
-    /// write them. Those that it wrote and kept are found again, so nothing is released here.
-    fn forget_unwritten_manifests(&mut self) {
-        self.checkpoints.retain_mut(|known| {
-            let is_shared = known.holders.is_empty();
-            known.holders.retain(|holder| holder.manifest_written);
-            known.manifest_written && (is_shared || !known.holders.is_empty())
+    /// The lost cluster may have deleted these checkpoints' folders, and a worker would retry
+    /// writing the manifests forever. Checkpoints that it completed and kept are found again, so
+    /// none is released for deletion.
+    fn drop_checkpoints_without_manifest(&mut self) {
+        self.checkpoints.retain_mut(|existing| {
+            let is_shared = existing.holders.is_empty();
+            existing.holders.retain(|holder| holder.manifest_written);
+            existing.manifest_written && (is_shared || !existing.holders.is_empty())
         });
     }
 
-    /// A checkpoint that the job has abandoned may still be on a disk.
+    /// Rules out checkpoints that the job abandoned but that are still on a disk.
     fn may_descend_from(&self, generation: Generation, step: StepIndex) -> bool {
-        let is_it =
-            |known: &Checkpoint| (known.key.generation, known.key.step) == (generation, step);
-        let began_later = self
+        let is_target = |existing: &Checkpoint| {
+            (existing.key.generation, existing.key.step) == (generation, step)
+        };
+        let started_later = self
             .generation(generation)
-            .is_some_and(|known| known.start > step);
+            .is_some_and(|existing| existing.start > step);
         let is_in_range = (1..u64::MAX / 2).contains(&generation.0);
-        is_in_range && !began_later && !self.released.iter().any(is_it)
+        is_in_range && !started_later && !self.released.iter().any(is_target)
     }
 
     fn add_adopted(&mut self, found: Checkpoint) {
         let (number, step) = (found.key.generation, found.key.step);
         if self.generation(number).is_none() {
-            // Stands for all generations of the lost cluster that led to the checkpoint.
+            // One placeholder represents all generations of the lost cluster that led to the
+            // checkpoint.
             let index = self
                 .generations
-                .partition_point(|known| known.number < number);
+                .partition_point(|existing| existing.number < number);
             let parent = self.generations[..index]
                 .iter()
-                .rfind(|known| known.start <= step);
-            let unrecorded = GenerationRecord {
+                .rfind(|existing| existing.start <= step);
+            let placeholder = GenerationRecord {
                 number,
                 attempt: found.key.attempt,
                 parent: parent.map_or(Generation(0), |parent| parent.number),
@@ -223,10 +233,11 @@ impl Job {
                 restored: None,
                 reached: None,
             };
-            self.generations.insert(index, unrecorded);
+            self.generations.insert(index, placeholder);
         }
         self.skip_generations_after(number);
-        self.checkpoints.retain(|known| known.key.step != step);
-        self.list_checkpoint(found, true);
+        self.checkpoints
+            .retain(|existing| existing.key.step != step);
+        self.insert_checkpoint(found, true);
     }
 }

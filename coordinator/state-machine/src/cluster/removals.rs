@@ -1,5 +1,5 @@
-//! Jobs whose files are freed. The state records only the decision; clients then have each node's
-//! agent delete, as often as it takes.
+//! Removes the files of ended jobs. The state records only the decision; clients then ask each
+//! node's agent to delete the files, retrying as needed.
 
 use std::collections::BTreeSet;
 
@@ -7,47 +7,48 @@ use convoy_common::ids::{JobId, NodeId, StepIndex};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use crate::command::{Answer, Outcome};
+use crate::command::{CommandResult, Outcome};
 use crate::job::Job;
 use crate::records::{Checkpoint, Digest};
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 use crate::retention::best_checkpoint;
 
-/// What remains of the checkpoints of a removed job, besides its final models.
+/// What is remembered about the checkpoints of a removed job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removed {
-    /// Whether its final models stay, if it has any.
+pub struct RemovalRecord {
+    /// Whether the job's final models, if any, are retained.
     pub keeps_models: bool,
     /// [`Job::epochs`] before the removal.
     pub epochs: u32,
     /// [`Job::reached`] before the removal.
     pub reached: StepIndex,
-    /// Of all its checkpoints. With `folders`, identifies them in folders that name no owner.
+    /// The weight digests of all checkpoints. With `folders`, they identify the job's files in
+    /// folders without an owner mark.
     pub weights_sha256: Vec<Digest>,
-    /// The folders that held them, each with its node unless all nodes share it.
+    /// The folders that held the checkpoints. The node is `None` for a shared folder.
     pub folders: BTreeSet<(Option<NodeId>, String)>,
 }
 
 impl Cluster {
-    pub(super) fn remove_job(&mut self, id: &JobId, models: bool) -> Answer {
-        let job = self.known_job(id)?;
-        let (removed, kept) = job.removal(models)?;
-        if job.removed.as_ref() == Some(&removed) {
+    pub(super) fn remove_job(&mut self, id: &JobId, remove_models: bool) -> CommandResult {
+        let job = self.require_job(id)?;
+        let (removal_record, retained_steps) = job.plan_removal(remove_models)?;
+        if job.removed.as_ref() == Some(&removal_record) {
             return Ok(Outcome::Unchanged);
         }
-        let job = self.changed_job(id)?;
+        let job = self.job_mut(id)?;
         job.checkpoints
-            .retain(|known| kept.contains(&known.key.step));
+            .retain(|checkpoint| retained_steps.contains(&checkpoint.key.step));
         job.released.clear();
         job.lost_copies
-            .retain(|lost| kept.contains(&lost.checkpoint.key.step));
-        job.removed = Some(removed);
+            .retain(|lost| retained_steps.contains(&lost.checkpoint.key.step));
+        job.removed = Some(removal_record);
         Ok(Outcome::Done)
     }
 }
 
 impl Job {
-    /// What follows the sentence about its end.
+    /// The suffix for the job's outcome message.
     pub(crate) fn removal_note(&self) -> &'static str {
         match (&self.removed, self.checkpoints.is_empty()) {
             (None, _) => "",
@@ -56,43 +57,48 @@ impl Job {
         }
     }
 
-    /// What removing it comes to, and the steps of the checkpoints that stay: the final one, and
-    /// the best one if the spec keeps that. With `models`, or after such a removal, none stays.
+    /// Returns the removal record and the steps of the checkpoints to retain: the final one, and
+    /// the best one if the spec keeps it. None is retained if `remove_models` is set now or was
+    /// earlier.
     ///
     /// # Errors
-    /// If it has not ended.
-    pub fn removal(&self, models: bool) -> Result<(Removed, Vec<StepIndex>), Refusal> {
+    /// If the job has not ended.
+    pub fn plan_removal(
+        &self,
+        remove_models: bool,
+    ) -> Result<(RemovalRecord, Vec<StepIndex>), Rejection> {
         if !self.phase.is_over() {
             let (job, phase) = (self.id.clone(), self.state());
-            return Err(Refusal::JobNotOver { job, phase });
+            return Err(Rejection::JobNotOver { job, phase });
         }
-        let mut removed = self.removed.clone().unwrap_or_else(|| {
+        let mut removal_record = self.removed.clone().unwrap_or_else(|| {
             let all = self.checkpoints.iter().chain(&self.released);
-            Removed {
+            RemovalRecord {
                 keeps_models: true,
                 epochs: self.epochs(),
                 reached: self.reached(),
                 weights_sha256: all
                     .clone()
-                    .map(|known| known.weights_sha256.clone())
+                    .map(|checkpoint| checkpoint.weights_sha256.clone())
                     .collect(),
                 folders: all.flat_map(job_folders).collect(),
             }
         });
-        removed.keeps_models &= !models;
-        let kept = if removed.keeps_models {
+        removal_record.keeps_models &= !remove_models;
+        let retained_steps = if removal_record.keeps_models {
             self.model_steps()
         } else {
             Vec::new()
         };
-        Ok((removed, kept))
+        Ok((removal_record, retained_steps))
     }
 
-    /// A lost model counts, as it may be found again, and so does the one that replaces it.
+    /// The steps of the final and best models. Includes both a lost model, which may be found
+    /// again, and its substitute.
     fn model_steps(&self) -> Vec<StepIndex> {
         let lost = self.lost_copies.iter().map(|lost| &lost.checkpoint);
         let with_lost = Vec::from_iter(self.checkpoints.iter().chain(lost).cloned());
-        let Some(last) = with_lost.iter().rfind(|known| known.key.last) else {
+        let Some(last) = with_lost.iter().rfind(|checkpoint| checkpoint.key.last) else {
             return Vec::new();
         };
         let mut steps = BTreeSet::from([last.key.step]);
@@ -111,11 +117,12 @@ impl Job {
 
 fn job_folders(checkpoint: &Checkpoint) -> impl Iterator<Item = (Option<NodeId>, String)> {
     let holders = checkpoint.holders.iter();
-    let own = holders.map(|holder| (Some(holder.node.clone()), &holder.folder));
+    let per_node = holders.map(|holder| (Some(holder.node.clone()), &holder.folder));
     let shared = checkpoint
         .holders
         .is_empty()
         .then_some((None, &checkpoint.key.folder));
-    own.chain(shared)
+    per_node
+        .chain(shared)
         .filter_map(|(node, folder)| Some((node, folder.rsplit_once('/')?.0.to_owned())))
 }

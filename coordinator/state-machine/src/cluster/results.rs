@@ -1,28 +1,32 @@
-//! What a running generation brings: progress, evaluations, checkpoints.
+//! Commands that record a job's training results: progress, evaluations and checkpoints.
 
 use convoy_common::ids::{JobId, Rank, StepIndex, WorkerRef};
 
 use super::Cluster;
-use crate::command::{Answer, Fence, Outcome};
+use crate::command::{CommandResult, Fence, Outcome};
 use crate::job::Job;
 use crate::limits::{MAX_CHECKPOINTS, MAX_EVALUATIONS};
 use crate::records::{
     Checkpoint, CheckpointKey, ClassResults, Digest, Evaluation, GenerationRecord, Progress,
     SliceReport,
 };
-use crate::refusal::Refusal;
-use crate::retention::{best, best_step};
+use crate::rejection::Rejection;
+use crate::retention::{best_step, best_steps};
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    pub(super) fn record_progress(&mut self, by: &Fence, mut progress: Progress) -> Answer {
-        self.fenced_newest(by)?;
+    pub(super) fn record_progress(
+        &mut self,
+        fence: &Fence,
+        mut progress: Progress,
+    ) -> CommandResult {
+        self.check_fence_is_newest(fence)?;
         if !self.is_elastic() {
-            // Older builds don't keep it, and replicas must not differ.
+            // Older builds drop this field, and replicas must not diverge.
             progress.time = None;
         }
         let keeps_rate = self.version >= ClusterVersion::PORTABLE;
-        let job = self.changed_job(&by.worker.job)?;
+        let job = self.job_mut(&fence.worker.job)?;
         if keeps_rate {
             job.measure_rate(&progress);
         }
@@ -31,32 +35,40 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn record_evaluation(&mut self, by: &Fence, mut evaluation: Evaluation) -> Answer {
-        evaluation.cut();
+    pub(super) fn record_evaluation(
+        &mut self,
+        fence: &Fence,
+        mut evaluation: Evaluation,
+    ) -> CommandResult {
+        evaluation.truncate_to_limits();
         let job = if self.is_elastic() {
-            let job = self.fenced_history(by, evaluation.step)?;
+            let job = self.check_fence_in_history(fence, evaluation.step)?;
             check_sums(job, &evaluation)?;
             job
         } else {
-            self.fenced_newest(by)?
+            self.check_fence_is_newest(fence)?
         };
         if is_recorded(job, &evaluation, self.is_elastic())? {
             return Ok(Outcome::Unchanged);
         }
         let is_elastic = self.is_elastic();
         let keeps_best = self.version() >= ClusterVersion::PORTABLE;
-        let job = self.changed_job(&by.worker.job)?;
+        let job = self.job_mut(&fence.worker.job)?;
         let evaluations = &mut job.evaluations;
-        let place = evaluations.partition_point(|known| known.step < evaluation.step);
-        evaluations.insert(place, evaluation);
+        let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
+        evaluations.insert(index, evaluation);
         if let Some(last_old) = evaluations.len().checked_sub(MAX_EVALUATIONS + 1) {
             if is_elastic {
-                job.forget_epoch(last_old);
+                job.compact_epoch(last_old);
             }
             // Without its evaluation a checkpoint has no rank, and `keep_best` would delete it.
             let best = best_step(&job.checkpoints, &job.evaluations);
-            let saved = |step| job.checkpoints.iter().any(|known| known.key.step == step);
-            let is_needed = |step| keeps_best && (Some(step) == best || saved(step));
+            let has_checkpoint = |step| {
+                job.checkpoints
+                    .iter()
+                    .any(|existing| existing.key.step == step)
+            };
+            let is_needed = |step| keeps_best && (Some(step) == best || has_checkpoint(step));
             let old = job
                 .evaluations
                 .extract_if(..=last_old, |old| !is_needed(old.step));
@@ -65,32 +77,36 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn record_classes(&mut self, by: &Fence, mut results: ClassResults) -> Answer {
-        self.fenced_history(by, results.step)?;
-        results.cut();
-        self.changed_job(&by.worker.job)?.classes = Some(Box::new(results));
+    pub(super) fn record_classes(
+        &mut self,
+        fence: &Fence,
+        mut results: ClassResults,
+    ) -> CommandResult {
+        self.check_fence_in_history(fence, results.step)?;
+        results.truncate_to_limits();
+        self.job_mut(&fence.worker.job)?.classes = Some(Box::new(results));
         Ok(Outcome::Done)
     }
 
-    /// A checkpoint after k steps belongs to the generation that ran step k-1, which need not be the current one: slow
-    /// checkpoints would starve under churn otherwise.
+    /// A checkpoint after k steps belongs to the generation that ran step k-1. That need not be the
+    /// current one, or slow checkpoints would never commit under churn.
     pub(super) fn commit_checkpoint(
         &mut self,
         worker: WorkerRef,
         key: CheckpointKey,
         slices: Vec<SliceReport>,
-    ) -> Answer {
-        let by = Fence {
+    ) -> CommandResult {
+        let fence = Fence {
             worker,
             generation: key.generation,
             attempt: key.attempt,
         };
-        let (job, generation) = self.fenced(&by)?;
-        check_reach(job, generation, key.step, self.is_elastic())?;
+        let (job, generation) = self.check_fence(&fence)?;
+        check_step_in_generation(job, generation, key.step, self.is_elastic())?;
         let weights_sha256 = check_slices(&key, &slices, generation.members.len())?;
         let mut slices: Vec<_> = slices.into_iter().map(|report| report.slice).collect();
         slices.sort_by_key(|slice| slice.rank);
-        let holders = self.only_holder(job, &generation.members, &key.folder);
+        let holders = self.sole_holder(job, &generation.members, &key.folder);
         let committed = Checkpoint {
             key,
             slices,
@@ -98,16 +114,16 @@ impl Cluster {
             manifest_written: false,
             holders,
         };
-        self.add_checkpoint(&by.worker.job, committed)
+        self.add_checkpoint(&fence.worker.job, committed)
     }
 
-    /// Commits a checkpoint that was checked; one of the same step is the same.
-    pub(super) fn add_checkpoint(&mut self, id: &JobId, new: Checkpoint) -> Answer {
+    /// Commits a validated checkpoint. An existing one at the same step must have the same weights.
+    pub(super) fn add_checkpoint(&mut self, id: &JobId, new: Checkpoint) -> CommandResult {
         let step = new.key.step;
-        let mut known = self.known_job(id)?.checkpoints.iter();
-        if let Some(committed) = known.find(|other| other.key.step == step) {
+        let mut existing = self.require_job(id)?.checkpoints.iter();
+        if let Some(committed) = existing.find(|other| other.key.step == step) {
             if committed.weights_sha256 != new.weights_sha256 {
-                return Err(Refusal::CheckpointDiffers {
+                return Err(Rejection::CheckpointDiffers {
                     step,
                     given: new.weights_sha256,
                     committed: committed.weights_sha256.clone(),
@@ -115,52 +131,52 @@ impl Cluster {
             }
             return Ok(Outcome::Unchanged);
         }
-        let newest = self.known_job(id)?.checkpoints.last();
+        let newest = self.require_job(id)?.checkpoints.last();
         if self.is_elastic() && newest.map(|newest| newest.key.step) > Some(step) {
-            // Said again, of one that was not kept: its files may be gone.
+            // A repeated report of a checkpoint that was since released, and may be deleted.
             return Ok(Outcome::Unchanged);
         }
         let keeps_best = self.version() >= ClusterVersion::PORTABLE;
-        self.changed_job(id)?.list_checkpoint(new, keeps_best);
+        self.job_mut(id)?.insert_checkpoint(new, keeps_best);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn manifest_written(&mut self, by: &Fence, step: StepIndex) -> Answer {
-        // Not all who wrote it may be left, so that any worker may do the last part.
+    pub(super) fn on_manifest_written(&mut self, fence: &Fence, step: StepIndex) -> CommandResult {
+        // The checkpoint's writers may be gone, so any worker may write the manifest.
         let (job, generation) = if self.is_elastic() {
-            self.fenced_worker(by)?
+            self.check_fence_of_any_worker(fence)?
         } else {
-            self.fenced(by)?
+            self.check_fence(fence)?
         };
         let number = generation.number;
         let newest = job.checkpoints.last().map(|checkpoint| checkpoint.key.step);
         let mut checkpoints = job.checkpoints.iter();
-        let place = checkpoints.position(|checkpoint| {
+        let index = checkpoints.position(|checkpoint| {
             checkpoint.key.step == step && checkpoint.key.generation == number
         });
-        let Some(place) = place else {
-            return Err(Refusal::UnknownCheckpoint {
+        let Some(index) = index else {
+            return Err(Rejection::UnknownCheckpoint {
                 generation: number,
                 step,
                 newest,
             });
         };
-        let (_, writer) = self.current_worker(&by.worker)?;
+        let (_, writer) = self.current_worker(&fence.worker)?;
         let node = writer.node.clone();
-        let written = |checkpoint: &Checkpoint| {
-            let mut others = checkpoint.holders.iter();
-            let is_new = others.any(|holder| holder.node == node && !holder.manifest_written);
+        let is_written = |checkpoint: &Checkpoint| {
+            let mut copies = checkpoint.holders.iter();
+            let is_new = copies.any(|holder| holder.node == node && !holder.manifest_written);
             checkpoint.manifest_written && !is_new
         };
-        if job.checkpoints.get(place).is_some_and(written) {
+        if job.checkpoints.get(index).is_some_and(is_written) {
             return Ok(Outcome::Unchanged);
         }
-        let checkpoints = &mut self.changed_job(&by.worker.job)?.checkpoints;
-        if let Some(checkpoint) = checkpoints.get_mut(place) {
+        let checkpoints = &mut self.job_mut(&fence.worker.job)?.checkpoints;
+        if let Some(checkpoint) = checkpoints.get_mut(index) {
             checkpoint.manifest_written = true;
             let mut holders = checkpoint.holders.iter_mut();
-            if let Some(own) = holders.find(|holder| holder.node == node) {
-                own.manifest_written = true;
+            if let Some(writer_copy) = holders.find(|holder| holder.node == node) {
+                writer_copy.manifest_written = true;
             }
         }
         Ok(Outcome::Done)
@@ -168,28 +184,28 @@ impl Cluster {
 }
 
 impl Job {
-    /// Beyond [`MAX_CHECKPOINTS`] the oldest is forgotten; with `keeps_best`, the oldest that is not
-    /// among the best. Its files stay.
-    pub(crate) fn list_checkpoint(&mut self, new: Checkpoint, keeps_best: bool) {
+    /// Beyond [`MAX_CHECKPOINTS`], drops the oldest record (with `keeps_best`, the oldest that is
+    /// not among the best). Its files stay on disk.
+    pub(crate) fn insert_checkpoint(&mut self, new: Checkpoint, keeps_best: bool) {
         self.checkpoints.push(new);
-        self.checkpoints.sort_by_key(|known| known.key.step);
+        self.checkpoints.sort_by_key(|existing| existing.key.step);
         if self.checkpoints.len() > MAX_CHECKPOINTS {
             let count = self.spec.retention().and_then(|rule| rule.best);
             let count = if keeps_best { count.unwrap_or(1) } else { 0 };
-            let keys = Vec::from_iter(self.checkpoints.iter().map(|known| &known.key));
-            let best = Vec::from_iter(best(&keys, &self.evaluations, count));
+            let keys = Vec::from_iter(self.checkpoints.iter().map(|existing| &existing.key));
+            let best = Vec::from_iter(best_steps(&keys, &self.evaluations, count));
             let oldest = keys.iter().position(|key| !best.contains(&key.step));
             self.checkpoints.remove(oldest.unwrap_or(0));
         }
     }
 }
 
-/// Who reports an epoch that was recorded already says the same of it.
-fn check_sums(job: &Job, evaluation: &Evaluation) -> Result<(), Refusal> {
+/// Checks that a repeated report of an epoch has the sums that were recorded first.
+fn check_sums(job: &Job, evaluation: &Evaluation) -> Result<(), Rejection> {
     let mut recorded = job.evaluations.iter();
     let first = recorded.find(|first| first.step == evaluation.step);
     match (first.and_then(|first| first.epoch), evaluation.epoch) {
-        (Some(recorded), Some(given)) if recorded != given => Err(Refusal::EpochDiffers {
+        (Some(recorded), Some(given)) if recorded != given => Err(Rejection::EpochDiffers {
             step: evaluation.step,
             given,
             recorded,
@@ -198,9 +214,10 @@ fn check_sums(job: &Job, evaluation: &Evaluation) -> Result<(), Refusal> {
     }
 }
 
-/// Whether an evaluation with the same counts is there already; it covers the whole test split. `may_be_late`: whoever reported it
-/// first may be gone, so that another's word comes after the next epoch's; clusters that are not elastic know no such.
-fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<bool, Refusal> {
+/// Validates an evaluation, which must cover the whole test split, and returns whether it is
+/// already recorded. `may_be_late` (elastic clusters only) accepts it after a later epoch's, which
+/// happens if its first reporter was lost.
+fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<bool, Rejection> {
     let Evaluation {
         step,
         samples,
@@ -212,14 +229,14 @@ fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<
         .as_ref()
         .map_or(samples, |dataset| dataset.test_samples);
     if samples != expected {
-        return Err(Refusal::EvaluationIncomplete {
+        return Err(Rejection::EvaluationIncomplete {
             step,
             given: samples,
             expected,
         });
     }
     if correct > samples {
-        return Err(Refusal::EvaluationImpossible {
+        return Err(Rejection::EvaluationImpossible {
             step,
             correct,
             samples,
@@ -229,7 +246,7 @@ fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<
     if let Some(first) = newest_first.find(|first| first.step == step) {
         let recorded = first.correct;
         if recorded != correct {
-            return Err(Refusal::EvaluationDiffers {
+            return Err(Rejection::EvaluationDiffers {
                 step,
                 given: correct,
                 recorded,
@@ -238,7 +255,7 @@ fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<
         return Ok(true);
     }
     match job.evaluations.last() {
-        Some(newest) if newest.step > step && !may_be_late => Err(Refusal::EvaluationTooLate {
+        Some(newest) if newest.step > step && !may_be_late => Err(Rejection::EvaluationTooLate {
             given: step,
             newest: newest.step,
         }),
@@ -246,28 +263,29 @@ fn is_recorded(job: &Job, evaluation: &Evaluation, may_be_late: bool) -> Result<
     }
 }
 
-/// The state after `step` steps is one that the generation held, as a part of the job's history.
+/// Checks that `step` is in the range that the generation contributed to the job's history.
 ///
-/// A generation may begin with a checkpoint that the one before it did not finish; clusters that are not elastic know no such.
-pub(super) fn check_reach(
+/// `allow_start_step` (elastic clusters only) lets a generation start by writing a checkpoint that
+/// its predecessor did not finish.
+pub(super) fn check_step_in_generation(
     job: &Job,
     generation: &GenerationRecord,
     step: StepIndex,
-    may_begin_with_it: bool,
-) -> Result<(), Refusal> {
+    allow_start_step: bool,
+) -> Result<(), Rejection> {
     let Some(contribution) = job.contribution(generation.number) else {
-        // The job went back behind all of it.
-        return Err(Refusal::StaleGeneration {
+        // The whole generation was rolled back.
+        return Err(Rejection::StaleGeneration {
             job: job.id.clone(),
             given: generation.number,
             current: job.current_generation(),
         });
     };
-    let is_past_start = may_begin_with_it || step > generation.start;
-    if is_past_start && contribution.holds(step) {
+    let is_past_start = allow_start_step || step > generation.start;
+    if is_past_start && contribution.contains(step) {
         return Ok(());
     }
-    Err(Refusal::CheckpointOutside {
+    Err(Rejection::CheckpointOutside {
         step,
         generation: generation.number,
         start: generation.start,
@@ -275,35 +293,36 @@ pub(super) fn check_reach(
     })
 }
 
-/// Exactly one slice per rank, and all writers name the same weights. Returns their digest.
+/// Checks that there is exactly one slice per rank, and that all report the same weights digest,
+/// which it returns.
 fn check_slices(
     key: &CheckpointKey,
     slices: &[SliceReport],
     members: usize,
-) -> Result<Digest, Refusal> {
+) -> Result<Digest, Rejection> {
     let (step, generation) = (key.step, key.generation);
     let ranks = (0u32..).map(Rank).take(members);
-    let beyond = slices.iter().map(|report| report.slice.rank);
-    for rank in ranks.chain(beyond) {
-        let of_rank = slices
+    let reported_ranks = slices.iter().map(|report| report.slice.rank);
+    for rank in ranks.chain(reported_ranks) {
+        let slice_count = slices
             .iter()
             .filter(|report| report.slice.rank == rank)
             .count();
-        if of_rank != 1 || rank.0 as usize >= members {
+        if slice_count != 1 || rank.0 as usize >= members {
             let given = slices.len();
-            return Err(Refusal::SlicesIncomplete {
+            return Err(Rejection::SlicesIncomplete {
                 step,
                 generation,
                 given,
                 members,
                 rank,
-                slices: of_rank,
+                slices: slice_count,
             });
         }
     }
     let Some(first) = slices.first() else {
         let rank = Rank(0);
-        return Err(Refusal::SlicesIncomplete {
+        return Err(Rejection::SlicesIncomplete {
             step,
             generation,
             given: 0,
@@ -317,7 +336,7 @@ fn check_slices(
         .find(|other| other.weights_sha256 != first.weights_sha256)
     {
         None => Ok(first.weights_sha256.clone()),
-        Some(other) => Err(Refusal::WeightsDiffer {
+        Some(other) => Err(Rejection::WeightsDiffer {
             step,
             first: first.slice.rank,
             first_digest: first.weights_sha256.clone(),

@@ -1,13 +1,14 @@
-//! The committed cluster version, and the coordinators that must support it.
+//! Commands for rolling upgrades: they set the cluster version and register the coordinators that
+//! must support it.
 
 use convoy_common::ids::ReplicaId;
 
 use super::Cluster;
-use crate::command::{Answer, Command, Outcome};
+use crate::command::{Command, CommandResult, Outcome};
 use crate::limits::MAX_REPLICAS;
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 use crate::replica::Replica;
-use crate::text::Text;
+use crate::text::TextField;
 use crate::version::{BuildTooOld, ClusterVersion};
 
 impl Cluster {
@@ -16,83 +17,83 @@ impl Cluster {
         self.replicas.iter().map(|(id, replica)| (*id, replica))
     }
 
-    /// The coordinator with this id.
     #[must_use]
     pub fn replica(&self, id: ReplicaId) -> Option<&Replica> {
         self.replicas.get(&id)
     }
 
-    /// Whether this build can go on after this command: it can't when the command commits a cluster version that the build
-    /// doesn't know. To apply it, or to skip it, would make this replica differ from the others.
+    /// Checks that the command does not commit a cluster version unknown to this build. Either
+    /// applying or skipping such a command would make this replica diverge.
     ///
     /// # Errors
-    /// If it can't; the process must stop then.
+    /// If it does. The process must then stop.
     pub fn check_build(&self, command: &Command) -> Result<(), BuildTooOld> {
         if let Command::SetClusterVersion { version } = command
-            && self.may_commit(*version).is_ok()
+            && self.check_upgrade(*version).is_ok()
         {
             return version.check_known();
         }
         Ok(())
     }
 
-    /// Commands that are newer than the committed cluster version are refused by every build alike.
-    pub(super) fn check_version(&self, command: &Command) -> Result<(), Refusal> {
+    /// Rejects commands that need a newer cluster version, so that all builds behave alike.
+    pub(super) fn check_version(&self, command: &Command) -> Result<(), Rejection> {
         let (needed, committed) = (command.since(), self.version);
         if needed > committed {
-            return Err(Refusal::ClusterVersionNeeded { needed, committed });
+            return Err(Rejection::ClusterVersionNeeded { needed, committed });
         }
         Ok(())
     }
 
-    pub(super) fn set_version(&mut self, version: ClusterVersion) -> Answer {
-        self.may_commit(version)?;
+    pub(super) fn set_version(&mut self, version: ClusterVersion) -> CommandResult {
+        self.check_upgrade(version)?;
         if let Err(BuildTooOld { committed, known }) = version.check_known() {
             let given = committed;
-            return Err(Refusal::ClusterVersionUnknown { given, known });
+            return Err(Rejection::ClusterVersionUnknown { given, known });
         }
         if version == self.version {
             return Ok(Outcome::Unchanged);
         }
         if self.version < ClusterVersion::PORTABLE && version >= ClusterVersion::PORTABLE {
-            // Until now nodes were barred without their kind, which a move needs.
-            self.retry_other_kinds(None);
+            // Older exclusions lack the hardware kind, which a move needs.
+            self.lift_hardware_exclusions(None);
         }
         if self.version < ClusterVersion::DURABLE && version >= ClusterVersion::DURABLE {
-            self.name_holders_of_old_checkpoints();
+            self.backfill_checkpoint_holders();
         }
         self.version = version;
         self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)
     }
 
-    /// What does not depend on the build: the version does not fall, and every coordinator supports it.
-    fn may_commit(&self, version: ClusterVersion) -> Result<(), Refusal> {
+    /// The build-independent checks: the version does not decrease, and every coordinator supports
+    /// it.
+    fn check_upgrade(&self, version: ClusterVersion) -> Result<(), Rejection> {
         let (given, committed) = (version, self.version);
         if given < committed {
-            return Err(Refusal::ClusterVersionLower { given, committed });
+            return Err(Rejection::ClusterVersionLower { given, committed });
         }
         let mut replicas = self.replicas();
         match replicas.find(|(_, replica)| replica.supports < version) {
             None => Ok(()),
-            Some((id, replica)) => Err(too_old(id, replica, version)),
+            Some((id, replica)) => Err(too_old_error(id, replica, version)),
         }
     }
 
-    pub(super) fn set_coordinator(&mut self, id: ReplicaId, replica: Replica) -> Answer {
-        Text::Address.check(&replica.raft_address)?;
-        Text::Address.check(&replica.api_address)?;
-        Text::Build.check(&replica.build)?;
+    pub(super) fn set_coordinator(&mut self, id: ReplicaId, replica: Replica) -> CommandResult {
+        TextField::Address.check(&replica.raft_address)?;
+        TextField::Address.check(&replica.api_address)?;
+        TextField::Build.check(&replica.build)?;
         if replica.supports < self.version {
-            return Err(too_old(id, &replica, self.version));
+            return Err(too_old_error(id, &replica, self.version));
         }
-        let known = self.replicas.get(&id);
-        if known == Some(&replica) {
+        let existing = self.replicas.get(&id);
+        if existing == Some(&replica) {
             return Ok(Outcome::Unchanged);
         }
         let replicas = self.replicas.len();
-        if known.is_none() && replicas >= MAX_REPLICAS {
-            return Err(Refusal::TooManyReplicas {
+        if existing.is_none() && replicas >= MAX_REPLICAS {
+            return Err(Rejection::TooManyReplicas {
                 replica: id,
                 replicas,
             });
@@ -110,8 +111,8 @@ impl Cluster {
     }
 }
 
-fn too_old(id: ReplicaId, replica: &Replica, needed: ClusterVersion) -> Refusal {
-    Refusal::ReplicaTooOld {
+fn too_old_error(id: ReplicaId, replica: &Replica, needed: ClusterVersion) -> Rejection {
+    Rejection::ReplicaTooOld {
         replica: id,
         build: replica.build.clone(),
         supports: replica.supports,

@@ -1,4 +1,5 @@
-//! Workers get slots, start and end.
+//! Commands that place, replace and evict workers, and record the starts and exits of their
+//! processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,28 +7,32 @@ use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, NodeId, SlotIndex, WorkerId, WorkerRef};
 
 use super::Cluster;
-use super::numerics::check_not_barred;
-use crate::command::{AgentRef, Answer, Outcome};
-use crate::job::{AssignedWorker, Crashes, Job, JobPhase, Obituary, PhaseName, WorkerProcess};
+use super::numerics::check_not_excluded;
+use crate::command::{AgentRef, CommandResult, Outcome};
+use crate::job::{AssignedWorker, Crashes, ExitReport, Job, JobPhase, PhaseName, WorkerProcess};
 use crate::limits::MAX_CRASHES;
 use crate::node::NodeState;
-use crate::refusal::Refusal;
-use crate::text::{cut_obituary, cut_path};
+use crate::rejection::Rejection;
+use crate::text::{truncate_exit_report, truncate_path};
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// Whether a job outlives its workers: it has a state that is worth keeping. Until then their end tells of a fault in the job or its
-    /// machines, and it is better to say so at once.
+    /// Whether lost workers are replaced, because the job has state worth keeping. Before it
+    /// trains, an exit indicates a fault in the job or its nodes, and failing fast is better.
     #[must_use]
-    pub fn outlives_workers(&self, job: &Job) -> bool {
+    pub fn survives_worker_loss(&self, job: &Job) -> bool {
         self.is_elastic() && job.phase == JobPhase::Training
     }
 
-    pub(super) fn place_workers(&mut self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Answer {
+    pub(super) fn place_workers(
+        &mut self,
+        id: &JobId,
+        slots: &[(NodeId, SlotIndex)],
+    ) -> CommandResult {
         self.check_placement(id, slots)?;
-        // It may have had more before it was paused.
+        // The job may have had more workers before it was paused.
         let is_surplus = |worker: WorkerId| worker.0 as usize >= slots.len();
-        self.changed_job(id)?
+        self.job_mut(id)?
             .release(is_surplus, "the job started again with fewer workers");
         let mut placed = Vec::with_capacity(slots.len());
         for (worker, (node, slot)) in (0..).map(WorkerId).zip(slots) {
@@ -40,14 +45,14 @@ impl Cluster {
     pub(super) fn replace_workers(
         &mut self,
         id: &JobId,
-        places: &[(WorkerId, NodeId, SlotIndex)],
-    ) -> Answer {
-        self.check_replacement(id, places)?;
+        placements: &[(WorkerId, NodeId, SlotIndex)],
+    ) -> CommandResult {
+        self.check_replacement(id, placements)?;
         if self.version >= ClusterVersion::PORTABLE {
-            self.changed_job(id)?.remember_nodes();
+            self.job_mut(id)?.remember_nodes();
         }
-        let mut placed = Vec::with_capacity(places.len());
-        for (worker, node, slot) in places {
+        let mut placed = Vec::with_capacity(placements.len());
+        for (worker, node, slot) in placements {
             let job = self.jobs.get(id);
             let failed_starts = job.map_or(0, |job| job.failed_starts_after(*worker));
             placed.push(self.assign(id, *worker, node, *slot, failed_starts));
@@ -64,7 +69,7 @@ impl Cluster {
         slot: SlotIndex,
         failed_starts: u32,
     ) -> WorkerRef {
-        let assigned = self.new_life(node, slot, failed_starts);
+        let assigned = self.new_incarnation(node, slot, failed_starts);
         let incarnation = assigned.incarnation;
         self.jobs.replace(id, worker, assigned);
         WorkerRef {
@@ -74,7 +79,12 @@ impl Cluster {
         }
     }
 
-    fn new_life(&mut self, node: &NodeId, slot: SlotIndex, failed_starts: u32) -> AssignedWorker {
+    fn new_incarnation(
+        &mut self,
+        node: &NodeId,
+        slot: SlotIndex,
+        failed_starts: u32,
+    ) -> AssignedWorker {
         let incarnation = self.newest_incarnation.next();
         self.newest_incarnation = incarnation;
         AssignedWorker {
@@ -89,52 +99,53 @@ impl Cluster {
         }
     }
 
-    /// The job goes on, and every one of these workers is gone.
+    /// Checks that the job has started, that these workers are gone, and that the new slots are
+    /// usable.
     fn check_replacement(
         &self,
         id: &JobId,
-        places: &[(WorkerId, NodeId, SlotIndex)],
-    ) -> Result<(), Refusal> {
+        placements: &[(WorkerId, NodeId, SlotIndex)],
+    ) -> Result<(), Rejection> {
         let job = self.open_job(id)?;
         if job.phase == JobPhase::Waiting {
-            return Err(Refusal::WrongPhase {
+            return Err(Rejection::WrongPhase {
                 job: id.clone(),
                 phase: job.phase.name(),
                 wanted: PhaseName::Training,
             });
         }
         let mut replaced = BTreeSet::new();
-        for (worker, ..) in places {
-            let Some(known) = job.workers.get(worker) else {
-                return Err(Refusal::UnknownWorker {
+        for (worker, ..) in placements {
+            let Some(assigned) = job.workers.get(worker) else {
+                return Err(Rejection::UnknownWorker {
                     job: id.clone(),
                     worker: *worker,
                     workers: job.workers.len(),
                 });
             };
-            if known.released.is_some() {
-                return Err(Refusal::StaleResize {
+            if assigned.released.is_some() {
+                return Err(Rejection::StaleResize {
                     job: id.clone(),
                     size: job.size(),
                 });
             }
-            if known.is_live() || !replaced.insert(worker) {
-                return Err(Refusal::WorkerLives {
+            if assigned.is_live() || !replaced.insert(worker) {
+                return Err(Rejection::WorkerIsLive {
                     job: id.clone(),
                     worker: *worker,
                 });
             }
         }
-        check_not_barred(job, places.iter().map(|(_, node, _)| node))?;
-        self.check_slots(job, places.iter().map(|(_, node, slot)| (node, *slot)))
+        check_not_excluded(job, placements.iter().map(|(_, node, _)| node))?;
+        self.check_slots(job, placements.iter().map(|(_, node, slot)| (node, *slot)))
     }
 
-    fn check_placement(&self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Result<(), Refusal> {
-        let job = self.known_job(id)?;
-        // The pause may have overtaken the plan.
+    fn check_placement(&self, id: &JobId, slots: &[(NodeId, SlotIndex)]) -> Result<(), Rejection> {
+        let job = self.require_job(id)?;
+        // The pause may have been committed after the scheduler made its plan.
         let is_paused = job.paused.is_some() && self.version >= ClusterVersion::PORTABLE;
         if job.phase != JobPhase::Waiting || is_paused {
-            return Err(Refusal::WrongPhase {
+            return Err(Rejection::WrongPhase {
                 job: id.clone(),
                 phase: if is_paused {
                     PhaseName::Paused
@@ -144,10 +155,11 @@ impl Cluster {
                 wanted: PhaseName::Waiting,
             });
         }
-        if !(job.worker_range().min_workers() as usize..=job.wanted as usize).contains(&slots.len())
+        if !(job.worker_range().min_workers() as usize..=job.max_workers as usize)
+            .contains(&slots.len())
         {
-            let (given, wanted) = (slots.len(), job.wanted);
-            return Err(Refusal::WrongSlotCount {
+            let (given, wanted) = (slots.len(), job.max_workers);
+            return Err(Rejection::WrongSlotCount {
                 job: id.clone(),
                 given,
                 wanted,
@@ -156,22 +168,23 @@ impl Cluster {
         self.check_slots(job, slots.iter().map(|(node, slot)| (node, *slot)))
     }
 
-    /// These slots are there, free, and each is named once; their nodes have room for workers of `job` in them.
+    /// Checks that the slots exist, are free and distinct, and that their nodes have capacity for
+    /// workers of `job`.
     pub(super) fn check_slots<'a>(
         &self,
         job: &Job,
         slots: impl Iterator<Item = (&'a NodeId, SlotIndex)>,
-    ) -> Result<(), Refusal> {
-        let (mut named, mut wanted) = (BTreeSet::new(), BTreeMap::<&NodeId, u32>::new());
+    ) -> Result<(), Rejection> {
+        let (mut seen, mut wanted) = (BTreeSet::new(), BTreeMap::<&NodeId, u32>::new());
         for (node_id, slot) in slots {
             *wanted.entry(node_id).or_default() += job.spec.slots_per_worker();
             self.check_slot(node_id, slot)?;
             if let Some(holder) = self.slot_holder(node_id, slot) {
                 let (node, holder) = (node_id.clone(), holder.clone());
-                return Err(Refusal::SlotTaken { node, slot, holder });
+                return Err(Rejection::SlotTaken { node, slot, holder });
             }
-            if !named.insert((node_id, slot)) {
-                return Err(Refusal::SlotNamedTwice {
+            if !seen.insert((node_id, slot)) {
+                return Err(Rejection::SlotNamedTwice {
                     node: node_id.clone(),
                     slot,
                 });
@@ -179,46 +192,46 @@ impl Cluster {
         }
         wanted
             .into_iter()
-            .try_for_each(|(node, wanted)| self.check_room(job, node, wanted))
+            .try_for_each(|(node, wanted)| self.check_capacity(job, node, wanted))
     }
 
-    /// Among workers of one slot each, it is enough that their own are free.
-    fn check_room(&self, job: &Job, id: &NodeId, wanted: u32) -> Result<(), Refusal> {
+    /// Checks the node's total slot count. This only matters if some worker takes several slots.
+    fn check_capacity(&self, job: &Job, id: &NodeId, wanted: u32) -> Result<(), Rejection> {
         let (held, slots) = (
             self.slots_held(id),
             self.nodes.get(id).map_or(0, |node| node.offer.slots),
         );
-        let is_plain =
+        let all_single_slot =
             job.spec.slots_per_worker() == 1 && held as usize == self.holders_on(id).count();
-        if is_plain || held.saturating_add(wanted) <= slots {
+        if all_single_slot || held.saturating_add(wanted) <= slots {
             return Ok(());
         }
-        Err(Refusal::NoSuchSlot {
+        Err(Rejection::NoSuchSlot {
             node: id.clone(),
             slot: SlotIndex(held.saturating_add(wanted) - 1),
             slots,
         })
     }
 
-    fn check_slot(&self, id: &NodeId, slot: SlotIndex) -> Result<(), Refusal> {
+    fn check_slot(&self, id: &NodeId, slot: SlotIndex) -> Result<(), Rejection> {
         let Some(node) = self.nodes.get(id) else {
-            return Err(Refusal::UnknownNode { node: id.clone() });
+            return Err(Rejection::UnknownNode { node: id.clone() });
         };
         if let NodeState::Lost { reason } = &node.state {
-            return Err(Refusal::NodeIsLost {
+            return Err(Rejection::NodeIsLost {
                 node: id.clone(),
                 reason: reason.clone(),
             });
         }
-        if let Some(reason) = node.drains() {
-            return Err(Refusal::NodeDrains {
+        if let Some(reason) = node.drain_reason() {
+            return Err(Rejection::NodeDrains {
                 node: id.clone(),
                 reason: reason.to_owned(),
             });
         }
         let slots = node.offer.slots;
         if slot.0 >= slots {
-            return Err(Refusal::NoSuchSlot {
+            return Err(Rejection::NoSuchSlot {
                 node: id.clone(),
                 slot,
                 slots,
@@ -227,78 +240,86 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn worker_started(
+    pub(super) fn on_worker_started(
         &mut self,
         agent: &AgentRef,
         worker: &WorkerRef,
         pid: u32,
         log_path: String,
-    ) -> Answer {
-        match &self.fenced_process(agent, worker)?.process {
+    ) -> CommandResult {
+        match &self.check_agent_runs_worker(agent, worker)?.process {
             WorkerProcess::Assigned => {}
             WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. } => {
                 return Ok(Outcome::Unchanged);
             }
-            WorkerProcess::Ended(Obituary { how, .. }) => {
-                return Err(Refusal::WorkerHasEnded {
+            WorkerProcess::Ended(ExitReport { description, .. }) => {
+                return Err(Rejection::WorkerHasEnded {
                     worker: worker.clone(),
-                    how: how.clone(),
+                    description: description.clone(),
                 });
             }
         }
-        let log_path = cut_path(log_path);
-        let workers = &mut self.changed_job(&worker.job)?.workers;
+        let log_path = truncate_path(log_path);
+        let workers = &mut self.job_mut(&worker.job)?.workers;
         if let Some(assigned) = workers.get_mut(&worker.worker) {
             assigned.process = WorkerProcess::Started { pid, log_path };
         }
         Ok(Outcome::Done)
     }
 
-    pub(super) fn worker_ended(
+    pub(super) fn on_worker_exited(
         &mut self,
         agent: &AgentRef,
         worker: &WorkerRef,
-        obituary: Obituary,
-    ) -> Answer {
+        exit_report: ExitReport,
+    ) -> CommandResult {
         if self.is_departing(agent, worker)? {
-            self.jobs.end_worker(worker, obituary);
+            self.jobs.end_worker(worker, exit_report);
             return Ok(Outcome::Done);
         }
-        let assigned = self.fenced_process(agent, worker)?;
+        let assigned = self.check_agent_runs_worker(agent, worker)?;
         if !assigned.holds_slot() {
             return Ok(Outcome::Unchanged);
         }
-        let mut obituary = obituary;
+        let mut exit_report = exit_report;
         let is_live = assigned.is_live();
         if let WorkerProcess::Evicted { reason, .. } = &assigned.process {
-            // What its agent did then says nothing about why.
-            obituary.how = format!("{reason} ({})", obituary.how);
+            // The exit status only shows that the agent stopped it; the eviction reason explains
+            // why.
+            exit_report.description = format!("{reason} ({})", exit_report.description);
         }
-        let cause = obituary.cause();
+        let cause = exit_report.cause();
         if self.is_elastic() && cause.is_crash() && is_live {
             self.count_crash(worker);
         }
-        // One that is short of memory may fall silent first, and be evicted for that.
+        // A worker that runs out of memory may first be evicted for missing heartbeats.
         if is_live || cause.memory_limit().is_some() {
-            self.count_death(worker, cause, &obituary.how);
+            self.count_member_loss(worker, cause, &exit_report.description);
         }
-        self.note_order(worker);
-        self.jobs.end_worker(worker, cut_obituary(obituary));
+        self.mark_if_planned_exit(worker);
+        self.jobs
+            .end_worker(worker, truncate_exit_report(exit_report));
         Ok(Outcome::Done)
     }
 
-    /// Counts the loss of a worker, unless it was to leave.
-    pub(super) fn count_death(&mut self, worker: &WorkerRef, cause: ExitCause, how: &str) {
-        if self.version < ClusterVersion::PORTABLE || self.why_leaves(worker).is_some() {
+    /// Counts the loss of a worker, unless it was asked to leave.
+    pub(super) fn count_member_loss(
+        &mut self,
+        worker: &WorkerRef,
+        cause: ExitCause,
+        description: &str,
+    ) {
+        if self.version < ClusterVersion::PORTABLE || self.leave_reason(worker).is_some() {
             return;
         }
         let job = self.jobs.get_mut(&worker.job);
         if let Some(job) = job.filter(|job| !job.phase.is_over()) {
-            job.count_death(worker, cause, how);
+            job.count_member_loss(worker, cause, description);
         }
     }
 
-    /// A member ended by itself: the same data may end the next one too.
+    /// Records a member's crash with its data shards, since the same data may crash its
+    /// replacement.
     fn count_crash(&mut self, worker: &WorkerRef) {
         let Some(job) = self.jobs.get_mut(&worker.job) else {
             return;
@@ -311,7 +332,7 @@ impl Cluster {
             return;
         };
         let (start, shards) = (newest.start, member.shards.clone());
-        // Where all were lost, the job comes from further back to the same step.
+        // Keep counting after a rollback, which approaches the same step from an earlier start.
         let crashes = job.crashes.take().filter(|crashes| start <= crashes.start);
         let mut crashes = crashes.unwrap_or(Crashes {
             start,
@@ -327,35 +348,35 @@ impl Cluster {
         job.crashes = Some(crashes);
     }
 
-    /// Whether this is a life that was replaced and whose end this agent has to report.
-    fn is_departing(&self, agent: &AgentRef, worker: &WorkerRef) -> Result<bool, Refusal> {
-        let job = self.known_job(&worker.job)?;
+    /// Whether this is a replaced incarnation whose exit this agent has yet to report.
+    fn is_departing(&self, agent: &AgentRef, worker: &WorkerRef) -> Result<bool, Rejection> {
+        let job = self.require_job(&worker.job)?;
         let mut departing = job.departing.iter();
-        let found = departing.find(|life| life.worker == *worker && life.node == agent.node);
+        let found = departing.find(|entry| entry.worker == *worker && entry.node == agent.node);
         if found.is_some() {
             self.current_agent(agent)?;
         }
         Ok(found.is_some())
     }
 
-    pub(super) fn evict_worker(&mut self, worker: &WorkerRef, reason: String) -> Answer {
+    pub(super) fn evict_worker(&mut self, worker: &WorkerRef, reason: String) -> CommandResult {
         self.open_job(&worker.job)?;
         let (_, assigned) = self.current_worker(worker)?;
         if !assigned.is_live() {
             return Ok(Outcome::Unchanged);
         }
-        self.count_death(worker, ExitCause::Killed, &reason);
-        let job = self.changed_job(&worker.job)?;
-        // The others may find each other now.
+        self.count_member_loss(worker, ExitCause::Killed, &reason);
+        let job = self.job_mut(&worker.job)?;
+        // Without this worker, the others may be able to connect.
         job.suspicion = None;
-        job.give_up(worker.worker, reason);
-        self.note_order(worker);
+        job.evict(worker.worker, reason);
+        self.mark_if_planned_exit(worker);
         Ok(Outcome::Done)
     }
 
-    /// Remembers of a worker that is ended that it was to leave, if it was.
-    pub(super) fn note_order(&mut self, worker: &WorkerRef) {
-        if self.why_leaves(worker).is_none() {
+    /// Sets `is_drained` if the worker was asked to leave.
+    pub(super) fn mark_if_planned_exit(&mut self, worker: &WorkerRef) {
+        if self.leave_reason(worker).is_none() {
             return;
         }
         let job = self.jobs.get_mut(&worker.job);

@@ -1,9 +1,10 @@
-//! Reads MessagePack as `rmp_serde` writes it with named fields.
+//! A serde deserializer for the MessagePack that `rmp_serde` writes with named fields.
 //!
-//! `rmp_serde` compiles everything that a value could be for each type that it reads. A state has hundreds of types, and that was half of
-//! all this crate was compiled to. Here bytes are understood in one place, and a type adds only what it asks for.
+//! `rmp_serde`'s own deserializer instantiates code for every kind of value for each type. With
+//! hundreds of types, that was half of this crate's compiled size. Here the bytes are parsed in one
+//! function, and each type adds only what it needs.
 //!
-//! **Invariant:** a length that is read is believed only as far as bytes follow.
+//! **Invariant:** length prefixes are untrusted: buffers grow only as bytes arrive.
 
 mod parts;
 #[cfg(test)]
@@ -15,36 +16,35 @@ use rmp::Marker;
 use rmp_serde::decode::Error;
 use serde::de::{self, Deserialize, Expected, Unexpected, Visitor};
 
-use parts::{Case, Items};
+use parts::{Items, VariantReader};
 
-/// Lists and maps within each other. A state has about ten levels.
-const MOST_LEVELS: u32 = 128;
+/// The nesting limit for lists and maps. The state has about ten levels.
+const MAX_DEPTH: u32 = 128;
 
-/// Room for text is made in pieces of so many bytes.
-const PIECE_BYTES: usize = 64 << 10;
+/// The buffer for strings and byte arrays grows by at most this much per read.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// Reads a value to its end.
+/// Reads one complete value.
 pub(super) fn decode<'de, T: Deserialize<'de>>(input: &mut dyn Read) -> Result<T, Error> {
     T::deserialize(&mut Decoder {
         input,
-        ahead: None,
-        text: Vec::new(),
-        levels: 0,
+        peeked: None,
+        buffer: Vec::new(),
+        depth: 0,
     })
 }
 
 struct Decoder<'a> {
     input: &'a mut dyn Read,
-    /// Read already, to see what comes.
-    ahead: Option<Marker>,
-    /// The newest text.
-    text: Vec<u8>,
-    levels: u32,
+    peeked: Option<Marker>,
+    /// The last string or byte array read.
+    buffer: Vec<u8>,
+    depth: u32,
 }
 
-/// A value without what follows it: the bytes of a text, the items of a list.
+/// A scalar, or the type and length of a string, byte array, list or map.
 #[derive(Clone, Copy)]
-enum Head {
+enum Header {
     Nil,
     Bool(bool),
     Unsigned(u64),
@@ -56,10 +56,9 @@ enum Head {
     Map(u32),
 }
 
-impl Head {
-    /// Says that something else was expected.
+impl Header {
     #[cold]
-    fn refuse(self, expected: &dyn Expected) -> Error {
+    fn type_error(self, expected: &dyn Expected) -> Error {
         let found = match self {
             Self::Nil => Unexpected::Unit,
             Self::Bool(value) => Unexpected::Bool(value),
@@ -84,7 +83,7 @@ impl Decoder<'_> {
     }
 
     fn marker(&mut self) -> Result<Marker, Error> {
-        if let Some(marker) = self.ahead.take() {
+        if let Some(marker) = self.peeked.take() {
             return Ok(marker);
         }
         let mut byte = [0];
@@ -93,39 +92,39 @@ impl Decoder<'_> {
         Ok(Marker::from_u8(byte[0]))
     }
 
-    fn head(&mut self) -> Result<Head, Error> {
-        let short = |[length]: [u8; 1]| u32::from(length);
-        let medium = |length| u32::from(u16::from_be_bytes(length));
+    fn header(&mut self) -> Result<Header, Error> {
+        let length_u8 = |[length]: [u8; 1]| u32::from(length);
+        let length_u16 = |length| u32::from(u16::from_be_bytes(length));
         Ok(match self.marker()? {
-            Marker::Null => Head::Nil,
-            Marker::False => Head::Bool(false),
-            Marker::True => Head::Bool(true),
-            Marker::FixPos(value) => Head::Unsigned(value.into()),
-            Marker::U8 => Head::Unsigned(u8::from_be_bytes(self.take()?).into()),
-            Marker::U16 => Head::Unsigned(u16::from_be_bytes(self.take()?).into()),
-            Marker::U32 => Head::Unsigned(u32::from_be_bytes(self.take()?).into()),
-            Marker::U64 => Head::Unsigned(u64::from_be_bytes(self.take()?)),
-            Marker::FixNeg(value) => Head::Signed(value.into()),
-            Marker::I8 => Head::Signed(i8::from_be_bytes(self.take()?).into()),
-            Marker::I16 => Head::Signed(i16::from_be_bytes(self.take()?).into()),
-            Marker::I32 => Head::Signed(i32::from_be_bytes(self.take()?).into()),
-            Marker::I64 => Head::Signed(i64::from_be_bytes(self.take()?)),
-            Marker::F32 => Head::Float(f32::from_be_bytes(self.take()?).into()),
-            Marker::F64 => Head::Float(f64::from_be_bytes(self.take()?)),
-            Marker::FixStr(length) => Head::Text(length.into()),
-            Marker::Str8 => Head::Text(short(self.take()?)),
-            Marker::Str16 => Head::Text(medium(self.take()?)),
-            Marker::Str32 => Head::Text(u32::from_be_bytes(self.take()?)),
-            Marker::Bin8 => Head::Bytes(short(self.take()?)),
-            Marker::Bin16 => Head::Bytes(medium(self.take()?)),
-            Marker::Bin32 => Head::Bytes(u32::from_be_bytes(self.take()?)),
-            Marker::FixArray(length) => Head::List(length.into()),
-            Marker::Array16 => Head::List(medium(self.take()?)),
-            Marker::Array32 => Head::List(u32::from_be_bytes(self.take()?)),
-            Marker::FixMap(length) => Head::Map(length.into()),
-            Marker::Map16 => Head::Map(medium(self.take()?)),
-            Marker::Map32 => Head::Map(u32::from_be_bytes(self.take()?)),
-            // Nothing that is kept has extensions.
+            Marker::Null => Header::Nil,
+            Marker::False => Header::Bool(false),
+            Marker::True => Header::Bool(true),
+            Marker::FixPos(value) => Header::Unsigned(value.into()),
+            Marker::U8 => Header::Unsigned(u8::from_be_bytes(self.take()?).into()),
+            Marker::U16 => Header::Unsigned(u16::from_be_bytes(self.take()?).into()),
+            Marker::U32 => Header::Unsigned(u32::from_be_bytes(self.take()?).into()),
+            Marker::U64 => Header::Unsigned(u64::from_be_bytes(self.take()?)),
+            Marker::FixNeg(value) => Header::Signed(value.into()),
+            Marker::I8 => Header::Signed(i8::from_be_bytes(self.take()?).into()),
+            Marker::I16 => Header::Signed(i16::from_be_bytes(self.take()?).into()),
+            Marker::I32 => Header::Signed(i32::from_be_bytes(self.take()?).into()),
+            Marker::I64 => Header::Signed(i64::from_be_bytes(self.take()?)),
+            Marker::F32 => Header::Float(f32::from_be_bytes(self.take()?).into()),
+            Marker::F64 => Header::Float(f64::from_be_bytes(self.take()?)),
+            Marker::FixStr(length) => Header::Text(length.into()),
+            Marker::Str8 => Header::Text(length_u8(self.take()?)),
+            Marker::Str16 => Header::Text(length_u16(self.take()?)),
+            Marker::Str32 => Header::Text(u32::from_be_bytes(self.take()?)),
+            Marker::Bin8 => Header::Bytes(length_u8(self.take()?)),
+            Marker::Bin16 => Header::Bytes(length_u16(self.take()?)),
+            Marker::Bin32 => Header::Bytes(u32::from_be_bytes(self.take()?)),
+            Marker::FixArray(length) => Header::List(length.into()),
+            Marker::Array16 => Header::List(length_u16(self.take()?)),
+            Marker::Array32 => Header::List(u32::from_be_bytes(self.take()?)),
+            Marker::FixMap(length) => Header::Map(length.into()),
+            Marker::Map16 => Header::Map(length_u16(self.take()?)),
+            Marker::Map32 => Header::Map(u32::from_be_bytes(self.take()?)),
+            // No stored type uses MessagePack extensions.
             marker @ (Marker::Reserved
             | Marker::Ext8
             | Marker::Ext16
@@ -140,14 +139,14 @@ impl Decoder<'_> {
 
     fn bytes(&mut self, length: u32) -> Result<&[u8], Error> {
         let length = length as usize;
-        self.text.clear();
-        while self.text.len() < length {
-            let start = self.text.len();
-            self.text.resize(length.min(start + PIECE_BYTES), 0);
-            let read = self.input.read_exact(&mut self.text[start..]);
+        self.buffer.clear();
+        while self.buffer.len() < length {
+            let start = self.buffer.len();
+            self.buffer.resize(length.min(start + CHUNK_BYTES), 0);
+            let read = self.input.read_exact(&mut self.buffer[start..]);
             read.map_err(Error::InvalidDataRead)?;
         }
-        Ok(&self.text)
+        Ok(&self.buffer)
     }
 
     fn text(&mut self, length: u32) -> Result<&str, Error> {
@@ -155,29 +154,29 @@ impl Decoder<'_> {
     }
 
     fn enter(&mut self) -> Result<(), Error> {
-        self.levels += 1;
-        match self.levels > MOST_LEVELS {
+        self.depth += 1;
+        match self.depth > MAX_DEPTH {
             true => Err(Error::DepthLimitExceeded),
             false => Ok(()),
         }
     }
 
-    /// Reads past a value, whatever is in it.
+    /// Skips one value, including nested values.
     fn skip(&mut self) -> Result<(), Error> {
         let mut values = 1_u64;
         while values > 0 {
             values -= 1;
-            match self.head()? {
-                Head::Text(length) | Head::Bytes(length) => {
+            match self.header()? {
+                Header::Text(length) | Header::Bytes(length) => {
                     self.bytes(length)?;
                 }
-                Head::List(length) => values += u64::from(length),
-                Head::Map(length) => values += 2 * u64::from(length),
-                Head::Nil
-                | Head::Bool(_)
-                | Head::Unsigned(_)
-                | Head::Signed(_)
-                | Head::Float(_) => {}
+                Header::List(length) => values += u64::from(length),
+                Header::Map(length) => values += 2 * u64::from(length),
+                Header::Nil
+                | Header::Bool(_)
+                | Header::Unsigned(_)
+                | Header::Signed(_)
+                | Header::Float(_) => {}
             }
         }
         Ok(())
@@ -208,26 +207,26 @@ impl Decoder<'_> {
     }
 }
 
-/// Numbers of every kind: which of them does, the type itself says.
+/// Implements the numeric methods. The visitor checks whether the number fits its type.
 macro_rules! numbers {
     ($($method:ident)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-            match self.head()? {
-                Head::Unsigned(value) => visitor.visit_u64(value),
-                Head::Signed(value) => visitor.visit_i64(value),
-                Head::Float(value) => visitor.visit_f64(value),
-                other @ (Head::Nil
-                | Head::Bool(_)
-                | Head::Text(_)
-                | Head::Bytes(_)
-                | Head::List(_)
-                | Head::Map(_)) => Err(other.refuse(&visitor)),
+            match self.header()? {
+                Header::Unsigned(value) => visitor.visit_u64(value),
+                Header::Signed(value) => visitor.visit_i64(value),
+                Header::Float(value) => visitor.visit_f64(value),
+                other @ (Header::Nil
+                | Header::Bool(_)
+                | Header::Text(_)
+                | Header::Bytes(_)
+                | Header::List(_)
+                | Header::Map(_)) => Err(other.type_error(&visitor)),
             }
         })*
     };
 }
 
-/// Types that are written as another one.
+/// Implements methods by forwarding to another one.
 macro_rules! same_as {
     ($($method:ident($($argument:ty),*) => $other:ident,)*) => {
         $(fn $method<V: Visitor<'de>>(self, $(_: $argument,)* visitor: V) -> Result<V::Value, Error> {
@@ -241,7 +240,7 @@ type Names = &'static [&'static str];
 impl<'de> de::Deserializer<'de> for &mut Decoder<'_> {
     type Error = Error;
 
-    /// As the writer is not.
+    /// Must match the serializer.
     fn is_human_readable(&self) -> bool {
         false
     }
@@ -263,55 +262,55 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'_> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.head()? {
-            Head::Nil => visitor.visit_unit(),
-            Head::Bool(value) => visitor.visit_bool(value),
-            Head::Unsigned(value) => visitor.visit_u64(value),
-            Head::Signed(value) => visitor.visit_i64(value),
-            Head::Float(value) => visitor.visit_f64(value),
-            Head::Text(length) => visitor.visit_str(self.text(length)?),
-            Head::Bytes(length) => visitor.visit_bytes(self.bytes(length)?),
-            Head::List(length) => self.visit_list(length, visitor),
-            Head::Map(length) => self.visit_map(length, visitor),
+        match self.header()? {
+            Header::Nil => visitor.visit_unit(),
+            Header::Bool(value) => visitor.visit_bool(value),
+            Header::Unsigned(value) => visitor.visit_u64(value),
+            Header::Signed(value) => visitor.visit_i64(value),
+            Header::Float(value) => visitor.visit_f64(value),
+            Header::Text(length) => visitor.visit_str(self.text(length)?),
+            Header::Bytes(length) => visitor.visit_bytes(self.bytes(length)?),
+            Header::List(length) => self.visit_list(length, visitor),
+            Header::Map(length) => self.visit_map(length, visitor),
         }
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
-        let Head::Bool(value) = head else {
-            return Err(head.refuse(&visitor));
+        let header = self.header()?;
+        let Header::Bool(value) = header else {
+            return Err(header.type_error(&visitor));
         };
         visitor.visit_bool(value)
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
-        let Head::Text(length) = head else {
-            return Err(head.refuse(&visitor));
+        let header = self.header()?;
+        let Header::Text(length) = header else {
+            return Err(header.type_error(&visitor));
         };
         visitor.visit_str(self.text(length)?)
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
-        let Head::Bytes(length) = head else {
-            return Err(head.refuse(&visitor));
+        let header = self.header()?;
+        let Header::Bytes(length) = header else {
+            return Err(header.type_error(&visitor));
         };
         visitor.visit_bytes(self.bytes(length)?)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
-        let Head::List(length) = head else {
-            return Err(head.refuse(&visitor));
+        let header = self.header()?;
+        let Header::List(length) = header else {
+            return Err(header.type_error(&visitor));
         };
         self.visit_list(length, visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
-        let Head::Map(length) = head else {
-            return Err(head.refuse(&visitor));
+        let header = self.header()?;
+        let Header::Map(length) = header else {
+            return Err(header.type_error(&visitor));
         };
         self.visit_map(length, visitor)
     }
@@ -321,15 +320,15 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'_> {
         if marker == Marker::Null {
             return visitor.visit_none();
         }
-        self.ahead = Some(marker);
+        self.peeked = Some(marker);
         visitor.visit_some(self)
     }
 
     fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let head = self.head()?;
-        // The second is how a struct without fields is written.
-        let (Head::Nil | Head::List(0)) = head else {
-            return Err(head.refuse(&visitor));
+        let header = self.header()?;
+        // A unit struct is written as an empty list.
+        let (Header::Nil | Header::List(0)) = header else {
+            return Err(header.type_error(&visitor));
         };
         visitor.visit_unit()
     }
@@ -359,9 +358,9 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'_> {
         let marker = self.marker()?;
         let has_content = marker == Marker::FixMap(1);
         if !has_content {
-            self.ahead = Some(marker);
+            self.peeked = Some(marker);
         }
-        visitor.visit_enum(Case {
+        visitor.visit_enum(VariantReader {
             decoder: self,
             has_content,
         })

@@ -1,25 +1,26 @@
-//! Readers and writers that count, and keep the error that MessagePack's own errors would hide.
+//! Size-limited readers and writers for the codec. They remember the I/O error that MessagePack's
+//! own errors would hide.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use super::CodecError;
 
-/// MessagePack is written and read in pieces of a few bytes: they are put together to this many.
+/// MessagePack reads and writes a few bytes at a time, so it needs buffering.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Writes at most so many bytes. For one kind of writer, as below, so that all that can be kept is compiled once.
+/// Writes at most `max_bytes`. Wraps a trait object so that serializers are compiled only once.
 pub(super) struct LimitedWriter<'a> {
     output: BufWriter<&'a mut dyn Write>,
-    left: u64,
-    most: u64,
+    remaining: u64,
+    max_bytes: u64,
     failure: Option<Failure>,
 }
 
-/// Reads at most so many bytes.
+/// Reads at most `max_bytes`.
 pub(super) struct LimitedReader<'a> {
     input: BufReader<&'a mut dyn Read>,
-    left: u64,
-    most: u64,
+    remaining: u64,
+    max_bytes: u64,
     failure: Option<Failure>,
 }
 
@@ -29,37 +30,38 @@ enum Failure {
 }
 
 impl Failure {
-    fn into_error(self, what: &'static str, most: u64) -> CodecError {
+    fn into_error(self, subject: &'static str, max_bytes: u64) -> CodecError {
         match self {
-            Self::TooLarge => CodecError::TooLarge { what, most },
-            Self::Io(source) => CodecError::Io { what, source },
+            Self::TooLarge => CodecError::TooLarge { subject, max_bytes },
+            Self::Io(source) => CodecError::Io { subject, source },
         }
     }
 }
 
 impl<'a> LimitedWriter<'a> {
-    pub(super) fn new(output: &'a mut dyn Write, most: u64) -> Self {
+    pub(super) fn new(output: &'a mut dyn Write, max_bytes: u64) -> Self {
         Self {
             output: BufWriter::with_capacity(BUFFER_BYTES, output),
-            left: most,
-            most,
+            remaining: max_bytes,
+            max_bytes,
             failure: None,
         }
     }
 
-    /// Writes out what is left in the buffer. What failed here comes before what followed from it.
+    /// Flushes the buffer. A recorded failure takes precedence over the encoding error that it
+    /// caused.
     pub(super) fn finish(
         mut self,
-        what: &'static str,
+        subject: &'static str,
         written: Result<(), CodecError>,
     ) -> Result<(), CodecError> {
         if let Some(failure) = self.failure.take() {
-            return Err(failure.into_error(what, self.most));
+            return Err(failure.into_error(subject, self.max_bytes));
         }
         written?;
         self.output
             .flush()
-            .map_err(|source| CodecError::Io { what, source })
+            .map_err(|source| CodecError::Io { subject, source })
     }
 
     fn fail(&mut self, failure: Failure) -> io::Error {
@@ -75,12 +77,12 @@ impl<'a> LimitedWriter<'a> {
 impl Write for LimitedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let length = bytes.len() as u64;
-        if length > self.left {
+        if length > self.remaining {
             return Err(self.fail(Failure::TooLarge));
         }
         match self.output.write(bytes) {
             Ok(written) => {
-                self.left -= written as u64;
+                self.remaining -= written as u64;
                 Ok(written)
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),
@@ -94,23 +96,23 @@ impl Write for LimitedWriter<'_> {
 }
 
 impl<'a> LimitedReader<'a> {
-    pub(super) fn new(input: &'a mut dyn Read, most: u64) -> Self {
+    pub(super) fn new(input: &'a mut dyn Read, max_bytes: u64) -> Self {
         Self {
             input: BufReader::with_capacity(BUFFER_BYTES, input),
-            left: most,
-            most,
+            remaining: max_bytes,
+            max_bytes,
             failure: None,
         }
     }
 
-    /// What failed here comes before what followed from it.
+    /// A recorded failure takes precedence over the decoding error that it caused.
     pub(super) fn finish<T>(
         self,
-        what: &'static str,
+        subject: &'static str,
         read: Result<T, CodecError>,
     ) -> Result<T, CodecError> {
         match self.failure {
-            Some(failure) => Err(failure.into_error(what, self.most)),
+            Some(failure) => Err(failure.into_error(subject, self.max_bytes)),
             None => read,
         }
     }
@@ -118,14 +120,15 @@ impl<'a> LimitedReader<'a> {
 
 impl Read for LimitedReader<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        if self.left == 0 && !bytes.is_empty() {
+        if self.remaining == 0 && !bytes.is_empty() {
             self.failure = Some(Failure::TooLarge);
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        let most = usize::try_from(self.left).map_or(bytes.len(), |left| left.min(bytes.len()));
-        match self.input.read(&mut bytes[..most]) {
+        let max_bytes = usize::try_from(self.remaining)
+            .map_or(bytes.len(), |remaining| remaining.min(bytes.len()));
+        match self.input.read(&mut bytes[..max_bytes]) {
             Ok(read) => {
-                self.left -= read as u64;
+                self.remaining -= read as u64;
                 Ok(read)
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(error),

@@ -1,60 +1,61 @@
-//! A command on its way: with who wants it, so that it runs once however often it is sent.
+//! Wraps a command with its client and sequence number, so that retries are applied only once.
 
 use convoy_common::accounts::Actor;
 use convoy_common::ids::{Generation, JobId, WorkerRef};
 use serde::{Deserialize, Serialize};
 
 use super::Command;
-use crate::refusal::Refusal;
+use crate::rejection::Rejection;
 
-/// What comes of a command.
-pub type Answer = Result<Outcome, Refusal>;
+pub type CommandResult = Result<Outcome, Rejection>;
 
-/// What came of an accepted command.
+/// The result of an accepted command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It changed the state.
+    /// The state changed.
     Done,
-    /// It had been done already.
+    /// The command had already taken effect.
     Unchanged,
-    /// The job exists, now or since the first time.
+    /// The job was created, by this command or by the original of this retry.
     Submitted(JobId),
     /// The workers were given slots and incarnations.
     Placed(Vec<WorkerRef>),
-    /// The membership is committed.
+    /// The generation is committed.
     Formed(Generation),
-    /// The next membership is committed beside the running one.
+    /// The next generation is committed while the current one keeps running.
     Planned(Generation),
 }
 
-/// A command and who wants it.
+/// A command with its origin and timestamp.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// None for what the leader decides or is told by agents and workers: those commands are idempotent by themselves.
+    /// `None` for the leader's decisions and for reports of agents and workers, which are
+    /// idempotent.
     pub origin: Option<Origin>,
-    /// When it was proposed, in milliseconds of Unix time by the clock of who did; none from an
-    /// older build. No command is refused by it.
+    /// When the command was proposed, by the proposer's clock; `None` from older builds. Never
+    /// causes a rejection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unix_ms: Option<u64>,
-    /// What is wanted.
     pub command: Command,
 }
 
-/// One command of one client. The same one again is answered as the first time and runs no second time; so is one that was
-/// refused. A client counts up, and waits for an answer before it sends the next: only the newest answer is kept.
+/// Identifies one command of one client. A retry gets the original result, even a rejection, and is
+/// not applied again. Only the newest result is stored, so a client must wait for it before sending
+/// the next command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// Names the client; never used by another.
+    /// Unique to the client.
     pub client_id: String,
-    /// Counts its commands.
+    /// Increases with each new command.
     pub sequence: u64,
-    /// Its user. There are users only from cluster version 5 on, so no older replica drops this.
+    /// The client's user. Users exist only from cluster version 5 on, so no older replica drops
+    /// this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<Actor>,
 }
 
 impl Origin {
-    /// The same with an id that no other user's client can choose.
+    /// Prefixes the client id with the user name, so that other users can't choose the same id.
     pub(crate) fn scoped(mut self) -> Self {
         if let Some(actor) = &self.actor {
             self.client_id = format!("{}/{}", actor.name, self.client_id);
@@ -74,20 +75,19 @@ impl From<Command> for Envelope {
 }
 
 impl Command {
-    /// The command as this client's.
+    /// Wraps the command for a client without a user.
     #[must_use]
     pub fn from_client(self, client_id: impl Into<String>, sequence: u64) -> Envelope {
         let client_id = client_id.into();
-        self.by(Some(Origin {
+        self.with_origin(Some(Origin {
             client_id,
             sequence,
             actor: None,
         }))
     }
 
-    /// The command of a client, if one has a name.
     #[must_use]
-    pub fn by(self, origin: Option<Origin>) -> Envelope {
+    pub fn with_origin(self, origin: Option<Origin>) -> Envelope {
         Envelope {
             origin,
             ..self.into()

@@ -1,4 +1,4 @@
-//! Who speaks: what a report must carry so that nobody's old words count.
+//! The identities that reports carry, so that those of replaced workers and agents can be rejected.
 
 use std::fmt;
 
@@ -7,24 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::AgentIncarnation;
 
-/// A worker that reports about its work in a generation: job, incarnation, generation and attempt are all checked when the
-/// command is applied.
+/// Identifies the sender of a worker's report. Job, incarnation, generation and attempt are all
+/// checked when the command is applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
-    /// Which life of which worker of which job.
     pub worker: WorkerRef,
-    /// The generation it worked in.
+    /// The generation that the report is about.
     pub generation: Generation,
     /// The attempt that formed that generation.
     pub attempt: Attempt,
 }
 
-/// One life of a node's agent, as it reports about its machine and its workers' processes.
+/// Identifies one incarnation (process) of a node's agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentRef {
-    /// Which machine.
     pub node: NodeId,
-    /// Which life of its agent.
     pub incarnation: AgentIncarnation,
 }
 

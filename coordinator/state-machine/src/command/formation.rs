@@ -1,4 +1,4 @@
-//! A membership on its way into the state.
+//! Proposals for a new generation, the fixed set of workers that train a job together.
 
 use convoy_common::ids::{Attempt, Generation, JobId, StepIndex};
 use serde::{Deserialize, Serialize};
@@ -6,54 +6,52 @@ use serde::{Deserialize, Serialize};
 use crate::numerics::NumericsClass;
 use crate::records::{DatasetFingerprint, Member};
 
-/// A membership whose members are all ready.
+/// A proposed generation whose members are all ready.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Formation {
-    /// Which job.
     pub job: JobId,
     /// The generation whose state it continues.
     pub parent: Generation,
-    /// Completed steps at the parent's beginning, where that was a planned one of which nobody had heard that it began.
+    /// The parent's start step, if the parent is a planned generation whose start was never
+    /// reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_start: Option<StepIndex>,
-    /// The generation that is current when this is applied, or it is refused; none means the parent.
+    /// The proposal is rejected unless this is the current generation. `None` means `parent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current: Option<Generation>,
-    /// Which attempt.
     pub attempt: Attempt,
-    /// By rank; the shards they own tile all data shards.
+    /// Ordered by rank. Each data shard has exactly one owner.
     pub members: Vec<Member>,
-    /// Completed steps at the beginning.
+    /// Completed steps when the generation starts.
     pub start: StepIndex,
-    /// What all members train on.
+    /// The dataset of all members.
     pub dataset: DatasetFingerprint,
-    /// How the build of all members names itself; none from a leader that did not say so yet. Kept, and nothing that `apply`
-    /// answers follows from it, so that it needs no cluster version.
+    /// The members' common build; `None` from older leaders. It never affects the result of
+    /// `apply`, so it needs no cluster version.
     #[serde(default)]
     pub build: Option<String>,
-    /// What the bits of all members depend on; none where nobody said so.
+    /// The members' common numerics class, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub numerics: Option<NumericsClass>,
 }
 
 impl Formation {
-    /// The generation that is current when this is applied, or it is refused.
+    /// The generation that must be current for the proposal to be accepted.
     #[must_use]
     pub fn current(&self) -> Generation {
         self.current.unwrap_or(self.parent)
     }
 }
 
-/// A membership that follows on a running one, whose collective all have built beside it.
+/// A proposed successor of the running generation, whose collective was built in the background.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlannedFormation {
-    /// Which job.
     pub job: JobId,
-    /// The generation that runs when this is applied, or it is refused.
+    /// The proposal is rejected unless this generation is running.
     pub current: Generation,
-    /// Which attempt.
     pub attempt: Attempt,
-    /// By rank; the shards they own tile all data shards. Nobody: all leave once their state is saved.
+    /// Ordered by rank. Each data shard has exactly one owner. If empty, all workers save the state
+    /// and leave.
     pub members: Vec<Member>,
     /// As in [`Formation`].
     #[serde(default, skip_serializing_if = "Option::is_none")]

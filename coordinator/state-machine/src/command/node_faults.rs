@@ -1,8 +1,4 @@
 //! Commands about nodes that have lost files, can't start a job, or are slow.
-#![expect(
-    missing_docs,
-    reason = "fields without a comment are what their names say"
-)]
 
 use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerRef};
 use serde::{Deserialize, Serialize};
@@ -22,7 +18,7 @@ pub struct CopyLoss {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRemoval {
     pub node: NodeId,
-    /// Also if it has the only copy of a checkpoint.
+    /// Remove the node even if it has the only copy of a checkpoint.
     pub force: bool,
 }
 
@@ -39,6 +35,6 @@ pub struct Requeue {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowWorker {
     pub worker: WorkerRef,
-    /// Its time for a data shard, in percent of the median of the others.
+    /// The worker's time per data shard, in percent of the other workers' median.
     pub percent: u32,
 }

@@ -1,15 +1,15 @@
-//! Which cluster version brings a command.
+//! The cluster version that each command requires, so that replicas agree during a rolling upgrade.
 
 use super::{Command, Formation, PlannedFormation};
 use crate::version::ClusterVersion;
 
 impl Command {
-    /// The cluster version that must be committed before it is accepted.
+    /// The command is rejected until this cluster version is committed.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub fn since(&self) -> ClusterVersion {
         match self {
-            // Always: how else would the version rise.
+            // Always allowed, or the version could never be raised.
             Self::SetClusterVersion { .. } => ClusterVersion(0),
             Self::CopyLost(_) | Self::ForgetNode(_) | Self::RequeueJob(_) | Self::WorkerSlow(_) => {
                 ClusterVersion::DURABLE
@@ -40,7 +40,7 @@ impl Command {
                 is_shared: true, ..
             }
             | Self::ResumeJob { may_move: true, .. }
-            | Self::BarNode {
+            | Self::ExcludeNode {
                 numerics: Some(_), ..
             } => ClusterVersion::PORTABLE,
             Self::SubmitJob { spec, .. } if spec.needs_same_hardware() => ClusterVersion::PORTABLE,
@@ -52,7 +52,7 @@ impl Command {
                 numerics: Some(numerics),
                 ..
             }) if numerics.on_gpu.is_some() => ClusterVersion::PORTABLE,
-            Self::WorkerEnded { obituary, .. } if obituary.cause.is_some() => {
+            Self::WorkerEnded { exit_report, .. } if exit_report.cause.is_some() => {
                 ClusterVersion::PORTABLE
             }
             Self::PauseJob { .. }
@@ -62,7 +62,7 @@ impl Command {
             | Self::RecordClasses { .. }
             | Self::RemoveNode { .. } => ClusterVersion::RESUMABLE,
             Self::EvictWorker { .. }
-            | Self::BarNode { .. }
+            | Self::ExcludeNode { .. }
             | Self::RecordVerified { .. }
             | Self::ReplaceWorkers { .. }
             | Self::RestoreFrom { .. }

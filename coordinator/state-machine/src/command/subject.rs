@@ -6,7 +6,7 @@ use convoy_common::ids::{JobId, NodeId};
 use super::{AgentRef, Command, NodeRemoval};
 
 impl Command {
-    /// The node whose state it changes.
+    /// The node whose state the command changes.
     #[must_use]
     pub fn node(&self) -> Option<&NodeId> {
         let (Self::RegisterNode {
@@ -31,7 +31,7 @@ impl Command {
         Some(node)
     }
 
-    /// The job it is about; none for a submission, whose job has no id yet, and for commands about the cluster.
+    /// `None` for a submission, whose job has no id yet, and for cluster-wide commands.
     #[must_use]
     pub fn job(&self) -> Option<&JobId> {
         match self {
@@ -67,18 +67,18 @@ impl Command {
             | Self::FinishJob { job, .. }
             | Self::FailJob { job, .. } => Some(job),
             Self::EvictWorker { worker, .. }
-            | Self::BarNode { worker, .. }
+            | Self::ExcludeNode { worker, .. }
             | Self::CheckpointDeleted { worker, .. }
             | Self::WorkerStarted { worker, .. }
             | Self::WorkerEnded { worker, .. }
             | Self::CommitCopies { worker, .. }
             | Self::CommitCheckpoint { worker, .. } => Some(&worker.job),
-            Self::GenerationStarted { by, .. }
-            | Self::RecordProgress { by, .. }
-            | Self::RecordVerified { by, .. }
-            | Self::RecordEvaluation { by, .. }
-            | Self::RecordClasses { by, .. }
-            | Self::ManifestWritten { by, .. } => Some(&by.worker.job),
+            Self::GenerationStarted { by: fence, .. }
+            | Self::RecordProgress { by: fence, .. }
+            | Self::RecordVerified { by: fence, .. }
+            | Self::RecordEvaluation { by: fence, .. }
+            | Self::RecordClasses { by: fence, .. }
+            | Self::ManifestWritten { by: fence, .. } => Some(&fence.worker.job),
             Self::CopyLost(loss) => Some(&loss.job),
             Self::RequeueJob(requeue) => Some(&requeue.job),
             Self::WorkerSlow(slow) => Some(&slow.worker.job),

@@ -1,22 +1,22 @@
-//! What a command that was carried out amounts to, as an event.
+//! Derives the event, if any, that an applied command adds to the event log.
 
 use convoy_common::accounts::AccountChange;
 use convoy_common::ids::{JobId, NodeId, SlotIndex, StepIndex, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_METRIC_NAME_BYTES;
 
-use super::{About, Fact};
+use super::{EventSubject, Fact};
 use crate::Cluster;
 use crate::command::{Command, Fence, Outcome, Resize};
-use crate::job::{JobPhase, Obituary};
+use crate::job::{ExitReport, JobPhase};
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENT_METRICS};
 use crate::records::{Checkpoint, Evaluation};
-use crate::text::cut;
+use crate::text::truncate_text;
 use crate::version::ClusterVersion;
 
-/// An event without its moment.
-type Found = (Fact, About);
+/// An event without its timestamp.
+type EventContent = (Fact, EventSubject);
 
-/// Commands that are no events: they come often, and are seen in other ways.
+/// Matches the commands that create no event, because they are frequent and visible elsewhere.
 macro_rules! no_event {
     () => {
         Command::AnnotateJob { .. }
@@ -33,35 +33,45 @@ macro_rules! no_event {
     };
 }
 
-/// Whether the command may be an event.
+/// Whether the command can create an event.
 pub(crate) fn is_event(command: &Command) -> bool {
     !matches!(command, no_event!())
 }
 
-/// What happened by `command`, after which the state is `cluster`.
+/// `cluster` is the state after `command` was applied.
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -> Option<Found> {
+pub(crate) fn from_command(
+    cluster: &Cluster,
+    command: &Command,
+    outcome: &Outcome,
+) -> Option<EventContent> {
     Some(match command {
         Command::SubmitJob { workers, .. } => {
             let Outcome::Submitted(job) = outcome else {
                 return None;
             };
-            (Fact::JobSubmitted { workers: *workers }, About::job(job))
+            (
+                Fact::JobSubmitted { workers: *workers },
+                EventSubject::job(job),
+            )
         }
         Command::CancelJob { job, .. }
         | Command::FailJob { job, .. }
-        | Command::FinishJob { job, .. } => over(cluster, job)?,
+        | Command::FinishJob { job, .. } => job_ended(cluster, job)?,
         Command::ChangeJob { job, .. } => {
-            let known = cluster.job(job)?;
-            let (workers, priority) = (known.worker_range(), known.request.priority);
-            (Fact::JobChanged { workers, priority }, About::job(job))
+            let entry = cluster.job(job)?;
+            let (workers, priority) = (entry.worker_range(), entry.request.priority);
+            (
+                Fact::JobChanged { workers, priority },
+                EventSubject::job(job),
+            )
         }
         Command::ResizeJob { job, resize } => {
             let workers = cluster.job(job)?.size();
             let fact = match resize {
                 Resize::Shrink { reason, .. } => Fact::JobResized {
                     workers,
-                    reason: Some(line(reason)),
+                    reason: Some(first_line(reason)),
                 },
                 Resize::Grow { .. } => Fact::JobResized {
                     workers,
@@ -71,81 +81,85 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
                     slots: workers * cluster.job(job)?.spec.slots_per_worker(),
                 },
             };
-            (fact, About::job(job))
+            (fact, EventSubject::job(job))
         }
         Command::SetQuota { user, slots } => {
             let (user, slots) = (user.clone(), *slots);
-            (Fact::QuotaSet { user, slots }, About::default())
+            (Fact::QuotaSet { user, slots }, EventSubject::default())
         }
         Command::PauseJob { job, reason } => {
-            let reason = line(reason);
-            (Fact::JobPaused { reason }, About::job(job))
+            let reason = first_line(reason);
+            (Fact::JobPaused { reason }, EventSubject::job(job))
         }
-        Command::ResumeJob { job, anew, .. } => {
-            let from_start = anew.is_some();
-            (Fact::JobResumed { from_start }, About::job(job))
+        Command::ResumeJob {
+            job,
+            from_start: restart_attempt,
+            ..
+        } => {
+            let from_start = restart_attempt.is_some();
+            (Fact::JobResumed { from_start }, EventSubject::job(job))
         }
         Command::RemoveJob { job, models } => {
-            (Fact::JobRemoved { models: *models }, About::job(job))
+            (Fact::JobRemoved { models: *models }, EventSubject::job(job))
         }
         Command::PlaceWorkers { job, slots } => {
-            let slots = short(slots.len()) * cluster.job(job)?.spec.slots_per_worker();
-            (Fact::JobPlaced { slots }, About::job(job))
+            let slots = saturating_u32(slots.len()) * cluster.job(job)?.spec.slots_per_worker();
+            (Fact::JobPlaced { slots }, EventSubject::job(job))
         }
-        Command::ReplaceWorkers { job, places } => replaced(job, places),
+        Command::ReplaceWorkers { job, placements } => workers_replaced(job, placements),
         Command::WorkerStarted {
             agent, worker, pid, ..
         } => {
-            let about = About::worker(worker, &agent.node);
-            (Fact::WorkerStarted { pid: *pid }, about)
+            let subject = EventSubject::worker(worker, &agent.node);
+            (Fact::WorkerStarted { pid: *pid }, subject)
         }
         Command::WorkerEnded {
             agent,
             worker,
-            obituary,
-        } => ended(cluster, worker, &agent.node, obituary),
-        Command::EvictWorker { worker, reason } => evicted(cluster, worker, reason)?,
-        Command::BarNode { worker, reason, .. } => {
+            exit_report,
+        } => worker_ended(cluster, worker, &agent.node, exit_report),
+        Command::EvictWorker { worker, reason } => worker_evicted(cluster, worker, reason)?,
+        Command::ExcludeNode { worker, reason, .. } => {
             let (_, assigned) = cluster.current_worker(worker).ok()?;
-            let reason = line(reason);
-            let about = About::worker(worker, &assigned.node);
-            (Fact::NodeBarred { reason }, about)
+            let reason = first_line(reason);
+            let subject = EventSubject::worker(worker, &assigned.node);
+            (Fact::NodeBarred { reason }, subject)
         }
         Command::MoveJob { job, numerics, .. } => {
-            let saved = cluster.job(job)?.checkpoint_by(None);
+            let saved = cluster.job(job)?.restorable_checkpoint(None);
             let step = saved.map(|saved| saved.key.step).unwrap_or_default();
-            let to = line(&numerics.declared);
-            (Fact::JobMoved { to }, About::job(job).at(step))
+            let to = first_line(&numerics.declared);
+            (Fact::JobMoved { to }, EventSubject::job(job).at_step(step))
         }
-        Command::AttemptFailed { job, accused, .. } => {
-            let unreachable = accused.clone();
-            (Fact::AttemptFailed { unreachable }, About::job(job))
+        Command::AttemptFailed { job, suspected, .. } => {
+            let unreachable = suspected.clone();
+            (Fact::AttemptFailed { unreachable }, EventSubject::job(job))
         }
-        Command::FormGeneration(formation) => formed(cluster, &formation.job, outcome)?,
+        Command::FormGeneration(formation) => generation_formed(cluster, &formation.job, outcome)?,
         Command::PlanGeneration(formation) => {
             let Outcome::Planned(number) = outcome else {
                 return None;
             };
-            let workers = short(formation.members.len());
-            let about = About::generation(&formation.job, *number);
-            (Fact::GenerationPlanned { workers }, about)
+            let workers = saturating_u32(formation.members.len());
+            let subject = EventSubject::generation(&formation.job, *number);
+            (Fact::GenerationPlanned { workers }, subject)
         }
-        Command::GenerationStarted { by, .. } => {
-            let (job, number) = (&by.worker.job, by.generation);
+        Command::GenerationStarted { by: fence, .. } => {
+            let (job, number) = (&fence.worker.job, fence.generation);
             let generation = cluster.job(job)?.generation(number)?;
-            let workers = short(generation.members.len());
-            let about = About::generation(job, number).at(generation.start);
-            (Fact::GenerationStarted { workers }, about)
+            let workers = saturating_u32(generation.members.len());
+            let subject = EventSubject::generation(job, number).at_step(generation.start);
+            (Fact::GenerationStarted { workers }, subject)
         }
         Command::AdoptCheckpoint(found) => {
-            let Outcome::Formed(point) = outcome else {
+            let Outcome::Formed(rollback) = outcome else {
                 return None;
             };
-            let point = cluster.job(&found.job)?.generation(*point)?;
-            let reason = point.restored.clone()?;
+            let rollback = cluster.job(&found.job)?.generation(*rollback)?;
+            let reason = rollback.restored.clone()?;
             (
                 Fact::JobRestored { reason },
-                About::job(&found.job).at(point.start),
+                EventSubject::job(&found.job).at_step(rollback.start),
             )
         }
         Command::RestoreFrom {
@@ -154,52 +168,58 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             reason,
             ..
         } => {
-            let reason = line(reason);
-            let about = About::job(job).at(checkpoint.unwrap_or_default());
-            (Fact::JobRestored { reason }, about)
+            let reason = first_line(reason);
+            let subject = EventSubject::job(job).at_step(checkpoint.unwrap_or_default());
+            (Fact::JobRestored { reason }, subject)
         }
-        Command::RecordEvaluation { by, evaluation } => {
+        Command::RecordEvaluation {
+            by: fence,
+            evaluation,
+        } => {
             let fact = Fact::Evaluated {
                 correct: (!evaluation.without_accuracy).then_some(evaluation.correct),
                 samples: evaluation.samples,
                 metrics: metrics(cluster, Some(evaluation)),
             };
-            (fact, About::job(&by.worker.job).at(evaluation.step))
+            (
+                fact,
+                EventSubject::job(&fence.worker.job).at_step(evaluation.step),
+            )
         }
-        Command::ManifestWritten { by, step } => saved(cluster, by, *step)?,
+        Command::ManifestWritten { by: fence, step } => checkpoint_saved(cluster, fence, *step)?,
         Command::RegisterNode { agent, offer } => {
-            // As the state keeps it, which depends on the cluster version.
-            let known = cluster.node(&agent.node);
-            let withheld = known.and_then(|known| known.offer.withheld.clone());
+            // Read from the state, because older cluster versions drop this field.
+            let entry = cluster.node(&agent.node);
+            let withheld = entry.and_then(|entry| entry.offer.withheld.clone());
             let fact = Fact::NodeJoined {
                 slots: offer.slots,
                 host: offer.advertised_host.clone(),
                 withheld,
             };
-            (fact, About::node(&agent.node))
+            (fact, EventSubject::node(&agent.node))
         }
         Command::NodeLost { agent, reason } => {
-            let reason = line(reason);
-            (Fact::NodeLost { reason }, About::node(&agent.node))
+            let reason = first_line(reason);
+            (Fact::NodeLost { reason }, EventSubject::node(&agent.node))
         }
         Command::AgentLeaves { agent, reason } => {
-            let reason = line(reason);
-            (Fact::NodeDrains { reason }, About::node(&agent.node))
+            let reason = first_line(reason);
+            (Fact::NodeDrains { reason }, EventSubject::node(&agent.node))
         }
         Command::DrainNode { node, reason } => {
-            let fact = match reason.as_deref().map(line) {
+            let fact = match reason.as_deref().map(first_line) {
                 Some(reason) => Fact::NodeDrains { reason },
                 None => Fact::NodeReturned,
             };
-            (fact, About::node(node))
+            (fact, EventSubject::node(node))
         }
-        Command::RemoveNode { node } => (Fact::NodeRemoved, About::node(node)),
-        Command::ForgetNode(removal) => (Fact::NodeRemoved, About::node(&removal.node)),
+        Command::RemoveNode { node } => (Fact::NodeRemoved, EventSubject::node(node)),
+        Command::ForgetNode(removal) => (Fact::NodeRemoved, EventSubject::node(&removal.node)),
         Command::RequeueJob(requeue) => {
-            let reason = Some(line(&requeue.reason));
+            let reason = Some(first_line(&requeue.reason));
             (
                 Fact::JobResized { workers: 0, reason },
-                About::job(&requeue.job),
+                EventSubject::job(&requeue.job),
             )
         }
         Command::WorkerSlow(slow) => {
@@ -207,16 +227,17 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
             let percent = slow.percent;
             (
                 Fact::WorkerSlow { percent },
-                About::worker(&slow.worker, &assigned.node),
+                EventSubject::worker(&slow.worker, &assigned.node),
             )
         }
         Command::CopyLost(loss) => {
-            // A replaced disk may have held thousands of copies, so only a last one is an event.
+            // A replaced disk may have held thousands of copies, so only losing the last copy is an
+            // event.
             cluster.job(&loss.job)?.lost_checkpoints().get(&loss.step)?;
-            let mut about = About::job(&loss.job).at(loss.step);
-            about.node = Some(loss.node.clone());
-            let reason = line(&loss.reason);
-            (Fact::CheckpointLost { reason }, about)
+            let mut subject = EventSubject::job(&loss.job).at_step(loss.step);
+            subject.node = Some(loss.node.clone());
+            let reason = first_line(&loss.reason);
+            (Fact::CheckpointLost { reason }, subject)
         }
         Command::ChangeAccounts(change) => account_fact(change)?,
         Command::LeaderElected { replica, term } => {
@@ -224,7 +245,7 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
                 coordinator: *replica,
                 term: *term,
             };
-            (fact, About::default())
+            (fact, EventSubject::default())
         }
         Command::SetCoordinator {
             replica,
@@ -235,21 +256,24 @@ pub(crate) fn fact_of(cluster: &Cluster, command: &Command, outcome: &Outcome) -
                 address: description.api_address.to_string(),
                 build: description.build.clone(),
             };
-            (fact, About::default())
+            (fact, EventSubject::default())
         }
         Command::RemoveCoordinator { replica } => {
             let coordinator = *replica;
-            (Fact::CoordinatorRemoved { coordinator }, About::default())
+            (
+                Fact::CoordinatorRemoved { coordinator },
+                EventSubject::default(),
+            )
         }
         Command::SetClusterVersion { version } => {
             let version = *version;
-            (Fact::VersionChanged { version }, About::default())
+            (Fact::VersionChanged { version }, EventSubject::default())
         }
         no_event!() => return None,
     })
 }
 
-fn account_fact(change: &AccountChange) -> Option<Found> {
+fn account_fact(change: &AccountChange) -> Option<EventContent> {
     let fact = match change {
         AccountChange::AddUser { name, user } => Fact::UserAdded {
             user: name.clone(),
@@ -258,22 +282,31 @@ fn account_fact(change: &AccountChange) -> Option<Found> {
         AccountChange::RevokeUser { name } => Fact::UserRevoked { user: name.clone() },
         AccountChange::AddJoinToken(token) => Fact::JoinTokenCreated { role: token.role },
         AccountChange::RevokeJoinTokens => Fact::JoinTokensRevoked,
-        AccountChange::RevokeNode { node } => return Some((Fact::NodeRevoked, About::node(node))),
+        AccountChange::RevokeNode { node } => {
+            return Some((Fact::NodeRevoked, EventSubject::node(node)));
+        }
         AccountChange::ReserveCoordinator { .. } => return None,
     };
-    Some((fact, About::default()))
+    Some((fact, EventSubject::default()))
 }
 
 fn metrics(cluster: &Cluster, evaluation: Option<&Evaluation>) -> Vec<(String, u64)> {
     let evaluation = evaluation.filter(|_| cluster.version() >= ClusterVersion::PORTABLE);
-    let all = evaluation.into_iter().flat_map(|one| one.measured().all);
+    let all = evaluation
+        .into_iter()
+        .flat_map(|item| item.all_metrics().all);
     let first = all.take(MAX_EVENT_METRICS);
     first
-        .map(|one| (cut(one.name, MAX_METRIC_NAME_BYTES), one.value.to_bits()))
+        .map(|item| {
+            (
+                truncate_text(item.name, MAX_METRIC_NAME_BYTES),
+                item.value.to_bits(),
+            )
+        })
         .collect()
 }
 
-fn over(cluster: &Cluster, id: &JobId) -> Option<Found> {
+fn job_ended(cluster: &Cluster, id: &JobId) -> Option<EventContent> {
     let job = cluster.job(id)?;
     let fact = match &job.phase {
         JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => return None,
@@ -287,81 +320,89 @@ fn over(cluster: &Cluster, id: &JobId) -> Option<Found> {
             metrics: metrics(cluster, job.evaluations.last()),
         },
         JobPhase::Failed { reason } => Fact::JobFailed {
-            reason: line(reason),
+            reason: first_line(reason),
         },
         JobPhase::Cancelled { reason } => Fact::JobCancelled {
-            reason: line(reason),
+            reason: first_line(reason),
         },
     };
-    Some((fact, About::job(id).at(job.reached())))
+    Some((fact, EventSubject::job(id).at_step(job.reached())))
 }
 
-fn ended(cluster: &Cluster, worker: &WorkerRef, node: &NodeId, obituary: &Obituary) -> Found {
-    let how = line(&obituary.how);
-    let known = cluster.current_worker(worker).ok();
-    // Who was evicted before is lost already, and whom its node let go was not lost.
-    let is_known = known.is_none_or(|(job, assigned)| {
+fn worker_ended(
+    cluster: &Cluster,
+    worker: &WorkerRef,
+    node: &NodeId,
+    exit_report: &ExitReport,
+) -> EventContent {
+    let description = first_line(&exit_report.description);
+    let entry = cluster.current_worker(worker).ok();
+    // An evicted worker was already reported as lost, and a drained one is not lost.
+    let is_expected = entry.is_none_or(|(job, assigned)| {
         assigned.is_evicted || assigned.is_drained || job.phase.is_over()
     });
-    let fact = match obituary.clean || is_known {
-        true => Fact::WorkerEnded { how },
-        false => Fact::WorkerLost { how },
+    let fact = match exit_report.clean || is_expected {
+        true => Fact::WorkerEnded { description },
+        false => Fact::WorkerLost { description },
     };
-    (fact, About::worker(worker, node))
+    (fact, EventSubject::worker(worker, node))
 }
 
-fn evicted(cluster: &Cluster, worker: &WorkerRef, reason: &str) -> Option<Found> {
+fn worker_evicted(cluster: &Cluster, worker: &WorkerRef, reason: &str) -> Option<EventContent> {
     let (_, assigned) = cluster.current_worker(worker).ok()?;
-    let how = line(reason);
+    let description = first_line(reason);
     let fact = match assigned.is_drained {
-        true => Fact::WorkerEnded { how },
-        false => Fact::WorkerLost { how },
+        true => Fact::WorkerEnded { description },
+        false => Fact::WorkerLost { description },
     };
-    Some((fact, About::worker(worker, &assigned.node)))
+    Some((fact, EventSubject::worker(worker, &assigned.node)))
 }
 
-fn formed(cluster: &Cluster, id: &JobId, outcome: &Outcome) -> Option<Found> {
+fn generation_formed(cluster: &Cluster, id: &JobId, outcome: &Outcome) -> Option<EventContent> {
     let Outcome::Formed(number) = outcome else {
         return None;
     };
     let job = cluster.job(id)?;
     let formed = job.generation(*number)?;
     let fact = Fact::GenerationFormed {
-        workers: short(formed.members.len()),
-        wanted: job.size(),
+        workers: saturating_u32(formed.members.len()),
+        newer: job.size(),
     };
-    Some((fact, About::generation(id, *number).at(formed.start)))
+    Some((
+        fact,
+        EventSubject::generation(id, *number).at_step(formed.start),
+    ))
 }
 
-/// A checkpoint is saved with its first copy. Each node that keeps another one writes its manifest too.
-fn saved(cluster: &Cluster, by: &Fence, step: StepIndex) -> Option<Found> {
-    let id = &by.worker.job;
-    let is_it =
-        |known: &&Checkpoint| known.key.step == step && known.key.generation == by.generation;
-    let checkpoint = cluster.job(id)?.checkpoints.iter().find(is_it)?;
+/// Only the first manifest creates an event, although every node with a copy writes one.
+fn checkpoint_saved(cluster: &Cluster, fence: &Fence, step: StepIndex) -> Option<EventContent> {
+    let id = &fence.worker.job;
+    let is_target =
+        |entry: &&Checkpoint| entry.key.step == step && entry.key.generation == fence.generation;
+    let checkpoint = cluster.job(id)?.checkpoints.iter().find(is_target)?;
     let holders = checkpoint.holders.iter();
     let copies = holders.filter(|holder| holder.manifest_written).count();
     if copies > 1 && cluster.version() >= ClusterVersion::RESUMABLE {
         return None;
     }
-    Some((Fact::CheckpointSaved, About::job(id).at(step)))
+    Some((Fact::CheckpointSaved, EventSubject::job(id).at_step(step)))
 }
 
-fn replaced(job: &JobId, places: &[(WorkerId, NodeId, SlotIndex)]) -> Found {
-    let mut about = About::job(job);
-    if let [(worker, node, _)] = places {
-        (about.worker, about.node) = (Some(*worker), Some(node.clone()));
+fn workers_replaced(job: &JobId, placements: &[(WorkerId, NodeId, SlotIndex)]) -> EventContent {
+    let mut subject = EventSubject::job(job);
+    if let [(worker, node, _)] = placements {
+        (subject.worker, subject.node) = (Some(*worker), Some(node.clone()));
     }
-    let workers = places.iter().map(|(worker, _, _)| *worker).collect();
-    (Fact::WorkerPlaced { workers }, about)
+    let workers = placements.iter().map(|(worker, _, _)| *worker).collect();
+    (Fact::WorkerPlaced { workers }, subject)
 }
 
-/// Reasons may have several lines, of which the first is a sentence.
-fn line(text: &str) -> String {
+/// The first line of a reason is its one-sentence summary.
+fn first_line(text: &str) -> String {
     let first = text.lines().next().unwrap_or_default();
-    cut(first.to_owned(), MAX_EVENT_BYTES)
+    truncate_text(first.to_owned(), MAX_EVENT_BYTES)
 }
 
-fn short(count: usize) -> u32 {
+fn saturating_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

@@ -1,27 +1,24 @@
-//! How jobs ended, counted since the cluster began: jobs themselves are forgotten.
+//! Lifetime counts of job outcomes, stored separately because old jobs are dropped from the state.
 
 use serde::{Deserialize, Serialize};
 
 use super::JobPhase;
 
-/// How often jobs ended in each way. One that is resumed ends again.
+/// A job that is resumed and ends again is counted again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endings {
-    /// Every step, evaluation and checkpoint was done.
+pub struct EndedJobCounts {
     pub finished: u64,
-    /// They could not go on.
     pub failed: u64,
-    /// Someone ended them.
     pub cancelled: u64,
 }
 
-impl Endings {
+impl EndedJobCounts {
     pub(crate) fn is_zero(&self) -> bool {
         *self == Self::default()
     }
 
-    /// A job came to this phase.
-    pub(crate) fn count(&mut self, phase: &JobPhase) {
+    /// Counts a job that entered `phase`.
+    pub(crate) fn record(&mut self, phase: &JobPhase) {
         match phase {
             JobPhase::Waiting | JobPhase::Forming | JobPhase::Training => {}
             JobPhase::Finished { .. } => self.finished += 1,

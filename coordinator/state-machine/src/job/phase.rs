@@ -1,16 +1,15 @@
-//! Where a job stands, from its submission to its end.
+//! The phases of a job, from submission to its end.
 
 use std::fmt;
 
 use convoy_common::ids::StepIndex;
 use serde::{Deserialize, Serialize};
 
-/// Where a job stands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobPhase {
-    /// It has no worker slots yet; [`crate::scheduler`] says why.
+    /// The job has no slots yet; see [`crate::scheduler`].
     Waiting,
-    /// Its workers have slots and no generation yet.
+    /// The workers have slots, but have not formed a generation yet.
     Forming,
     /// A generation is committed.
     Training,
@@ -21,20 +20,17 @@ pub enum JobPhase {
         /// The final checkpoint.
         checkpoint: StepIndex,
     },
-    /// It can't go on.
     Failed {
-        /// The first line is one sentence; further lines are the last ones of a dead worker's log.
+        /// A one-sentence summary, possibly followed by the last log lines of a crashed worker.
         reason: String,
     },
-    /// Someone ended it.
     Cancelled {
-        /// Who or why.
         reason: String,
     },
 }
 
 impl JobPhase {
-    /// Whether the job is over: nothing about it changes any more.
+    /// Whether the job has finished, failed or been cancelled.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.name().is_over()
@@ -60,9 +56,8 @@ impl fmt::Display for JobPhase {
     }
 }
 
-/// A [`JobPhase`] without its details, or that the job was paused in whichever it is.
+/// A [`JobPhase`] without its details, or `Paused`, which can apply in any open phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "said by JobPhase")]
 pub enum PhaseName {
     Waiting,
     Forming,

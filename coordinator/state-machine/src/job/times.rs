@@ -4,19 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use super::is_zero;
 
-/// Milliseconds of Unix time by the clock of whoever led; none where it did not happen, or nobody wrote it down yet.
+/// Unix milliseconds by the leader's clock; `None` if the event has not happened or was not
+/// recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTimes {
-    /// It was submitted.
     pub submitted: Option<u64>,
-    /// Its first generation was formed.
+    /// When the first generation was formed.
     pub started: Option<u64>,
-    /// It was over.
     pub ended: Option<u64>,
-    /// Its current pause began. None for a job that had no generation yet.
+    /// When the current pause started. `None` for a job that has had no generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<u64>,
-    /// Total of its earlier pauses, and of the times between an end and a resume.
+    /// The total length of earlier pauses, and of the times between an end and a resume.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub idle_ms: u64,
 }

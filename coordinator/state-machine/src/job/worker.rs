@@ -1,76 +1,64 @@
-//! The workers of a job, and their processes.
+//! The replicated state of a job's workers. Each restart of a worker is a new *incarnation*.
 
 use convoy_common::ids::{Incarnation, NodeId, SlotIndex, WorkerRef};
 use serde::{Deserialize, Serialize};
 
-use super::{Obituary, is_zero};
+use super::{ExitReport, is_zero};
 
 /// A worker that was given a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignedWorker {
-    /// Which life of it.
     pub incarnation: Incarnation,
-    /// The machine it runs on.
     pub node: NodeId,
-    /// The slot it holds until it ended.
+    /// Held until the process exits.
     pub slot: SlotIndex,
-    /// What its agent said about its process.
     pub process: WorkerProcess,
-    /// How many lives before this one ended one after the other without having been a member of a
-    /// generation.
+    /// The number of consecutive earlier incarnations that exited without joining a generation.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failed_starts: u32,
-    /// Whether it was given up on: no word of it counts any more, also when its process is gone.
+    /// An evicted worker's reports are rejected. Stays set after its process exits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_evicted: bool,
-    /// Whether it was ended because it was to leave, its machine being drained or of another kind,
-    /// or the job paused: no fault of the job.
+    /// Whether the exit was planned and is not the job's fault: the node was drained or of another
+    /// hardware kind, or the job was paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_drained: bool,
-    /// Why the scheduler took its slot away, if it did: it leaves in order and is not replaced.
+    /// Why the scheduler revoked the slot, if it did. The worker leaves gracefully and is not
+    /// replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<String>,
 }
 
-/// A life that was replaced before its end was reported.
+/// An incarnation that was replaced before its exit was reported. It still holds its slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Departing {
-    /// Which.
+pub struct DepartingWorker {
     pub worker: WorkerRef,
-    /// The machine it runs on.
     pub node: NodeId,
-    /// The slot it holds until it ended.
     pub slot: SlotIndex,
 }
 
-/// What an agent said about a worker's process.
+/// The state of a worker's process, as reported by its agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerProcess {
-    /// Nothing yet.
+    /// No start was reported yet.
     Assigned,
-    /// It runs.
     Started {
-        /// Its process id on its node.
         pid: u32,
-        /// Its log on its node.
         log_path: String,
     },
-    /// It was given up on: it is no part of the job any more, and holds its slot until its agent
-    /// reports its end.
+    /// Removed from the job, but holds its slot until its agent reports the exit.
     Evicted {
-        /// Its process id on its node; 0 if that was not known.
+        /// 0 if unknown.
         pid: u32,
-        /// Its log on its node.
         log_path: String,
-        /// One sentence.
         reason: String,
     },
-    /// It is gone, and its slot is free.
-    Ended(Obituary),
+    /// The process has exited and its slot is free.
+    Ended(ExitReport),
 }
 
 impl AssignedWorker {
-    /// Whether it may work.
+    /// Whether the worker has neither exited nor been evicted.
     #[must_use]
     pub fn is_live(&self) -> bool {
         match self.process {
@@ -79,7 +67,7 @@ impl AssignedWorker {
         }
     }
 
-    /// Whether its process may still be there.
+    /// Whether the process may still be running.
     #[must_use]
     pub fn holds_slot(&self) -> bool {
         match self.process {
@@ -90,17 +78,17 @@ impl AssignedWorker {
         }
     }
 
-    /// Why it works no longer, in words; none while it may.
+    /// Why the worker exited or was evicted; `None` while it is live.
     #[must_use]
-    pub fn gone(&self) -> Option<&str> {
+    pub fn exit_reason(&self) -> Option<&str> {
         match &self.process {
             WorkerProcess::Assigned | WorkerProcess::Started { .. } => None,
             WorkerProcess::Evicted { reason, .. } => Some(reason),
-            WorkerProcess::Ended(obituary) => Some(&obituary.how),
+            WorkerProcess::Ended(exit_report) => Some(&exit_report.description),
         }
     }
 
-    /// Its log on its node, once known.
+    /// The log's path on the worker's node; empty until known.
     #[must_use]
     pub fn log_path(&self) -> &str {
         match &self.process {
@@ -108,17 +96,17 @@ impl AssignedWorker {
             WorkerProcess::Started { log_path, .. } | WorkerProcess::Evicted { log_path, .. } => {
                 log_path
             }
-            WorkerProcess::Ended(obituary) => &obituary.log_path,
+            WorkerProcess::Ended(exit_report) => &exit_report.log_path,
         }
     }
 
-    /// Its process id on its node, once known, else 0.
+    /// 0 until known.
     #[must_use]
     pub fn pid(&self) -> u32 {
         match &self.process {
             WorkerProcess::Assigned => 0,
             WorkerProcess::Started { pid, .. } | WorkerProcess::Evicted { pid, .. } => *pid,
-            WorkerProcess::Ended(obituary) => obituary.pid,
+            WorkerProcess::Ended(exit_report) => exit_report.pid,
         }
     }
 }

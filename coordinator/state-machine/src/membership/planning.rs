@@ -1,155 +1,159 @@
-//! The leader's side of a planned switch: PrepareNext -> `NextReady` -> `PlanGeneration`.
+//! The leader's side of a planned switch, which changes a job's workers without stopping training:
+//! PrepareNext -> `NextReady` -> `PlanGeneration`.
 //!
-//! A leader holds one [`Planning`] per job at most, and may lose or drop it at any time: whoever trains goes on meanwhile.
+//! The leader holds at most one [`SwitchAttempt`] per job, and may lose or drop it at any time
+//! without affecting training.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Attempt, Generation, JobId, Rank, WorkerId, WorkerRef};
 
-use super::basis::{numerics, ranked};
-use super::{Candidate, Stale};
+use super::input::{assign_ranks, common_numerics};
+use super::{Candidate, StaleReply};
 use crate::command::{Command, PlannedFormation};
-use crate::crew::{Crew, names};
 use crate::job::Job;
 use crate::numerics::NumericsClass;
 use crate::records::Member;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
+use crate::worker_set::{WorkerSet, format_workers};
 
-/// The generation that is to follow on the running one.
+/// The successor of the running generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Succession {
+pub struct NextGeneration {
     /// The running generation.
     pub parent: Generation,
-    /// By rank. Nobody: the group saves its state, and all leave.
+    /// Ordered by rank. If empty, all workers save the state and leave.
     pub members: Vec<Member>,
     /// The lowest rank that holds the state already.
     pub source: Rank,
-    /// Who lacks it.
+    /// The ranks that receive the state from `source`.
     pub receivers: Vec<Rank>,
 }
 
-/// One attempt to build the collective of the next generation beside the running one.
+/// One attempt to build the next generation's collective while the current generation trains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Planning {
+pub struct SwitchAttempt {
     attempt: Attempt,
     job: JobId,
-    succession: Succession,
+    next_generation: NextGeneration,
     /// The members of both generations, and whether each is ready.
-    concerned: BTreeMap<WorkerRef, bool>,
-    /// Those of them that do not train yet.
-    newcomers: BTreeSet<WorkerRef>,
+    participants: BTreeMap<WorkerRef, bool>,
+    /// The participants that are not training yet.
+    joiners: BTreeSet<WorkerRef>,
     numerics: Option<NumericsClass>,
-    since: Moment,
+    started_at: MonotonicTime,
 }
 
-/// Who should train in the next generation; none while the running one is right. `leaves` says whose machine drains.
+/// The workers of the next generation; `None` if no change is needed.
 ///
-/// Where fewer stay than a generation needs, nobody does. Where the state is held only by those who leave, newcomers come in
-/// beside them first.
+/// Empty if too few workers stay to form a generation. If all current members are leaving, they
+/// stay for one more generation to hand the state to the joiners.
 #[must_use]
-pub fn successors(
+pub fn next_workers(
     job: &Job,
-    crew: &Crew,
-    leaves: impl Fn(&WorkerRef) -> bool,
+    worker_set: &WorkerSet,
+    is_leaving: impl Fn(&WorkerRef) -> bool,
 ) -> Option<Vec<WorkerRef>> {
     let members: BTreeSet<&WorkerRef> = job.members().map(|member| &member.worker).collect();
-    let staying = crew.present.iter().filter(|worker| !leaves(worker));
+    let staying = worker_set
+        .present
+        .iter()
+        .filter(|worker| !is_leaving(worker));
     let staying: Vec<WorkerRef> = staying.cloned().collect();
-    let stay = staying.iter().filter(|worker| members.contains(worker));
-    let stay = stay.count();
-    if stay == members.len() && staying.len() == stay {
+    let staying_members = staying.iter().filter(|worker| members.contains(worker));
+    let staying_members = staying_members.count();
+    if staying_members == members.len() && staying.len() == staying_members {
         return None;
     }
-    if staying.len() < job.least_members() as usize {
+    if staying.len() < job.min_members() as usize {
         return Some(Vec::new());
     }
-    if stay == 0 {
-        let with_holders = crew.present.iter();
+    if staying_members == 0 {
+        let with_holders = worker_set.present.iter();
         let with_holders =
-            with_holders.filter(|worker| members.contains(worker) || !leaves(worker));
+            with_holders.filter(|worker| members.contains(worker) || !is_leaving(worker));
         return Some(with_holders.cloned().collect());
     }
     Some(staying)
 }
 
-impl Planning {
-    /// Begins an attempt with these members of the next generation; PrepareNext must go to everyone who is concerned.
+impl SwitchAttempt {
+    /// Starts an attempt with `next` as the new members. The caller must send PrepareNext to all
+    /// participants.
     #[must_use]
-    pub fn begin(
+    pub fn new(
         attempt: Attempt,
         job: &Job,
         next: &BTreeMap<WorkerId, Candidate>,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Self {
         let running: BTreeSet<&WorkerRef> = job.members().map(|member| &member.worker).collect();
-        let members = ranked(next, job.spec.bounds().data_shards);
-        let numerics = numerics(next);
-        let holds = |member: &&Member| running.contains(&member.worker);
-        let source = members.iter().find(holds).map(|member| member.rank);
-        let newcomers = members.iter().filter(|member| !holds(member));
-        let (receivers, newcomers) = newcomers
+        let members = assign_ranks(next, job.spec.bounds().data_shards);
+        let numerics = common_numerics(next);
+        let has_state = |member: &&Member| running.contains(&member.worker);
+        let source = members.iter().find(has_state).map(|member| member.rank);
+        let joiners = members.iter().filter(|member| !has_state(member));
+        let (receivers, joiners) = joiners
             .map(|member| (member.rank, member.worker.clone()))
             .unzip();
         let next = members.iter().map(|member| &member.worker);
-        let concerned = running.iter().copied().chain(next);
+        let participants = running.iter().copied().chain(next);
         Self {
             attempt,
             job: job.id.clone(),
-            concerned: concerned.map(|worker| (worker.clone(), false)).collect(),
-            succession: Succession {
+            participants: participants.map(|worker| (worker.clone(), false)).collect(),
+            next_generation: NextGeneration {
                 parent: job.current_generation(),
                 members,
                 source: source.unwrap_or_default(),
                 receivers,
             },
-            newcomers,
+            joiners,
             numerics,
-            since: now,
+            started_at: now,
         }
     }
 
-    /// Which attempt this is.
     #[must_use]
     pub fn attempt(&self) -> Attempt {
         self.attempt
     }
 
-    /// What everyone is told to prepare.
     #[must_use]
-    pub fn succession(&self) -> &Succession {
-        &self.succession
+    pub fn next_generation(&self) -> &NextGeneration {
+        &self.next_generation
     }
 
     /// The members of both generations.
-    pub fn concerned(&self) -> impl Iterator<Item = &WorkerRef> {
-        self.concerned.keys()
+    pub fn participants(&self) -> impl Iterator<Item = &WorkerRef> {
+        self.participants.keys()
     }
 
-    /// Whether some who train now are to leave.
+    /// Whether any current member is not in the next generation.
     #[must_use]
-    pub fn dismisses_members(&self) -> bool {
-        self.concerned.len() > self.succession.members.len()
+    pub fn removes_members(&self) -> bool {
+        self.participants.len() > self.next_generation.members.len()
     }
 
-    /// Whether `worker` has a part in it.
     #[must_use]
-    pub fn concerns(&self, worker: &WorkerRef) -> bool {
-        self.concerned.contains_key(worker)
+    pub fn has_participant(&self, worker: &WorkerRef) -> bool {
+        self.participants.contains_key(worker)
     }
 
-    /// Takes a worker's `NextReady`; with the last one, the command that commits the generation.
+    /// Handles a worker's `NextReady`. After the last one, returns the command that commits the
+    /// generation.
     ///
     /// # Errors
-    /// If the answer is of no use.
-    pub fn ready(
+    /// If the reply is from another attempt or a non-participant.
+    pub fn on_ready(
         &mut self,
         worker: &WorkerRef,
         attempt: Attempt,
-    ) -> Result<Option<Command>, Stale> {
-        let has_part = self.concerned.get_mut(worker);
-        let Some(is_ready) = has_part.filter(|_| attempt == self.attempt) else {
-            return Err(Stale {
-                what: "NextReady",
+    ) -> Result<Option<Command>, StaleReply> {
+        let entry = self.participants.get_mut(worker);
+        let Some(is_ready) = entry.filter(|_| attempt == self.attempt) else {
+            return Err(StaleReply {
+                message_kind: "NextReady",
                 worker: worker.clone(),
                 given: attempt,
                 current: self.attempt,
@@ -162,9 +166,9 @@ impl Planning {
         }
         Ok(Some(Command::PlanGeneration(PlannedFormation {
             job: self.job.clone(),
-            current: self.succession.parent,
+            current: self.next_generation.parent,
             attempt,
-            members: self.succession.members.clone(),
+            members: self.next_generation.members.clone(),
             numerics: self.numerics.clone(),
         })))
     }
@@ -172,64 +176,65 @@ impl Planning {
     /// Whether all are ready, so that the generation is proposed and may be committed.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.concerned.values().all(|is_ready| *is_ready)
+        self.participants.values().all(|is_ready| *is_ready)
     }
 
-    /// Whether `worker` said that it is ready.
+    /// Whether `worker` has reported `NextReady`.
     #[must_use]
     pub fn is_ready(&self, worker: &WorkerRef) -> bool {
-        self.concerned.get(worker) == Some(&true)
+        self.participants.get(worker) == Some(&true)
     }
 
-    /// Whether someone is not ready although this began so long ago.
+    /// Whether a participant is still not ready after `deadline_ms`.
     #[must_use]
-    pub fn is_overdue(&self, deadline_ms: u64, now: Moment) -> bool {
-        !self.is_complete() && now.ms_since(self.since) >= deadline_ms
+    pub fn is_overdue(&self, deadline_ms: u64, now: MonotonicTime) -> bool {
+        !self.is_complete() && now.ms_since(self.started_at) >= deadline_ms
     }
 
-    /// Newcomers that are not ready.
-    pub fn late_newcomers(&self) -> impl Iterator<Item = &WorkerRef> {
-        let newcomers = self.newcomers.iter();
-        newcomers.filter(|worker| !self.is_ready(worker))
+    /// The joiners that are not ready.
+    pub fn late_joiners(&self) -> impl Iterator<Item = &WorkerRef> {
+        let joiners = self.joiners.iter();
+        joiners.filter(|worker| !self.is_ready(worker))
     }
 
-    /// The newcomers that one who could not reach these ranks speaks of; itself, if it is one and blames only members.
+    /// The joiners among the `unreachable` ranks. If there are none and the reporter is a joiner,
+    /// the reporter itself.
     #[must_use]
-    pub fn accused(&self, by: &WorkerRef, unreachable: &[Rank]) -> Vec<WorkerRef> {
-        let members = self.succession.members.iter();
+    pub fn suspects(&self, reporter: &WorkerRef, unreachable: &[Rank]) -> Vec<WorkerRef> {
+        let members = self.next_generation.members.iter();
         let unreachable = members.filter(|member| unreachable.contains(&member.rank));
-        let accused = unreachable.map(|member| &member.worker);
-        let accused: Vec<WorkerRef> = accused
-            .filter(|worker| self.newcomers.contains(worker))
+        let suspects = unreachable.map(|member| &member.worker);
+        let suspects: Vec<WorkerRef> = suspects
+            .filter(|worker| self.joiners.contains(worker))
             .cloned()
             .collect();
-        if accused.is_empty() && self.newcomers.contains(by) {
-            return vec![by.clone()];
+        if suspects.is_empty() && self.joiners.contains(reporter) {
+            return vec![reporter.clone()];
         }
-        accused
+        suspects
     }
 
-    /// What is being prepared and for whom it waits, as the end of a sentence.
+    /// A clause for the job's status message, naming the workers that are awaited.
     #[must_use]
-    pub fn waits_for(&self) -> String {
-        let late = self.concerned.iter().filter(|(_, is_ready)| !**is_ready);
+    pub fn describe_wait(&self) -> String {
+        let late = self.participants.iter().filter(|(_, is_ready)| !**is_ready);
         let late: Vec<WorkerId> = late.map(|(worker, _)| worker.worker).collect();
-        let next = next_members(&self.succession.members);
+        let next = describe_members(&self.next_generation.members);
         if late.is_empty() {
             return format!("the next generation, {next}, is being committed");
         }
         format!(
             "the next generation, {next}, waits for {} to build its collective",
-            names(&late)
+            format_workers(&late)
         )
     }
 }
 
-/// "with workers 0, 2", "with nobody".
-pub(crate) fn next_members(members: &[Member]) -> String {
+/// E.g. "with workers 0, 2".
+pub(crate) fn describe_members(members: &[Member]) -> String {
     if members.is_empty() {
         return "with nobody".to_owned();
     }
     let workers: Vec<WorkerId> = members.iter().map(|member| member.worker.worker).collect();
-    format!("with {}", names(&workers))
+    format!("with {}", format_workers(&workers))
 }

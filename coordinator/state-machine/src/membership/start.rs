@@ -1,4 +1,5 @@
-//! Whose state a generation starts from: who is ahead, of the candidates and the committed checkpoints.
+//! Chooses the state that a new generation starts from: that of the most advanced candidate, or a
+//! committed checkpoint.
 
 use convoy_common::ids::{Generation, Phase, Position, Rank, StepIndex};
 
@@ -6,72 +7,70 @@ use super::WorkerState;
 use crate::job::Job;
 use crate::records::Checkpoint;
 
-/// Which states of candidates count, and what there is to go back to.
+/// The parts of a job's history that decide which worker states are valid and where to roll back
+/// to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Past {
+pub struct HistorySummary {
     /// The newest generation; 0 before the first.
     pub newest: Generation,
-    /// The number of the one that is committed next.
+    /// The number that the next generation will get.
     pub next: Generation,
-    /// The planned generation, which may have begun without anyone having told.
+    /// The planned generation, which may have started without a report.
     pub planned: Option<Generation>,
-    /// The newest one in which work was reported.
+    /// The newest generation that has reported work.
     pub started: Generation,
-    /// The point that the job went back to last, if it did: its generation and completed steps.
-    pub restored: Option<(Generation, StepIndex)>,
-    /// The newest generation and its start, if all left it and its state was saved.
-    pub left: Option<(Generation, StepIndex)>,
+    /// The generation and step of the last rollback.
+    pub last_rollback: Option<(Generation, StepIndex)>,
+    /// The newest generation and its start step, if all workers left and the state was saved.
+    pub vacated: Option<(Generation, StepIndex)>,
     /// The newest checkpoint that can be read.
     pub checkpoint: Option<Checkpoint>,
 }
 
 /// Where a generation starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct StartPoint {
     /// The generation whose state it continues; 0 for the first.
     pub parent: Generation,
-    /// Completed steps at the parent's beginning, where that is known from its members alone.
+    /// The parent's start step, if only its members know it.
     pub parent_start: Option<StepIndex>,
     /// Completed steps.
     pub step: StepIndex,
-    /// What comes first.
+    /// The phase to run first.
     pub phase: Phase,
-    /// Whose state it is; none if all members hold it.
-    pub source: Option<Source>,
+    /// `None` if all members already hold the state.
+    pub source: Option<HandoverSource>,
 }
 
-/// A state that not all members hold.
+/// Which member sends the training state to the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Source {
-    /// Who holds it, or reads it.
+pub struct HandoverSource {
+    /// The member that holds or restores the state.
     pub rank: Rank,
-    /// Who takes it over.
     pub receivers: Vec<Rank>,
     /// The checkpoint that the source reads first.
     pub restore: Option<Checkpoint>,
 }
 
-/// Where a job has to go back to before anything else.
+/// A rollback that must be committed before a generation can form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Back {
-    /// Completed steps of the checkpoint; none for the job's beginning.
+pub struct Rollback {
+    /// The checkpoint's step; `None` for step 0.
     pub checkpoint: Option<StepIndex>,
-    /// Why, in one sentence.
     pub reason: String,
 }
 
-impl Source {
-    /// Whether nobody holds the state before it was read.
+impl HandoverSource {
+    /// Whether the state must first be read from a checkpoint.
     pub(super) fn restores(&self) -> bool {
         self.restore.is_some()
     }
 }
 
-impl Past {
-    /// Of this job.
+impl HistorySummary {
     #[must_use]
-    pub fn of(job: &Job) -> Self {
-        let restored = job.newest_restored();
+    pub fn from_job(job: &Job) -> Self {
+        let last_rollback = job.last_rollback();
         let mut newest_first = job.checkpoints.iter().rev();
         Self {
             newest: job.current_generation(),
@@ -80,75 +79,86 @@ impl Past {
             started: job
                 .newest_started()
                 .map_or(Generation(0), |newest| newest.number),
-            restored: restored.map(|point| (point.number, point.start)),
-            left: job
+            last_rollback: last_rollback.map(|rollback| (rollback.number, rollback.start)),
+            vacated: job
                 .newest_generation()
                 .filter(|_| job.is_vacant() && job.is_saved())
-                .map(|left| (left.number, left.start)),
-            checkpoint: newest_first.find(|known| known.manifest_written).cloned(),
+                .map(|vacated| (vacated.number, vacated.start)),
+            checkpoint: newest_first
+                .find(|checkpoint| checkpoint.manifest_written)
+                .cloned(),
         }
     }
 
-    /// Where the generation of these members starts, or that the job has to go back first.
-    pub(crate) fn start(&self, worker_states: &[(Rank, &WorkerState)]) -> Result<Start, Back> {
-        let counting = worker_states
+    /// Chooses the start point for these members, or returns the rollback that is needed first.
+    pub(crate) fn start(
+        &self,
+        worker_states: &[(Rank, &WorkerState)],
+    ) -> Result<StartPoint, Rollback> {
+        let valid = worker_states
             .iter()
-            .filter(|(_, worker_state)| self.counts(worker_state.position));
-        let ahead = counting
-            .map(|(_, worker_state)| worker_state.position)
-            .max();
-        match ahead {
+            .filter(|(_, worker_state)| self.is_valid(worker_state.position));
+        let furthest = valid.map(|(_, worker_state)| worker_state.position).max();
+        match furthest {
             Some(position) if !self.is_behind_checkpoint(position) => {
-                Ok(self.continued(position, worker_states))
+                Ok(self.start_from_workers(position, worker_states))
             }
-            Some(_) | None => self.restored_start(worker_states),
+            Some(_) | None => self.start_from_checkpoint(worker_states),
         }
     }
 
-    /// Whether a state is part of the job's history: it descends from the point that the job went back to last. A worker that
-    /// was never a member holds the job's beginning, which counts while that is the point.
-    fn counts(&self, position: Position) -> bool {
+    /// Whether a worker's state descends from the last rollback. A worker that was never a member
+    /// holds the initial state, which is valid only before the first generation or right after a
+    /// rollback to step 0.
+    fn is_valid(&self, position: Position) -> bool {
         let never_member = position.generation == Generation(0);
-        match self.restored {
+        match self.last_rollback {
             None => !never_member || self.newest == Generation(0),
-            Some((_, point)) if never_member => point == StepIndex(0) && self.is_at_restored(),
+            Some((_, rollback)) if never_member => {
+                rollback == StepIndex(0) && self.just_rolled_back()
+            }
             Some((generation, _)) => position.generation >= generation,
         }
     }
 
-    /// Whether nothing was committed since the job went back.
-    fn is_at_restored(&self) -> bool {
-        self.restored
+    /// Whether no generation was committed since the last rollback.
+    fn just_rolled_back(&self) -> bool {
+        self.last_rollback
             .is_some_and(|(generation, _)| generation == self.newest)
     }
 
-    /// Whether a checkpoint is ahead of everyone: whoever went that far is gone.
+    /// Whether the checkpoint is ahead of `position`, meaning that the workers that wrote it are
+    /// gone.
     fn is_behind_checkpoint(&self, position: Position) -> bool {
         self.checkpoint.as_ref().is_some_and(|checkpoint| {
             (checkpoint.key.generation, checkpoint.key.step) > (position.generation, position.step)
         })
     }
 
-    fn continued(&self, position: Position, worker_states: &[(Rank, &WorkerState)]) -> Start {
+    fn start_from_workers(
+        &self,
+        position: Position,
+        worker_states: &[(Rank, &WorkerState)],
+    ) -> StartPoint {
         let (holders, others): (Vec<_>, Vec<_>) = worker_states
             .iter()
             .partition(|(_, worker_state)| worker_state.position == position);
         let receivers: Vec<Rank> = others.iter().map(|(rank, _)| *rank).collect();
         let source = holders.first().filter(|_| !receivers.is_empty());
-        // Who never was a member continues the point that the job begins from.
+        // A worker that was never a member continues from the rollback to step 0, if there was one.
         let parent = match position.generation {
             Generation(0) => self
-                .restored
+                .last_rollback
                 .map_or(Generation(0), |(generation, _)| generation),
             generation => generation,
         };
-        let unheard = holders.first().filter(|_| self.planned == Some(parent));
-        Start {
+        let planned_member = holders.first().filter(|_| self.planned == Some(parent));
+        StartPoint {
             parent,
-            parent_start: unheard.map(|(_, worker_state)| worker_state.generation_start),
+            parent_start: planned_member.map(|(_, worker_state)| worker_state.generation_start),
             step: position.step,
             phase: position.phase,
-            source: source.map(|(rank, _)| Source {
+            source: source.map(|(rank, _)| HandoverSource {
                 rank: *rank,
                 receivers,
                 restore: None,
@@ -156,21 +166,25 @@ impl Past {
         }
     }
 
-    /// Nobody holds what the job goes on from. Once it went back, or all left, the checkpoint is read.
-    fn restored_start(&self, worker_states: &[(Rank, &WorkerState)]) -> Result<Start, Back> {
-        let point = self.restored.filter(|_| self.is_at_restored());
-        let point = point.or(self.left);
+    /// For when no worker holds the state. Restores the checkpoint if the job already rolled back
+    /// to it or all workers left there; otherwise requests a rollback.
+    fn start_from_checkpoint(
+        &self,
+        worker_states: &[(Rank, &WorkerState)],
+    ) -> Result<StartPoint, Rollback> {
+        let restore_point = self.last_rollback.filter(|_| self.just_rolled_back());
+        let restore_point = restore_point.or(self.vacated);
         let checkpoint = self.checkpoint.as_ref();
-        if let (Some((parent, step)), Some(checkpoint)) = (point, checkpoint)
+        if let (Some((parent, step)), Some(checkpoint)) = (restore_point, checkpoint)
             && checkpoint.key.step == step
         {
             let mut ranks = worker_states.iter().map(|(rank, _)| *rank);
-            let source = ranks.next().map(|rank| Source {
+            let source = ranks.next().map(|rank| HandoverSource {
                 rank,
                 receivers: ranks.collect(),
                 restore: Some(checkpoint.clone()),
             });
-            return Ok(Start {
+            return Ok(StartPoint {
                 parent,
                 parent_start: None,
                 step,
@@ -187,6 +201,6 @@ impl Past {
             "no worker is left that holds the state of generation {}: the job continues from {from}",
             self.started
         );
-        Err(Back { checkpoint, reason })
+        Err(Rollback { checkpoint, reason })
     }
 }

@@ -45,33 +45,44 @@ fn steps(keys: &[&CheckpointKey]) -> Vec<u64> {
     keys.iter().map(|key| key.step.0).collect()
 }
 
-fn gone(checkpoints: &[Checkpoint], evaluations: &[Evaluation], rule: Retention) -> Vec<u64> {
-    steps(&superfluous(checkpoints, evaluations, rule, None))
+fn expired_steps(
+    checkpoints: &[Checkpoint],
+    evaluations: &[Evaluation],
+    rule: Retention,
+) -> Vec<u64> {
+    steps(&expired_checkpoints(checkpoints, evaluations, rule, None))
 }
 
 #[test]
-fn newest_are_kept() {
+fn newest_checkpoints_are_retained() {
     let checkpoints: Vec<_> = [30, 10, 20, 40].map(checkpoint).into();
-    assert_eq!(gone(&checkpoints, &[], rule(1)), [10, 20, 30]);
-    assert_eq!(gone(&checkpoints, &[], rule(3)), [10]);
-    assert_eq!(gone(&checkpoints, &[], rule(9)), [0; 0]);
-    assert_eq!(gone(&checkpoints, &[], rule(0)), [10, 20, 30], "never none");
-    assert_eq!(gone(&[], &[], rule(1)), [0; 0]);
+    assert_eq!(expired_steps(&checkpoints, &[], rule(1)), [10, 20, 30]);
+    assert_eq!(expired_steps(&checkpoints, &[], rule(3)), [10]);
+    assert_eq!(expired_steps(&checkpoints, &[], rule(9)), [0; 0]);
+    assert_eq!(
+        expired_steps(&checkpoints, &[], rule(0)),
+        [10, 20, 30],
+        "never none"
+    );
+    assert_eq!(expired_steps(&[], &[], rule(1)), [0; 0]);
 }
 
 #[test]
-fn first_of_every_other_epoch_is_kept() {
+fn first_checkpoint_of_every_second_epoch_is_retained() {
     let checkpoints: Vec<_> = [5, 10, 15, 20, 25, 30, 43, 47, 60].map(checkpoint).into();
     let every = Retention {
         every_epochs: Some(2),
         ..rule(1)
     };
-    // None of epoch 0 counts; that of the end of epoch 4, step 40, was left out, so that 43 is its first.
-    assert_eq!(gone(&checkpoints, &[], every), [5, 10, 15, 25, 30, 47]);
+    // Epoch 0 does not count. Step 40, the end of epoch 4, has no checkpoint, so 43 is retained.
+    assert_eq!(
+        expired_steps(&checkpoints, &[], every),
+        [5, 10, 15, 25, 30, 47]
+    );
 }
 
 #[test]
-fn best_on_the_test_split_are_kept() {
+fn best_checkpoints_on_the_test_split_are_retained() {
     let checkpoints: Vec<_> = [10, 20, 30, 40, 45].map(checkpoint).into();
     let evaluations = [
         evaluation(10, 800),
@@ -84,25 +95,25 @@ fn best_on_the_test_split_are_kept() {
         ..rule(1)
     };
     assert_eq!(
-        gone(&checkpoints, &evaluations, keep(1)),
+        expired_steps(&checkpoints, &evaluations, keep(1)),
         [10, 20, 40],
         "of equally good ones the newer"
     );
-    assert_eq!(gone(&checkpoints, &evaluations, keep(2)), [10, 40]);
-    for (kept, best) in [(&checkpoints[3..], 30), (&checkpoints[..2], 20)] {
-        assert_eq!(best_step(kept, &evaluations), Some(StepIndex(best)));
+    assert_eq!(expired_steps(&checkpoints, &evaluations, keep(2)), [10, 40]);
+    for (retained, best) in [(&checkpoints[3..], 30), (&checkpoints[..2], 20)] {
+        assert_eq!(best_step(retained, &evaluations), Some(StepIndex(best)));
     }
-    assert_eq!(gone(&checkpoints, &[], keep(2)), [10, 20, 30, 40]);
+    assert_eq!(expired_steps(&checkpoints, &[], keep(2)), [10, 20, 30, 40]);
 }
 
 #[test]
-fn what_may_still_be_needed_is_kept_whatever_the_rule() {
+fn final_incomplete_and_in_use_checkpoints_are_always_retained() {
     let mut checkpoints: Vec<_> = [10, 20, 30, 40, 50].map(checkpoint).into();
     checkpoints[1].key.last = true;
     // Committed, but its manifest is yet to be written: the job would restore from step 40.
     checkpoints[4].manifest_written = false;
-    let gone = superfluous(&checkpoints, &[], rule(1), Some(StepIndex(10)));
-    assert_eq!(steps(&gone), [30]);
+    let expired = expired_checkpoints(&checkpoints, &[], rule(1), Some(StepIndex(10)));
+    assert_eq!(steps(&expired), [30]);
 }
 
 #[test]
@@ -125,12 +136,12 @@ fn validation_split_decides_which_checkpoints_are_the_best() {
         best: Some(1),
         ..rule(1)
     };
-    let gone = superfluous(&checkpoints, &evaluations, best, None);
-    assert_eq!(steps(&gone), [20]);
+    let expired = expired_checkpoints(&checkpoints, &evaluations, best, None);
+    assert_eq!(steps(&expired), [20]);
 }
 
 #[test]
-fn rule_is_that_of_the_spec() {
+fn retention_is_read_from_the_spec() {
     let spec = CheckpointSpec {
         folder: "/c".into(),
         every_epochs: 1,
@@ -152,13 +163,13 @@ prop_compose! {
         steps in prop::collection::btree_map(1u64..200, (any::<bool>(), any::<bool>(), 0u64..50), 0..25),
     ) -> (Vec<Checkpoint>, Vec<Evaluation>) {
         let evaluations = steps.iter().map(|(step, (_, _, correct))| evaluation(*step, *correct));
-        let evaluations = evaluations.filter(|found| found.step.0.is_multiple_of(EPOCH_STEPS)).collect();
+        let evaluations = evaluations.filter(|entry| entry.step.0.is_multiple_of(EPOCH_STEPS)).collect();
         let newest = steps.keys().max().copied();
         let checkpoints = steps.iter().map(|(step, (written, last, _))| {
-            let mut made = checkpoint(*step);
-            made.manifest_written = *written;
-            made.key.last = *last && Some(*step) == newest;
-            made
+            let mut generated = checkpoint(*step);
+            generated.manifest_written = *written;
+            generated.key.last = *last && Some(*step) == newest;
+            generated
         });
         (checkpoints.collect(), evaluations)
     }
@@ -178,34 +189,34 @@ proptest! {
     #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), ..Config::default() })]
 
     #[test]
-    fn job_can_always_go_on_and_what_stays_is_stable(
+    fn retention_keeps_the_job_restorable_and_is_idempotent(
         (checkpoints, evaluations) in any_checkpoints(),
         rule in any_rule(),
         in_use in prop::option::of(1u64..200),
     ) {
         let in_use = in_use.map(StepIndex);
-        let gone: BTreeSet<_> = superfluous(&checkpoints, &evaluations, rule, in_use)
+        let expired: BTreeSet<_> = expired_checkpoints(&checkpoints, &evaluations, rule, in_use)
             .into_iter()
             .map(|key| key.step)
             .collect();
-        let (left, removed): (Vec<_>, Vec<_>) = checkpoints
+        let (retained, removed): (Vec<_>, Vec<_>) = checkpoints
             .iter()
             .cloned()
-            .partition(|found| !gone.contains(&found.key.step));
-        prop_assert_eq!(removed.len(), gone.len());
-        for found in &removed {
-            prop_assert!(found.manifest_written && !found.key.last);
-            prop_assert!(Some(found.key.step) != in_use);
+            .partition(|entry| !expired.contains(&entry.key.step));
+        prop_assert_eq!(removed.len(), expired.len());
+        for entry in &removed {
+            prop_assert!(entry.manifest_written && !entry.key.last);
+            prop_assert!(Some(entry.key.step) != in_use);
         }
-        let complete = |of: &[Checkpoint]| -> Vec<StepIndex> {
-            of.iter().filter(|found| found.manifest_written).map(|found| found.key.step).collect()
+        let complete = |list: &[Checkpoint]| -> Vec<StepIndex> {
+            list.iter().filter(|entry| entry.manifest_written).map(|entry| entry.key.step).collect()
         };
-        let (before, after) = (complete(&checkpoints), complete(&left));
+        let (before, after) = (complete(&checkpoints), complete(&retained));
         let wanted = (rule.last.max(1) as usize).min(before.len());
         prop_assert!(after.ends_with(&before[before.len() - wanted..]), "the newest stay");
-        prop_assert!(superfluous(&left, &evaluations, rule, in_use).is_empty(), "once is enough");
+        prop_assert!(expired_checkpoints(&retained, &evaluations, rule, in_use).is_empty(), "once is enough");
         let more = Retention { last: rule.last + 1, ..rule };
-        let fewer_gone = superfluous(&checkpoints, &evaluations, more, in_use);
-        prop_assert!(fewer_gone.iter().all(|key| gone.contains(&key.step)));
+        let fewer_expired = expired_checkpoints(&checkpoints, &evaluations, more, in_use);
+        prop_assert!(fewer_expired.iter().all(|key| expired.contains(&key.step)));
     }
 }

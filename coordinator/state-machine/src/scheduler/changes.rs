@@ -1,26 +1,28 @@
-//! The commands that take jobs from what they hold towards what they were granted.
+//! The scheduler's last stage: turns the difference between the slots that each job holds and those
+//! it was granted into commands that start, grow or shrink it.
 
 use std::cmp::Reverse;
 
 use convoy_common::ids::{NodeId, SlotIndex, WorkerId};
 
-use super::Conditions;
-use super::claims::{Claim, excess, is_ending};
-use super::pools::{Counts, Pools, Preference};
+use super::SchedulerContext;
+use super::claims::{Claim, ends_soon, excess};
+use super::pools::{PoolCounts, Pools, Preference};
 use super::shares::Level;
 use crate::cluster::Cluster;
 use crate::command::{Command, Resize};
 use crate::job::{Job, JobPhase};
 use crate::version::ClusterVersion;
 
-/// Of one plan, so that neither it nor their commit holds up Raft. The next plan has the rest.
+/// Limits a plan so that computing and committing it does not stall Raft. The next plan does the
+/// rest.
 const MAX_COMMANDS: usize = 256;
 
-struct Changes<'c, 'a> {
+struct CommandBuilder<'c, 'a> {
     pools: Pools<'a>,
     /// Free slots of each pool that no earlier claim waits for.
     free: Vec<u32>,
-    conditions: Conditions<'c>,
+    conditions: SchedulerContext<'c>,
 }
 
 pub(super) fn commands<'a>(
@@ -28,13 +30,13 @@ pub(super) fn commands<'a>(
     claims: &[Claim<'a>],
     order: &[usize],
     pools: Pools<'a>,
-    conditions: Conditions<'_>,
+    context: SchedulerContext<'_>,
 ) -> Vec<Command> {
     let free = pools.free();
-    let mut changes = Changes {
+    let mut builder = CommandBuilder {
         pools,
         free,
-        conditions,
+        conditions: context,
     };
     let in_order = order.iter().map(|index| &claims[*index]);
     let mut gaining: Vec<&Claim<'a>> = in_order.filter(|claim| claim.gains()).collect();
@@ -43,30 +45,33 @@ pub(super) fn commands<'a>(
         let shrunk = claims
             .iter()
             .filter(|claim| !claim.is_queued)
-            .filter_map(|claim| changes.shrink(claim, &gaining));
+            .filter_map(|claim| builder.shrink(claim, &gaining));
         let stranded = claims
             .iter()
             .filter(|claim| claim.is_queued && claim.needed == 0);
-        // They wait as jobs that lost their workers, which know how to find other hardware.
+        // Readmit jobs that can't use any slot. They then wait like jobs that lost their workers,
+        // which search for other hardware.
         let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
         commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
     }
-    // Starts come before growth only within a level. The slots that were granted for a start may
-    // be late, and if it took those of a higher level instead, the next plan could pause it again.
-    gaining.sort_by_key(|claim| (Reverse(level(claim)), !is_in_need(claim)));
-    let gains = gaining.into_iter().filter_map(|claim| changes.gain(claim));
+    // Starts precede growth only within a level. The slots granted for a start may not be free yet,
+    // and if it took those of a higher level instead, the next plan could pause it again.
+    gaining.sort_by_key(|claim| (Reverse(level(claim)), !needs_slots(claim)));
+    let gains = gaining
+        .into_iter()
+        .filter_map(|claim| builder.start_or_grow(claim));
     commands.extend(gains.take(MAX_COMMANDS));
     commands
 }
 
-/// Whether it lacks slots that it needs, and not only those that it would grow into.
-fn is_in_need(claim: &Claim<'_>) -> bool {
-    claim.is_queued || claim.lacking > 0
+/// Whether the job lacks required slots, as opposed to slots for optional growth.
+fn needs_slots(claim: &Claim<'_>) -> bool {
+    claim.is_queued || claim.shortfall > 0
 }
 
 /// The level at which the claim was granted the slots that it gains.
 fn level(claim: &Claim<'_>) -> Level {
-    match claim.grows_within_quota || (claim.is_guaranteed && is_in_need(claim)) {
+    match claim.grows_within_quota || (claim.is_guaranteed && needs_slots(claim)) {
         true => Level::Quota,
         false => Level::Priority(claim.priority),
     }
@@ -79,28 +84,28 @@ fn resize(job: &Job, resize: Resize) -> Command {
     }
 }
 
-/// None for a job that never trained, and while its workers still save its state.
+/// `None` if the job never trained, or its workers are still saving its state.
 fn readmit(job: &Job, workers: u32) -> Option<Command> {
     let workers = workers.max(job.worker_range().min_workers());
     (job.phase == JobPhase::Training && !job.has_leaving_workers())
         .then(|| resize(job, Resize::Readmit { workers }))
 }
 
-impl Changes<'_, '_> {
-    fn has_passed(&self, since_unix_ms: Option<u64>) -> bool {
-        let Conditions {
+impl CommandBuilder<'_, '_> {
+    fn cooldown_elapsed(&self, since_unix_ms: Option<u64>) -> bool {
+        let SchedulerContext {
             now_unix_ms,
             resize_ms,
             ..
         } = self.conditions;
-        // A time in the future is that of an earlier leader's wrong clock.
+        // A timestamp in the future comes from an earlier leader's wrong clock.
         since_unix_ms.is_none_or(|since| now_unix_ms.abs_diff(since) >= resize_ms)
     }
 
     fn shrink(&self, claim: &Claim<'_>, gaining: &[&Claim<'_>]) -> Option<Command> {
         let job = claim.job;
         let is_training = job.phase == JobPhase::Training;
-        if is_training && job.size() > job.wanted {
+        if is_training && job.size() > job.max_workers {
             let reason = format!("it was scaled to {}", job.worker_range());
             return self.release(claim, reason);
         }
@@ -108,51 +113,55 @@ impl Changes<'_, '_> {
         if surplus.is_empty() {
             return None;
         }
-        // Slots that nobody else was granted stay where they are.
-        let mut takers = gaining.iter().filter(|other| {
+        // The job keeps surplus slots that no other job was granted.
+        let mut recipients = gaining.iter().filter(|other| {
             other.job.id != job.id
                 && excess(&other.granted, &other.held).any(|(pool, _)| surplus.contains(&pool))
         });
-        let first = takers.clone().next()?;
-        // The last is the one for which the slots that are free or coming don't suffice.
-        let urgent = takers.rfind(|other| {
-            is_in_need(other) && (other.is_guaranteed || other.priority > claim.priority)
+        let first = recipients.clone().next()?;
+        // Take the last one: it is the job for which the free or soon-free slots don't suffice.
+        let urgent = recipients.rfind(|other| {
+            needs_slots(other) && (other.is_guaranteed || other.priority > claim.priority)
         });
-        let changed = job.standing.since_unix_ms.max(job.standing.resized_unix_ms);
-        let is_ending = is_ending(job, self.conditions);
-        let may_change =
-            self.has_passed(changed) && !is_ending && (is_training || claim.target() == 0);
-        let taker = urgent.or(may_change.then_some(first))?;
-        let right = match taker.is_guaranteed {
+        let last_change = job
+            .scheduling
+            .since_unix_ms
+            .max(job.scheduling.resized_unix_ms);
+        let is_ending = ends_soon(job, self.conditions);
+        let may_change = self.cooldown_elapsed(last_change)
+            && !is_ending
+            && (is_training || claim.target() == 0);
+        let recipient = urgent.or(may_change.then_some(first))?;
+        let quota_note = match recipient.is_guaranteed {
             true => ", within its owner's quota",
             false => "",
         };
         self.release(
             claim,
-            format!("job {} needs its slots{right}", taker.job.id),
+            format!("job {} needs its slots{quota_note}", recipient.job.id),
         )
     }
 
-    /// Keeps members before newcomers, and those before lost workers.
+    /// Releases the workers beyond the grant: lost workers first, then joiners, then members.
     fn release(&self, claim: &Claim<'_>, reason: String) -> Option<Command> {
         let job = claim.job;
         let mut workers = Vec::from_iter(job.current_workers());
         let is_member = |id: &WorkerId| job.members().any(|member| member.worker.worker == *id);
         workers.sort_by_key(|(id, worker)| (!worker.is_live(), !is_member(id)));
-        // What it was granted elsewhere, it grows into later.
+        // The job grows into slots granted in other pools later.
         let elsewhere: u32 = excess(&claim.granted, &claim.held)
             .map(|(_, count)| count)
             .sum();
-        let mut room = (claim.target() - elsewhere).min(job.wanted);
+        let mut capacity = (claim.target() - elsewhere).min(job.max_workers);
         let mut granted = claim.granted.clone();
         let mut released = Vec::new();
         for (id, worker) in workers {
             let pool = self.pools.pool(&worker.node).filter(|_| worker.is_live());
             match pool.map(|pool| granted.entry(pool).or_default()) {
                 Some(0) => released.push(*id),
-                Some(_) | None if room == 0 => released.push(*id),
-                Some(left) => (*left, room) = (*left - 1, room - 1),
-                None => room -= 1,
+                Some(_) | None if capacity == 0 => released.push(*id),
+                Some(left) => (*left, capacity) = (*left - 1, capacity - 1),
+                None => capacity -= 1,
             }
         }
         (!released.is_empty()).then(|| {
@@ -166,14 +175,14 @@ impl Changes<'_, '_> {
         })
     }
 
-    /// Starts or grows a job. Free slots are set aside for it also while it waits for more.
-    fn gain(&mut self, claim: &Claim<'_>) -> Option<Command> {
+    /// Sets free slots aside for the job, even while it waits for more.
+    fn start_or_grow(&mut self, claim: &Claim<'_>) -> Option<Command> {
         let job = claim.job;
-        let mut available = Counts::new();
+        let mut available = PoolCounts::new();
         for (pool, count) in excess(&claim.granted, &claim.held) {
-            let slots = (count * claim.width).min(self.free[pool]);
+            let slots = (count * claim.slots_per_worker).min(self.free[pool]);
             self.free[pool] -= slots;
-            available.insert(pool, slots / claim.width);
+            available.insert(pool, slots / claim.slots_per_worker);
         }
         let size = job.size();
         let count = useful_size(claim, size + available.values().sum::<u32>()).checked_sub(size)?;
@@ -181,22 +190,23 @@ impl Changes<'_, '_> {
             return None;
         }
         if job.phase == JobPhase::Waiting {
-            let slots = self.take(job, count, available);
+            let slots = self.take_slots(job, count, available);
             return Some(Command::PlaceWorkers {
                 job: job.id.clone(),
                 slots,
             });
         }
         if claim.is_queued {
-            return readmit(job, count).filter(|_| !self.could_intrude(claim, count, &available));
+            return readmit(job, count)
+                .filter(|_| !self.could_take_reserved_slots(claim, count, &available));
         }
-        let is_whole = job.current_workers().all(|(_, worker)| worker.is_live());
-        let is_settled = job.phase == JobPhase::Training && is_whole && !job.has_leaving_workers();
+        let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
+        let is_settled = job.phase == JobPhase::Training && all_live && !job.has_leaving_workers();
         let is_shrinking = excess(&claim.held, &claim.granted).next().is_some();
-        // In one step, since the next would have to wait.
+        // Grow in a single resize, since a second one would have to wait for the cooldown.
         let is_all_free =
             excess(&claim.granted, &claim.held).all(|(pool, count)| available[&pool] == count);
-        let is_due = claim.lacking > 0 || self.has_passed(job.standing.resized_unix_ms);
+        let is_due = claim.shortfall > 0 || self.cooldown_elapsed(job.scheduling.resized_unix_ms);
         if !is_settled || is_shrinking || !is_all_free || !is_due {
             return None;
         }
@@ -206,29 +216,41 @@ impl Changes<'_, '_> {
                 .is_none_or(|worker| worker.released.is_some())
         };
         let ids = (0..).map(WorkerId).filter(is_unused);
-        let places = ids
-            .zip(self.take(job, count, available))
+        let placements = ids
+            .zip(self.take_slots(job, count, available))
             .map(|(id, (node, slot))| (id, node, slot));
         Some(resize(
             job,
             Resize::Grow {
-                places: places.collect(),
+                placements: placements.collect(),
             },
         ))
     }
 
     /// Whether `count` readmitted workers could take slots that are set aside for an earlier claim.
     /// Readmission names no slots: workers prefer their previous ones, `available` or not.
-    fn could_intrude(&self, claim: &Claim<'_>, count: u32, available: &Counts) -> bool {
+    fn could_take_reserved_slots(
+        &self,
+        claim: &Claim<'_>,
+        count: u32,
+        available: &PoolCounts,
+    ) -> bool {
         let free = self.pools.free();
         let mut allowed = self.pools.allowed(claim.constraint).iter().flatten();
         allowed.any(|pool| {
-            let own = available.get(pool).map_or(0, |own| own * claim.width);
-            self.free[*pool] + own < free[*pool].min(count * claim.width)
+            let own = available
+                .get(pool)
+                .map_or(0, |own| own * claim.slots_per_worker);
+            self.free[*pool] + own < free[*pool].min(count * claim.slots_per_worker)
         })
     }
 
-    fn take(&mut self, job: &Job, count: u32, limits: Counts) -> Vec<(NodeId, SlotIndex)> {
+    fn take_slots(
+        &mut self,
+        job: &Job,
+        count: u32,
+        limits: PoolCounts,
+    ) -> Vec<(NodeId, SlotIndex)> {
         let live = job.workers.values().filter(|worker| worker.is_live());
         let holders = self.conditions.holders;
         let preference = Preference {
@@ -244,10 +266,11 @@ impl Changes<'_, '_> {
     }
 }
 
-/// The smallest size with steps as short as those of `size`, but not below the job's minimum.
+/// The smallest size whose steps are as fast as with `size` workers, but at least the job's
+/// minimum.
 fn useful_size(claim: &Claim<'_>, size: u32) -> u32 {
     let job = claim.job;
-    let (shards, size) = (job.spec.bounds().data_shards, size.min(job.wanted));
+    let (shards, size) = (job.spec.bounds().data_shards, size.min(job.max_workers));
     let useful = shards.div_ceil(shards.div_ceil(size.max(1)));
     useful.max(job.worker_range().min_workers()).min(size)
 }

@@ -1,4 +1,4 @@
-//! Which nodes a job may use.
+//! Decides which nodes a job may be placed on, by labels, exclusions, size and hardware kind.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
 use crate::node::Node;
 
-/// Set by an admin whose nodes compute on CPUs of several kinds.
+/// Set by the admin if the nodes have several kinds of CPU.
 const CPU_LABEL: &str = "cpu";
 
-/// A kind of hardware, as far as labels show it. Workers still compare their numerics.
-pub(super) type Kind<'a> = Option<&'a str>;
+/// A node's GPU or CPU label. Only a first filter: workers still compare their numerics.
+pub(super) type HardwareKind<'a> = Option<&'a str>;
 
-pub(super) fn kind(node: &Node) -> Kind<'_> {
+pub(super) fn kind(node: &Node) -> HardwareKind<'_> {
     let labels = &node.offer.labels;
     labels
         .get(GPU_LABEL)
@@ -24,68 +24,70 @@ pub(super) fn kind(node: &Node) -> Kind<'_> {
         .map(String::as_str)
 }
 
-/// The conditions of one job on its nodes.
+/// One job's placement constraints.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Fit<'a> {
+pub(crate) struct NodeFilter<'a> {
     cluster: &'a Cluster,
     pub(super) job: &'a Job,
-    /// That of its workers. None before it has any, and once too few slots of that kind are left
-    /// to train on: it then tries others ([`crate::hardware`]).
-    pub(super) kind: Option<Kind<'a>>,
+    /// The kind that the job's workers run on. `None` (any kind) before it has workers, or if too
+    /// few slots of that kind remain to train; see [`crate::hardware`].
+    pub(super) kind: Option<HardwareKind<'a>>,
 }
 
-impl<'a> Fit<'a> {
+impl<'a> NodeFilter<'a> {
     pub(crate) fn new(cluster: &'a Cluster, job: &'a Job) -> Self {
-        let any = Self {
+        let any_kind = Self {
             cluster,
             job,
             kind: None,
         };
         if job.phase == JobPhase::Waiting {
-            return any;
+            return any_kind;
         }
         let usable = job
             .workers
             .values()
-            .filter(|worker| job.barred(&worker.node).is_none());
+            .filter(|worker| job.exclusion(&worker.node).is_none());
         let newest = usable.max_by_key(|worker| (worker.is_live(), worker.incarnation));
         let Some(node) = newest.and_then(|worker| cluster.node(&worker.node)) else {
-            return any;
+            return any_kind;
         };
-        let own = Self {
+        let own_kind = Self {
             kind: Some(kind(node)),
-            ..any
+            ..any_kind
         };
-        let least = job.least_members();
-        match (node.takes_workers() && own.capacity_of(node) >= least) || own.has_capacity(least) {
-            true => own,
-            false => any,
+        let min_workers = job.min_members();
+        match (node.accepts_workers() && own_kind.capacity_of(node) >= min_workers)
+            || own_kind.has_capacity(min_workers)
+        {
+            true => own_kind,
+            false => any_kind,
         }
     }
 
-    /// Whether the job may use the node once that takes workers.
+    /// Whether the node meets the job's constraints, whether or not it accepts workers now.
     pub(crate) fn allows(&self, id: &NodeId, node: &Node) -> bool {
         let job = self.job;
-        job.barred(id).is_none()
+        job.exclusion(id).is_none()
             && node.offer.slots >= job.spec.slots_per_worker()
             && job.may_run_on(node)
             && job.request.matches(&node.offer.labels)
-            && self.kind.is_none_or(|own| own == kind(node))
+            && self.kind.is_none_or(|own_kind| own_kind == kind(node))
     }
 
     /// Whether a worker of the job may be placed on the node now.
     pub(super) fn accepts(&self, id: &NodeId) -> bool {
         let node = self.cluster.node(id);
-        node.is_some_and(|node| node.takes_workers() && self.allows(id, node))
+        node.is_some_and(|node| node.accepts_workers() && self.allows(id, node))
     }
 
     /// The nodes on which a worker of the job may be placed now.
     pub(super) fn nodes(self) -> impl Iterator<Item = (&'a NodeId, &'a Node)> {
         let nodes = self.cluster.nodes();
-        nodes.filter(move |(id, node)| node.takes_workers() && self.allows(id, node))
+        nodes.filter(move |(id, node)| node.accepts_workers() && self.allows(id, node))
     }
 
-    /// Whether those are of several kinds.
+    /// Whether the eligible nodes are of several kinds.
     pub(super) fn spans_kinds(self) -> bool {
         let mut kinds = self.nodes().map(|(_, node)| kind(node));
         kinds
@@ -93,25 +95,33 @@ impl<'a> Fit<'a> {
             .is_some_and(|first| kinds.any(|other| other != first))
     }
 
-    /// The workers of the job that a node has slots for, free or not.
+    /// How many of the job's workers would fit on the node if it were empty.
     pub(super) fn capacity_of(self, node: &Node) -> u32 {
         node.usable_slots() / self.job.spec.slots_per_worker()
     }
 
-    /// On those nodes, one slot for each worker that fits into the free ones that are `open` to it.
-    pub(super) fn openings(self, open: impl Fn(NodeSlot<'_>) -> bool) -> Vec<NodeSlot<'a>> {
-        let (mut openings, width) = (Vec::new(), self.job.spec.slots_per_worker() as usize);
+    /// One slot for each worker that fits into the free slots of eligible nodes, counting only
+    /// slots for which `is_available` holds.
+    pub(super) fn available_slots(
+        self,
+        is_available: impl Fn(NodeSlot<'_>) -> bool,
+    ) -> Vec<NodeSlot<'a>> {
+        let (mut available_slots, slots_per_worker) =
+            (Vec::new(), self.job.spec.slots_per_worker() as usize);
         for (id, node) in self.nodes() {
             let mut free = free_slots(self.cluster, id, node);
-            free.retain(|slot| open((id, *slot)));
-            openings.extend(free.chunks_exact(width).map(|slots| (id, slots[0])));
+            free.retain(|slot| is_available((id, *slot)));
+            available_slots.extend(
+                free.chunks_exact(slots_per_worker)
+                    .map(|slots| (id, slots[0])),
+            );
         }
-        openings
+        available_slots
     }
 
-    /// Whether those of one kind have slots for this many workers, free or not.
+    /// Whether eligible nodes of a single kind could hold this many workers if they were empty.
     pub(super) fn has_capacity(self, wanted: u32) -> bool {
-        let mut slots: BTreeMap<Kind<'_>, u32> = BTreeMap::new();
+        let mut slots: BTreeMap<HardwareKind<'_>, u32> = BTreeMap::new();
         self.nodes().any(|(_, node)| {
             let slots = slots.entry(kind(node)).or_default();
             *slots += self.capacity_of(node);
@@ -123,16 +133,19 @@ impl<'a> Fit<'a> {
 /// Whether the job could start without these nodes, once the others are free.
 #[must_use]
 pub fn fits_without(cluster: &Cluster, job: &Job, excluded: &[NodeId]) -> bool {
-    let fit = Fit::new(cluster, job);
-    let others = fit.nodes().filter(|(id, _)| !excluded.contains(id));
-    others.map(|(_, node)| fit.capacity_of(node)).sum::<u32>() >= job.worker_range().min_workers()
+    let filter = NodeFilter::new(cluster, job);
+    let others = filter.nodes().filter(|(id, _)| !excluded.contains(id));
+    others
+        .map(|(_, node)| filter.capacity_of(node))
+        .sum::<u32>()
+        >= job.worker_range().min_workers()
 }
 
 pub(crate) fn free_slots(cluster: &Cluster, id: &NodeId, node: &Node) -> Vec<SlotIndex> {
     let taken: Vec<SlotIndex> = cluster.holders_on(id).map(|(slot, _)| slot).collect();
     let slots = (0..node.offer.slots).map(SlotIndex);
-    // Which of them can't be used is the agent's affair: it gives a worker whatever device is left.
-    let left = node.usable_slots().saturating_sub(cluster.slots_held(id)) as usize;
+    // Withheld slots are only a count: the agent gives a worker whichever device is usable.
+    let free_count = node.usable_slots().saturating_sub(cluster.slots_held(id)) as usize;
     let free = slots.filter(|slot| taken.binary_search(slot).is_err());
-    free.take(left).collect()
+    free.take(free_count).collect()
 }

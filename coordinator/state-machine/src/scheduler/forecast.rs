@@ -1,5 +1,5 @@
-//! When queued jobs will start, if each takes the slots that become free first. A job that has not
-//! run yet has no rate, and its slots are not counted on.
+//! Estimates when queued jobs will start, assuming that each takes the slots that become free
+//! first. A job without a measured rate is assumed never to free its slots.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -30,29 +30,32 @@ impl Forecast {
             let pools = claim
                 .granted
                 .iter()
-                .flat_map(|(pool, count)| (0..*count * claim.width).map(|_| *pool));
+                .flat_map(|(pool, count)| (0..*count * claim.slots_per_worker).map(|_| *pool));
             forecast.occupy(claim, pools, claim.target(), now_unix_ms);
         }
         forecast
     }
 
-    /// Call it for queued claims in their order.
-    pub(super) fn start(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
+    /// Must be called for the queued claims in queue order.
+    pub(super) fn estimate_start(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
         let start = match claim.target() {
-            0 => self.wait(claim, pools)?,
+            0 => self.take_earliest_slots(claim, pools)?,
             _ => self.now_unix_ms,
         };
         start.checked_next_multiple_of(PRECISION_MS)
     }
 
-    fn wait(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
-        let (heaps, slots) = (&mut self.free_unix_ms, claim.needed * claim.width);
-        let known =
+    fn take_earliest_slots(&mut self, claim: &Claim<'_>, pools: &Pools<'_>) -> Option<u64> {
+        let (heaps, slots) = (
+            &mut self.free_unix_ms,
+            claim.needed * claim.slots_per_worker,
+        );
+        let slot_count =
             |group: &&Vec<usize>| group.iter().map(|pool| heaps[*pool].len()).sum::<usize>();
         let groups = pools.allowed(claim.constraint).iter();
         let group = groups
-            .filter(|group| known(group) >= slots as usize)
-            .max_by_key(known)?;
+            .filter(|group| slot_count(group) >= slots as usize)
+            .max_by_key(slot_count)?;
         let (mut start, mut taken) = (self.now_unix_ms, Vec::new());
         for _ in 0..slots {
             let pool = *group.iter().max_by_key(|pool| heaps[**pool].peek())?;

@@ -1,46 +1,47 @@
-//! Nodes in pools: within one, all are of one kind, and every job may use all or none. Slots are
-//! shared out by pool, so a plan costs little more for a thousand nodes than for one.
+//! Groups interchangeable nodes into pools: a pool has one hardware kind, and each job may use all
+//! of its nodes or none. Slots are allocated per pool, so planning for a thousand nodes costs
+//! little more than for one.
 //!
-//! A worker of several slots needs them on one node, so each node that it may use is its own pool.
+//! A multi-slot worker needs its slots on one node, so each node that it may use is its own pool.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{NodeId, SlotIndex};
 
-use super::fit::{Fit, Kind, free_slots, kind};
-use super::reserved::Reserved;
+use super::fit::{HardwareKind, NodeFilter, free_slots, kind};
+use super::reserved::Reservations;
 use crate::cluster::Cluster;
 use crate::job::Job;
 
 /// Numbers of workers by pool.
-pub(super) type Counts = BTreeMap<usize, u32>;
+pub(super) type PoolCounts = BTreeMap<usize, u32>;
 
-/// The nodes that take workers.
+/// The pools of all nodes that accept workers.
 #[derive(Debug)]
 pub(super) struct Pools<'a> {
     /// Slots of each pool, free or not.
     pub(super) slots: Vec<u32>,
-    /// By node id.
+    /// Sorted by node id.
     nodes: Vec<PoolNode<'a>>,
     /// For each constraint, the pools that it allows, grouped by kind.
     allowed: Vec<Vec<Vec<usize>>>,
-    /// For each constraint, the slots of a worker.
-    widths: Vec<u32>,
+    /// For each constraint, the number of slots per worker.
+    worker_slot_counts: Vec<u32>,
 }
 
 #[derive(Debug)]
 struct PoolNode<'a> {
     id: &'a NodeId,
     pool: usize,
-    /// Without those that are reserved for lost workers; the lowest last.
+    /// In descending order. Excludes slots reserved for lost workers.
     free: Vec<SlotIndex>,
 }
 
-/// Nodes that a job would rather use than others.
+/// The nodes that a job prefers.
 pub(super) struct Preference<'a> {
     pub(super) with_workers: BTreeSet<&'a NodeId>,
-    /// The holders of each of its inputs.
+    /// For each of the job's inputs, the nodes that have it.
     pub(super) with_inputs: Vec<&'a BTreeSet<NodeId>>,
 }
 
@@ -48,29 +49,34 @@ impl<'a> Pools<'a> {
     pub(super) fn new(
         cluster: &'a Cluster,
         constraints: &Constraints<'a>,
-        reserved: &Reserved,
+        reservations: &Reservations,
     ) -> Self {
-        let fits = &constraints.fits;
-        let widths = Vec::from_iter(fits.iter().map(|fit| fit.job.spec.slots_per_worker()));
-        let mut pools: BTreeMap<(Kind<'a>, Vec<bool>, Option<&NodeId>), usize> = BTreeMap::new();
-        let (mut slots, mut nodes) = (Vec::new(), Vec::new());
-        for (id, node) in cluster.nodes().filter(|(_, node)| node.takes_workers()) {
-            let allowed = Vec::from_iter(fits.iter().map(|fit| fit.allows(id, node)));
-            let is_alone = allowed
+        let filters = &constraints.filters;
+        let worker_slot_counts = Vec::from_iter(
+            filters
                 .iter()
-                .zip(&widths)
-                .any(|(is, width)| *is && *width > 1);
-            let key = (kind(node), allowed, is_alone.then_some(id));
+                .map(|filter| filter.job.spec.slots_per_worker()),
+        );
+        let mut pools: BTreeMap<(HardwareKind<'a>, Vec<bool>, Option<&NodeId>), usize> =
+            BTreeMap::new();
+        let (mut slots, mut nodes) = (Vec::new(), Vec::new());
+        for (id, node) in cluster.nodes().filter(|(_, node)| node.accepts_workers()) {
+            let allowed = Vec::from_iter(filters.iter().map(|filter| filter.allows(id, node)));
+            let needs_own_pool = allowed
+                .iter()
+                .zip(&worker_slot_counts)
+                .any(|(is_allowed, slots_per_worker)| *is_allowed && *slots_per_worker > 1);
+            let key = (kind(node), allowed, needs_own_pool.then_some(id));
             let pool = *pools.entry(key).or_insert(slots.len());
             slots.resize(pools.len(), 0);
             slots[pool] += node.usable_slots();
             let mut free = free_slots(cluster, id, node);
-            free.retain(|slot| !reserved.is_firm((id, *slot)));
+            free.retain(|slot| !reservations.is_firm((id, *slot)));
             free.reverse();
             nodes.push(PoolNode { id, pool, free });
         }
-        let allowed = (0..fits.len()).map(|constraint| {
-            let mut kinds: BTreeMap<Kind<'a>, Vec<usize>> = BTreeMap::new();
+        let allowed = (0..filters.len()).map(|constraint| {
+            let mut kinds: BTreeMap<HardwareKind<'a>, Vec<usize>> = BTreeMap::new();
             for ((kind, ..), pool) in pools
                 .iter()
                 .filter(|((_, allowed, _), _)| allowed[constraint])
@@ -84,11 +90,11 @@ impl<'a> Pools<'a> {
             slots,
             nodes,
             allowed,
-            widths,
+            worker_slot_counts,
         }
     }
 
-    pub(super) fn constraints(&self) -> usize {
+    pub(super) fn constraint_count(&self) -> usize {
         self.allowed.len()
     }
 
@@ -97,9 +103,9 @@ impl<'a> Pools<'a> {
         &self.allowed[constraint]
     }
 
-    /// The most workers that a job with this constraint could have in an empty cluster.
+    /// The maximum size of a job with this constraint in an empty cluster.
     pub(super) fn capacity(&self, constraint: usize) -> u32 {
-        let workers = |pool: &usize| self.slots[*pool] / self.widths[constraint];
+        let workers = |pool: &usize| self.slots[*pool] / self.worker_slot_counts[constraint];
         let kinds = self.allowed(constraint).iter();
         kinds
             .map(|pools| pools.iter().map(workers).sum())
@@ -109,7 +115,7 @@ impl<'a> Pools<'a> {
 
     /// None for a node that takes no workers.
     pub(super) fn pool(&self, node: &NodeId) -> Option<usize> {
-        let index = self.nodes.binary_search_by(|known| known.id.cmp(node));
+        let index = self.nodes.binary_search_by(|entry| entry.id.cmp(node));
         Some(self.nodes[index.ok()?].pool)
     }
 
@@ -117,62 +123,65 @@ impl<'a> Pools<'a> {
     pub(super) fn free(&self) -> Vec<u32> {
         let mut free = vec![0; self.slots.len()];
         for node in &self.nodes {
-            free[node.pool] += length(node.free.len());
+            free[node.pool] += saturating_u32(node.free.len());
         }
         free
     }
 
-    /// Takes free slots for up to `wanted` workers of `width` each, and names one for each. Of each pool it takes at most its limit,
-    /// on few nodes. Of those that have room for all it takes the fullest, which keeps whole nodes for large jobs.
+    /// Takes free slots for up to `wanted` workers, on few nodes and within the per-pool `limits`.
+    /// Returns one slot per worker. Among nodes that fit all workers it picks the fullest, which
+    /// leaves whole nodes for large jobs.
     pub(super) fn take(
         &mut self,
         wanted: u32,
-        width: u32,
-        mut limits: Counts,
+        slots_per_worker: u32,
+        mut limits: PoolCounts,
         preference: &Preference<'_>,
     ) -> Vec<(NodeId, SlotIndex)> {
         let mut taken = Vec::new();
-        while length(taken.len()) < wanted {
-            let missing = wanted - length(taken.len());
-            let room = |node: &PoolNode<'_>| {
-                (length(node.free.len()) / width).min(limits.get(&node.pool).copied().unwrap_or(0))
+        while saturating_u32(taken.len()) < wanted {
+            let missing = wanted - saturating_u32(taken.len());
+            let capacity = |node: &PoolNode<'_>| {
+                (saturating_u32(node.free.len()) / slots_per_worker)
+                    .min(limits.get(&node.pool).copied().unwrap_or(0))
             };
             let candidates = self
                 .nodes
                 .iter_mut()
-                .filter(|node| !node.free.is_empty() && room(node) > 0);
+                .filter(|node| !node.free.is_empty() && capacity(node) > 0);
             let best = candidates.min_by_key(|node| {
                 let inputs = preference.with_inputs.iter();
                 let inputs = inputs.filter(|holders| holders.contains(node.id)).count();
                 let has_workers = preference.with_workers.contains(node.id);
                 (
-                    Reverse((has_workers, room(node).min(missing), inputs)),
+                    Reverse((has_workers, capacity(node).min(missing), inputs)),
                     node.free.len(),
                 )
             });
             let Some(node) = best else { break };
-            let count = room(node).min(missing);
+            let count = capacity(node).min(missing);
             limits.entry(node.pool).and_modify(|limit| *limit -= count);
             for _ in 0..count {
                 taken.extend(node.free.pop().map(|slot| (node.id.clone(), slot)));
-                node.free.drain(..width as usize - 1);
+                node.free.drain(..slots_per_worker as usize - 1);
             }
         }
         taken
     }
 }
 
-/// Numbers the needs of jobs: those with the same constraint may use the same nodes.
+/// Assigns an index to each distinct placement constraint. Jobs with the same index may use the
+/// same nodes.
 #[derive(Debug, Default)]
 pub(super) struct Constraints<'a> {
-    fits: Vec<Fit<'a>>,
-    known: BTreeMap<Needs<'a>, usize>,
-    last: Option<(Needs<'a>, usize)>,
+    filters: Vec<NodeFilter<'a>>,
+    indexes: BTreeMap<ConstraintKey<'a>, usize>,
+    last: Option<(ConstraintKey<'a>, usize)>,
 }
 
-/// Kind, whether it is confined, excluded nodes, required labels, slots of a worker.
-type Needs<'a> = (
-    Option<Kind<'a>>,
+/// (hardware kind, is confined, excluded nodes, required labels, slots per worker)
+type ConstraintKey<'a> = (
+    Option<HardwareKind<'a>>,
     bool,
     Vec<&'a NodeId>,
     &'a BTreeMap<String, String>,
@@ -180,30 +189,29 @@ type Needs<'a> = (
 );
 
 impl<'a> Constraints<'a> {
-    pub(super) fn number(&mut self, cluster: &'a Cluster, job: &'a Job) -> usize {
-        let fit = Fit::new(cluster, job);
-        let barred = Vec::from_iter(job.barred.iter().map(|barred| &barred.node));
-        let needs = (
-            fit.kind,
+    pub(super) fn intern(&mut self, cluster: &'a Cluster, job: &'a Job) -> usize {
+        let filter = NodeFilter::new(cluster, job);
+        let excluded = Vec::from_iter(job.excluded_nodes.iter().map(|excluded| &excluded.node));
+        let key = (
+            filter.kind,
             job.is_confined(),
-            barred,
+            excluded,
             &job.request.required_labels,
             job.spec.slots_per_worker(),
         );
-        // Most jobs have no special needs, and those of one sweep have the same.
-        if let Some((_, number)) = self.last.as_ref().filter(|(last, _)| *last == needs) {
-            return *number;
+        // Fast path: consecutive jobs usually have no constraints, or the same ones as in a sweep.
+        if let Some((_, index)) = self.last.as_ref().filter(|(last, _)| *last == key) {
+            return *index;
         }
-        let number = *self.known.entry(needs.clone()).or_insert_with(|| {
-            self.fits.push(fit);
-            self.fits.len() - 1
+        let index = *self.indexes.entry(key.clone()).or_insert_with(|| {
+            self.filters.push(filter);
+            self.filters.len() - 1
         });
-        self.last = Some((needs, number));
-        number
+        self.last = Some((key, index));
+        index
     }
 }
 
-/// A number of slots or workers.
-pub(super) fn length(count: usize) -> u32 {
+pub(super) fn saturating_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }

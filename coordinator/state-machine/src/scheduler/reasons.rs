@@ -1,93 +1,75 @@
-//! Why a job waits for slots, in words.
+//! Explains to users why a job is waiting for slots.
 
 use std::fmt;
 
 use convoy_common::ids::{JobId, NodeId};
 
 use super::Plan;
-use super::fit::Fit;
-use super::pools::length;
-use super::replacements::free_for;
+use super::fit::NodeFilter;
+use super::pools::saturating_u32;
+use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::node::Node;
-use crate::text::count;
+use crate::text::pluralize;
 
-/// Jobs that a reason names.
-const MOST_NAMED: usize = 3;
+/// The maximum number of jobs listed in one message.
+const MAX_NAMED_JOBS: usize = 3;
 
-/// Why a job has no slots yet.
+/// Why a job has no slots yet. `wanted` is the number of workers that it needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitReason {
-    /// Nobody offers any.
-    NoNodes {
-        /// Workers it wants.
-        wanted: u32,
-    },
-    /// All that are there drain.
+    /// No node is connected.
+    NoNodes { wanted: u32 },
+    /// All eligible nodes are draining.
     Draining {
-        /// Workers it wants.
         wanted: u32,
         /// One of the nodes.
         node: NodeId,
-        /// Why that one does.
         reason: String,
     },
-    /// The job does without all that are there.
-    Barred {
-        /// Workers it wants.
-        wanted: u32,
-    },
-    /// None of those that are there can start a worker.
+    /// The job may use none of the connected nodes.
+    Excluded { wanted: u32 },
+    /// No eligible node can start a worker.
     Withheld {
-        /// Workers it wants.
         wanted: u32,
         /// One of the nodes.
         node: NodeId,
-        /// Why that one can't.
         reason: String,
     },
-    /// Too few are free.
+    /// Too few slots are free.
     TooFewSlots {
-        /// Workers it wants.
         wanted: u32,
-        /// Free slots of all nodes, but for those that are kept.
+        /// Free slots on eligible nodes, excluding reserved ones.
         free: u32,
         /// All slots of these nodes.
         slots: u32,
-        /// Nodes that take workers.
+        /// The number of eligible nodes that accept workers.
         nodes: u32,
-        /// Free slots that are kept for lost workers of others.
-        kept: u32,
-        /// Whose workers these are; at most [`MOST_NAMED`].
-        kept_for: Vec<JobId>,
+        /// Free slots reserved for lost workers of other jobs.
+        reserved: u32,
+        /// Those jobs; at most [`MAX_NAMED_JOBS`].
+        reserved_for: Vec<JobId>,
     },
-    /// No node has the labels that it requires.
-    Unlabelled {
-        /// As they were asked for.
-        labels: String,
-    },
-    /// Enough are free, but not of one kind of hardware.
-    MixedHardware {
-        /// Workers it wants.
-        wanted: u32,
-    },
-    /// Its workers take several slots each, and too few nodes have so many free.
-    Scattered {
-        /// Workers that find none.
+    /// No node has the required labels.
+    MissingLabels { labels: String },
+    /// Enough slots are free, but not on one kind of hardware.
+    MixedHardware { wanted: u32 },
+    /// Each worker needs several slots on one node, and too few nodes have enough free.
+    Fragmented {
+        /// The number of workers that don't fit.
         workers: u32,
-        /// Slots of each.
-        width: u32,
+        slots_per_worker: u32,
         /// Slots of the largest node, free or not.
         largest: u32,
     },
-    /// Enough are free, but other jobs get them.
-    Promised,
-    /// A job with the same needs is served first.
+    /// Enough slots are free, but other jobs get them.
+    GrantedToOthers,
+    /// A job with the same placement constraint is ahead in the queue.
     Behind {
-        /// The first of them.
+        /// The first such job.
         first: JobId,
-        /// Whether that was submitted earlier, and has no higher priority.
+        /// Whether `first` was submitted earlier and has no higher priority.
         is_older: bool,
     },
 }
@@ -99,7 +81,7 @@ impl fmt::Display for WaitReason {
             Self::NoNodes { wanted } => write!(
                 f,
                 "waits for {}: {wanted} wanted, no node is connected",
-                count(*wanted, "worker slot")
+                pluralize(*wanted, "worker slot")
             ),
             Self::Draining {
                 wanted,
@@ -108,12 +90,12 @@ impl fmt::Display for WaitReason {
             } => write!(
                 f,
                 "waits for {}: {wanted} wanted, no node takes workers; node {node} drains: {reason}",
-                count(*wanted, "worker slot")
+                pluralize(*wanted, "worker slot")
             ),
-            Self::Barred { wanted } => write!(
+            Self::Excluded { wanted } => write!(
                 f,
                 "waits for {}: {wanted} wanted, no node is connected that the job may use",
-                count(*wanted, "worker slot")
+                pluralize(*wanted, "worker slot")
             ),
             Self::Withheld {
                 wanted,
@@ -122,57 +104,61 @@ impl fmt::Display for WaitReason {
             } => write!(
                 f,
                 "waits for {}: {wanted} wanted, no node can start workers; node {node}: {reason}",
-                count(*wanted, "worker slot")
+                pluralize(*wanted, "worker slot")
             ),
             Self::TooFewSlots {
                 wanted,
                 free,
                 slots,
                 nodes,
-                kept,
-                kept_for,
+                reserved,
+                reserved_for,
             } => {
                 let missing = wanted.saturating_sub(*free);
                 let s = if missing == 1 { "" } else { "s" };
-                let (nodes, slots) = (count(*nodes, "node"), count(*slots, "slot"));
+                let (nodes, slots) = (pluralize(*nodes, "node"), pluralize(*slots, "slot"));
                 write!(
                     f,
                     "waits for {missing} more worker slot{s}: {wanted} wanted, {free} free on {nodes} with {slots}"
                 )?;
-                if *kept > 0 {
-                    let jobs: Vec<&str> = kept_for.iter().map(JobId::as_str).collect();
-                    write!(f, ", {kept} kept for lost workers of {}", jobs.join(", "))?;
+                if *reserved > 0 {
+                    let jobs: Vec<&str> = reserved_for.iter().map(JobId::as_str).collect();
+                    write!(
+                        f,
+                        ", {reserved} kept for lost workers of {}",
+                        jobs.join(", ")
+                    )?;
                 }
                 Ok(())
             }
-            Self::Unlabelled { labels } => write!(
+            Self::MissingLabels { labels } => write!(
                 f,
                 "waits for a node with the labels {labels} (see `convoy nodes`)"
             ),
             Self::MixedHardware { wanted } => write!(
                 f,
                 "waits for {} on one kind of hardware",
-                count(*wanted, "worker slot")
+                pluralize(*wanted, "worker slot")
             ),
-            Self::Scattered {
+            Self::Fragmented {
                 workers,
-                width,
+                slots_per_worker,
                 largest,
             } => write!(
                 f,
-                "waits for slots for {}: each takes {width} free slots of one node (training.gpus_per_worker), and the largest node has {largest} in all",
-                count(*workers, "worker")
+                "waits for slots for {}: each takes {slots_per_worker} free slots of one node (training.gpus_per_worker), and the largest node has {largest} in all",
+                pluralize(*workers, "worker")
             ),
-            Self::Promised => {
+            Self::GrantedToOthers => {
                 f.write_str("waits for slots: the free ones go to jobs that come before it")
             }
             Self::Behind { first, is_older } => {
-                let why = if *is_older {
+                let explanation = if *is_older {
                     "was submitted earlier"
                 } else {
                     "comes first by quota, priority, fair share or length"
                 };
-                write!(f, "waits behind job {first}, which {why}")
+                write!(f, "waits behind job {first}, which {explanation}")
             }
         }
     }
@@ -192,7 +178,7 @@ impl Plan {
         let plan = self.job(job);
         let head = plan
             .filter(|plan| plan.position.is_some())
-            .and_then(|plan| self.heads[plan.constraint].as_ref());
+            .and_then(|plan| self.queue_heads[plan.constraint].as_ref());
         if let Some(first) = head.filter(|first| **first != job.id) {
             return Some(WaitReason::Behind {
                 first: first.clone(),
@@ -201,15 +187,24 @@ impl Plan {
                 }),
             });
         }
-        let (fit, wanted) = (Fit::new(cluster, job), job.worker_range().min_workers());
-        match length(fit.openings(|place| !self.reserved.is_firm(place)).len()) {
-            free if free < wanted => Some(self.too_few(cluster, job, wanted, free)),
-            _ if fit.nodes().any(|(_, node)| fit.capacity_of(node) < wanted)
-                && fit.spans_kinds() =>
+        let (filter, wanted) = (
+            NodeFilter::new(cluster, job),
+            job.worker_range().min_workers(),
+        );
+        match saturating_u32(
+            filter
+                .available_slots(|node_slot| !self.reserved.is_firm(node_slot))
+                .len(),
+        ) {
+            free if free < wanted => Some(self.shortage_reason(cluster, job, wanted, free)),
+            _ if filter
+                .nodes()
+                .any(|(_, node)| filter.capacity_of(node) < wanted)
+                && filter.spans_kinds() =>
             {
                 Some(WaitReason::MixedHardware { wanted })
             }
-            _ => plan.map(|_| WaitReason::Promised),
+            _ => plan.map(|_| WaitReason::GrantedToOthers),
         }
     }
 
@@ -217,57 +212,60 @@ impl Plan {
     /// them.
     #[must_use]
     pub fn shortage(&self, cluster: &Cluster, job: &Job, wanted: u32) -> Option<WaitReason> {
-        let free = length(free_for(cluster, job, &self.reserved).len());
-        (free == 0 || self.reserved.is_short(job)).then(|| self.too_few(cluster, job, wanted, free))
+        let free = saturating_u32(replacement_slots(cluster, job, &self.reserved).len());
+        (free == 0 || self.reserved.is_starved(job))
+            .then(|| self.shortage_reason(cluster, job, wanted, free))
     }
 
-    fn too_few(&self, cluster: &Cluster, job: &Job, wanted: u32, free: u32) -> WaitReason {
-        let (open, width) = (
-            Vec::from_iter(Fit::new(cluster, job).nodes()),
+    fn shortage_reason(&self, cluster: &Cluster, job: &Job, wanted: u32, free: u32) -> WaitReason {
+        let (eligible, slots_per_worker) = (
+            Vec::from_iter(NodeFilter::new(cluster, job).nodes()),
             job.spec.slots_per_worker(),
         );
-        let unoffered = open.is_empty().then(|| nobody_offers(cluster, job, wanted));
-        // `Barred` is also what remains where all nodes are too small.
-        if width > 1 && matches!(unoffered, None | Some(WaitReason::Barred { .. })) {
+        let no_nodes = eligible
+            .is_empty()
+            .then(|| no_nodes_reason(cluster, job, wanted));
+        // `Excluded` is also the fallback if all nodes are too small.
+        if slots_per_worker > 1 && matches!(no_nodes, None | Some(WaitReason::Excluded { .. })) {
             let workers = wanted.saturating_sub(free).max(1);
             let sizes = cluster.nodes().map(|(_, node)| node.offer.slots);
             let largest = sizes.max().unwrap_or(0);
-            return WaitReason::Scattered {
+            return WaitReason::Fragmented {
                 workers,
-                width,
+                slots_per_worker,
                 largest,
             };
         }
-        if let Some(reason) = unoffered {
+        if let Some(reason) = no_nodes {
             return reason;
         }
-        let (mut kept, mut kept_for) = (0, Vec::new());
-        for owner in open
+        let (mut reserved, mut reserved_for) = (0, Vec::new());
+        for owner in eligible
             .iter()
-            .flat_map(|(id, _)| self.reserved.on(id))
+            .flat_map(|(id, _)| self.reserved.firm_on(id))
             .filter(|owner| **owner != job.id)
         {
-            kept += 1;
-            if kept_for.len() < MOST_NAMED && !kept_for.contains(owner) {
-                kept_for.push(owner.clone());
+            reserved += 1;
+            if reserved_for.len() < MAX_NAMED_JOBS && !reserved_for.contains(owner) {
+                reserved_for.push(owner.clone());
             }
         }
         WaitReason::TooFewSlots {
             wanted,
             free,
-            slots: open.iter().map(|(_, node)| node.usable_slots()).sum(),
-            nodes: length(open.len()),
-            kept,
-            kept_for,
+            slots: eligible.iter().map(|(_, node)| node.usable_slots()).sum(),
+            nodes: saturating_u32(eligible.len()),
+            reserved,
+            reserved_for,
         }
     }
 }
 
-fn nobody_offers(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
+fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
     let alive = || cluster.nodes().filter(|(_, node)| node.is_alive());
-    let fit = Fit::new(cluster, job);
-    let usable = || alive().filter(|(id, node)| fit.allows(id, node));
-    if let Some((node, reason)) = usable().find_map(|(id, node)| Some((id, node.drains()?))) {
+    let filter = NodeFilter::new(cluster, job);
+    let usable = || alive().filter(|(id, node)| filter.allows(id, node));
+    if let Some((node, reason)) = usable().find_map(|(id, node)| Some((id, node.drain_reason()?))) {
         return WaitReason::Draining {
             wanted,
             node: node.clone(),
@@ -286,10 +284,10 @@ fn nobody_offers(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
     match alive().next() {
         None => WaitReason::NoNodes { wanted },
         Some(_) if !alive().any(|(_, node)| job.request.matches(&node.offer.labels)) => {
-            WaitReason::Unlabelled {
+            WaitReason::MissingLabels {
                 labels: job.request.labels_text(),
             }
         }
-        Some(_) => WaitReason::Barred { wanted },
+        Some(_) => WaitReason::Excluded { wanted },
     }
 }

@@ -1,23 +1,23 @@
-//! Where the workers that a job has lost are started again.
+//! Chooses the slots in which a job's lost workers are restarted.
 
 use std::collections::BTreeSet;
 
 use convoy_common::ids::{NodeId, SlotIndex, WorkerId};
 
 use super::Plan;
-use super::fit::Fit;
-use super::homes::homes;
-use super::reserved::{NodeSlot, Reserved};
+use super::fit::NodeFilter;
+use super::reserved::{NodeSlot, Reservations};
+use super::restore_nodes::required_nodes;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
 use crate::node::Node;
 
 impl Plan {
-    /// Slots for these workers of a job, as far as there are any: where they were, if that is free.
-    /// One that did not get going there goes elsewhere, first of all to a node that was not tried.
-    /// Before the job's first generation it is such nodes for all of them, or nothing.
+    /// Places as many of the due workers as possible, preferring their previous slots. A worker
+    /// that failed to start there goes elsewhere, preferably to an untried node. Before the job's
+    /// first generation, either all go to untried nodes or none is placed.
     ///
-    /// The plan must be that of `cluster`.
+    /// The plan must have been computed from `cluster`.
     #[must_use]
     pub fn replacements(
         &self,
@@ -31,95 +31,108 @@ impl Plan {
             .map(|(id, _)| *id)
             .filter(|id| is_due(*id));
         if job.phase == JobPhase::Forming {
-            return self.untried(cluster, job, &Vec::from_iter(due), is_tried);
+            return self.place_on_untried_nodes(cluster, job, &Vec::from_iter(due), is_tried);
         }
         let is_gone = |id: &WorkerId| {
             let worker = &job.workers[id];
-            // A process that may still be there is waited for, unless its node is lost.
-            let is_there = || cluster.node(&worker.node).is_some_and(Node::is_alive);
-            !(worker.is_live() || (worker.holds_slot() && is_there()))
+            // Wait for the old process to exit, unless its node is lost.
+            let is_node_alive = || cluster.node(&worker.node).is_some_and(Node::is_alive);
+            !(worker.is_live() || (worker.holds_slot() && is_node_alive()))
         };
         let due: Vec<WorkerId> = due.filter(is_gone).collect();
         let is_resized = self
             .commands
             .iter()
             .any(|command| command.job() == Some(&job.id));
-        if due.is_empty() || job.paused.is_some() || self.reserved.is_short(job) || is_resized {
+        if due.is_empty() || job.paused.is_some() || self.reserved.is_starved(job) || is_resized {
             return Vec::new();
         }
-        restarts(job, &due, free_for(cluster, job, &self.reserved), is_tried)
+        place_restarts(
+            job,
+            &due,
+            replacement_slots(cluster, job, &self.reserved),
+            is_tried,
+        )
     }
 
-    fn untried(
+    fn place_on_untried_nodes(
         &self,
         cluster: &Cluster,
         job: &Job,
         workers: &[WorkerId],
         is_tried: impl Fn(&NodeId) -> bool,
     ) -> Vec<(WorkerId, NodeId, SlotIndex)> {
-        let is_open = |place: NodeSlot<'_>| !is_tried(place.0) && !self.reserved.is_firm(place);
-        let places = workers.iter().zip(Fit::new(cluster, job).openings(is_open));
-        let mut places =
-            Vec::from_iter(places.map(|(worker, (node, slot))| (*worker, node.clone(), slot)));
-        if places.len() < workers.len() {
-            places.clear();
+        let is_available =
+            |node_slot: NodeSlot<'_>| !is_tried(node_slot.0) && !self.reserved.is_firm(node_slot);
+        let placements = workers
+            .iter()
+            .zip(NodeFilter::new(cluster, job).available_slots(is_available));
+        let mut placements =
+            Vec::from_iter(placements.map(|(worker, (node, slot))| (*worker, node.clone(), slot)));
+        if placements.len() < workers.len() {
+            placements.clear();
         }
-        places
+        placements
     }
 }
 
-fn restarts<'a>(
+fn place_restarts<'a>(
     job: &'a Job,
     workers: &[WorkerId],
     mut free: BTreeSet<NodeSlot<'a>>,
     is_tried: impl Fn(&NodeId) -> bool,
 ) -> Vec<(WorkerId, NodeId, SlotIndex)> {
-    let homes = homes(job);
-    let mut at_home = free.iter().find(|(node, _)| homes.contains(node)).copied();
-    if at_home.is_none() && !homes.is_empty() {
+    let restore_nodes = required_nodes(job);
+    let mut restore_slot = free
+        .iter()
+        .find(|(node, _)| restore_nodes.contains(node))
+        .copied();
+    if restore_slot.is_none() && !restore_nodes.is_empty() {
         return Vec::new();
     }
     let live = job.workers.values().filter(|worker| worker.is_live());
     let mut in_use: BTreeSet<&NodeId> = live.map(|worker| &worker.node).collect();
-    let mut places = Vec::new();
+    let mut placements = Vec::new();
     for id in workers {
         let assigned = &job.workers[id];
-        let before = free.get(&(&assigned.node, assigned.slot)).copied();
-        // Where it did not get going, its device may be what is wrong.
+        let previous_slot = free.get(&(&assigned.node, assigned.slot)).copied();
+        // After a failed start, the slot's device may be faulty.
         let elsewhere = (job.failed_starts_after(*id) > 0).then(|| {
-            let mut others = free.iter().filter(|place| Some(**place) != before);
+            let mut others = free
+                .iter()
+                .filter(|node_slot| Some(**node_slot) != previous_slot);
             let untried = others.clone().find(|(node, _)| !is_tried(node));
             untried.or_else(|| others.next())
         });
-        let near = || {
+        let near_other_workers = || {
             free.iter()
                 .find(|(node, _)| in_use.contains(node))
                 .or(free.first())
                 .copied()
         };
-        let place = at_home.take().or_else(|| elsewhere.flatten().copied());
-        let Some(place) = place.or(before).or_else(near) else {
+        let node_slot = restore_slot.take().or_else(|| elsewhere.flatten().copied());
+        let Some(node_slot) = node_slot.or(previous_slot).or_else(near_other_workers) else {
             break;
         };
-        free.remove(&place);
-        in_use.insert(place.0);
-        places.push((*id, place.0.clone(), place.1));
+        free.remove(&node_slot);
+        in_use.insert(node_slot.0);
+        placements.push((*id, node_slot.0.clone(), node_slot.1));
     }
-    places
+    placements
 }
 
-/// Free slots that workers of a running job may come back to, one for each worker.
-pub(super) fn free_for<'a>(
+/// The free slots that a running job's lost workers may use, one per worker that fits.
+pub(super) fn replacement_slots<'a>(
     cluster: &'a Cluster,
     job: &'a Job,
-    reserved: &Reserved,
+    reservations: &Reservations,
 ) -> BTreeSet<NodeSlot<'a>> {
-    let openings = Fit::new(cluster, job).openings(|place| !reserved.is_for_another(place, job));
-    openings.into_iter().collect()
+    let slots = NodeFilter::new(cluster, job)
+        .available_slots(|node_slot| !reservations.is_for_another(node_slot, job));
+    slots.into_iter().collect()
 }
 
-/// Whether a lost worker of the job has a slot to go to.
-pub(crate) fn has_room(cluster: &Cluster, job: &Job) -> bool {
-    let reserved = Reserved::new(cluster);
-    !reserved.is_short(job) && !free_for(cluster, job, &reserved).is_empty()
+pub(crate) fn has_replacement_slot(cluster: &Cluster, job: &Job) -> bool {
+    let reservations = Reservations::new(cluster);
+    !reservations.is_starved(job) && !replacement_slots(cluster, job, &reservations).is_empty()
 }

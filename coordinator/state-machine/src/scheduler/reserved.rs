@@ -1,118 +1,136 @@
-//! Free slots that are reserved for workers that are gone and come back, so that no other job gets them meanwhile.
+//! Reserves free slots for the replacements of lost workers, so that no other job takes them
+//! meanwhile. A worker gets its previous slot if that is usable, otherwise any other.
 //!
-//! A worker comes back to the slot that it held last; where that is no use any more, to any other. **Invariant:** what is reserved can be used. A
-//! job that can't go on with what is free keeps nothing, and takes nothing until it can, so that no two jobs wait for each other's slots.
+//! **Invariant:** every reservation is usable. A job that can't continue with the free slots
+//! reserves and takes none, so that two jobs never deadlock on each other's slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Incarnation, JobId, NodeId, SlotIndex};
 
-use super::fit::{Fit, free_slots};
-use super::homes::homes;
+use super::fit::{NodeFilter, free_slots};
+use super::restore_nodes::required_nodes;
 use crate::cluster::Cluster;
-use crate::crew::MAX_FAILED_STARTS;
 use crate::job::Job;
+use crate::worker_set::MAX_FAILED_STARTS;
 
 pub(super) type NodeSlot<'a> = (&'a NodeId, SlotIndex);
 
-/// What is reserved for whom.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reserved {
-    places: BTreeMap<NodeId, BTreeMap<SlotIndex, Owner>>,
-    /// Jobs that lost workers, and can't go on with what is free.
-    short: BTreeSet<JobId>,
+pub(super) struct Reservations {
+    slots: BTreeMap<NodeId, BTreeMap<SlotIndex, Owner>>,
+    /// Jobs that lost workers and can't continue with the free slots.
+    starved: BTreeSet<JobId>,
 }
 
 #[derive(Clone, Debug)]
 struct Owner {
     job: JobId,
-    /// Not for a worker that ended again and again before it was a member: a waiting job may have better use for the slot.
+    /// Whether waiting jobs must leave the slot alone. False for a worker that keeps failing to
+    /// start.
     is_firm: bool,
 }
 
-impl Reserved {
-    /// In this state.
+impl Reservations {
     pub(super) fn new<'a>(cluster: &'a Cluster) -> Self {
-        let draining = cluster.nodes().filter(|(_, node)| node.drains().is_some());
+        let draining = cluster
+            .nodes()
+            .filter(|(_, node)| node.drain_reason().is_some());
         let draining = BTreeSet::from_iter(draining.map(|(id, _)| id));
         let jobs = cluster.started_jobs();
-        let mut jobs: Vec<Returning<'a>> = jobs
-            .filter_map(|job| Returning::new(cluster, job, &draining))
+        let mut jobs: Vec<RecoveringJob<'a>> = jobs
+            .filter_map(|job| RecoveringJob::new(cluster, job, &draining))
             .collect();
-        let mut reserved = Self::default();
+        let mut reservations = Self::default();
         if jobs.is_empty() {
-            return reserved;
+            return reservations;
         }
-        let nodes = cluster.nodes().filter(|(_, node)| node.takes_workers());
+        let nodes = cluster.nodes().filter(|(_, node)| node.accepts_workers());
         let free = nodes.flat_map(|(id, node)| {
             let slots = free_slots(cluster, id, node).into_iter();
             slots.map(move |slot| (id, slot))
         });
         let free: BTreeSet<NodeSlot<'a>> = free.collect();
-        find_own(&mut jobs, &free);
-        // First those that go on where they were, which nobody else may prevent; then the others as they were submitted.
-        jobs.sort_by_key(|job| !job.goes_on_where_it_was());
+        find_reclaimable_slots(&mut jobs, &free);
+        // Jobs that can resume in their previous slots go first, then the others in submission
+        // order.
+        jobs.sort_by_key(|job| !job.can_resume_in_place());
         for job in &mut jobs {
-            let max = job.needed.max(match job.goes_on_where_it_was() {
-                true => job.own.len(),
+            let max = job.needed.max(match job.can_resume_in_place() {
+                true => job.reclaimable.len(),
                 false => 0,
             });
-            if !reserved.keep(job, max, &free) {
-                reserved.short.insert(job.job.id.clone());
+            if !reservations.reserve(job, max, &free) {
+                reservations.starved.insert(job.job.id.clone());
             }
         }
         for job in &mut jobs {
-            if !reserved.is_short(job.job) {
-                reserved.keep(job, job.missing, &free);
+            if !reservations.is_starved(job.job) {
+                reservations.reserve(job, job.missing, &free);
             }
         }
-        reserved
+        reservations
     }
 
-    /// Keeps up to so many places for a job, its own first. Whether it can go on with them; if not, it gets none.
-    fn keep<'a>(
+    /// Reserves slots for up to `max` workers, previous slots first. Returns false and reserves
+    /// nothing if the job could not continue with them.
+    fn reserve<'a>(
         &mut self,
-        job: &mut Returning<'a>,
+        job: &mut RecoveringJob<'a>,
         max: usize,
         free: &BTreeSet<NodeSlot<'a>>,
     ) -> bool {
-        let already = job.reserved;
-        let is_home =
-            |place: &NodeSlot<'a>| job.homes.contains(&place.0) && job.fit.accepts(place.0);
-        let all = || job.own.iter().chain(free);
-        let at_home = all().find(|place| is_home(place) && self.owner(**place).is_none());
-        let places = at_home.into_iter().chain(all());
-        let width = job.job.spec.slots_per_worker() as usize;
-        // The slots of each worker follow on each other.
+        let already_reserved = job.reserved;
+        let is_on_restore_node = |node_slot: &NodeSlot<'a>| {
+            job.restore_nodes.contains(&node_slot.0) && job.filter.accepts(node_slot.0)
+        };
+        let all = || job.reclaimable.iter().chain(free);
+        let restore_slot = all()
+            .find(|node_slot| is_on_restore_node(node_slot) && self.owner(**node_slot).is_none());
+        let candidates = restore_slot.into_iter().chain(all());
+        let slots_per_worker = job.job.spec.slots_per_worker() as usize;
+        // Each worker's slots are consecutive in this list.
         let mut chosen: Vec<NodeSlot<'a>> = Vec::new();
-        for place in places {
-            if already + chosen.len() / width >= max {
+        for node_slot in candidates {
+            if already_reserved + chosen.len() / slots_per_worker >= max {
                 break;
             }
-            let is_open =
-                |place: &&NodeSlot<'a>| self.owner(**place).is_none() && !chosen.contains(*place);
-            if !is_open(&place) || !job.fit.accepts(place.0) {
+            let is_available = |node_slot: &&NodeSlot<'a>| {
+                self.owner(**node_slot).is_none() && !chosen.contains(*node_slot)
+            };
+            if !is_available(&node_slot) || !job.filter.accepts(node_slot.0) {
                 continue;
             }
-            let others = free.range((place.0, SlotIndex(0))..=(place.0, SlotIndex(u32::MAX)));
-            let others = others.filter(|other| *other != place).filter(is_open);
-            let slots = Vec::from_iter([place].into_iter().chain(others).take(width).copied());
-            if slots.len() == width {
+            let others =
+                free.range((node_slot.0, SlotIndex(0))..=(node_slot.0, SlotIndex(u32::MAX)));
+            let others = others
+                .filter(|other| *other != node_slot)
+                .filter(is_available);
+            let slots = Vec::from_iter(
+                [node_slot]
+                    .into_iter()
+                    .chain(others)
+                    .take(slots_per_worker)
+                    .copied(),
+            );
+            if slots.len() == slots_per_worker {
                 chosen.extend(slots);
             }
         }
-        let workers = chosen.len() / width;
-        let is_at_home = job.homes.is_empty() || already > 0 || chosen.iter().any(is_home);
-        if already + workers < job.needed || !is_at_home {
+        let workers = chosen.len() / slots_per_worker;
+        let can_restore = job.restore_nodes.is_empty()
+            || already_reserved > 0
+            || chosen.iter().any(is_on_restore_node);
+        if already_reserved + workers < job.needed || !can_restore {
             return false;
         }
         job.reserved += workers;
         for (index, (node, slot)) in chosen.into_iter().enumerate() {
             let owner = Owner {
                 job: job.job.id.clone(),
-                is_firm: already + index / width < job.likely,
+                is_firm: already_reserved + index / slots_per_worker < job.likely_to_start,
             };
-            self.places
+            self.slots
                 .entry(node.clone())
                 .or_default()
                 .insert(slot, owner);
@@ -121,122 +139,127 @@ impl Reserved {
     }
 
     fn owner(&self, (node, slot): NodeSlot<'_>) -> Option<&Owner> {
-        self.places.get(node)?.get(&slot)
+        self.slots.get(node)?.get(&slot)
     }
 
-    /// Whether no waiting job gets this slot.
-    pub(super) fn is_firm(&self, place: NodeSlot<'_>) -> bool {
-        self.owner(place).is_some_and(|owner| owner.is_firm)
+    /// Whether this slot is closed to waiting jobs.
+    pub(super) fn is_firm(&self, node_slot: NodeSlot<'_>) -> bool {
+        self.owner(node_slot).is_some_and(|owner| owner.is_firm)
     }
 
-    /// Whether no worker of this running job may come back to this slot.
-    pub(super) fn is_for_another(&self, place: NodeSlot<'_>, job: &Job) -> bool {
-        self.owner(place).is_some_and(|owner| owner.job != job.id)
+    /// Whether this slot is reserved for a job other than `job`.
+    pub(super) fn is_for_another(&self, node_slot: NodeSlot<'_>, job: &Job) -> bool {
+        self.owner(node_slot)
+            .is_some_and(|owner| owner.job != job.id)
     }
 
-    /// Whether this job lost workers, and can't go on with what is free.
-    pub(super) fn is_short(&self, job: &Job) -> bool {
-        self.short.contains(&job.id)
+    /// Whether the job lost workers and can't continue with the free slots.
+    pub(super) fn is_starved(&self, job: &Job) -> bool {
+        self.starved.contains(&job.id)
     }
 
-    /// For whom slots of a node are reserved from waiting jobs.
-    pub(super) fn on(&self, node: &NodeId) -> impl Iterator<Item = &JobId> {
-        let owners = self.places.get(node).into_iter().flat_map(BTreeMap::values);
+    /// The job of each firm reservation on this node.
+    pub(super) fn firm_on(&self, node: &NodeId) -> impl Iterator<Item = &JobId> {
+        let owners = self.slots.get(node).into_iter().flat_map(BTreeMap::values);
         owners.filter(|owner| owner.is_firm).map(|owner| &owner.job)
     }
 
-    /// The same of all nodes.
+    /// The node and job of each firm reservation.
     pub(super) fn firm(&self) -> impl Iterator<Item = (&NodeId, &JobId)> {
-        self.places
+        self.slots
             .keys()
-            .flat_map(|node| self.on(node).map(move |job| (node, job)))
+            .flat_map(|node| self.firm_on(node).map(move |job| (node, job)))
     }
 }
 
-/// A job some of whose workers need another slot than they have, or one again.
-struct Returning<'a> {
+/// A job with workers that need a new slot, because they were lost or their node is draining.
+struct RecoveringJob<'a> {
     job: &'a Job,
-    fit: Fit<'a>,
+    filter: NodeFilter<'a>,
     /// Workers that need a slot.
     missing: usize,
     /// Workers for which slots are reserved so far.
     reserved: usize,
-    /// Of these, those that may well get as far as to be members.
-    likely: usize,
-    /// So many of them have to be there before the job can go on.
+    /// The missing workers that have not exceeded [`MAX_FAILED_STARTS`].
+    likely_to_start: usize,
+    /// How many of the missing workers the job needs to continue.
     needed: usize,
-    /// One of them has to be on one of these machines; empty if it does not matter.
-    homes: Vec<&'a NodeId>,
-    /// What they held last and may have again, with the life that did.
-    held: Vec<(NodeSlot<'a>, Incarnation)>,
-    /// The same as far as it is free, and nobody held it later.
-    own: Vec<NodeSlot<'a>>,
+    /// If not empty, one worker must be placed on one of these nodes.
+    restore_nodes: Vec<&'a NodeId>,
+    /// The missing workers' last slots on usable nodes, with the incarnation that held each.
+    previous_slots: Vec<(NodeSlot<'a>, Incarnation)>,
+    /// The `previous_slots` that are free and that no other worker has held since.
+    reclaimable: Vec<NodeSlot<'a>>,
 }
 
-impl<'a> Returning<'a> {
+impl<'a> RecoveringJob<'a> {
     fn new(cluster: &'a Cluster, job: &'a Job, draining: &BTreeSet<&NodeId>) -> Option<Self> {
-        if !cluster.outlives_workers(job) || job.paused.is_some() {
+        if !cluster.survives_worker_loss(job) || job.paused.is_some() {
             return None;
         }
-        let drains = |id| draining.contains(id);
+        let is_draining = |id| draining.contains(id);
         if job
             .current_workers()
-            .all(|(_, worker)| worker.is_live() && !drains(&worker.node))
+            .all(|(_, worker)| worker.is_live() && !is_draining(&worker.node))
         {
             return None;
         }
-        let (mut homes, fit) = (homes(job), Fit::new(cluster, job));
-        let (mut missing, mut likely, mut there) = (0, 0, 0);
-        let mut held = Vec::new();
+        let (mut restore_nodes, filter) = (required_nodes(job), NodeFilter::new(cluster, job));
+        let (mut missing, mut likely_to_start, mut present) = (0, 0, 0);
+        let mut previous_slots = Vec::new();
         for (id, worker) in job.current_workers() {
-            let is_usable = fit.accepts(&worker.node);
+            let is_usable = filter.accepts(&worker.node);
             if worker.is_live() || (worker.holds_slot() && is_usable) {
-                there += 1;
-                if homes.contains(&&worker.node) {
-                    // Its process is about to end, and then there is room.
-                    homes.clear();
+                present += 1;
+                if restore_nodes.contains(&&worker.node) {
+                    // This process is about to exit, which frees a slot on the restore node.
+                    restore_nodes.clear();
                 }
-                // Who works on a machine that drains is about to need another.
-                if !worker.is_live() || !drains(&worker.node) {
+                // A live worker on a draining node will soon need another slot.
+                if !worker.is_live() || !is_draining(&worker.node) {
                     continue;
                 }
             }
             missing += 1;
-            likely += usize::from(job.failed_starts_after(*id) <= MAX_FAILED_STARTS);
+            likely_to_start += usize::from(job.failed_starts_after(*id) <= MAX_FAILED_STARTS);
             if is_usable {
-                held.push(((&worker.node, worker.slot), worker.incarnation));
+                previous_slots.push(((&worker.node, worker.slot), worker.incarnation));
             }
         }
-        let needed = (job.least_members() as usize).saturating_sub(there);
+        let needed = (job.min_members() as usize).saturating_sub(present);
         (missing > 0).then(|| Self {
             job,
-            fit,
+            filter,
             missing,
             reserved: 0,
-            likely,
-            needed: needed.max(usize::from(!homes.is_empty())),
-            homes,
-            held,
-            own: Vec::new(),
+            likely_to_start,
+            needed: needed.max(usize::from(!restore_nodes.is_empty())),
+            restore_nodes,
+            previous_slots,
+            reclaimable: Vec::new(),
         })
     }
 
-    fn goes_on_where_it_was(&self) -> bool {
-        let is_home = |place: &NodeSlot<'a>| self.homes.contains(&place.0);
-        self.own.len() >= self.needed && (self.homes.is_empty() || self.own.iter().any(is_home))
+    fn can_resume_in_place(&self) -> bool {
+        let is_on_restore_node =
+            |node_slot: &NodeSlot<'a>| self.restore_nodes.contains(&node_slot.0);
+        self.reclaimable.len() >= self.needed
+            && (self.restore_nodes.is_empty() || self.reclaimable.iter().any(is_on_restore_node))
     }
 }
 
-/// A free slot belongs to whoever held it last.
-fn find_own<'a>(jobs: &mut [Returning<'a>], free: &BTreeSet<NodeSlot<'a>>) {
+/// Assigns each free slot to the job whose worker held it last.
+fn find_reclaimable_slots<'a>(jobs: &mut [RecoveringJob<'a>], free: &BTreeSet<NodeSlot<'a>>) {
     let mut last: BTreeMap<NodeSlot<'a>, Incarnation> = BTreeMap::new();
-    for (place, incarnation) in jobs.iter().flat_map(|job| &job.held) {
-        let newest = last.entry(*place).or_default();
+    for (node_slot, incarnation) in jobs.iter().flat_map(|job| &job.previous_slots) {
+        let newest = last.entry(*node_slot).or_default();
         *newest = (*newest).max(*incarnation);
     }
     for job in jobs {
-        let own = job.held.iter();
-        let own = own.filter(|(place, life)| free.contains(place) && last.get(place) == Some(life));
-        job.own = own.map(|(place, _)| *place).collect();
+        let reclaimable = job.previous_slots.iter();
+        let reclaimable = reclaimable.filter(|(node_slot, holder)| {
+            free.contains(node_slot) && last.get(node_slot) == Some(holder)
+        });
+        job.reclaimable = reclaimable.map(|(node_slot, _)| *node_slot).collect();
     }
 }

@@ -1,26 +1,26 @@
-//! The order in which slots are shared out: within quotas, then by priority. At each of these
-//! levels the user with the fewest slots so far comes next. A user's jobs first all get what they
-//! need, and then grow.
+//! Fair-share allocation of slots to jobs: first within quotas, then by priority. At each level,
+//! the user with the fewest slots so far is served next. All of a user's jobs get their minimum
+//! before any of them grows.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use convoy_common::scheduling::Priority;
 
-use super::Conditions;
-use super::claims::{Claim, cannot_save, is_stuck};
+use super::SchedulerContext;
+use super::claims::{Claim, cannot_save, is_stuck_leaving};
 use super::pools::Pools;
-use super::spare::{Right, Spare};
+use super::spare::{Entitlement, SpareSlots};
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::version::ClusterVersion;
 
-/// What came of it beside the grants in the claims.
+/// The result of an allocation, besides the grants stored in the claims.
 #[derive(Debug)]
 pub(super) struct Shares {
-    /// Claims that can use slots, in the order of their turns.
+    /// The indexes of the claims that can use slots, in the order they were served.
     pub(super) order: Vec<usize>,
-    /// Slots of each pool that nobody was granted.
+    /// The slots of each pool that were not granted.
     pub(super) unused: Vec<u32>,
 }
 
@@ -36,35 +36,35 @@ pub(super) enum Level {
 struct User {
     quota: u32,
     used: u32,
-    /// By priority, then by when they are due.
+    /// Claim indexes, ordered by priority and then by due time.
     claims: Vec<usize>,
-    /// What is left to do at the present level.
+    /// The claims still to serve at the current level.
     to_admit: VecDeque<usize>,
     to_grow: VecDeque<usize>,
 }
 
-/// Lowest first: the slots of the user after it, whether it is growth, whether it would have to
-/// be taken from another job, and the job's turn.
+/// Orders grants, lowest first: (the user's slots after the grant, is growth, needs slots that the
+/// job does not hold, the job's turn, its number).
 type Rank = (u32, bool, bool, u64, u64);
 
-struct Sharing<'s, 'a> {
+struct Allocator<'s, 'a> {
     claims: &'s mut [Claim<'a>],
     pools: &'s Pools<'a>,
-    spare: Spare,
+    spare: SpareSlots,
     order: Vec<usize>,
 }
 
 /// Sets what each claim is granted.
-pub(super) fn share_out<'a>(
+pub(super) fn allocate<'a>(
     cluster: &Cluster,
     claims: &mut [Claim<'a>],
     pools: &Pools<'a>,
-    conditions: Conditions<'_>,
+    context: SchedulerContext<'_>,
 ) -> Shares {
     let mut slots = pools.slots.clone();
     for job in cluster
         .started_jobs()
-        .filter(|job| is_stuck(job, conditions))
+        .filter(|job| is_stuck_leaving(job, context))
     {
         let live = job.workers.values().filter(|worker| worker.is_live());
         let leaving = live.filter(|worker| job.paused.is_some() || worker.is_leaving());
@@ -75,22 +75,22 @@ pub(super) fn share_out<'a>(
     // Clusters of older versions can't take slots from a job.
     let is_old = cluster.version() < ClusterVersion::PORTABLE;
     let mut users = users(cluster, claims);
-    let spare = Spare::new(claims, &slots);
-    let mut sharing = Sharing {
+    let spare = SpareSlots::new(claims, &slots);
+    let mut allocator = Allocator {
         claims,
         pools,
         spare,
         order: Vec::new(),
     };
-    sharing.protect(|job| is_old || cannot_save(job));
-    sharing.serve(&mut users, Level::Quota);
+    allocator.protect(|job| is_old || cannot_save(job));
+    allocator.serve(&mut users, Level::Quota);
     for priority in Priority::ALL {
-        sharing.serve(&mut users, Level::Priority(priority));
-        sharing.spare.close(priority);
+        allocator.serve(&mut users, Level::Priority(priority));
+        allocator.spare.finish_priority(priority);
     }
     Shares {
-        unused: sharing.spare.unused(),
-        order: sharing.order,
+        unused: allocator.spare.unused(),
+        order: allocator.order,
     }
 }
 
@@ -105,8 +105,8 @@ fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
             });
         }
         let user = &mut users[claim.owner];
-        user.used += claim.outside * claim.width;
-        if claim.needed + claim.lacking + claim.outside > 0 {
+        user.used += claim.outside_pools * claim.slots_per_worker;
+        if claim.needed + claim.shortfall + claim.outside_pools > 0 {
             user.claims.push(index);
         }
     }
@@ -123,19 +123,20 @@ fn users(cluster: &Cluster, claims: &[Claim<'_>]) -> Vec<User> {
     users
 }
 
-impl Sharing<'_, '_> {
-    /// These jobs keep what they hold, whoever waits.
-    fn protect(&mut self, is_meant: impl Fn(&Job) -> bool) {
-        let right = Right {
-            is_absolute: true,
+impl Allocator<'_, '_> {
+    /// Exempts the selected running jobs from preemption.
+    fn protect(&mut self, is_target: impl Fn(&Job) -> bool) {
+        let entitlement = Entitlement {
+            overrides_priority: true,
             is_growth: false,
         };
         for claim in self
             .claims
             .iter_mut()
-            .filter(|claim| !claim.is_queued && is_meant(claim.job))
+            .filter(|claim| !claim.is_queued && is_target(claim.job))
         {
-            self.spare.keep(claim, claim.held_total(), right);
+            self.spare
+                .grant_held(claim, claim.held_total(), entitlement);
             claim.needed = 0;
         }
     }
@@ -167,7 +168,7 @@ impl Sharing<'_, '_> {
         }
     }
 
-    /// Of the user's next step; none when there is no other at this level.
+    /// The rank of the user's next grant; `None` if the user is done at this level.
     fn next_rank(&self, user: &mut User) -> Option<Rank> {
         if let Some(claim) = user.to_admit.front().map(|index| &self.claims[*index]) {
             return Some((
@@ -183,7 +184,7 @@ impl Sharing<'_, '_> {
             if let Some(count) = growth(claim) {
                 let is_new = claim.granted_total() + count > claim.held_total();
                 return Some((
-                    user.used + count * claim.width,
+                    user.used + count * claim.slots_per_worker,
                     true,
                     is_new,
                     claim.turn_unix_ms,
@@ -194,52 +195,57 @@ impl Sharing<'_, '_> {
         }
     }
 
-    /// Grants a claim what it needs, or nothing. `quota` is what is left of one.
+    /// Grants a claim its minimum or nothing, and returns the slots granted. `quota` is the user's
+    /// remaining quota.
     fn admit(&mut self, index: usize, quota: Option<u32>) -> u32 {
         let claim = &mut self.claims[index];
-        let (needed, lacking) = (claim.needed, claim.lacking);
-        if quota.is_some_and(|left| (needed + lacking) * claim.width > left) {
+        let (needed, shortfall) = (claim.needed, claim.shortfall);
+        if quota.is_some_and(|left| (needed + shortfall) * claim.slots_per_worker > left) {
             return 0;
         }
-        let right = Right {
-            is_absolute: quota.is_some(),
+        let entitlement = Entitlement {
+            overrides_priority: quota.is_some(),
             is_growth: false,
         };
         let is_admitted = match claim.is_queued {
-            true => self.spare.grant(claim, needed, right, self.pools),
-            false => self.spare.keep(claim, needed, right),
+            true => self.spare.grant(claim, needed, entitlement, self.pools),
+            false => self.spare.grant_held(claim, needed, entitlement),
         };
-        if is_admitted && lacking > 0 && !self.spare.grant(claim, lacking, right, self.pools) {
-            let to_train = claim.job.least_members().saturating_sub(claim.target());
-            self.spare.grant(claim, to_train, right, self.pools);
+        if is_admitted
+            && shortfall > 0
+            && !self.spare.grant(claim, shortfall, entitlement, self.pools)
+        {
+            let to_train = claim.job.min_members().saturating_sub(claim.target());
+            self.spare.grant(claim, to_train, entitlement, self.pools);
         }
-        claim.is_guaranteed = right.is_absolute && claim.target() > 0;
-        if claim.is_guaranteed || !right.is_absolute {
+        claim.is_guaranteed = entitlement.overrides_priority && claim.target() > 0;
+        if claim.is_guaranteed || !entitlement.overrides_priority {
             self.order.push(index);
         }
-        claim.granted_total() * claim.width
+        claim.granted_total() * claim.slots_per_worker
     }
 
-    /// Takes the first claim to its next size, or else out of the list.
+    /// Grows the first claim to its next size, or else removes it from the list. Returns the slots
+    /// granted.
     fn grow(&mut self, claims: &mut VecDeque<usize>, quota: Option<u32>) -> u32 {
-        let right = Right {
-            is_absolute: quota.is_some(),
+        let entitlement = Entitlement {
+            overrides_priority: quota.is_some(),
             is_growth: true,
         };
         if let Some(claim) = claims.front().map(|index| &mut self.claims[*index])
-            && let Some(count) =
-                growth(claim).filter(|count| quota.is_none_or(|left| *count * claim.width <= left))
-            && self.spare.grant(claim, count, right, self.pools)
+            && let Some(count) = growth(claim)
+                .filter(|count| quota.is_none_or(|left| *count * claim.slots_per_worker <= left))
+            && self.spare.grant(claim, count, entitlement, self.pools)
         {
-            claim.grows_within_quota |= right.is_absolute && claim.gains();
-            return count * claim.width;
+            claim.grows_within_quota |= entitlement.overrides_priority && claim.gains();
+            return count * claim.slots_per_worker;
         }
         claims.pop_front();
         0
     }
 }
 
-/// The workers that take an admitted claim to its next size.
+/// The number of workers that an admitted claim needs to reach its next size.
 fn growth(claim: &Claim<'_>) -> Option<u32> {
     let size = Some(claim.target()).filter(|size| *size > 0)?;
     Some(claim.next_size(size)? - size)

@@ -1,14 +1,15 @@
-//! The slots that are not shared out yet, by what it costs to take them.
+//! Tracks the slots that a scheduler pass has not granted yet, grouped by the cost of taking them:
+//! idle, shrinking a running job, or pausing one.
 
 use convoy_common::scheduling::Priority;
 
 use super::claims::{Claim, excess};
-use super::pools::{Counts, Pools};
+use super::pools::{PoolCounts, Pools};
 
 /// What has to happen before a slot is free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cost {
-    /// Nothing, or its worker is leaving already.
+    /// The slot is free, or its worker is already leaving.
     Idle,
     Shrink(Priority),
     Pause(Priority),
@@ -25,188 +26,228 @@ const COSTS: [Cost; 7] = [
     Cost::Pause(Priority::High),
 ];
 
-/// With what right slots are taken.
+/// Determines which jobs a grant may take slots from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Right {
-    /// It counts for more than any priority, as that of a quota does.
-    pub(super) is_absolute: bool,
-    /// Beyond what the job needs.
+pub(super) struct Entitlement {
+    /// The grant may preempt jobs of any priority, e.g. because it is within a quota.
+    pub(super) overrides_priority: bool,
+    /// The grant goes beyond the job's minimum.
     pub(super) is_growth: bool,
 }
 
-impl Right {
-    /// Growth pauses no job of a lower priority. One of the same is left only if its user holds
-    /// more.
-    fn pays(self, cost: Cost, own: Priority) -> bool {
+impl Entitlement {
+    /// Growth never pauses a job of lower priority. It may pause one of equal priority, which is
+    /// only still unserved if its user holds more slots.
+    fn allows(self, cost: Cost, priority: Priority) -> bool {
         match cost {
-            _ if self.is_absolute => true,
+            _ if self.overrides_priority => true,
             Cost::Idle => true,
-            Cost::Pause(other) if self.is_growth => other == own,
-            Cost::Shrink(other) | Cost::Pause(other) => other <= own,
+            Cost::Pause(other) if self.is_growth => other == priority,
+            Cost::Shrink(other) | Cost::Pause(other) => other <= priority,
         }
     }
 }
 
-/// For each pool, in the order of [`COSTS`].
+/// Slot counts for each pool, in the order of [`COSTS`].
 #[derive(Debug)]
-pub(super) struct Spare(Vec<[u32; COSTS.len()]>);
+pub(super) struct SpareSlots(Vec<[u32; COSTS.len()]>);
 
-fn index(cost: Cost) -> usize {
-    COSTS.iter().position(|known| *known == cost).unwrap_or(0)
+fn cost_index(cost: Cost) -> usize {
+    COSTS
+        .iter()
+        .position(|candidate| *candidate == cost)
+        .unwrap_or(0)
 }
 
-impl Spare {
-    /// All `slots`, each at the cost of the claim that holds it.
+impl SpareSlots {
+    /// Starts with all `slots`, each at the cost of taking it from the claim that holds it.
     pub(super) fn new(claims: &[Claim<'_>], slots: &[u32]) -> Self {
         let mut spare = vec![[0; COSTS.len()]; slots.len()];
         for claim in claims {
             let mut needed = claim.needed;
             for (pool, held) in &claim.held {
-                let vital = needed.min(*held);
-                needed -= vital;
-                spare[*pool][index(Cost::Pause(claim.priority))] += vital * claim.width;
-                spare[*pool][index(Cost::Shrink(claim.priority))] += (held - vital) * claim.width;
+                let required = needed.min(*held);
+                needed -= required;
+                spare[*pool][cost_index(Cost::Pause(claim.priority))] +=
+                    required * claim.slots_per_worker;
+                spare[*pool][cost_index(Cost::Shrink(claim.priority))] +=
+                    (held - required) * claim.slots_per_worker;
             }
         }
         for (costs, slots) in spare.iter_mut().zip(slots) {
-            costs[index(Cost::Idle)] = slots.saturating_sub(costs.iter().sum());
+            costs[cost_index(Cost::Idle)] = slots.saturating_sub(costs.iter().sum());
         }
         Self(spare)
     }
 
-    /// Jobs of this priority have had their turns: anyone may take what they were not granted.
-    pub(super) fn close(&mut self, priority: Priority) {
+    /// Call after serving this priority: any job may then take the slots that its jobs were not
+    /// granted.
+    pub(super) fn finish_priority(&mut self, priority: Priority) {
         for costs in &mut self.0 {
-            let left = [Cost::Shrink(priority), Cost::Pause(priority)]
-                .map(|cost| std::mem::take(&mut costs[index(cost)]));
-            costs[index(Cost::Shrink(Priority::Low))] += left[0] + left[1];
+            let ungranted = [Cost::Shrink(priority), Cost::Pause(priority)]
+                .map(|cost| std::mem::take(&mut costs[cost_index(cost)]));
+            costs[cost_index(Cost::Shrink(Priority::Low))] += ungranted[0] + ungranted[1];
         }
     }
 
-    /// What is left in each pool.
+    /// The number of ungranted slots in each pool.
     pub(super) fn unused(&self) -> Vec<u32> {
         self.0.iter().map(|costs| costs.iter().sum()).collect()
     }
 
-    /// Grants the slots of `count` workers that the claim holds, or nothing.
-    pub(super) fn keep(&mut self, claim: &mut Claim<'_>, count: u32, right: Right) -> bool {
-        let own = self.own(claim, right);
-        let is_enough = own.values().sum::<u32>() >= count;
+    /// Grants `count` workers from the slots that the claim already holds, or nothing.
+    pub(super) fn grant_held(
+        &mut self,
+        claim: &mut Claim<'_>,
+        count: u32,
+        entitlement: Entitlement,
+    ) -> bool {
+        let held = self.grantable_held(claim, entitlement);
+        let is_enough = held.values().sum::<u32>() >= count;
         if is_enough {
-            self.take_own(claim, own, count, right);
+            self.take_held(claim, held, count, entitlement);
         }
         is_enough
     }
 
-    /// Grants slots of one kind for `count` more workers, or nothing: first those that it holds, then the
-    /// cheapest.
+    /// Grants `count` more workers on one hardware kind, or nothing. Uses the claim's own slots
+    /// first, then the cheapest.
     pub(super) fn grant(
         &mut self,
         claim: &mut Claim<'_>,
         count: u32,
-        right: Right,
+        entitlement: Entitlement,
         pools: &Pools<'_>,
     ) -> bool {
-        if self.keep(claim, count, right) {
+        if self.grant_held(claim, count, entitlement) {
             return true;
         }
-        let Some(group) = self.cheapest_kind(claim, count, right, pools) else {
+        let Some(group) = self.cheapest_kind(claim, count, entitlement, pools) else {
             return false;
         };
-        let mut own = self.own(claim, right);
-        own.retain(|pool, _| group.contains(pool));
-        let mut missing = count - self.take_own(claim, own, count, right);
-        for dearest in 0..COSTS.len() {
+        let mut held = self.grantable_held(claim, entitlement);
+        held.retain(|pool, _| group.contains(pool));
+        let mut missing = count - self.take_held(claim, held, count, entitlement);
+        for max_cost in 0..COSTS.len() {
             for pool in group {
-                missing -= self.take(claim, *pool, &COSTS[..=dearest], missing, right);
+                missing -= self.take(claim, *pool, &COSTS[..=max_cost], missing, entitlement);
             }
         }
         true
     }
 
-    /// The kind on which `count` workers cost least; of equal ones, that with the most idle slots.
+    /// The pools of the hardware kind on which `count` workers cost least. More idle slots win a
+    /// tie.
     fn cheapest_kind<'p>(
         &self,
         claim: &Claim<'_>,
         count: u32,
-        right: Right,
+        entitlement: Entitlement,
         pools: &'p Pools<'_>,
     ) -> Option<&'p [usize]> {
         let groups = pools.allowed(claim.constraint).iter();
-        let is_begun =
+        let has_grant =
             |group: &&Vec<usize>| group.iter().any(|pool| claim.granted.contains_key(pool));
-        let groups = groups.filter(|group| claim.granted.is_empty() || is_begun(group));
-        let priced = groups.filter_map(|group| {
-            let at = |cost| {
+        let groups = groups.filter(|group| claim.granted.is_empty() || has_grant(group));
+        let with_cost = groups.filter_map(|group| {
+            let slots_at_cost = |cost| {
                 group
                     .iter()
-                    .map(|pool| self.0[*pool][index(cost)])
+                    .map(|pool| self.0[*pool][cost_index(cost)])
                     .sum::<u32>()
             };
-            let suffices = |dearest: &usize| {
-                let room = |pool: &usize| self.room(claim, *pool, &COSTS[..=*dearest], right);
-                group.iter().map(room).sum::<u32>() >= count
+            let suffices = |max_cost: &usize| {
+                let capacity =
+                    |pool: &usize| self.capacity(claim, *pool, &COSTS[..=*max_cost], entitlement);
+                group.iter().map(capacity).sum::<u32>() >= count
             };
-            // From the dearest down, since most jobs of a long queue do not fit at any.
-            let dearest = (0..COSTS.len()).rev().take_while(suffices).last()?;
+            // Start at the highest cost, since most jobs of a long queue don't fit even then.
+            let max_cost = (0..COSTS.len()).rev().take_while(suffices).last()?;
             Some((
-                (dearest, std::cmp::Reverse(at(Cost::Idle))),
+                (max_cost, std::cmp::Reverse(slots_at_cost(Cost::Idle))),
                 group.as_slice(),
             ))
         });
-        priced
-            .min_by_key(|(price, _)| *price)
+        with_cost
+            .min_by_key(|(rank, _)| *rank)
             .map(|(_, group)| group)
     }
 
-    /// Of the slots that the claim holds, those that it can still be granted.
-    fn own(&self, claim: &Claim<'_>, right: Right) -> Counts {
+    /// How many of the claim's held workers can still be granted, by pool.
+    fn grantable_held(&self, claim: &Claim<'_>, entitlement: Entitlement) -> PoolCounts {
         excess(&claim.held, &claim.granted)
-            .map(|(pool, count)| (pool, count.min(self.room(claim, pool, &COSTS, right))))
+            .map(|(pool, count)| {
+                (
+                    pool,
+                    count.min(self.capacity(claim, pool, &COSTS, entitlement)),
+                )
+            })
             .collect()
     }
 
-    fn take_own(&mut self, claim: &mut Claim<'_>, own: Counts, count: u32, right: Right) -> u32 {
-        let first = match right.is_growth {
+    fn take_held(
+        &mut self,
+        claim: &mut Claim<'_>,
+        held: PoolCounts,
+        count: u32,
+        entitlement: Entitlement,
+    ) -> u32 {
+        let first = match entitlement.is_growth {
             true => Cost::Shrink(claim.priority),
             false => Cost::Pause(claim.priority),
         };
         let mut costs = COSTS;
-        costs[..=index(first)].rotate_right(1);
+        costs[..=cost_index(first)].rotate_right(1);
         let mut taken = 0;
-        for (pool, most) in own {
-            taken += self.take(claim, pool, &costs, most.min(count - taken), right);
+        for (pool, max_workers) in held {
+            taken += self.take(
+                claim,
+                pool,
+                &costs,
+                max_workers.min(count - taken),
+                entitlement,
+            );
         }
         taken
     }
 
-    /// For how many workers of the claim a pool has slots at these costs.
-    fn room(&self, claim: &Claim<'_>, pool: usize, costs: &[Cost], right: Right) -> u32 {
-        let paid = costs
+    /// How many of the claim's workers fit into the pool's slots at these costs.
+    fn capacity(
+        &self,
+        claim: &Claim<'_>,
+        pool: usize,
+        costs: &[Cost],
+        entitlement: Entitlement,
+    ) -> u32 {
+        let allowed = costs
             .iter()
-            .filter(|cost| right.pays(**cost, claim.priority));
-        paid.map(|cost| self.0[pool][index(*cost)]).sum::<u32>() / claim.width
+            .filter(|cost| entitlement.allows(**cost, claim.priority));
+        allowed
+            .map(|cost| self.0[pool][cost_index(*cost)])
+            .sum::<u32>()
+            / claim.slots_per_worker
     }
 
-    /// Grants up to `most` workers, from the slots at these costs in their order.
+    /// Grants up to `max_workers`, taking slots in the order of `costs`. Returns the number
+    /// granted.
     fn take(
         &mut self,
         claim: &mut Claim<'_>,
         pool: usize,
         costs: &[Cost],
-        most: u32,
-        right: Right,
+        max_workers: u32,
+        entitlement: Entitlement,
     ) -> u32 {
-        if most == 0 {
+        if max_workers == 0 {
             return 0;
         }
-        let count = most.min(self.room(claim, pool, costs, right));
-        let mut missing = count * claim.width;
+        let count = max_workers.min(self.capacity(claim, pool, costs, entitlement));
+        let mut missing = count * claim.slots_per_worker;
         for cost in costs
             .iter()
-            .filter(|cost| right.pays(**cost, claim.priority))
+            .filter(|cost| entitlement.allows(**cost, claim.priority))
         {
-            let spare = &mut self.0[pool][index(*cost)];
+            let spare = &mut self.0[pool][cost_index(*cost)];
             let taken = missing.min(*spare);
             (*spare, missing) = (*spare - taken, missing - taken);
         }

@@ -1,28 +1,29 @@
-//! What each user holds and waits for.
+//! Sums up each user's quota, occupied slots and queued demand.
 
 use std::collections::BTreeMap;
 
 use convoy_common::ids::UserName;
 
-use super::pools::length;
+use super::pools::saturating_u32;
 use crate::cluster::Cluster;
 
-/// Of one user.
+/// One user's usage of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Slots that are guaranteed; 0 without a quota.
     pub quota: u32,
-    /// Slots that their workers hold.
+    /// Slots held by the user's live workers.
     pub slots: u32,
     /// Jobs that were given slots.
     pub running_jobs: u32,
     /// Jobs in the queue.
     pub queued_jobs: u32,
-    /// Slots that those need to start.
+    /// Slots that the queued jobs need to start.
     pub queued_slots: u32,
 }
 
-/// Of the users with an open job or a quota; jobs without an owner stand under `None`.
+/// The usage of every user with an open job or a quota. Jobs without an owner are listed under
+/// `None`.
 #[must_use]
 pub fn usage(cluster: &Cluster) -> BTreeMap<Option<&UserName>, Usage> {
     let quotas = cluster.quotas().map(|(name, quota)| {
@@ -37,9 +38,9 @@ pub fn usage(cluster: &Cluster) -> BTreeMap<Option<&UserName>, Usage> {
     let mut users: BTreeMap<_, _> = quotas.collect();
     for job in cluster.open_jobs() {
         let user = users.entry(job.owner_name()).or_default();
-        let width = job.spec.slots_per_worker();
-        user.slots += width
-            * length(
+        let slots_per_worker = job.spec.slots_per_worker();
+        user.slots += slots_per_worker
+            * saturating_u32(
                 job.workers
                     .values()
                     .filter(|worker| worker.is_live())
@@ -49,7 +50,7 @@ pub fn usage(cluster: &Cluster) -> BTreeMap<Option<&UserName>, Usage> {
             user.queued_jobs += 1;
             user.queued_slots = user
                 .queued_slots
-                .saturating_add(job.worker_range().min_workers() * width);
+                .saturating_add(job.worker_range().min_workers() * slots_per_worker);
         } else if job.paused.is_none() {
             user.running_jobs += 1;
         }

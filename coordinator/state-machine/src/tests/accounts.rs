@@ -1,4 +1,4 @@
-//! Users, the owners of jobs, and who may change what.
+//! Tests of user accounts, job ownership and permissions.
 
 use convoy_common::accounts::{
     AccountChange, AccountError, Actor, HostRole, JoinToken, Role, User,
@@ -10,15 +10,15 @@ use super::fixtures::*;
 use crate::command::{Command, Envelope, Origin, Outcome};
 use crate::node::NodeOffer;
 use crate::version::ClusterVersion;
-use crate::{Cluster, Refusal};
+use crate::{Cluster, Rejection};
 
 fn name(text: &str) -> UserName {
     UserName::try_from(text.to_owned()).unwrap()
 }
 
-/// All users choose the same client id.
-fn from(user: &str, role: Role, sequence: u64, command: Command) -> Envelope {
-    command.by(Some(Origin {
+/// Wraps a command for `user`. All users get the same client id.
+fn from_user(user: &str, role: Role, sequence: u64, command: Command) -> Envelope {
+    command.with_origin(Some(Origin {
         client_id: "client".to_owned(),
         sequence,
         actor: Some(Actor {
@@ -41,7 +41,7 @@ pub(super) fn add_user() -> Command {
     })
 }
 
-fn change(cluster: &mut Cluster, change: AccountChange) -> Result<Outcome, Refusal> {
+fn apply_change(cluster: &mut Cluster, change: AccountChange) -> Result<Outcome, Rejection> {
     cluster.apply(Command::ChangeAccounts(change))
 }
 
@@ -64,46 +64,51 @@ fn register(cluster: &mut Cluster, node: &str, has_certificate: bool) {
         .unwrap();
 }
 
-/// Job `digits-1` of the member `one` waits.
+/// A cluster with the waiting job `digits-1`, owned by the non-admin user `one`.
 fn submitted() -> Cluster {
     let mut cluster = Cluster::default();
-    let refused = cluster.apply(add_user());
-    assert!(matches!(refused, Err(Refusal::ClusterVersionNeeded { .. })));
+    let rejection = cluster.apply(add_user());
+    assert!(matches!(
+        rejection,
+        Err(Rejection::ClusterVersionNeeded { .. })
+    ));
     let version = ClusterVersion::PORTABLE;
     cluster
         .apply(Command::SetClusterVersion { version })
         .unwrap();
     cluster
-        .apply(from("root", Role::Admin, 1, add_user()))
+        .apply(from_user("root", Role::Admin, 1, add_user()))
         .unwrap();
     let submit = Command::SubmitJob {
         request: Default::default(),
         spec: spec(),
         workers: 2,
     };
-    cluster.apply(from("one", Role::Member, 1, submit)).unwrap();
+    cluster
+        .apply(from_user("one", Role::Member, 1, submit))
+        .unwrap();
     cluster
 }
 
 pub(super) fn state() -> Cluster {
     let mut cluster = submitted();
     register(&mut cluster, "a", true);
-    for one in [
+    for account_change in [
         AccountChange::RevokeNode { node: node("a") },
         AccountChange::RevokeUser { name: name("one") },
         AccountChange::RevokeJoinTokens,
         AccountChange::ReserveCoordinator { id: ReplicaId(2) },
         join_token(),
     ] {
-        change(&mut cluster, one).unwrap();
+        apply_change(&mut cluster, account_change).unwrap();
     }
     cluster
 }
 
-pub(super) fn refusals() -> Vec<Refusal> {
+pub(super) fn rejections() -> Vec<Rejection> {
     vec![
-        Refusal::Account(AccountError::UserExists { name: name("one") }),
-        Refusal::NotOwner {
+        Rejection::Account(AccountError::UserExists { name: name("one") }),
+        Rejection::NotOwner {
             job: job("digits-1"),
             user: name("two"),
         },
@@ -120,8 +125,11 @@ fn job_is_changed_only_by_its_owner_or_an_admin_and_the_event_names_them() {
     ] {
         let mut cluster = submitted();
         let (job, reason) = (job("digits-1"), "wrong data".to_owned());
-        let answer = cluster.apply(from(user, role, 2, Command::CancelJob { job, reason }));
-        assert_eq!(matches!(answer, Err(Refusal::NotOwner { .. })), !is_allowed);
+        let result = cluster.apply(from_user(user, role, 2, Command::CancelJob { job, reason }));
+        assert_eq!(
+            matches!(result, Err(Rejection::NotOwner { .. })),
+            !is_allowed
+        );
         let (_, event) = cluster.events().newest_first(0).next().unwrap();
         let cancelled = format!("job digits-1 was cancelled: wrong data (by {user})");
         assert_eq!(event.text() == cancelled, is_allowed, "{}", event.text());
@@ -129,18 +137,18 @@ fn job_is_changed_only_by_its_owner_or_an_admin_and_the_event_names_them() {
 }
 
 #[test]
-fn client_id_of_another_user_neither_repeats_nor_hides_a_command() {
+fn client_ids_of_different_users_do_not_collide() {
     let submit = Command::SubmitJob {
         request: Default::default(),
         spec: spec(),
         workers: 2,
     };
-    let answer = submitted().apply(from("two", Role::Member, 1, submit));
-    assert_eq!(answer, Ok(Outcome::Submitted(job("digits-2"))));
+    let result = submitted().apply(from_user("two", Role::Member, 1, submit));
+    assert_eq!(result, Ok(Outcome::Submitted(job("digits-2"))));
 }
 
 #[test]
-fn job_of_a_member_waits_for_a_node_with_a_certificate() {
+fn non_admin_job_waits_for_a_node_with_a_certificate() {
     let mut cluster = submitted();
     let is_placed = |cluster: &Cluster| {
         let job = cluster.job(&job("digits-1")).unwrap();
@@ -155,8 +163,8 @@ fn job_of_a_member_waits_for_a_node_with_a_certificate() {
 #[test]
 fn name_is_added_again_only_after_a_revocation_and_gets_a_new_epoch() {
     let mut cluster = submitted();
-    assert_eq!(cluster.apply(add_user()), Err(refusals()[0].clone()));
-    change(
+    assert_eq!(cluster.apply(add_user()), Err(rejections()[0].clone()));
+    apply_change(
         &mut cluster,
         AccountChange::RevokeUser { name: name("one") },
     )
@@ -168,10 +176,10 @@ fn name_is_added_again_only_after_a_revocation_and_gets_a_new_epoch() {
 #[test]
 fn node_is_revoked_with_all_join_tokens_even_if_it_never_registered() {
     let mut cluster = submitted();
-    change(&mut cluster, join_token()).unwrap();
+    apply_change(&mut cluster, join_token()).unwrap();
     let revoke = AccountChange::RevokeNode { node: node("a") };
     assert_eq!(cluster.accounts().join_tokens().len(), 1);
-    change(&mut cluster, revoke).unwrap();
+    apply_change(&mut cluster, revoke).unwrap();
     assert_eq!(cluster.accounts().revocations().node_epoch(&node("a")), 1);
     assert_eq!(cluster.accounts().join_tokens(), []);
 }
@@ -188,15 +196,15 @@ fn node_is_marked_as_revoked_until_it_registers_again() {
             .apply(Command::SetClusterVersion { version })
             .unwrap();
         register(&mut cluster, "a", has_certificate);
-        change(&mut cluster, AccountChange::RevokeNode { node: node("a") }).unwrap();
-        let known = cluster.node(&node("a")).unwrap();
+        apply_change(&mut cluster, AccountChange::RevokeNode { node: node("a") }).unwrap();
+        let record = cluster.node(&node("a")).unwrap();
         assert_eq!(
-            (known.is_revoked, known.is_alive()),
+            (record.is_revoked, record.is_alive()),
             (is_marked, !is_marked)
         );
         register(&mut cluster, "a", has_certificate);
-        let known = cluster.node(&node("a")).unwrap();
-        assert!(known.is_alive() && !known.is_revoked);
+        let record = cluster.node(&node("a")).unwrap();
+        assert!(record.is_alive() && !record.is_revoked);
     }
 }
 
@@ -204,12 +212,15 @@ fn node_is_marked_as_revoked_until_it_registers_again() {
 fn coordinator_id_is_reserved_once() {
     let reserve = AccountChange::ReserveCoordinator { id: ReplicaId(2) };
     let mut cluster = submitted();
-    assert_eq!(change(&mut cluster, reserve.clone()), Ok(Outcome::Done));
-    assert!(change(&mut cluster, reserve).is_err());
+    assert_eq!(
+        apply_change(&mut cluster, reserve.clone()),
+        Ok(Outcome::Done)
+    );
+    assert!(apply_change(&mut cluster, reserve).is_err());
 }
 
 #[test]
-fn quota_ends_with_its_user_also_if_that_was_revoked_before_the_upgrade() {
+fn revoked_user_loses_the_quota_even_if_revoked_before_the_upgrade() {
     let revoke = Command::ChangeAccounts(AccountChange::RevokeUser { name: name("one") });
     let upgrade = Command::SetClusterVersion {
         version: ClusterVersion::DURABLE,

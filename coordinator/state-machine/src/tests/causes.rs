@@ -1,13 +1,13 @@
-//! Which of several reports becomes the reason of a failed job, and when.
+//! Tests of which report becomes a job's failure reason, and when.
 
 use convoy_common::ids::WorkerId;
 
 use super::fixtures::*;
-use crate::cause::{Cause, Evidence, Patience};
-use crate::job::Obituary;
-use crate::time::Moment;
+use crate::cause::{Cause, Evidence, GracePeriods};
+use crate::job::ExitReport;
+use crate::time::MonotonicTime;
 
-const PATIENCE: Patience = Patience {
+const GRACE: GracePeriods = GracePeriods {
     settle_ms: 300,
     symptom_ms: 5_000,
 };
@@ -27,14 +27,14 @@ fn failed(worker: u32, reason: &str) -> Cause {
     }
 }
 
-/// Notes each cause at its time; the verdict at `now`.
+/// Records each cause at its time in milliseconds, and returns the verdict at `now`.
 fn verdict(causes: &[(u64, Cause)], now: u64) -> Option<String> {
-    let story = Story::training();
+    let scenario = Scenario::training();
     let mut evidence = Evidence::default();
     for (at, cause) in causes {
-        evidence.note(cause.clone(), Moment::from_ms(*at));
+        evidence.record(cause.clone(), MonotonicTime::from_ms(*at));
     }
-    evidence.verdict(story.job(), PATIENCE, Moment::from_ms(now))
+    evidence.verdict(scenario.job(), GRACE, MonotonicTime::from_ms(now))
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_full_disk_explains_the_broken_rings_around_it() {
 fn a_killed_worker_explains_the_broken_ring_of_its_neighbour() {
     let ended = Cause::Ended {
         worker: WorkerId(0),
-        obituary: killed(),
+        exit_report: sigkill_report(),
     };
     let causes = [(0, broken(1)), (900, ended)];
     assert_eq!(verdict(&causes, 1_000), None, "last words may still come");
@@ -63,14 +63,14 @@ fn a_killed_worker_explains_the_broken_ring_of_its_neighbour() {
 }
 
 #[test]
-fn last_words_beat_the_exit_code_that_came_before_them() {
-    let ended = Obituary {
-        how: "exit code 1".to_owned(),
-        ..killed()
+fn reported_error_outranks_an_earlier_exit_code() {
+    let ended = ExitReport {
+        description: "exit code 1".to_owned(),
+        ..sigkill_report()
     };
     let ended = Cause::Ended {
         worker: WorkerId(1),
-        obituary: ended,
+        exit_report: ended,
     };
     let text = verdict(&[(0, ended), (100, failed(1, "truncated file"))], 100).unwrap();
     assert!(text.contains("truncated file"), "{text}");
@@ -78,19 +78,23 @@ fn last_words_beat_the_exit_code_that_came_before_them() {
 
 #[test]
 fn a_worker_that_ends_because_its_ring_broke_is_not_the_cause() {
-    let gives_up = Obituary {
-        how: "exit code 1".to_owned(),
-        ..killed()
+    let secondary_exit = ExitReport {
+        description: "exit code 1".to_owned(),
+        ..sigkill_report()
     };
-    let gives_up = Cause::Ended {
+    let secondary_exit = Cause::Ended {
         worker: WorkerId(1),
-        obituary: gives_up,
+        exit_report: secondary_exit,
     };
-    let dead = Cause::Ended {
+    let first_exit = Cause::Ended {
         worker: WorkerId(0),
-        obituary: killed(),
+        exit_report: sigkill_report(),
     };
-    let text = verdict(&[(0, broken(1)), (10, gives_up), (900, dead)], 2_000).unwrap();
+    let text = verdict(
+        &[(0, broken(1)), (10, secondary_exit), (900, first_exit)],
+        2_000,
+    )
+    .unwrap();
     assert!(
         text.starts_with("worker 0 on node a ended: killed"),
         "{text}"
@@ -98,7 +102,7 @@ fn a_worker_that_ends_because_its_ring_broke_is_not_the_cause() {
 }
 
 #[test]
-fn a_symptom_alone_is_the_reason_when_patience_ends() {
+fn symptom_becomes_the_reason_after_the_grace_period() {
     let causes = [(0, broken(0))];
     assert_eq!(verdict(&causes, 4_999), None);
     assert_eq!(
@@ -110,17 +114,17 @@ fn a_symptom_alone_is_the_reason_when_patience_ends() {
 
 #[test]
 fn a_clean_exit_before_the_end_is_a_cause() {
-    let obituary = Obituary {
-        how: "exit code 0".to_owned(),
+    let exit_report = ExitReport {
+        description: "exit code 0".to_owned(),
         clean: true,
-        ..killed()
+        ..sigkill_report()
     };
     let text = verdict(
         &[(
             0,
             Cause::Ended {
                 worker: WorkerId(0),
-                obituary,
+                exit_report,
             },
         )],
         300,
@@ -133,32 +137,32 @@ fn a_clean_exit_before_the_end_is_a_cause() {
 }
 
 #[test]
-fn a_session_that_comes_back_is_forgiven() {
-    let story = Story::training();
+fn reconnect_clears_the_detached_cause() {
+    let scenario = Scenario::training();
     let mut evidence = Evidence::default();
     let detached = Cause::Detached {
         worker: WorkerId(0),
         reason: "reset".to_owned(),
     };
-    evidence.note(detached, Moment::from_ms(0));
-    assert!(evidence.waits_for(story.job()).is_some());
-    evidence.came_back(WorkerId(0));
+    evidence.record(detached, MonotonicTime::from_ms(0));
+    assert!(evidence.describe_wait(scenario.job()).is_some());
+    evidence.on_reconnected(WorkerId(0));
     assert!(evidence.is_empty());
     assert_eq!(
-        evidence.verdict(story.job(), PATIENCE, Moment::from_ms(9_000)),
+        evidence.verdict(scenario.job(), GRACE, MonotonicTime::from_ms(9_000)),
         None
     );
 }
 
 #[test]
-fn what_happened_to_workers_is_no_cause_once_their_job_outlives_them() {
-    let story = Story::training();
+fn clearing_worker_causes_keeps_coordinator_decisions() {
+    let scenario = Scenario::training();
     let mut evidence = Evidence::default();
-    evidence.note(broken(0), Moment::from_ms(0));
-    let decided = Cause::Decided("two workers differ".to_owned());
-    evidence.note(decided, Moment::from_ms(0));
-    evidence.outlive();
-    let at = Moment::from_ms(9_000);
-    let verdict = evidence.verdict(story.job(), PATIENCE, at);
+    evidence.record(broken(0), MonotonicTime::from_ms(0));
+    let decided = Cause::CoordinatorDecision("two workers differ".to_owned());
+    evidence.record(decided, MonotonicTime::from_ms(0));
+    evidence.clear_worker_causes();
+    let at = MonotonicTime::from_ms(9_000);
+    let verdict = evidence.verdict(scenario.job(), GRACE, at);
     assert_eq!(verdict.as_deref(), Some("two workers differ"));
 }

@@ -1,67 +1,73 @@
-//! Commands of clients run once, however often they are sent.
+//! Tests that a client's command is applied only once, however often it is retried.
 
 use super::fixtures::*;
 use crate::command::{Command, Outcome};
 use crate::job::PhaseName;
 use crate::limits::{MAX_CLIENT_ID_BYTES, MAX_CLIENTS};
-use crate::text::Text;
-use crate::{Cluster, Refusal};
+use crate::text::TextField;
+use crate::{Cluster, Rejection};
 
 #[test]
 fn repeated_submission_gives_the_same_job() {
-    let mut story = Story::submitted();
-    assert_eq!(story.ok(submit(1, 2)), Outcome::Submitted(job("digits-1")));
-    assert_eq!(story.cluster.job_count(), 1);
-    assert_eq!(story.ok(submit(2, 2)), Outcome::Submitted(job("digits-2")));
+    let mut scenario = Scenario::submitted();
+    assert_eq!(
+        scenario.apply_ok(submit(1, 2)),
+        Outcome::Submitted(job("digits-1"))
+    );
+    assert_eq!(scenario.cluster.job_count(), 1);
+    assert_eq!(
+        scenario.apply_ok(submit(2, 2)),
+        Outcome::Submitted(job("digits-2"))
+    );
 }
 
 #[test]
-fn repeated_command_is_answered_as_the_first_time_also_when_the_state_went_on() {
-    let mut story = Story::submitted();
-    let note = annotate(&story.id, "a", Some("1")).from_client("tool", 7);
-    assert_eq!(story.ok(note.clone()), Outcome::Done);
-    story.ok(annotate(&story.id, "a", Some("2")));
-    assert_eq!(story.ok(note), Outcome::Done);
-    assert_eq!(story.job().annotations["a"], "2", "it did not run again");
+fn retry_gets_the_original_result_even_after_the_state_changed() {
+    let mut scenario = Scenario::submitted();
+    let annotation = annotate(&scenario.id, "a", Some("1")).from_client("tool", 7);
+    assert_eq!(scenario.apply_ok(annotation.clone()), Outcome::Done);
+    scenario.apply_ok(annotate(&scenario.id, "a", Some("2")));
+    assert_eq!(scenario.apply_ok(annotation), Outcome::Done);
+    assert_eq!(scenario.job().annotations["a"], "2", "it did not run again");
 }
 
 #[test]
-fn repeated_command_that_was_refused_is_refused_the_same_also_when_it_would_hold_now() {
-    let mut story = Story::submitted();
-    let id = story.id.clone();
-    let finish = Command::PlaceWorkers {
+fn retry_of_a_rejected_command_is_rejected_even_if_now_valid() {
+    let mut scenario = Scenario::submitted();
+    let id = scenario.id.clone();
+    let invalid_placement = Command::PlaceWorkers {
         job: id.clone(),
         slots: Vec::new(),
     };
-    let refused = Refusal::WrongSlotCount {
+    let rejection = Rejection::WrongSlotCount {
         job: id.clone(),
         given: 0,
         wanted: 2,
     };
-    let early = finish.from_client("tool", 1);
-    story.refused(early, &refused);
-    let later = place(&id, &[("a", 0), ("a", 1)]);
-    story.refused(later.clone().from_client("tool", 1), &refused);
-    story.ok(later.from_client("tool", 2));
+    let early = invalid_placement.from_client("tool", 1);
+    scenario.assert_rejected(early, &rejection);
+    let later = place_workers(&id, &[("a", 0), ("a", 1)]);
+    scenario.assert_rejected(later.clone().from_client("tool", 1), &rejection);
+    scenario.apply_ok(later.from_client("tool", 2));
 }
 
 #[test]
-fn older_sequence_is_refused_with_both_numbers() {
-    let mut story = Story::submitted();
-    story.ok(submit(5, 2));
-    let stale = Refusal::StaleSequence {
+fn stale_sequence_number_is_rejected() {
+    let mut scenario = Scenario::submitted();
+    scenario.apply_ok(submit(5, 2));
+    let stale = Rejection::StaleSequence {
         client_id: "cli".to_owned(),
         given: 4,
         newest: 5,
     };
     assert!(stale.is_stale());
-    story.refused(submit(4, 2), &stale);
-    story.ok(submit(9, 2));
+    scenario.assert_rejected(submit(4, 2), &stale);
+    scenario.apply_ok(submit(9, 2));
 }
 
 #[test]
-fn clients_do_not_disturb_each_other_and_commands_without_a_client_always_run() {
-    let mut story = Story::submitted();
+fn clients_have_independent_sequence_numbers() {
+    let mut scenario = Scenario::submitted();
     let cancel = |sequence| {
         let command = Command::CancelJob {
             job: job("digits-1"),
@@ -69,39 +75,42 @@ fn clients_do_not_disturb_each_other_and_commands_without_a_client_always_run() 
         };
         command.from_client("other", sequence)
     };
-    assert_eq!(story.ok(cancel(1)), Outcome::Done);
-    assert_eq!(story.ok(cancel(2)), Outcome::Unchanged);
-    assert_eq!(story.ok(cancel(1 + 1)), Outcome::Unchanged);
-    assert_eq!(story.job().phase.name(), PhaseName::Cancelled);
-    assert_eq!(story.ok(submit(1, 2)), Outcome::Submitted(job("digits-1")));
+    assert_eq!(scenario.apply_ok(cancel(1)), Outcome::Done);
+    assert_eq!(scenario.apply_ok(cancel(2)), Outcome::Unchanged);
+    assert_eq!(scenario.apply_ok(cancel(1 + 1)), Outcome::Unchanged);
+    assert_eq!(scenario.job().phase.name(), PhaseName::Cancelled);
+    assert_eq!(
+        scenario.apply_ok(submit(1, 2)),
+        Outcome::Submitted(job("digits-1"))
+    );
 }
 
 #[test]
-fn client_without_a_name_or_with_one_that_is_too_long_is_refused_and_not_remembered() {
-    let mut story = Story::submitted();
+fn empty_or_overlong_client_id_is_rejected_and_not_stored() {
+    let mut scenario = Scenario::submitted();
     for bytes in [0, MAX_CLIENT_ID_BYTES + 1] {
-        let command = annotate(&story.id, "a", None).from_client("x".repeat(bytes), 1);
-        let refused = Refusal::TextLength {
-            what: Text::ClientId,
+        let command = annotate(&scenario.id, "a", None).from_client("x".repeat(bytes), 1);
+        let rejection = Rejection::TextLength {
+            field: TextField::ClientId,
             bytes,
-            least: 1,
-            most: MAX_CLIENT_ID_BYTES,
+            min: 1,
+            max: MAX_CLIENT_ID_BYTES,
         };
-        story.refused(command, &refused);
+        scenario.assert_rejected(command, &rejection);
     }
-    assert_eq!(story.cluster.client_count(), 1);
+    assert_eq!(scenario.cluster.client_count(), 1);
 }
 
 #[test]
-fn of_too_many_clients_the_one_that_was_quiet_for_longest_is_forgotten() {
+fn least_recently_seen_client_is_evicted_at_the_limit() {
     let mut cluster = Cluster::default();
     let id = job("digits-1");
     cluster.apply(submit(1, 2)).unwrap();
     for client in 0..MAX_CLIENTS - 1 {
-        let note = annotate(&id, "a", None).from_client(format!("client-{client}"), 1);
-        cluster.apply(note).unwrap();
+        let annotation = annotate(&id, "a", None).from_client(format!("client-{client}"), 1);
+        cluster.apply(annotation).unwrap();
     }
-    // Heard again, so that the first of the others is the quietest.
+    // This retry makes `client-0` the least recently seen client.
     cluster.apply(submit(1, 2)).unwrap();
     cluster
         .apply(annotate(&id, "a", Some("x")).from_client("new", 1))
@@ -112,6 +121,10 @@ fn of_too_many_clients_the_one_that_was_quiet_for_longest_is_forgotten() {
         Ok(Outcome::Submitted(id.clone()))
     );
     assert_eq!(cluster.job_count(), 1);
-    let forgotten = annotate(&id, "a", None).from_client("client-0", 1);
-    assert_eq!(cluster.apply(forgotten), Ok(Outcome::Done), "it runs anew");
+    let evicted_retry = annotate(&id, "a", None).from_client("client-0", 1);
+    assert_eq!(
+        cluster.apply(evicted_retry),
+        Ok(Outcome::Done),
+        "it runs anew"
+    );
 }

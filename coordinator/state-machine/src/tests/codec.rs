@@ -1,4 +1,5 @@
-//! What is kept can be read again, by newer builds too; what is damaged is refused and never crashes.
+//! Tests that the stored format is compatible across builds, and that corrupt bytes never cause a
+//! panic.
 
 use std::io::{self, Read, Write};
 
@@ -16,16 +17,16 @@ use crate::command::{Command, Envelope};
 use crate::limits::MAX_COMMAND_BYTES;
 use crate::version::ClusterVersion;
 
-/// A command's bytes as a build would write them whose types look like this.
-fn written_as(value: &Value) -> Vec<u8> {
+/// Encodes a command as a build whose types have the shape of `value` would.
+fn encode_json(value: &Value) -> Vec<u8> {
     let mut bytes = vec![b'C', codec::COMMAND_FORMAT];
     let mut serializer = rmp_serde::Serializer::new(&mut bytes);
     value.serialize(&mut serializer).unwrap();
     bytes
 }
 
-/// A command by its names. Behind a trait object, since all types would be compiled for one more format otherwise.
-fn value(envelope: &Envelope) -> Value {
+/// Uses a trait object, so that the serializers are not compiled for another format.
+fn to_json(envelope: &Envelope) -> Value {
     serde_json::to_value(envelope as &dyn erased_serde::Serialize).unwrap()
 }
 
@@ -35,23 +36,23 @@ fn snapshot(cluster: &Cluster) -> Vec<u8> {
     bytes
 }
 
-fn text<T>(result: Result<T, CodecError>) -> String {
+fn error_message<T>(result: Result<T, CodecError>) -> String {
     result.err().expect("it must be refused").to_string()
 }
 
 #[test]
 fn fields_of_a_newer_build_are_skipped() {
     let envelope = register("a", 1, 2).from_client("cli", 3);
-    let mut value = value(&envelope);
+    let mut value = to_json(&envelope);
     value["priority"] = 7.into();
     value["origin"]["session"] = "x".into();
     value["command"]["RegisterNode"]["offer"]["gpus"] = serde_json::json!([{"name": "H100"}, null]);
-    assert_eq!(decode_command(&written_as(&value)).unwrap(), envelope);
+    assert_eq!(decode_command(&encode_json(&value)).unwrap(), envelope);
 }
 
 #[test]
 fn fields_that_an_older_build_did_not_know_get_their_default() {
-    let mut value = value(&register("a", 1, 2).into());
+    let mut value = to_json(&register("a", 1, 2).into());
     value.as_object_mut().unwrap().remove("origin");
     let offer = value["command"]["RegisterNode"]["offer"]
         .as_object_mut()
@@ -59,7 +60,7 @@ fn fields_that_an_older_build_did_not_know_get_their_default() {
     for field in ["labels", "build", "protocol_version", "worker_memory_bytes"] {
         offer.remove(field).unwrap();
     }
-    let read = decode_command(&written_as(&value)).unwrap();
+    let read = decode_command(&encode_json(&value)).unwrap();
     let Command::RegisterNode { offer, .. } = read.command else {
         panic!("{read:?}");
     };
@@ -71,71 +72,71 @@ fn fields_that_an_older_build_did_not_know_get_their_default() {
 }
 
 #[test]
-fn field_that_always_was_there_is_missed_by_name() {
-    let mut value = value(&lose("a", 1).into());
+fn missing_required_field_is_named_in_the_error() {
+    let mut value = to_json(&node_lost("a", 1).into());
     value["command"]["NodeLost"]
         .as_object_mut()
         .unwrap()
         .remove("reason");
-    let told = text(decode_command(&written_as(&value)));
-    assert!(told.contains("missing field `reason`"), "{told}");
+    let message = error_message(decode_command(&encode_json(&value)));
+    assert!(message.contains("missing field `reason`"), "{message}");
 }
 
 #[test]
-fn command_of_a_newer_build_is_refused_by_name() {
+fn unknown_command_is_named_in_the_error() {
     let value = serde_json::json!({"command": {"PaintNode": {"node": "a"}}});
-    let told = text(decode_command(&written_as(&value)));
+    let message = error_message(decode_command(&encode_json(&value)));
     assert!(
-        told.contains("`PaintNode`") && told.contains("newer build"),
-        "{told}"
+        message.contains("`PaintNode`") && message.contains("newer build"),
+        "{message}"
     );
 }
 
 #[test]
-fn bytes_of_another_kind_or_format_are_told_with_what_was_expected() {
-    let bytes = encode_command(&lose("a", 1).into()).unwrap();
-    let told = text(codec::decode_answer(&bytes));
+fn wrong_kind_format_or_trailing_bytes_are_rejected() {
+    let bytes = encode_command(&node_lost("a", 1).into()).unwrap();
+    let message = error_message(codec::decode_result(&bytes));
     assert_eq!(
-        told,
+        message,
         "these bytes are no answer: they begin with [43], not with [41]"
     );
     let mut newer = bytes.clone();
     newer[1] = 9;
-    let told = text(decode_command(&newer));
+    let message = error_message(decode_command(&newer));
     assert!(
-        told.starts_with("command has format 9, this build reads format 1"),
-        "{told}"
+        message.starts_with("command has format 9, this build reads format 1"),
+        "{message}"
     );
     let mut trailing = bytes;
     trailing.push(0);
     assert!(matches!(
         decode_command(&trailing),
-        Err(CodecError::Trailing { .. })
+        Err(CodecError::TrailingBytes { .. })
     ));
     let mut snapshot = snapshot(&Cluster::default());
-    let followed = [&snapshot[..], &[0]].concat();
-    let read = read_snapshot(&followed[..]);
-    assert!(matches!(read, Err(CodecError::Trailing { .. })));
+    let with_trailing_byte = [&snapshot[..], &[0]].concat();
+    let read = read_snapshot(&with_trailing_byte[..]);
+    assert!(matches!(read, Err(CodecError::TrailingBytes { .. })));
     snapshot[8] = 7;
-    let told = text(read_snapshot(&snapshot[..]));
+    let message = error_message(read_snapshot(&snapshot[..]));
     assert!(
-        told.starts_with("state has format 7, this build reads format 1"),
-        "{told}"
+        message.starts_with("state has format 7, this build reads format 1"),
+        "{message}"
     );
     snapshot[0] = b'X';
     assert!(matches!(
         read_snapshot(&snapshot[..]),
-        Err(CodecError::OfAnotherKind { .. })
+        Err(CodecError::WrongKind { .. })
     ));
 }
 
 #[test]
-fn state_of_a_cluster_version_beyond_this_build_is_refused_with_both_versions() {
+fn snapshot_of_a_newer_cluster_version_is_rejected() {
     let known = ClusterVersion::NEWEST;
     let newer = ClusterVersion(known.0 + 1);
-    let told = text(read_snapshot(&snapshot(&Cluster::at_version(newer))[..]));
+    let message = error_message(read_snapshot(&snapshot(&Cluster::at_version(newer))[..]));
     assert_eq!(
-        told,
+        message,
         format!(
             "cluster version {newer} is committed, this build knows {known} at most: start this replica with a newer build"
         )
@@ -143,7 +144,7 @@ fn state_of_a_cluster_version_beyond_this_build_is_refused_with_both_versions() 
 }
 
 #[test]
-fn every_prefix_of_something_good_is_refused() {
+fn truncated_commands_and_snapshots_are_rejected() {
     let command = encode_command(&register("a", 1, 2).from_client("cli", 3)).unwrap();
     for length in 0..command.len() {
         assert!(
@@ -151,7 +152,7 @@ fn every_prefix_of_something_good_is_refused() {
             "{length} bytes"
         );
     }
-    let state = snapshot(&Story::training().cluster);
+    let state = snapshot(&Scenario::training().cluster);
     for length in 0..state.len() {
         assert!(read_snapshot(&state[..length]).is_err(), "{length} bytes");
     }
@@ -160,19 +161,19 @@ fn every_prefix_of_something_good_is_refused() {
 #[test]
 fn command_that_is_too_large_is_not_written() {
     let long = "x".repeat(MAX_COMMAND_BYTES);
-    let told = text(encode_command(
+    let message = error_message(encode_command(
         &annotate(&job("a-1"), "k", Some(&long)).into(),
     ));
     assert_eq!(
-        told,
+        message,
         format!("a command has more than the {MAX_COMMAND_BYTES} bytes that it may have")
     );
 }
 
-/// Fails after so many bytes.
-struct Failing(usize);
+/// Fails after this many bytes.
+struct FailingWriter(usize);
 
-impl Write for Failing {
+impl Write for FailingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 = self
             .0
@@ -186,10 +187,10 @@ impl Write for Failing {
     }
 }
 
-/// Gives one byte at a time, and then fails.
-struct Dripping<'a>(&'a [u8], Option<io::ErrorKind>);
+/// Returns one byte per read, and then the given error or end of file.
+struct ByteByByteReader<'a>(&'a [u8], Option<io::ErrorKind>);
 
-impl Read for Dripping<'_> {
+impl Read for ByteByByteReader<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match (self.0.split_first(), self.1) {
             (None, Some(kind)) => Err(kind.into()),
@@ -204,25 +205,26 @@ impl Read for Dripping<'_> {
 }
 
 #[test]
-fn error_of_the_writer_or_reader_is_what_is_told() {
-    let mut story = Story::training();
+fn io_errors_are_passed_through() {
+    let mut scenario = Scenario::training();
     for sequence in 2..100 {
-        story.ok(submit(sequence, 2));
+        scenario.apply_ok(submit(sequence, 2));
     }
-    let state = snapshot(&story.cluster);
-    for room in [0, 4, state.len() - 1] {
-        let Err(CodecError::Io { source, .. }) = write_snapshot(&story.cluster, Failing(room))
+    let state = snapshot(&scenario.cluster);
+    for capacity in [0, 4, state.len() - 1] {
+        let Err(CodecError::Io { source, .. }) =
+            write_snapshot(&scenario.cluster, FailingWriter(capacity))
         else {
-            panic!("there is no room for more than {room} bytes");
+            panic!("there is no room for more than {capacity} bytes");
         };
         assert_eq!(source.kind(), io::ErrorKind::StorageFull);
     }
     assert_eq!(
-        read_snapshot(Dripping(&state, None)).unwrap(),
-        story.cluster
+        read_snapshot(ByteByByteReader(&state, None)).unwrap(),
+        scenario.cluster
     );
     for length in [3, 100, state.len()] {
-        let broken = Dripping(&state[..length], Some(io::ErrorKind::ConnectionReset));
+        let broken = ByteByByteReader(&state[..length], Some(io::ErrorKind::ConnectionReset));
         let Err(CodecError::Io { source, .. }) = read_snapshot(broken) else {
             panic!("it breaks after {length} bytes");
         };
@@ -237,17 +239,17 @@ proptest! {
     fn damaged_bytes_never_crash_a_reader(
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6), garbage in prop::collection::vec(any::<u8>(), 0..200)
     ) {
-        let mut state = snapshot(&Story::training().cluster);
+        let mut state = snapshot(&Scenario::training().cluster);
         let mut command = encode_command(&register("a", 1, 2).from_client("cli", 3)).unwrap();
         for (at, byte) in changes {
-            let (place, other) = (at.index(state.len()), at.index(command.len()));
-            state[place] = byte;
-            command[other] = byte;
+            let (state_offset, command_offset) = (at.index(state.len()), at.index(command.len()));
+            state[state_offset] = byte;
+            command[command_offset] = byte;
         }
-        // Damage may leave something that can be read: that it is found by checksums is not this module's task.
+        // Corrupt bytes may still decode. Detecting that with checksums is not the codec's job.
         let _ = read_snapshot(&state[..]);
         let _ = decode_command(&command);
-        let _ = codec::decode_answer(&garbage);
+        let _ = codec::decode_result(&garbage);
         let _ = decode_command(&[&[b'C', 1], &garbage[..]].concat());
     }
 }

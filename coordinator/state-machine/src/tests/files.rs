@@ -1,28 +1,28 @@
-//! What becomes of the files of checkpoints: who writes their manifests, who deletes them, and on which nodes.
+//! Tests of which workers write the manifests of checkpoints and delete their files.
 
 use convoy_common::ids::{Generation, SlotIndex, StepIndex, WorkerId, WorkerRef};
 
 use super::fixtures::*;
-use crate::Refusal;
-use crate::actions::{Owed, owed_to};
+use crate::Rejection;
+use crate::actions::{WorkerAction, pending_actions};
 use crate::command::{Command, Fence, Outcome};
 use crate::copies::CopyCollector;
 use crate::event::EventKind;
 use crate::records::CopyReport;
-use crate::scheduler::missing_homes;
+use crate::scheduler::blocked_restore_nodes;
 use crate::version::ClusterVersion;
 
 /// Two workers on two nodes train generation 1.
-fn on_two_nodes() -> Story {
-    let mut story = Story::submitted();
+fn on_two_nodes() -> Scenario {
+    let mut scenario = Scenario::submitted();
     let version = ClusterVersion::ELASTIC;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(register("b", 2, 1));
-    story.ok(place(&story.id.clone(), &[("a", 0), ("b", 0)]));
-    story.ok(Command::FormGeneration(formation(story.job(), 1, 0)));
-    let by = by(&story.id, 1);
-    story.ok(Command::GenerationStarted { by, start: None });
-    story
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(register("b", 2, 1));
+    scenario.apply_ok(place_workers(&scenario.id.clone(), &[("a", 0), ("b", 0)]));
+    scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 1, 0)));
+    let by = worker0_fence(&scenario.id, 1);
+    scenario.apply_ok(Command::GenerationStarted { by, start: None });
+    scenario
 }
 
 fn copy(name: &str, weights: u8) -> CopyReport {
@@ -33,15 +33,15 @@ fn copy(name: &str, weights: u8) -> CopyReport {
     }
 }
 
-fn commit(story: &Story, step: u64, copies: Vec<CopyReport>) -> Command {
+fn commit(scenario: &Scenario, step: u64, copies: Vec<CopyReport>) -> Command {
     Command::CommitCopies {
-        worker: worker(&story.id, 0, 1),
+        worker: worker(&scenario.id, 0, 1),
         key: checkpoint(step, false),
         copies,
     }
 }
 
-fn written(by: &WorkerRef, step: u64) -> Command {
+fn manifest_written(by: &WorkerRef, step: u64) -> Command {
     Command::ManifestWritten {
         by: Fence {
             worker: by.clone(),
@@ -52,7 +52,7 @@ fn written(by: &WorkerRef, step: u64) -> Command {
     }
 }
 
-fn deleted(by: &WorkerRef, step: u64) -> Command {
+fn checkpoint_deleted(by: &WorkerRef, step: u64) -> Command {
     Command::CheckpointDeleted {
         worker: by.clone(),
         generation: Generation(1),
@@ -60,109 +60,122 @@ fn deleted(by: &WorkerRef, step: u64) -> Command {
     }
 }
 
-/// Steps of the checkpoints whose manifests a worker should write, and of those that it should delete.
-fn chores(story: &Story, worker: &WorkerRef) -> (Vec<u64>, Vec<u64>) {
+/// Steps of the checkpoints whose manifests a worker should write, and of those that it should
+/// delete.
+fn file_actions(scenario: &Scenario, worker: &WorkerRef) -> (Vec<u64>, Vec<u64>) {
     let (mut writes, mut deletes) = (Vec::new(), Vec::new());
-    for owed in owed_to(&story.cluster, worker) {
-        match owed {
-            Owed::WriteManifest(checkpoint) => writes.push(checkpoint.key.step.0),
-            Owed::DeleteCheckpoint(checkpoint) => deletes.push(checkpoint.key.step.0),
-            Owed::Go { .. } | Owed::Finish { .. } => {}
+    for action in pending_actions(&scenario.cluster, worker) {
+        match action {
+            WorkerAction::WriteManifest(checkpoint) => writes.push(checkpoint.key.step.0),
+            WorkerAction::DeleteCheckpoint(checkpoint) => deletes.push(checkpoint.key.step.0),
+            WorkerAction::Go { .. } | WorkerAction::Finish { .. } => {}
         }
     }
     (writes, deletes)
 }
 
 #[test]
-fn checkpoints_behind_which_a_job_goes_back_are_deleted() {
-    let mut story = on_two_nodes();
-    let first = worker(&story.id, 0, 1);
+fn rolled_back_checkpoints_are_deleted() {
+    let mut scenario = on_two_nodes();
+    let first = worker(&scenario.id, 0, 1);
     for step in [4, 8, 12] {
-        story.ok(Command::CommitCheckpoint {
+        scenario.apply_ok(Command::CommitCheckpoint {
             worker: first.clone(),
             key: checkpoint(step, false),
             slices: vec![slice(0, 5), slice(1, 5)],
         });
-        story.ok(written(&first, step));
+        scenario.apply_ok(manifest_written(&first, step));
     }
-    story.ok(Command::RestoreFrom {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::RestoreFrom {
+        job: scenario.id.clone(),
         current: Generation(1),
         attempt: attempt(2),
         checkpoint: Some(StepIndex(4)),
         reason: "slices are damaged".to_owned(),
     });
-    assert_eq!(story.job().checkpoints.len(), 1);
-    story.ok(Command::FormGeneration(formation(story.job(), 3, 4)));
-    assert_eq!(chores(&story, &first), (vec![], vec![8, 12]));
+    assert_eq!(scenario.job().checkpoints.len(), 1);
+    scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 3, 4)));
+    assert_eq!(file_actions(&scenario, &first), (vec![], vec![8, 12]));
     for step in [8, 12] {
-        story.ok(deleted(&first, step));
+        scenario.apply_ok(checkpoint_deleted(&first, step));
     }
-    assert!(story.job().is_tidy());
+    assert!(scenario.job().has_no_file_actions());
 }
 
 #[test]
 fn each_node_that_keeps_a_copy_writes_its_manifest_and_deletes_it() {
-    let mut story = on_two_nodes();
-    let (first, second) = (worker(&story.id, 0, 1), worker(&story.id, 1, 2));
+    let mut scenario = on_two_nodes();
+    let (first, second) = (worker(&scenario.id, 0, 1), worker(&scenario.id, 1, 2));
     let copies = vec![copy("a", 5), copy("b", 5)];
     for step in [4, 8] {
-        story.ok(commit(&story, step, copies.clone()));
+        scenario.apply_ok(commit(&scenario, step, copies.clone()));
     }
-    assert_eq!(chores(&story, &first), (vec![4, 8], vec![]));
-    let told = owed_to(&story.cluster, &second);
+    assert_eq!(file_actions(&scenario, &first), (vec![4, 8], vec![]));
+    let actions_before = pending_actions(&scenario.cluster, &second);
     for step in [4, 8] {
-        story.ok(written(&first, step));
+        scenario.apply_ok(manifest_written(&first, step));
     }
-    let job = story.job();
-    assert!(job.checkpoints.iter().all(|known| known.manifest_written));
-    assert!(!job.is_tidy(), "one copy has none yet");
+    let job = scenario.job();
+    assert!(job.checkpoints.iter().all(|entry| entry.manifest_written));
+    assert!(!job.has_no_file_actions(), "one copy has none yet");
     assert_eq!(
-        owed_to(&story.cluster, &second),
-        told,
+        pending_actions(&scenario.cluster, &second),
+        actions_before,
         "it is not told again"
     );
     for step in [4, 8] {
-        assert_eq!(story.ok(written(&second, step)), Outcome::Done);
-        assert_eq!(story.ok(written(&second, step)), Outcome::Unchanged);
+        assert_eq!(
+            scenario.apply_ok(manifest_written(&second, step)),
+            Outcome::Done
+        );
+        assert_eq!(
+            scenario.apply_ok(manifest_written(&second, step)),
+            Outcome::Unchanged
+        );
     }
-    assert!(story.job().is_tidy());
-    story.ok(Command::ReleaseCheckpoint {
-        job: story.id.clone(),
+    assert!(scenario.job().has_no_file_actions());
+    scenario.apply_ok(Command::ReleaseCheckpoint {
+        job: scenario.id.clone(),
         step: StepIndex(4),
     });
-    let told = owed_to(&story.cluster, &second);
-    for keeper in [&first, &second] {
-        assert_eq!(chores(&story, keeper), (vec![], vec![4]));
-        assert_eq!(owed_to(&story.cluster, &second), told);
-        assert_eq!(story.ok(deleted(keeper, 4)), Outcome::Done);
-        assert_eq!(story.ok(deleted(keeper, 4)), Outcome::Unchanged);
+    let actions_before = pending_actions(&scenario.cluster, &second);
+    for member in [&first, &second] {
+        assert_eq!(file_actions(&scenario, member), (vec![], vec![4]));
+        assert_eq!(pending_actions(&scenario.cluster, &second), actions_before);
+        assert_eq!(
+            scenario.apply_ok(checkpoint_deleted(member, 4)),
+            Outcome::Done
+        );
+        assert_eq!(
+            scenario.apply_ok(checkpoint_deleted(member, 4)),
+            Outcome::Unchanged
+        );
     }
-    assert!(story.job().released.is_empty());
+    assert!(scenario.job().released.is_empty());
 }
 
 #[test]
-fn nobody_waits_for_a_node_that_has_no_worker_any_more() {
-    let mut story = on_two_nodes();
+fn job_does_not_wait_for_the_manifest_of_a_node_without_workers() {
+    let mut scenario = on_two_nodes();
     let copies = vec![copy("a", 5), copy("b", 5)];
-    story.ok(commit(&story, 4, copies));
-    story.ok(written(&worker(&story.id, 0, 1), 4));
-    assert!(!story.job().is_tidy());
-    story.ok(Command::EvictWorker {
-        worker: story.job().worker_ref(WorkerId(1)).unwrap(),
+    scenario.apply_ok(commit(&scenario, 4, copies));
+    scenario.apply_ok(manifest_written(&worker(&scenario.id, 0, 1), 4));
+    assert!(!scenario.job().has_no_file_actions());
+    scenario.apply_ok(Command::EvictWorker {
+        worker: scenario.job().worker_ref(WorkerId(1)).unwrap(),
         reason: "its node burned down".to_owned(),
     });
-    assert!(story.job().is_tidy());
+    assert!(scenario.job().has_no_file_actions());
     assert_eq!(
-        story.job().checkpoints[0].places(),
+        scenario.job().checkpoints[0].describe_locations(),
         "/a/digits-1 on node a and /b/digits-1 on node b"
     );
 }
 
 #[test]
-fn copies_count_where_several_nodes_have_the_same() {
-    let mut story = on_two_nodes();
-    let refused = |copies: &[CopyReport]| Refusal::CopiesDiffer {
+fn copies_must_be_identical_and_on_several_nodes() {
+    let mut scenario = on_two_nodes();
+    let rejection = |copies: &[CopyReport]| Rejection::CopiesDiffer {
         step: StepIndex(4),
         nodes: copies.iter().map(|copy| copy.node.clone()).collect(),
     };
@@ -172,112 +185,130 @@ fn copies_count_where_several_nodes_have_the_same() {
         vec![copy("a", 5), copy("a", 5)],
         vec![copy("a", 5), copy("b", 6)],
     ] {
-        let expected = refused(&copies);
-        story.refused(commit(&story, 4, copies), &expected);
+        let expected = rejection(&copies);
+        scenario.assert_rejected(commit(&scenario, 4, copies), &expected);
     }
 }
 
 #[test]
-fn checkpoint_that_two_nodes_keep_is_told_once() {
-    let mut story = on_two_nodes();
+fn checkpoint_with_two_copies_creates_one_event() {
+    let mut scenario = on_two_nodes();
     let version = ClusterVersion::RESUMABLE;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(commit(&story, 4, vec![copy("a", 5), copy("b", 5)]));
-    for writer in [worker(&story.id, 0, 1), worker(&story.id, 1, 2)] {
-        assert_eq!(story.ok(written(&writer, 4)), Outcome::Done);
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(commit(&scenario, 4, vec![copy("a", 5), copy("b", 5)]));
+    for writer in [worker(&scenario.id, 0, 1), worker(&scenario.id, 1, 2)] {
+        assert_eq!(
+            scenario.apply_ok(manifest_written(&writer, 4)),
+            Outcome::Done
+        );
     }
-    let events = story.cluster.events().after(0);
+    let events = scenario.cluster.events().after(0);
     let saved = events.filter(|(_, event)| event.kind == EventKind::CheckpointSaved);
     assert_eq!(saved.count(), 1);
 }
 
 #[test]
 fn checkpoint_is_committed_with_the_last_of_its_copies() {
-    let mut story = on_two_nodes();
-    let first = worker(&story.id, 0, 1);
+    let mut scenario = on_two_nodes();
+    let first = worker(&scenario.id, 0, 1);
     let mut collector = CopyCollector::default();
-    let mut told = |name: &str| {
+    let mut report_copy = |name: &str| {
         let mut key = checkpoint(4, false);
-        // As each writer knows it.
+        // Each writer reports its own folder.
         key.folder = format!("/{name}/digits-1");
-        collector.written(&first, key, copy(name, 5), 2)
+        collector.on_written(&first, key, copy(name, 5), 2)
     };
-    assert_eq!(told("b"), None);
-    assert_eq!(told("b"), None, "the same again");
-    let command = told("a").expect("both are there");
-    story.ok(command);
-    let committed = &story.job().checkpoints[0];
+    assert_eq!(report_copy("b"), None);
+    assert_eq!(report_copy("b"), None, "the same again");
+    let command = report_copy("a").expect("both are there");
+    scenario.apply_ok(command);
+    let committed = &scenario.job().checkpoints[0];
     assert_eq!((committed.slices.len(), committed.holders.len()), (1, 2));
     assert_eq!(committed.key.folder, "/a/digits-1");
 }
 
-fn commit_slices(story: &Story, step: u64) -> Command {
+fn commit_slices(scenario: &Scenario, step: u64) -> Command {
     Command::CommitCheckpoint {
-        worker: worker(&story.id, 0, 1),
+        worker: worker(&scenario.id, 0, 1),
         key: checkpoint(step, false),
         slices: vec![slice(0, 5), slice(1, 5)],
     }
 }
 
 #[test]
-fn checkpoint_that_is_not_kept_does_not_come_back_when_it_is_reported_again() {
-    let mut story = on_two_nodes();
-    let first = worker(&story.id, 0, 1);
+fn released_checkpoint_is_not_committed_again() {
+    let mut scenario = on_two_nodes();
+    let first = worker(&scenario.id, 0, 1);
     for step in [4, 8] {
-        story.ok(commit_slices(&story, step));
-        story.ok(written(&first, step));
+        scenario.apply_ok(commit_slices(&scenario, step));
+        scenario.apply_ok(manifest_written(&first, step));
     }
-    story.ok(Command::ReleaseCheckpoint {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::ReleaseCheckpoint {
+        job: scenario.id.clone(),
         step: StepIndex(4),
     });
-    assert_eq!(story.ok(commit_slices(&story, 4)), Outcome::Unchanged);
-    assert_eq!(story.job().checkpoints.len(), 1);
-    let refused = story.cluster.apply(written(&first, 4)).unwrap_err();
-    assert!(refused.is_stale(), "no reason to end the job: {refused}");
+    assert_eq!(
+        scenario.apply_ok(commit_slices(&scenario, 4)),
+        Outcome::Unchanged
+    );
+    assert_eq!(scenario.job().checkpoints.len(), 1);
+    let rejection = scenario
+        .cluster
+        .apply(manifest_written(&first, 4))
+        .unwrap_err();
+    assert!(
+        rejection.is_stale(),
+        "no reason to end the job: {rejection}"
+    );
 }
 
 #[test]
-fn checkpoint_of_a_generation_that_a_job_went_back_behind_comes_too_late() {
-    let mut story = on_two_nodes();
-    story.ok(Command::RestoreFrom {
-        job: story.id.clone(),
+fn checkpoint_of_a_rolled_back_generation_is_stale() {
+    let mut scenario = on_two_nodes();
+    scenario.apply_ok(Command::RestoreFrom {
+        job: scenario.id.clone(),
         current: Generation(1),
         attempt: attempt(2),
         checkpoint: None,
         reason: "no worker is left".to_owned(),
     });
-    let refused = story.cluster.apply(commit_slices(&story, 4)).unwrap_err();
-    let stale = Refusal::StaleGeneration {
-        job: story.id.clone(),
+    let rejection = scenario
+        .cluster
+        .apply(commit_slices(&scenario, 4))
+        .unwrap_err();
+    let stale = Rejection::StaleGeneration {
+        job: scenario.id.clone(),
         given: Generation(1),
         current: Generation(2),
     };
-    assert_eq!(refused, stale);
-    assert!(refused.is_stale(), "no reason to end the job");
+    assert_eq!(rejection, stale);
+    assert!(rejection.is_stale(), "no reason to end the job");
 }
 
 #[test]
-fn job_whose_state_only_some_machines_keep_waits_for_a_slot_on_one_of_them() {
-    let mut story = on_two_nodes();
-    story.ok(register("c", 3, 2));
-    let first = worker(&story.id, 0, 1);
-    story.ok(commit(&story, 4, vec![copy("a", 5), copy("b", 5)]));
-    story.ok(written(&first, 4));
-    assert!(story.job().homes().is_empty(), "its members have it");
+fn job_waits_for_a_slot_on_a_node_with_its_checkpoint() {
+    let mut scenario = on_two_nodes();
+    scenario.apply_ok(register("c", 3, 2));
+    let first = worker(&scenario.id, 0, 1);
+    scenario.apply_ok(commit(&scenario, 4, vec![copy("a", 5), copy("b", 5)]));
+    scenario.apply_ok(manifest_written(&first, 4));
+    assert!(
+        scenario.job().restore_nodes().is_empty(),
+        "its members have it"
+    );
     for (name, incarnation) in [("a", 1), ("b", 2)] {
-        story.ok(lose(name, incarnation));
+        scenario.apply_ok(node_lost(name, incarnation));
     }
     for index in [0, 1] {
-        let worker = story.job().worker_ref(WorkerId(index)).unwrap();
+        let worker = scenario.job().worker_ref(WorkerId(index)).unwrap();
         let reason = "its node is lost".to_owned();
-        story.ok(Command::EvictWorker { worker, reason });
+        scenario.apply_ok(Command::EvictWorker { worker, reason });
     }
-    let places = |story: &Story| replacements(&story.cluster, story.job());
-    let missing = missing_homes(&story.cluster, story.job());
+    let placements = |scenario: &Scenario| replacements(&scenario.cluster, scenario.job());
+    let missing = blocked_restore_nodes(&scenario.cluster, scenario.job());
     assert_eq!(missing, [&node("a"), &node("b")]);
-    assert_eq!(places(&story), [], "node c could only begin anew");
-    story.ok(register("b", 4, 1));
+    assert_eq!(placements(&scenario), [], "node c could only begin anew");
+    scenario.apply_ok(register("b", 4, 1));
     let slot = |worker, name| (WorkerId(worker), node(name), SlotIndex(0));
-    assert_eq!(places(&story), [slot(0, "b"), slot(1, "c")]);
+    assert_eq!(placements(&scenario), [slot(0, "b"), slot(1, "c")]);
 }

@@ -1,4 +1,4 @@
-//! A small cluster and short ways to say what happens to it.
+//! Shared test fixtures: a small cluster with one job, and builders for commands and records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +11,23 @@ use convoy_common::partition::owned_shards;
 
 use crate::cause::Evidence;
 use crate::command::{AgentRef, Command, Envelope, Fence, Formation, Outcome};
-use crate::job::{Job, Obituary};
+use crate::job::{ExitReport, Job};
 use crate::membership::WorkerState;
 use crate::node::NodeOffer;
 use crate::numerics::NumericsClass;
 use crate::records::{
     CheckpointKey, DatasetFingerprint, Digest, Evaluation, Member, Progress, Slice, SliceReport,
 };
-use crate::scheduler::{Conditions, Plan, WaitReason, schedule};
+use crate::scheduler::{Plan, SchedulerContext, WaitReason, schedule};
 use crate::spec::StoredSpec;
 use crate::version::ClusterVersion;
-use crate::view::{Live, job_view};
-use crate::{Cluster, Refusal};
+use crate::view::{LiveState, job_view};
+use crate::{Cluster, Rejection};
 
 pub(super) const SHARDS: u32 = 4;
 
-/// A spec with four data shards for one to four workers. Its text stands for a longer one, which nobody here reads.
+/// A spec with four data shards for one to four workers. Its JSON is a stub, since it is never
+/// parsed.
 pub(super) fn spec() -> StoredSpec {
     let spec = serde_json::json!({
         "json": r#"{"name":"digits"}"#,
@@ -45,49 +46,56 @@ pub(super) fn job(name: &str) -> JobId {
     JobId::try_from(name.to_owned()).unwrap()
 }
 
-/// Looks at a cluster whose leader has heard nobody yet.
-pub(super) fn with_nobody<T>(look: impl FnOnce(Live<'_>) -> T) -> T {
-    let (nobody, evidence) = (BTreeSet::new(), Evidence::default());
-    look(Live {
+/// Calls `inspect` with the soft state of a leader that has received no reports.
+pub(super) fn with_fresh_leader<T>(inspect: impl FnOnce(LiveState<'_>) -> T) -> T {
+    let (no_workers, evidence) = (BTreeSet::new(), Evidence::default());
+    inspect(LiveState {
         inputs: crate::view::LiveInputs::default(),
-        attached: &nobody,
-        loaded: &nobody,
+        attached: &no_workers,
+        loaded: &no_workers,
         broken: None,
         repeated_breaks: None,
         warnings: &[],
-        trained: &nobody,
+        trained: &no_workers,
         forming: None,
         planning: None,
         paces: &BTreeMap::new(),
-        unwritten: &BTreeMap::new(),
+        write_errors: &BTreeMap::new(),
         progress: None,
         evidence: &evidence,
         plan: &Plan::default(),
     })
 }
 
-/// Looks at a job whose members have reported no more than the log holds.
-pub(super) fn with_reports<T>(job: &Job, look: impl FnOnce(Live<'_>) -> T) -> T {
+/// Like [`with_fresh_leader`], but the members have reported the committed progress.
+pub(super) fn with_committed_progress<T>(job: &Job, inspect: impl FnOnce(LiveState<'_>) -> T) -> T {
     let progress = job.progress.as_ref();
-    with_nobody(|live| look(Live { progress, ..live }))
+    with_fresh_leader(|live| inspect(LiveState { progress, ..live }))
 }
 
-/// What a job that nobody has told anything does, and why.
-pub(super) fn reason(cluster: &Cluster, id: &JobId) -> String {
+/// The job's status message under a leader that has received no reports.
+pub(super) fn status_message(cluster: &Cluster, id: &JobId) -> String {
     let plan = &plan(cluster);
-    with_nobody(|live| job_view(cluster, cluster.job(id).unwrap(), Live { plan, ..live }).reason)
+    with_fresh_leader(|live| {
+        job_view(
+            cluster,
+            cluster.job(id).unwrap(),
+            LiveState { plan, ..live },
+        )
+        .reason
+    })
 }
 
 pub(super) fn plan(cluster: &Cluster) -> Plan {
-    let conditions = Conditions {
+    let context = SchedulerContext {
         now_unix_ms: 0,
         resize_ms: 30_000,
         holders: &BTreeMap::new(),
     };
-    schedule(cluster, conditions)
+    schedule(cluster, context)
 }
 
-/// What the plan says about a job that has not started.
+/// The scheduler's decision about a waiting job.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Place(Vec<(NodeId, SlotIndex)>),
@@ -106,7 +114,7 @@ pub(super) fn decide(cluster: &Cluster, job: &Job) -> Decision {
     }
 }
 
-/// Where the job's lost workers go, none of whose nodes was tried.
+/// The slots for the job's lost workers, assuming that no node was tried yet.
 pub(super) fn replacements(cluster: &Cluster, job: &Job) -> Vec<(WorkerId, NodeId, SlotIndex)> {
     let is_lost = |worker| !job.workers[&worker].is_live();
     plan(cluster).replacements(cluster, job, is_lost, |_| false)
@@ -124,8 +132,7 @@ pub(super) fn dataset() -> DatasetFingerprint {
     }
 }
 
-/// What the bits of workers with this canary depend on.
-pub(super) fn class(canary: u8) -> NumericsClass {
+pub(super) fn numerics_class(canary: u8) -> NumericsClass {
     NumericsClass {
         declared: "AVX512, 1 thread".to_owned(),
         canary: digest(canary),
@@ -197,7 +204,7 @@ pub(super) fn register(name: &str, incarnation: u64, slots: u32) -> Command {
 }
 
 /// As [`register`], with two slots and an agent that copies checkpoints.
-pub(super) fn copies(name: &str, incarnation: u64) -> Command {
+pub(super) fn register_with_copies(name: &str, incarnation: u64) -> Command {
     let offer = NodeOffer {
         copies_address: format!("{name}:7713"),
         ..offer(2)
@@ -206,7 +213,7 @@ pub(super) fn copies(name: &str, incarnation: u64) -> Command {
     Command::RegisterNode { agent, offer }
 }
 
-pub(super) fn lose(name: &str, incarnation: u64) -> Command {
+pub(super) fn node_lost(name: &str, incarnation: u64) -> Command {
     Command::NodeLost {
         agent: agent(name, incarnation),
         reason: "silent".to_owned(),
@@ -214,7 +221,7 @@ pub(super) fn lose(name: &str, incarnation: u64) -> Command {
 }
 
 /// The first agent of node `a` reports a start.
-pub(super) fn started(worker: WorkerRef) -> Command {
+pub(super) fn worker_started(worker: WorkerRef) -> Command {
     Command::WorkerStarted {
         agent: agent("a", 1),
         worker,
@@ -223,16 +230,16 @@ pub(super) fn started(worker: WorkerRef) -> Command {
     }
 }
 
-/// The first agent of node `a` reports an end.
-pub(super) fn ended(worker: WorkerRef) -> Command {
+/// The first agent of node `a` reports that the worker was killed.
+pub(super) fn worker_exited(worker: WorkerRef) -> Command {
     Command::WorkerEnded {
         agent: agent("a", 1),
         worker,
-        obituary: killed(),
+        exit_report: sigkill_report(),
     }
 }
 
-pub(super) fn place(id: &JobId, slots: &[(&str, u32)]) -> Command {
+pub(super) fn place_workers(id: &JobId, slots: &[(&str, u32)]) -> Command {
     let slots = slots
         .iter()
         .map(|(name, slot)| (node(name), SlotIndex(*slot)))
@@ -243,10 +250,10 @@ pub(super) fn place(id: &JobId, slots: &[(&str, u32)]) -> Command {
     }
 }
 
-pub(super) fn killed() -> Obituary {
-    Obituary {
+pub(super) fn sigkill_report() -> ExitReport {
+    ExitReport {
         pid: 42,
-        how: "killed by signal 9 (SIGKILL)".to_owned(),
+        description: "killed by signal 9 (SIGKILL)".to_owned(),
         clean: false,
         last_lines: vec!["last words".to_owned()],
         log_path: "/logs/worker-0.log".to_owned(),
@@ -262,8 +269,8 @@ pub(super) fn worker(id: &JobId, worker: u32, incarnation: u64) -> WorkerRef {
     }
 }
 
-/// What worker 0 in its first life says about this generation, which attempt 1 formed.
-pub(super) fn by(id: &JobId, generation: u64) -> Fence {
+/// The fence of worker 0, incarnation 1, for this generation and attempt 1.
+pub(super) fn worker0_fence(id: &JobId, generation: u64) -> Fence {
     Fence {
         worker: worker(id, 0, 1),
         generation: Generation(generation),
@@ -274,12 +281,12 @@ pub(super) fn by(id: &JobId, generation: u64) -> Fence {
 /// All live workers of the job as members, as the leader would propose them.
 pub(super) fn formation(job: &Job, counter: u64, start: u64) -> Formation {
     let workers: Vec<_> = job.live_workers().collect();
-    let world = u32::try_from(workers.len()).unwrap();
+    let world_size = u32::try_from(workers.len()).unwrap();
     let members = (0..).map(Rank).zip(workers).map(|(rank, worker)| Member {
         worker,
         rank,
         data_address: format!("127.0.0.1:{}", 9_000 + rank.0),
-        shards: owned_shards(SHARDS, world, rank),
+        shards: owned_shards(SHARDS, world_size, rank),
     });
     Formation {
         job: job.id.clone(),
@@ -334,7 +341,7 @@ pub(super) fn evaluation(step: u64, correct: u64) -> Evaluation {
     }
 }
 
-/// What the first epoch took.
+/// The sums of the first epoch.
 pub(super) fn epoch_sums(samples: u64) -> EpochSums {
     EpochSums {
         epoch: EpochIndex(0),
@@ -369,80 +376,80 @@ pub(super) fn slice(rank: u32, weights: u8) -> SliceReport {
 }
 
 /// A cluster with one node of two slots and one job of two workers.
-pub(super) struct Story {
+pub(super) struct Scenario {
     pub(super) cluster: Cluster,
     pub(super) id: JobId,
 }
 
-impl Story {
-    /// The job waits; a node with two slots is there.
+impl Scenario {
+    /// The job is waiting, and node `a` has two free slots.
     pub(super) fn submitted() -> Self {
-        let mut story = Self {
+        let mut scenario = Self {
             cluster: Cluster::default(),
             id: job("digits-1"),
         };
-        story.ok(register("a", 1, 2));
-        story.ok(submit(1, 2));
-        story
+        scenario.apply_ok(register("a", 1, 2));
+        scenario.apply_ok(submit(1, 2));
+        scenario
     }
 
-    /// Its two workers, incarnations 1 and 2, have slots.
+    /// The job's two workers, incarnations 1 and 2, have slots.
     pub(super) fn placed() -> Self {
-        let mut story = Self::submitted();
-        story.ok(place(&story.id.clone(), &[("a", 0), ("a", 1)]));
-        story
+        let mut scenario = Self::submitted();
+        scenario.apply_ok(place_workers(&scenario.id.clone(), &[("a", 0), ("a", 1)]));
+        scenario
     }
 
     /// Generation 1 is committed and started.
     pub(super) fn training() -> Self {
-        let mut story = Self::placed();
-        story.ok(Command::FormGeneration(formation(story.job(), 1, 0)));
-        let by = by(&story.id, 1);
-        story.ok(Command::GenerationStarted { by, start: None });
-        story
+        let mut scenario = Self::placed();
+        scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 1, 0)));
+        let by = worker0_fence(&scenario.id, 1);
+        scenario.apply_ok(Command::GenerationStarted { by, start: None });
+        scenario
     }
 
     /// Both workers train on node a, which keeps the checkpoint of step 4; node b could copy it.
     pub(super) fn saved_on_one_node() -> Self {
-        Self::saved_on_one_node_under(ClusterVersion::RESUMABLE)
+        Self::saved_on_one_node_at_version(ClusterVersion::RESUMABLE)
     }
 
-    pub(super) fn saved_on_one_node_under(version: ClusterVersion) -> Self {
-        let mut story = Self::submitted();
-        story.ok(Command::SetClusterVersion { version });
+    pub(super) fn saved_on_one_node_at_version(version: ClusterVersion) -> Self {
+        let mut scenario = Self::submitted();
+        scenario.apply_ok(Command::SetClusterVersion { version });
         for (name, incarnation) in [("a", 1), ("b", 2)] {
-            story.ok(copies(name, incarnation));
+            scenario.apply_ok(register_with_copies(name, incarnation));
         }
-        story.ok(place(&story.id.clone(), &[("a", 0), ("a", 1)]));
-        story.ok(Command::FormGeneration(formation(story.job(), 1, 0)));
-        let by = by(&story.id, 1);
-        story.ok(Command::GenerationStarted {
+        scenario.apply_ok(place_workers(&scenario.id.clone(), &[("a", 0), ("a", 1)]));
+        scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 1, 0)));
+        let by = worker0_fence(&scenario.id, 1);
+        scenario.apply_ok(Command::GenerationStarted {
             by: by.clone(),
             start: None,
         });
-        story.ok(Command::CommitCheckpoint {
+        scenario.apply_ok(Command::CommitCheckpoint {
             worker: by.worker.clone(),
             key: checkpoint(4, false),
             slices: vec![slice(0, 5), slice(1, 5)],
         });
         let step = StepIndex(4);
-        story.ok(Command::ManifestWritten { by, step });
-        story
+        scenario.apply_ok(Command::ManifestWritten { by, step });
+        scenario
     }
 
     pub(super) fn job(&self) -> &Job {
         self.cluster.job(&self.id).unwrap()
     }
 
-    pub(super) fn ok(&mut self, command: impl Into<Envelope>) -> Outcome {
+    pub(super) fn apply_ok(&mut self, command: impl Into<Envelope>) -> Outcome {
         self.cluster.apply(command).unwrap()
     }
 
-    /// The command is refused with exactly this, and changes nothing.
-    pub(super) fn refused(&mut self, command: impl Into<Envelope>, expected: &Refusal) {
+    /// Asserts that the command is rejected with `expected` and changes no job or node.
+    pub(super) fn assert_rejected(&mut self, command: impl Into<Envelope>, expected: &Rejection) {
         let before = self.cluster.clone();
-        let refusal = self.cluster.apply(command).unwrap_err();
-        assert_eq!(&refusal, expected, "{refusal}");
+        let rejection = self.cluster.apply(command).unwrap_err();
+        assert_eq!(&rejection, expected, "{rejection}");
         assert!(
             before.jobs().eq(self.cluster.jobs()),
             "a refused command changed a job"

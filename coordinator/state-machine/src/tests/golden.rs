@@ -1,9 +1,10 @@
-//! Golden files: the bytes of everything that is kept or sent, beside what they say. A change of form fails here.
+//! Golden-file tests of the stored format. Each command, result and snapshot sample is checked in
+//! as bytes and as JSON, so any format change fails here.
 
 mod inputs;
 mod portable;
 mod queue;
-mod refusals;
+mod rejections;
 mod samples;
 
 use std::collections::BTreeMap;
@@ -15,8 +16,8 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer};
 
 use crate::codec::{self, CodecError};
-use crate::command::{Answer, Command, Envelope, Outcome};
-use crate::{Cluster, Refusal};
+use crate::command::{Command, CommandResult, Envelope, Outcome};
+use crate::{Cluster, Rejection};
 
 /// What to do when a golden file differs.
 const ADVICE: &str = "\
@@ -27,7 +28,7 @@ Logs and snapshots with the old form exist: they must stay readable, and builds 
 Then write the files anew; the old form is kept in them as \"... (old N)\" and must stay readable:
     CONVOY_GOLDEN=write cargo test -p convoy-state-machine golden";
 
-/// One thing that is kept: its name, its bytes, and what they say as JSON.
+/// One sample: its name, its encoded bytes, and the same value as JSON.
 struct Golden {
     name: String,
     bytes: Vec<u8>,
@@ -43,7 +44,7 @@ impl Golden {
         }
     }
 
-    /// As it stands in the file.
+    /// The sample's text in the golden file.
     fn block(&self) -> String {
         let mut hex = String::new();
         for line in self.bytes.chunks(48) {
@@ -57,7 +58,7 @@ impl Golden {
 
     fn from_block(block: &str) -> Self {
         let (name, rest) = block.split_once('\n').unwrap();
-        // The JSON ends with the only line that is a closing brace or bracket, or is one word.
+        // The trailing lines of hex digits are the bytes; the lines before them are the JSON.
         let lines: Vec<&str> = rest.trim_end().lines().collect();
         let is_hex = |line: &&&str| line.chars().all(|letter| letter.is_ascii_hexdigit());
         let hex_lines = lines.iter().rev().take_while(is_hex).count();
@@ -72,7 +73,8 @@ impl Golden {
     }
 }
 
-/// Compares with the file, and reads everything in it: old forms too.
+/// Compares the samples with the golden file, and decodes every entry in it, including old
+/// encodings.
 #[expect(
     clippy::disallowed_methods,
     reason = "golden files lie beside the source"
@@ -81,49 +83,49 @@ fn check(file: &str, current: &[Golden], decode: impl Fn(&[u8]) -> Result<String
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("golden")
         .join(file);
-    let known = std::fs::read_to_string(&path).unwrap_or_default();
-    let known: Vec<Golden> = known.split("# ").skip(1).map(Golden::from_block).collect();
+    let stored = std::fs::read_to_string(&path).unwrap_or_default();
+    let stored: Vec<Golden> = stored.split("# ").skip(1).map(Golden::from_block).collect();
     if std::env::var("CONVOY_GOLDEN").is_ok_and(|mode| mode == "write") {
-        return std::fs::write(&path, renewed(known, current)).unwrap();
+        return std::fs::write(&path, regenerate(stored, current)).unwrap();
     }
-    let known: BTreeMap<&str, &Golden> = known
+    let stored: BTreeMap<&str, &Golden> = stored
         .iter()
         .map(|golden| (golden.name.as_str(), golden))
         .collect();
     for golden in current {
         let name = &golden.name;
-        let Some(kept) = known.get(name.as_str()) else {
+        let Some(expected) = stored.get(name.as_str()) else {
             panic!("{name} is not in golden/{file}.\n{ADVICE}");
         };
         assert!(
-            kept.bytes == golden.bytes && kept.json == golden.json,
+            expected.bytes == golden.bytes && expected.json == golden.json,
             "the form of {name} changed: in golden/{file} it is\n{}\nand now\n{}\n{ADVICE}",
-            kept.block(),
+            expected.block(),
             golden.block()
         );
     }
-    for (name, kept) in known {
-        let read = decode(&kept.bytes);
+    for (name, expected) in stored {
+        let read = decode(&expected.bytes);
         let read = read.unwrap_or_else(|error| {
             panic!("{name} of golden/{file} can't be read any more: {error}\n{ADVICE}")
         });
         let is_old = name.ends_with(')');
         assert!(
-            is_old || read == kept.json,
+            is_old || read == expected.json,
             "{name} of golden/{file} is read as\n{read}\ninstead of\n{}",
-            kept.json
+            expected.json
         );
     }
 }
 
-/// The file's new text: what changed stays as an old form.
-fn renewed(known: Vec<Golden>, current: &[Golden]) -> String {
+/// The file's new content. Entries that changed are retained as "(old N)".
+fn regenerate(stored: Vec<Golden>, current: &[Golden]) -> String {
     let mut text: String = current.iter().map(Golden::block).collect();
     let mut old_forms = 0;
-    for mut golden in known {
+    for mut golden in stored {
         let is_old = golden.name.ends_with(')');
-        let same = |now: &&Golden| now.bytes == golden.bytes;
-        if !is_old && current.iter().find(same).is_some() {
+        let has_same_bytes = |sample: &&Golden| sample.bytes == golden.bytes;
+        if !is_old && current.iter().find(has_same_bytes).is_some() {
             continue;
         }
         old_forms += 1;
@@ -135,8 +137,8 @@ fn renewed(known: Vec<Golden>, current: &[Golden]) -> String {
     text
 }
 
-/// The names of an enum's cases, from the error that lists them.
-fn cases<T: DeserializeOwned>() -> Vec<String> {
+/// An enum's serialized variant names, parsed from serde's "unknown variant" error.
+fn variant_names<T: DeserializeOwned>() -> Vec<String> {
     let name: StrDeserializer<Error> = "no such case".into_deserializer();
     let Err(error) = T::deserialize(name) else {
         panic!("a case has this name");
@@ -146,9 +148,8 @@ fn cases<T: DeserializeOwned>() -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// The name of a value's case.
-fn case(value: &dyn Serialize) -> String {
-    // A case without content is its name, one with content an object with one key.
+fn variant_name(value: &dyn Serialize) -> String {
+    // A unit variant is a string; any other is an object with one key.
     let value = serde_json::to_value(value).unwrap();
     match value.as_object() {
         Some(fields) => fields.keys().next().unwrap().clone(),
@@ -156,25 +157,28 @@ fn case(value: &dyn Serialize) -> String {
     }
 }
 
-/// One golden per value, named after its case, others of it with what came later; together they are all cases.
-fn of_each_case<T, W>(values: Vec<T>, encode: impl Fn(T) -> (W, Vec<u8>)) -> Vec<Golden>
+/// One golden per value, named after its variant, with a suffix for repeats. Asserts that every
+/// variant has a sample.
+fn goldens_for_variants<T, W>(values: Vec<T>, encode: impl Fn(T) -> (W, Vec<u8>)) -> Vec<Golden>
 where
     T: Serialize + DeserializeOwned,
     W: Serialize,
 {
-    let named: Vec<String> = values.iter().map(|value| case(value)).collect();
-    for name in cases::<T>() {
+    let sample_names: Vec<String> = values.iter().map(|value| variant_name(value)).collect();
+    for name in variant_names::<T>() {
         assert!(
-            named.contains(&name),
+            sample_names.contains(&name),
             "{name} has no sample for its golden file"
         );
     }
-    let goldens = named.iter().enumerate().zip(values);
-    let goldens = goldens.map(|((place, name), value)| {
-        let before = named[..place].iter().filter(|known| *known == name);
-        let later = ["", ", later", ", still later", ", fourth", ", fifth"][before.count()];
-        let (whole, bytes) = encode(value);
-        Golden::new(&format!("{name}{later}"), bytes, &whole)
+    let goldens = sample_names.iter().enumerate().zip(values);
+    let goldens = goldens.map(|((index, name), value)| {
+        let before = sample_names[..index]
+            .iter()
+            .filter(|earlier| *earlier == name);
+        let suffix = ["", ", later", ", still later", ", fourth", ", fifth"][before.count()];
+        let (wrapped, bytes) = encode(value);
+        Golden::new(&format!("{name}{suffix}"), bytes, &wrapped)
     });
     goldens.collect()
 }
@@ -183,9 +187,9 @@ fn json<T: Serialize>(value: T) -> String {
     serde_json::to_string_pretty(&value as &dyn Serialize).unwrap()
 }
 
-fn encode_answer(answer: Answer) -> (Answer, Vec<u8>) {
-    let bytes = codec::encode_answer(&answer).unwrap();
-    (answer, bytes)
+fn encode_result(result: CommandResult) -> (CommandResult, Vec<u8>) {
+    let bytes = codec::encode_result(&result).unwrap();
+    (result, bytes)
 }
 
 #[test]
@@ -195,9 +199,9 @@ fn golden_commands() {
         samples::elastic_commands(),
         samples::observed_commands(),
         samples::resumable_commands(),
-        vec![samples::withholding()],
+        vec![samples::register_with_withheld_slots()],
         portable::commands(),
-        vec![super::recovery::found("a", 7, 20)],
+        vec![super::recovery::adopt("a", 7, 20)],
         vec![inputs::pin(), super::accounts::add_user()],
         vec![super::removals::remove(true)],
         vec![portable::skipping_evaluation()],
@@ -205,38 +209,38 @@ fn golden_commands() {
         super::lost_copies::commands(),
     ]
     .concat();
-    let mut goldens = of_each_case(commands, |command: Command| {
+    let mut goldens = goldens_for_variants(commands, |command: Command| {
         let envelope = Envelope::from(command);
         let bytes = codec::encode_command(&envelope).unwrap();
         (envelope, bytes)
     });
-    let of_client = samples::of_a_client();
-    let bytes = codec::encode_command(&of_client).unwrap();
-    goldens.push(Golden::new("with its origin", bytes, &of_client));
-    let of_a_moment = samples::of_a_moment();
-    let bytes = codec::encode_command(&of_a_moment).unwrap();
-    goldens.push(Golden::new("with its moment", bytes, &of_a_moment));
+    let with_origin = samples::with_origin();
+    let bytes = codec::encode_command(&with_origin).unwrap();
+    goldens.push(Golden::new("with its origin", bytes, &with_origin));
+    let with_timestamp = samples::with_timestamp();
+    let bytes = codec::encode_command(&with_timestamp).unwrap();
+    goldens.push(Golden::new("with its moment", bytes, &with_timestamp));
     check("commands.txt", &goldens, |bytes| {
         codec::decode_command(bytes).map(json)
     });
 }
 
 #[test]
-fn golden_answers() {
-    let mut goldens = of_each_case(samples::outcomes(), |outcome: Outcome| {
-        encode_answer(Ok(outcome))
+fn golden_results() {
+    let mut goldens = goldens_for_variants(samples::outcomes(), |outcome: Outcome| {
+        encode_result(Ok(outcome))
     });
-    goldens.extend(of_each_case(
+    goldens.extend(goldens_for_variants(
         [
-            refusals::all(),
-            queue::refusals(),
-            vec![super::lost_copies::refusal()],
+            rejections::all(),
+            queue::rejections(),
+            vec![super::lost_copies::rejection()],
         ]
         .concat(),
-        |refusal: Refusal| encode_answer(Err(refusal)),
+        |rejection: Rejection| encode_result(Err(rejection)),
     ));
     check("answers.txt", &goldens, |bytes| {
-        codec::decode_answer(bytes).map(json)
+        codec::decode_result(bytes).map(json)
     });
 }
 
@@ -258,7 +262,7 @@ fn golden_snapshots() {
         ("staged", inputs::state_with("slots_per_worker", 2)),
         ("with users", super::accounts::state()),
         ("scheduled", queue::state()),
-        ("lost", super::lost_copies::lost().cluster),
+        ("lost", super::lost_copies::with_lost_state().cluster),
         ("removed", super::removals::state()),
     ];
     let goldens = states.map(|(name, state)| {

@@ -1,4 +1,5 @@
-//! Nodes of another kind in logs of older versions, and states that only such a node keeps.
+//! Tests of nodes excluded for their hardware kind: exclusions from older cluster versions, and
+//! checkpoints that only such a node has.
 
 use convoy_common::ids::{SlotIndex, WorkerId};
 
@@ -6,46 +7,49 @@ use super::fixtures::*;
 use crate::command::Command;
 use crate::version::ClusterVersion;
 
-const OLD_WORDS: &str =
+const LEGACY_KIND_MISMATCH: &str =
     "worker 0 on node a of job digits-1 computes other bits than its members: AVX2";
 
-fn upgrade(story: &mut Story) {
+fn upgrade(scenario: &mut Scenario) {
     let version = ClusterVersion::PORTABLE;
-    story.ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(Command::SetClusterVersion { version });
 }
 
 #[test]
-fn upgrade_tries_nodes_again_that_were_barred_for_their_kind_and_not_faulty_ones() {
-    for (reason, stays_barred) in [(OLD_WORDS, false), ("its digest differs", true)] {
-        let mut story = Story::saved_on_one_node();
-        story.ok(Command::BarNode {
-            worker: worker(&story.id, 0, 1),
+fn upgrade_lifts_exclusions_for_hardware_kind_but_not_for_faults() {
+    for (reason, stays_excluded) in [(LEGACY_KIND_MISMATCH, false), ("its digest differs", true)] {
+        let mut scenario = Scenario::saved_on_one_node();
+        scenario.apply_ok(Command::ExcludeNode {
+            worker: worker(&scenario.id, 0, 1),
             reason: reason.to_owned(),
             numerics: None,
         });
-        assert!(story.job().barred(&node("a")).is_some());
-        upgrade(&mut story);
-        assert_eq!(story.job().barred(&node("a")).is_some(), stays_barred);
+        assert!(scenario.job().exclusion(&node("a")).is_some());
+        upgrade(&mut scenario);
+        assert_eq!(
+            scenario.job().exclusion(&node("a")).is_some(),
+            stays_excluded
+        );
     }
 }
 
 #[test]
 fn checkpoint_is_copied_from_a_node_of_another_kind_before_workers_start_elsewhere() {
-    let mut story = Story::saved_on_one_node();
-    upgrade(&mut story);
-    story.ok(copies("a", 7));
-    story.ok(Command::ReplaceWorkers {
-        job: story.id.clone(),
-        places: vec![(WorkerId(0), node("a"), SlotIndex(0))],
+    let mut scenario = Scenario::saved_on_one_node();
+    upgrade(&mut scenario);
+    scenario.apply_ok(register_with_copies("a", 7));
+    scenario.apply_ok(Command::ReplaceWorkers {
+        job: scenario.id.clone(),
+        placements: vec![(WorkerId(0), node("a"), SlotIndex(0))],
     });
-    story.ok(Command::BarNode {
-        worker: story.job().worker_ref(WorkerId(0)).unwrap(),
-        reason: OLD_WORDS.to_owned(),
-        numerics: Some(class(2)),
+    scenario.apply_ok(Command::ExcludeNode {
+        worker: scenario.job().worker_ref(WorkerId(0)).unwrap(),
+        reason: LEGACY_KIND_MISMATCH.to_owned(),
+        numerics: Some(numerics_class(2)),
     });
-    assert_eq!(replacements(&story.cluster, story.job()), []);
+    assert_eq!(replacements(&scenario.cluster, scenario.job()), []);
     assert_eq!(
-        super::backups::backup(&story),
+        super::backups::next_copy(&scenario),
         Some((node("b"), vec![node("a")]))
     );
 }

@@ -1,19 +1,19 @@
-//! Copies of checkpoints that are lost, found again, or given up.
+//! Tests of checkpoint copies that are lost, found again or abandoned.
 
 use convoy_common::ids::{Attempt, Generation, StepIndex};
 
-use super::backups::{backup, kept, lose_workers};
+use super::backups::{copy_stored, evict_workers, next_copy};
 use super::fixtures::*;
-use crate::Refusal;
+use crate::Rejection;
 use crate::command::{Command, CopyLoss, NodeRemoval, Outcome, Requeue, SlowWorker};
-use crate::scheduler::is_out_of_reach;
+use crate::scheduler::is_state_unreachable;
 use crate::version::ClusterVersion;
 
-fn saved() -> Story {
-    let mut story = Story::saved_on_one_node();
+fn with_checkpoint() -> Scenario {
+    let mut scenario = Scenario::saved_on_one_node();
     let version = ClusterVersion::DURABLE;
-    story.ok(Command::SetClusterVersion { version });
-    story
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario
 }
 
 fn copy_lost(name: &str) -> Command {
@@ -26,22 +26,22 @@ fn copy_lost(name: &str) -> Command {
     })
 }
 
-fn forget(force: bool) -> Command {
+fn forget_node(force: bool) -> Command {
     Command::ForgetNode(NodeRemoval {
         node: node("a"),
         force,
     })
 }
 
-fn cancel(story: &mut Story) {
-    story.ok(Command::CancelJob {
-        job: story.id.clone(),
+fn cancel(scenario: &mut Scenario) {
+    scenario.apply_ok(Command::CancelJob {
+        job: scenario.id.clone(),
         reason: "no more".to_owned(),
     });
 }
 
 pub(super) fn commands() -> Vec<Command> {
-    let worker = by(&job("digits-1"), 1).worker;
+    let worker = worker0_fence(&job("digits-1"), 1).worker;
     let requeue = Requeue {
         job: job("digits-1"),
         avoid: vec![node("a")],
@@ -49,7 +49,7 @@ pub(super) fn commands() -> Vec<Command> {
     };
     vec![
         copy_lost("a"),
-        forget(true),
+        forget_node(true),
         Command::RequeueJob(requeue),
         Command::WorkerSlow(SlowWorker {
             worker,
@@ -58,145 +58,160 @@ pub(super) fn commands() -> Vec<Command> {
     ]
 }
 
-fn only_holder_down() -> Story {
-    let mut story = saved();
-    story.ok(lose("a", 1));
-    lose_workers(&mut story);
-    story
+fn only_holder_down() -> Scenario {
+    let mut scenario = with_checkpoint();
+    scenario.apply_ok(node_lost("a", 1));
+    evict_workers(&mut scenario);
+    scenario
 }
 
-pub(super) fn refusal() -> Refusal {
-    only_holder_down().cluster.apply(forget(false)).unwrap_err()
+pub(super) fn rejection() -> Rejection {
+    only_holder_down()
+        .cluster
+        .apply(forget_node(false))
+        .unwrap_err()
 }
 
 /// Both copies and all workers are gone.
-pub(super) fn lost() -> Story {
-    let mut story = saved();
-    story.ok(kept(&story, "b", 2));
-    story.ok(copy_lost("a"));
-    story.ok(copy_lost("b"));
-    assert!(!story.job().has_lost_state(), "its workers still have it");
-    lose_workers(&mut story);
-    story
+pub(super) fn with_lost_state() -> Scenario {
+    let mut scenario = with_checkpoint();
+    scenario.apply_ok(copy_stored(&scenario, "b", 2));
+    scenario.apply_ok(copy_lost("a"));
+    scenario.apply_ok(copy_lost("b"));
+    assert!(
+        !scenario.job().has_lost_state(),
+        "its workers still have it"
+    );
+    evict_workers(&mut scenario);
+    scenario
 }
 
 #[test]
-fn lost_copy_of_an_ended_job_is_made_again() {
-    let mut story = saved();
-    story.ok(kept(&story, "b", 2));
-    cancel(&mut story);
-    story.ok(copy_lost("a"));
-    assert!(story.job().lost_checkpoints().is_empty());
-    assert_eq!(backup(&story), Some((node("a"), vec![node("b")])));
-    story.ok(kept(&story, "a", 1));
-    assert_eq!((backup(&story), story.job().lost_copies.len()), (None, 0));
+fn lost_copy_of_an_ended_job_is_replaced() {
+    let mut scenario = with_checkpoint();
+    scenario.apply_ok(copy_stored(&scenario, "b", 2));
+    cancel(&mut scenario);
+    scenario.apply_ok(copy_lost("a"));
+    assert!(scenario.job().lost_checkpoints().is_empty());
+    assert_eq!(next_copy(&scenario), Some((node("a"), vec![node("b")])));
+    scenario.apply_ok(copy_stored(&scenario, "a", 1));
+    assert_eq!(
+        (next_copy(&scenario), scenario.job().lost_copies.len()),
+        (None, 0)
+    );
 }
 
 #[test]
 fn lost_checkpoint_returns_with_either_of_its_disks() {
     for (name, incarnation) in [("a", 1), ("b", 2)] {
-        let mut story = lost();
-        assert!(story.job().checkpoints.is_empty() && is_out_of_reach(story.job()));
+        let mut scenario = with_lost_state();
+        assert!(scenario.job().checkpoints.is_empty() && is_state_unreachable(scenario.job()));
         assert_eq!(
-            story.job().lost_checkpoints()[&StepIndex(4)],
+            scenario.job().lost_checkpoints()[&StepIndex(4)],
             "the checkpoint of step 4 was lost with node a (it is missing) and with node b (it is missing)"
         );
-        story.ok(kept(&story, name, incarnation));
-        assert_eq!(story.job().homes(), [&node(name)]);
-        assert!(story.job().lost_checkpoints().is_empty());
+        scenario.apply_ok(copy_stored(&scenario, name, incarnation));
+        assert_eq!(scenario.job().restore_nodes(), [&node(name)]);
+        assert!(scenario.job().lost_checkpoints().is_empty());
     }
 }
 
 #[test]
-fn only_a_resume_from_the_start_gives_a_lost_state_up() {
-    let mut story = lost();
-    cancel(&mut story);
-    for anew in [
+fn only_a_resume_from_the_start_abandons_a_lost_state() {
+    let mut scenario = with_lost_state();
+    cancel(&mut scenario);
+    for from_start in [
         None,
         Some(Attempt {
             term: 9,
             counter: 1,
         }),
     ] {
-        story.ok(Command::ResumeJob {
-            job: story.id.clone(),
-            anew,
+        scenario.apply_ok(Command::ResumeJob {
+            job: scenario.id.clone(),
+            from_start,
             may_move: false,
         });
-        assert_eq!(story.job().has_lost_state(), anew.is_none());
+        assert_eq!(scenario.job().has_lost_state(), from_start.is_none());
     }
 }
 
 #[test]
 fn copy_that_arrives_after_the_removal_of_its_job_is_not_recorded() {
-    let mut story = lost();
-    cancel(&mut story);
-    story.ok(Command::RemoveJob {
-        job: story.id.clone(),
+    let mut scenario = with_lost_state();
+    cancel(&mut scenario);
+    scenario.apply_ok(Command::RemoveJob {
+        job: scenario.id.clone(),
         models: true,
     });
-    assert_eq!(story.ok(kept(&story, "b", 2)), Outcome::Unchanged);
+    assert_eq!(
+        scenario.apply_ok(copy_stored(&scenario, "b", 2)),
+        Outcome::Unchanged
+    );
 }
 
 #[test]
 fn node_with_a_last_copy_is_forgotten_only_by_force() {
-    let error = refusal().to_string();
+    let error = rejection().to_string();
     assert!(
         error.starts_with("node a has the only copy of the checkpoint of step 4 of job digits-1:"),
         "{error}"
     );
-    let mut story = only_holder_down();
-    story.ok(forget(true));
-    assert!(story.job().has_lost_state());
+    let mut scenario = only_holder_down();
+    scenario.apply_ok(forget_node(true));
+    assert!(scenario.job().has_lost_state());
 
-    let mut story = only_holder_down();
-    story.ok(kept(&story, "b", 2));
-    story.ok(forget(false));
-    assert_eq!(story.job().homes(), [&node("b")]);
+    let mut scenario = only_holder_down();
+    scenario.apply_ok(copy_stored(&scenario, "b", 2));
+    scenario.apply_ok(forget_node(false));
+    assert_eq!(scenario.job().restore_nodes(), [&node("b")]);
 }
 
 #[test]
 fn folder_that_two_nodes_share_is_one_copy() {
-    let mut story = saved();
-    story.ok(copies("c", 3));
-    let mut found = kept(&story, "b", 2);
-    if let Command::CopyKept { is_shared, .. } = &mut found {
+    let mut scenario = with_checkpoint();
+    scenario.apply_ok(register_with_copies("c", 3));
+    let mut shared_copy = copy_stored(&scenario, "b", 2);
+    if let Command::CopyKept { is_shared, .. } = &mut shared_copy {
         *is_shared = true;
     }
-    story.ok(found);
-    assert_eq!(backup(&story).map(|(to, _)| to), Some(node("c")));
+    scenario.apply_ok(shared_copy);
+    assert_eq!(next_copy(&scenario).map(|(to, _)| to), Some(node("c")));
 }
 
 #[test]
-fn removal_keeps_the_newest_survivor_of_a_lost_final_model() {
-    let mut story = saved();
-    let (by, step) = (by(&story.id, 1), StepIndex(8));
-    story.ok(Command::CommitCheckpoint {
+fn removal_retains_the_newest_checkpoint_if_the_final_model_is_lost() {
+    let mut scenario = with_checkpoint();
+    let (by, step) = (worker0_fence(&scenario.id, 1), StepIndex(8));
+    scenario.apply_ok(Command::CommitCheckpoint {
         worker: by.worker.clone(),
         key: checkpoint(8, true),
         slices: vec![slice(0, 6), slice(1, 6)],
     });
-    story.ok(Command::ManifestWritten { by, step });
-    cancel(&mut story);
+    scenario.apply_ok(Command::ManifestWritten { by, step });
+    cancel(&mut scenario);
     let mut loss = copy_lost("a");
     if let Command::CopyLost(loss) = &mut loss {
         loss.step = step;
     }
-    story.ok(loss);
-    story.ok(Command::RemoveJob {
-        job: story.id.clone(),
+    scenario.apply_ok(loss);
+    scenario.apply_ok(Command::RemoveJob {
+        job: scenario.id.clone(),
         models: false,
     });
-    assert_eq!(story.job().removal(false).unwrap().1, [StepIndex(4), step]);
+    assert_eq!(
+        scenario.job().plan_removal(false).unwrap().1,
+        [StepIndex(4), step]
+    );
 }
 
 #[test]
 fn checkpoint_from_before_holders_were_recorded_is_copied_after_the_upgrade() {
-    let mut story = Story::saved_on_one_node_under(ClusterVersion::OBSERVED);
-    assert!(story.job().checkpoints[0].holders.is_empty());
-    cancel(&mut story);
+    let mut scenario = Scenario::saved_on_one_node_at_version(ClusterVersion::OBSERVED);
+    assert!(scenario.job().checkpoints[0].holders.is_empty());
+    cancel(&mut scenario);
     let version = ClusterVersion::DURABLE;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(copies("b", 2));
-    assert_eq!(backup(&story), Some((node("b"), vec![node("a")])));
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(register_with_copies("b", 2));
+    assert_eq!(next_copy(&scenario), Some((node("b"), vec![node("a")])));
 }

@@ -1,153 +1,164 @@
-//! Workers whose bits are others: what their jobs do without, and how far back is right.
+//! Tests of workers whose results are not bit-identical: node exclusion, and the last verified
+//! step.
 
 use convoy_common::ids::{Generation, SlotIndex, StepIndex, WorkerId};
 
 use super::fixtures::*;
-use crate::Refusal;
+use crate::Rejection;
 use crate::command::{Command, Formation, Outcome, PlannedFormation};
 use crate::job::Job;
 use crate::version::ClusterVersion;
 
 /// Two workers of one class train on node `a`; node `b` has a free slot.
-fn training() -> Story {
-    let mut story = Story::placed();
+fn training() -> Scenario {
+    let mut scenario = Scenario::placed();
     let version = ClusterVersion::ELASTIC;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(Command::FormGeneration(Formation {
-        numerics: Some(class(4)),
-        ..formation(story.job(), 1, 0)
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(Command::FormGeneration(Formation {
+        numerics: Some(numerics_class(4)),
+        ..formation(scenario.job(), 1, 0)
     }));
-    let by = by(&story.id, 1);
-    story.ok(Command::GenerationStarted { by, start: None });
-    story.ok(register("b", 2, 1));
-    story
+    let by = worker0_fence(&scenario.id, 1);
+    scenario.apply_ok(Command::GenerationStarted { by, start: None });
+    scenario.apply_ok(register("b", 2, 1));
+    scenario
 }
 
-fn bar(story: &Story, worker: u32) -> Command {
-    Command::BarNode {
-        worker: story.job().worker_ref(WorkerId(worker)).unwrap(),
+fn exclude(scenario: &Scenario, worker: u32) -> Command {
+    Command::ExcludeNode {
+        worker: scenario.job().worker_ref(WorkerId(worker)).unwrap(),
         reason: "it computes other bits".to_owned(),
         numerics: None,
     }
 }
 
-fn verified(story: &Story, step: u64) -> Command {
+fn verified(scenario: &Scenario, step: u64) -> Command {
     Command::RecordVerified {
-        by: by(&story.id, 1),
+        by: worker0_fence(&scenario.id, 1),
         step: StepIndex(step),
     }
 }
 
 #[test]
-fn worker_of_a_barred_node_is_evicted_and_none_is_placed_there_again() {
-    let mut story = training();
-    assert_eq!(story.ok(bar(&story, 1)), Outcome::Done);
-    assert_eq!(story.ok(bar(&story, 1)), Outcome::Unchanged);
-    let gone = worker(&story.id, 1, 2);
-    assert!(!story.job().is_live(&gone));
+fn excluding_a_node_evicts_the_worker_and_blocks_new_placements() {
+    let mut scenario = training();
+    assert_eq!(scenario.apply_ok(exclude(&scenario, 1)), Outcome::Done);
+    assert_eq!(scenario.apply_ok(exclude(&scenario, 1)), Outcome::Unchanged);
+    let evicted = worker(&scenario.id, 1, 2);
+    assert!(!scenario.job().is_live(&evicted));
     assert!(
-        story.job().is_live(&worker(&story.id, 0, 1)),
+        scenario.job().is_live(&worker(&scenario.id, 0, 1)),
         "the others go on"
     );
-    story.ok(ended(gone));
-    let places = replacements(&story.cluster, story.job());
-    assert_eq!(places, [(WorkerId(1), node("b"), SlotIndex(0))]);
-    let there = Command::ReplaceWorkers {
-        job: story.id.clone(),
-        places: vec![(WorkerId(1), node("a"), SlotIndex(1))],
+    scenario.apply_ok(worker_exited(evicted));
+    let placements = replacements(&scenario.cluster, scenario.job());
+    assert_eq!(placements, [(WorkerId(1), node("b"), SlotIndex(0))]);
+    let on_excluded_node = Command::ReplaceWorkers {
+        job: scenario.id.clone(),
+        placements: vec![(WorkerId(1), node("a"), SlotIndex(1))],
     };
-    let refusal = Refusal::NodeIsBarred {
-        job: story.id.clone(),
+    let rejection = Rejection::NodeIsExcluded {
+        job: scenario.id.clone(),
         node: node("a"),
         reason: "it computes other bits".to_owned(),
     };
-    story.refused(there, &refusal);
-    let places = story.ok(Command::ReplaceWorkers {
-        job: story.id.clone(),
-        places,
+    scenario.assert_rejected(on_excluded_node, &rejection);
+    let placements = scenario.apply_ok(Command::ReplaceWorkers {
+        job: scenario.id.clone(),
+        placements,
     });
-    assert!(matches!(places, Outcome::Placed(_)));
+    assert!(matches!(placements, Outcome::Placed(_)));
 }
 
 #[test]
-fn generation_of_workers_that_compute_other_bits_is_refused() {
-    let mut story = training();
+fn generation_with_other_numerics_is_rejected() {
+    let mut scenario = training();
     let other = Formation {
-        numerics: Some(class(5)),
-        ..formation(story.job(), 2, 0)
+        numerics: Some(numerics_class(5)),
+        ..formation(scenario.job(), 2, 0)
     };
-    let refusal = Refusal::NumericsDiffer {
-        job: story.id.clone(),
+    let rejection = Rejection::NumericsDiffer {
+        job: scenario.id.clone(),
         given: digest(5),
         pinned: digest(4),
     };
-    story.refused(Command::FormGeneration(other), &refusal);
-    let mut same = formation(story.job(), 2, 0);
-    same.numerics = Some(class(4));
+    scenario.assert_rejected(Command::FormGeneration(other), &rejection);
+    let mut same = formation(scenario.job(), 2, 0);
+    same.numerics = Some(numerics_class(4));
     same.numerics.as_mut().unwrap().declared = "in other words".to_owned();
-    story.ok(Command::FormGeneration(same));
-    assert_eq!(story.job().numerics, Some(class(4)));
+    scenario.apply_ok(Command::FormGeneration(same));
+    assert_eq!(scenario.job().numerics, Some(numerics_class(4)));
 }
 
 #[test]
-fn generation_of_workers_that_compute_other_bits_is_not_planned() {
-    let mut story = training();
+fn planned_generation_with_other_numerics_is_rejected() {
+    let mut scenario = training();
     let planned = |numerics| {
         Command::PlanGeneration(PlannedFormation {
-            job: story.id.clone(),
+            job: scenario.id.clone(),
             current: Generation(1),
             attempt: attempt(2),
-            members: formation(story.job(), 2, 0).members,
+            members: formation(scenario.job(), 2, 0).members,
             numerics: Some(numerics),
         })
     };
-    let (other, same) = (planned(class(5)), planned(class(4)));
-    let refusal = Refusal::NumericsDiffer {
-        job: story.id.clone(),
+    let (other, same) = (planned(numerics_class(5)), planned(numerics_class(4)));
+    let rejection = Rejection::NumericsDiffer {
+        job: scenario.id.clone(),
         given: digest(5),
         pinned: digest(4),
     };
-    story.refused(other, &refusal);
-    story.ok(same);
+    scenario.assert_rejected(other, &rejection);
+    scenario.apply_ok(same);
 }
 
 #[test]
-fn what_was_found_right_only_rises_until_the_job_goes_back_behind_it() {
-    let mut story = training();
-    assert_eq!(story.job().verified, None);
-    assert_eq!(story.ok(verified(&story, 20)), Outcome::Done);
-    assert_eq!(story.ok(verified(&story, 10)), Outcome::Unchanged);
-    assert_eq!(story.job().verified, Some(StepIndex(20)));
-    story.ok(Command::RestoreFrom {
-        job: story.id.clone(),
+fn verified_step_decreases_only_on_rollback() {
+    let mut scenario = training();
+    assert_eq!(scenario.job().verified, None);
+    assert_eq!(scenario.apply_ok(verified(&scenario, 20)), Outcome::Done);
+    assert_eq!(
+        scenario.apply_ok(verified(&scenario, 10)),
+        Outcome::Unchanged
+    );
+    assert_eq!(scenario.job().verified, Some(StepIndex(20)));
+    scenario.apply_ok(Command::RestoreFrom {
+        job: scenario.id.clone(),
         current: Generation(1),
         attempt: attempt(2),
         checkpoint: None,
         reason: "it was wrong".to_owned(),
     });
-    assert_eq!(story.job().verified, Some(StepIndex(0)));
+    assert_eq!(scenario.job().verified, Some(StepIndex(0)));
 }
 
 #[test]
-fn checkpoint_to_go_back_to_is_the_newest_that_was_found_right() {
-    let mut story = training();
+fn restorable_checkpoint_is_the_newest_complete_one_up_to_a_step() {
+    let mut scenario = training();
     for step in [10, 20, 30] {
-        story.ok(Command::CommitCheckpoint {
-            worker: worker(&story.id, 0, 1),
+        scenario.apply_ok(Command::CommitCheckpoint {
+            worker: worker(&scenario.id, 0, 1),
             key: checkpoint(step, false),
             slices: vec![slice(0, 5), slice(1, 5)],
         });
         if step < 30 {
-            let (by, step) = (by(&story.id, 1), StepIndex(step));
-            story.ok(Command::ManifestWritten { by, step });
+            let (restorable_step, step) = (worker0_fence(&scenario.id, 1), StepIndex(step));
+            scenario.apply_ok(Command::ManifestWritten {
+                by: restorable_step,
+                step,
+            });
         }
     }
-    let by = |job: &Job, step: Option<u64>| {
-        let found = job.checkpoint_by(step.map(StepIndex));
+    let restorable_step = |job: &Job, step: Option<u64>| {
+        let found = job.restorable_checkpoint(step.map(StepIndex));
         found.map(|found| found.key.step.0)
     };
-    let job = story.job();
-    assert_eq!(by(job, None), Some(20), "the newest has no manifest");
-    assert_eq!(by(job, Some(19)), Some(10));
-    assert_eq!(by(job, Some(9)), None);
+    let job = scenario.job();
+    assert_eq!(
+        restorable_step(job, None),
+        Some(20),
+        "the newest has no manifest"
+    );
+    assert_eq!(restorable_step(job, Some(19)), Some(10));
+    assert_eq!(restorable_step(job, Some(9)), None);
 }

@@ -1,48 +1,53 @@
-//! Generations that follow on a running one without anyone stopping, and machines that everyone leaves.
+//! Tests of planned switches, which change a job's workers without stopping training, and of node
+//! drains.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Generation, Rank, StepIndex, WorkerId, WorkerRef};
 
 use super::fixtures::*;
-use crate::Refusal;
-use crate::actions::{Owed, owed_to};
+use crate::Rejection;
+use crate::actions::{WorkerAction, pending_actions};
 use crate::command::{Command, Fence, Formation, Outcome, PlannedFormation};
-use crate::crew::Crew;
-use crate::membership::{Candidate, Past, Planning, successors};
+use crate::membership::{Candidate, HistorySummary, SwitchAttempt, next_workers};
 use crate::records::Member;
 use crate::scheduler::WaitReason;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::version::ClusterVersion;
+use crate::worker_set::WorkerSet;
 
-/// Generation 1 trains with these of three workers, of which 0 and 1 run on node `a`, 2 on node `b`.
-fn training(members: &[u32]) -> Story {
-    let mut story = Story::submitted();
-    story.ok(Command::SetClusterVersion {
+/// A job of three workers (0 and 1 on node `a`, 2 on node `b`), of which `members` train
+/// generation 1.
+fn training(members: &[u32]) -> Scenario {
+    let mut scenario = Scenario::submitted();
+    scenario.apply_ok(Command::SetClusterVersion {
         version: ClusterVersion::ELASTIC,
     });
-    story.ok(register("b", 1, 1));
-    story.ok(submit(2, 3));
-    story.id = job("digits-2");
-    story.ok(place(&story.id.clone(), &[("a", 0), ("a", 1), ("b", 0)]));
+    scenario.apply_ok(register("b", 1, 1));
+    scenario.apply_ok(submit(2, 3));
+    scenario.id = job("digits-2");
+    scenario.apply_ok(place_workers(
+        &scenario.id.clone(),
+        &[("a", 0), ("a", 1), ("b", 0)],
+    ));
     let first = Formation {
-        members: these(&story, members),
-        ..formation(story.job(), 1, 0)
+        members: ranked_members(&scenario, members),
+        ..formation(scenario.job(), 1, 0)
     };
-    story.ok(Command::FormGeneration(first));
-    let by = fence(&story, members[0], 1, 1);
-    story.ok(Command::GenerationStarted { by, start: None });
-    story
+    scenario.apply_ok(Command::FormGeneration(first));
+    let by = fence(&scenario, members[0], 1, 1);
+    scenario.apply_ok(Command::GenerationStarted { by, start: None });
+    scenario
 }
 
-fn life(story: &Story, index: u32) -> WorkerRef {
-    story.job().worker_ref(WorkerId(index)).unwrap()
+fn worker_ref(scenario: &Scenario, index: u32) -> WorkerRef {
+    scenario.job().worker_ref(WorkerId(index)).unwrap()
 }
 
-fn candidates(story: &Story, workers: &[u32]) -> BTreeMap<WorkerId, Candidate> {
+fn candidates(scenario: &Scenario, workers: &[u32]) -> BTreeMap<WorkerId, Candidate> {
     let candidate = |index: &u32| {
         let candidate = Candidate {
-            worker: life(story, *index),
+            worker: worker_ref(scenario, *index),
             node: node("a"),
             data_address: format!("127.0.0.1:{}", 9_000 + index),
             build: "0.1.0".to_owned(),
@@ -54,98 +59,115 @@ fn candidates(story: &Story, workers: &[u32]) -> BTreeMap<WorkerId, Candidate> {
     workers.iter().map(candidate).collect()
 }
 
-/// These workers by rank.
-fn these(story: &Story, workers: &[u32]) -> Vec<Member> {
-    planning(story, 9, workers).succession().members.clone()
+fn ranked_members(scenario: &Scenario, workers: &[u32]) -> Vec<Member> {
+    switch_attempt(scenario, 9, workers)
+        .next_generation()
+        .members
+        .clone()
 }
 
-fn planning(story: &Story, counter: u64, workers: &[u32]) -> Planning {
-    let next = candidates(story, workers);
-    Planning::begin(attempt(counter), story.job(), &next, Moment::from_ms(0))
+fn switch_attempt(scenario: &Scenario, counter: u64, workers: &[u32]) -> SwitchAttempt {
+    let next = candidates(scenario, workers);
+    SwitchAttempt::new(
+        attempt(counter),
+        scenario.job(),
+        &next,
+        MonotonicTime::from_ms(0),
+    )
 }
 
-fn plan(story: &Story, counter: u64, workers: &[u32]) -> Command {
+fn plan(scenario: &Scenario, counter: u64, workers: &[u32]) -> Command {
     Command::PlanGeneration(PlannedFormation {
-        job: story.id.clone(),
-        current: story.job().current_generation(),
+        job: scenario.id.clone(),
+        current: scenario.job().current_generation(),
         attempt: attempt(counter),
-        members: these(story, workers),
+        members: ranked_members(scenario, workers),
         numerics: None,
     })
 }
 
-fn fence(story: &Story, index: u32, generation: u64, counter: u64) -> Fence {
+fn fence(scenario: &Scenario, index: u32, generation: u64, counter: u64) -> Fence {
     Fence {
-        worker: life(story, index),
+        worker: worker_ref(scenario, index),
         generation: Generation(generation),
         attempt: attempt(counter),
     }
 }
 
-fn began(story: &Story, index: u32, generation: u64, counter: u64, step: u64) -> Command {
+fn switched(scenario: &Scenario, index: u32, generation: u64, counter: u64, step: u64) -> Command {
     Command::GenerationStarted {
-        by: fence(story, index, generation, counter),
+        by: fence(scenario, index, generation, counter),
         start: Some(StepIndex(step)),
     }
 }
 
-fn goes(story: &Story, index: u32) -> Vec<u64> {
-    let owed = owed_to(&story.cluster, &life(story, index));
-    let goes = owed.into_iter().filter_map(|owed| match owed {
-        Owed::Go { generation, .. } => Some(generation.0),
-        Owed::WriteManifest(_) | Owed::DeleteCheckpoint(_) | Owed::Finish { .. } => None,
+/// The generations for which the worker has a pending `Go`.
+fn go_generations(scenario: &Scenario, index: u32) -> Vec<u64> {
+    let actions = pending_actions(&scenario.cluster, &worker_ref(scenario, index));
+    let go_generations = actions.into_iter().filter_map(|actions| match actions {
+        WorkerAction::Go { generation, .. } => Some(generation.0),
+        WorkerAction::WriteManifest(_)
+        | WorkerAction::DeleteCheckpoint(_)
+        | WorkerAction::Finish { .. } => None,
     });
-    goes.collect()
+    go_generations.collect()
 }
 
-fn history(story: &Story) -> Vec<(u64, u64)> {
-    let parts = story.job().history();
+fn history(scenario: &Scenario) -> Vec<(u64, u64)> {
+    let parts = scenario.job().history();
     parts
         .map(|part| (part.generation.number.0, part.generation.start.0))
         .collect()
 }
 
-/// Everybody who may work is there.
-fn next(story: &Story, leaving: &[u32]) -> Option<Vec<u32>> {
-    let crew = Crew::of(story.job(), |_| true);
-    let next = successors(story.job(), &crew, |worker| {
+/// The workers of the next generation, assuming that all live workers are connected.
+fn next_worker_ids(scenario: &Scenario, leaving: &[u32]) -> Option<Vec<u32>> {
+    let worker_set = WorkerSet::new(scenario.job(), |_| true);
+    let next = next_workers(scenario.job(), &worker_set, |worker| {
         leaving.contains(&worker.worker.0)
     })?;
     Some(next.iter().map(|worker| worker.worker.0).collect())
 }
 
 #[test]
-fn planned_generation_is_history_once_a_member_tells_where_it_began() {
-    let mut story = training(&[0, 1]);
+fn planned_generation_enters_the_history_when_its_start_is_reported() {
+    let mut scenario = training(&[0, 1]);
     assert_eq!(
-        story.ok(plan(&story, 2, &[0, 1, 2])),
+        scenario.apply_ok(plan(&scenario, 2, &[0, 1, 2])),
         Outcome::Planned(Generation(2))
     );
-    assert_eq!(story.job().current_generation(), Generation(1));
+    assert_eq!(scenario.job().current_generation(), Generation(1));
     assert_eq!(
-        [0, 1, 2].map(|index| goes(&story, index)),
+        [0, 1, 2].map(|index| go_generations(&scenario, index)),
         [vec![1, 2], vec![1, 2], vec![2]]
     );
-    let evaluated = |story: &Story, index, generation, counter, step| Command::RecordEvaluation {
-        by: fence(story, index, generation, counter),
-        evaluation: evaluation(step, 50),
-    };
-    let early = Refusal::StaleGeneration {
-        job: story.id.clone(),
+    let evaluated =
+        |scenario: &Scenario, index, generation, counter, step| Command::RecordEvaluation {
+            by: fence(scenario, index, generation, counter),
+            evaluation: evaluation(step, 50),
+        };
+    let early = Rejection::StaleGeneration {
+        job: scenario.id.clone(),
         given: Generation(2),
         current: Generation(1),
     };
-    story.refused(evaluated(&story, 2, 2, 2, 9), &early);
-    assert_eq!(story.ok(began(&story, 2, 2, 2, 7)), Outcome::Done);
-    assert_eq!(story.ok(began(&story, 0, 2, 2, 7)), Outcome::Unchanged);
-    assert_eq!(history(&story), [(2, 7), (1, 0)]);
-    assert_eq!(goes(&story, 0), [2]);
-    // What the first generation was worth is told a moment after the switch.
-    story.ok(evaluated(&story, 0, 1, 1, 6));
-    story.refused(
-        evaluated(&story, 0, 1, 1, 8),
-        &Refusal::StaleGeneration {
-            job: story.id.clone(),
+    scenario.assert_rejected(evaluated(&scenario, 2, 2, 2, 9), &early);
+    assert_eq!(
+        scenario.apply_ok(switched(&scenario, 2, 2, 2, 7)),
+        Outcome::Done
+    );
+    assert_eq!(
+        scenario.apply_ok(switched(&scenario, 0, 2, 2, 7)),
+        Outcome::Unchanged
+    );
+    assert_eq!(history(&scenario), [(2, 7), (1, 0)]);
+    assert_eq!(go_generations(&scenario, 0), [2]);
+    // Generation 1 may still report its results just after the switch.
+    scenario.apply_ok(evaluated(&scenario, 0, 1, 1, 6));
+    scenario.assert_rejected(
+        evaluated(&scenario, 0, 1, 1, 8),
+        &Rejection::StaleGeneration {
+            job: scenario.id.clone(),
             given: Generation(1),
             current: Generation(2),
         },
@@ -153,45 +175,45 @@ fn planned_generation_is_history_once_a_member_tells_where_it_began() {
 }
 
 #[test]
-fn second_plan_an_old_attempt_and_a_plan_that_nobody_runs_are_refused() {
-    let mut story = training(&[0, 1]);
-    story.refused(
-        plan(&story, 1, &[0]),
-        &Refusal::StaleAttempt {
-            job: story.id.clone(),
+fn plan_is_rejected_if_stale_duplicate_or_without_a_running_generation() {
+    let mut scenario = training(&[0, 1]);
+    scenario.assert_rejected(
+        plan(&scenario, 1, &[0]),
+        &Rejection::StaleAttempt {
+            job: scenario.id.clone(),
             given: attempt(1),
             newest: attempt(1),
         },
     );
-    story.ok(plan(&story, 2, &[0]));
-    story.refused(
-        plan(&story, 3, &[1]),
-        &Refusal::PlannedAlready {
-            job: story.id.clone(),
+    scenario.apply_ok(plan(&scenario, 2, &[0]));
+    scenario.assert_rejected(
+        plan(&scenario, 3, &[1]),
+        &Rejection::PlannedAlready {
+            job: scenario.id.clone(),
             planned: Generation(2),
         },
     );
-    story.ok(Command::FormGeneration(formation(story.job(), 4, 5)));
-    story.refused(
-        plan(&story, 5, &[1]),
-        &Refusal::NotStarted {
-            job: story.id.clone(),
+    scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 4, 5)));
+    scenario.assert_rejected(
+        plan(&scenario, 5, &[1]),
+        &Rejection::NotStarted {
+            job: scenario.id.clone(),
             generation: Generation(3),
         },
     );
 }
 
 #[test]
-fn generation_that_never_began_keeps_its_number() {
-    let mut story = training(&[0, 1]);
-    story.ok(plan(&story, 2, &[0, 1, 2]));
-    let formed = story.ok(Command::FormGeneration(formation(story.job(), 3, 5)));
+fn number_of_a_generation_that_never_started_is_not_reused() {
+    let mut scenario = training(&[0, 1]);
+    scenario.apply_ok(plan(&scenario, 2, &[0, 1, 2]));
+    let formed = scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 3, 5)));
     assert_eq!(formed, Outcome::Formed(Generation(3)));
-    assert_eq!(history(&story), [(3, 5), (1, 0)]);
-    story.refused(
-        began(&story, 0, 2, 2, 4),
-        &Refusal::StaleGeneration {
-            job: story.id.clone(),
+    assert_eq!(history(&scenario), [(3, 5), (1, 0)]);
+    scenario.assert_rejected(
+        switched(&scenario, 0, 2, 2, 4),
+        &Rejection::StaleGeneration {
+            job: scenario.id.clone(),
             given: Generation(2),
             current: Generation(3),
         },
@@ -199,16 +221,16 @@ fn generation_that_never_began_keeps_its_number() {
 }
 
 #[test]
-fn switch_that_nobody_told_of_is_known_from_who_holds_its_state() {
-    let mut story = training(&[0, 1]);
-    story.ok(plan(&story, 2, &[0, 1, 2]));
-    // Worker 1 went over after 7 steps and made two more; worker 0 did not get that far.
+fn unreported_switch_is_recovered_from_worker_positions() {
+    let mut scenario = training(&[0, 1]);
+    scenario.apply_ok(plan(&scenario, 2, &[0, 1, 2]));
+    // Worker 1 switched after 7 steps and ran two more; worker 0 did not switch.
     let mut ahead = worker_state(9);
     ahead.position.generation = Generation(2);
     ahead.generation_start = StepIndex(7);
     let mut behind = worker_state(7);
     behind.position.generation = Generation(1);
-    let start = Past::of(story.job())
+    let start = HistorySummary::from_job(scenario.job())
         .start(&[(Rank(0), &behind), (Rank(1), &ahead)])
         .unwrap();
     assert_eq!(
@@ -219,133 +241,146 @@ fn switch_that_nobody_told_of_is_known_from_who_holds_its_state() {
         parent: start.parent,
         parent_start: start.parent_start,
         current: Some(Generation(1)),
-        ..formation(story.job(), 3, 9)
+        ..formation(scenario.job(), 3, 9)
     };
     let too_early = Formation {
         start: StepIndex(6),
         ..formation.clone()
     };
-    story.refused(
+    scenario.assert_rejected(
         Command::FormGeneration(too_early),
-        &Refusal::StartBeforeParent {
-            job: story.id.clone(),
+        &Rejection::StartBeforeParent {
+            job: scenario.id.clone(),
             given: StepIndex(6),
             parent_start: StepIndex(7),
         },
     );
-    story.ok(Command::FormGeneration(formation));
-    assert_eq!(history(&story), [(3, 9), (2, 7), (1, 0)]);
+    scenario.apply_ok(Command::FormGeneration(formation));
+    assert_eq!(history(&scenario), [(3, 9), (2, 7), (1, 0)]);
 }
 
 #[test]
-fn end_of_the_job_is_the_end_of_what_is_planned() {
-    let mut story = training(&[0, 1]);
-    story.ok(plan(&story, 2, &[0, 1, 2]));
-    story.ok(Command::CancelJob {
-        job: story.id.clone(),
+fn ending_a_job_drops_its_planned_generation() {
+    let mut scenario = training(&[0, 1]);
+    scenario.apply_ok(plan(&scenario, 2, &[0, 1, 2]));
+    scenario.apply_ok(Command::CancelJob {
+        job: scenario.id.clone(),
         reason: "no more".to_owned(),
     });
-    assert_eq!(story.job().planned, None);
-    let newcomer = owed_to(&story.cluster, &life(&story, 2));
+    assert_eq!(scenario.job().planned, None);
+    let joiner_actions = pending_actions(&scenario.cluster, &worker_ref(&scenario, 2));
     assert!(
-        matches!(newcomer[..], [Owed::Finish { .. }]),
-        "{newcomer:?}"
+        matches!(joiner_actions[..], [WorkerAction::Finish { .. }]),
+        "{joiner_actions:?}"
     );
 }
 
 #[test]
-fn job_that_everyone_left_goes_on_from_the_checkpoint_of_that_step_without_going_back() {
-    let mut story = training(&[0, 1]);
-    story.ok(plan(&story, 2, &[]));
-    // Whoever left tells it as well.
-    story.ok(began(&story, 1, 2, 2, 7));
-    assert!(story.job().is_vacant() && !story.job().is_saved());
+fn job_that_all_workers_left_resumes_from_its_checkpoint_without_a_rollback() {
+    let mut scenario = training(&[0, 1]);
+    scenario.apply_ok(plan(&scenario, 2, &[]));
+    // A leaving worker may also report the switch.
+    scenario.apply_ok(switched(&scenario, 1, 2, 2, 7));
+    assert!(scenario.job().is_vacant() && !scenario.job().is_saved());
     assert_eq!(
-        reason(&story.cluster, &story.id),
+        status_message(&scenario.cluster, &scenario.id),
         "all workers leave after step 7, and save the job's state first"
     );
-    let crew = Crew::of(story.job(), |worker| worker.worker.0 != 1);
-    assert_eq!(crew.absent, [WorkerId(1)], "it still saves the state");
+    let worker_set = WorkerSet::new(scenario.job(), |worker| worker.worker.0 != 1);
+    assert_eq!(worker_set.absent, [WorkerId(1)], "it still saves the state");
     let key = checkpoint(7, false);
-    story.ok(Command::CommitCheckpoint {
-        worker: life(&story, 0),
+    scenario.apply_ok(Command::CommitCheckpoint {
+        worker: worker_ref(&scenario, 0),
         key,
         slices: vec![slice(0, 5), slice(1, 5)],
     });
-    let owed = owed_to(&story.cluster, &life(&story, 0));
-    assert!(matches!(owed[..], [Owed::WriteManifest(_)]), "{owed:?}");
-    let by = fence(&story, 0, 1, 1);
+    let actions = pending_actions(&scenario.cluster, &worker_ref(&scenario, 0));
+    assert!(
+        matches!(actions[..], [WorkerAction::WriteManifest(_)]),
+        "{actions:?}"
+    );
+    let by = fence(&scenario, 0, 1, 1);
     let step = StepIndex(7);
-    story.ok(Command::ManifestWritten { by, step });
-    assert!(story.job().is_saved());
+    scenario.apply_ok(Command::ManifestWritten { by, step });
+    assert!(scenario.job().is_saved());
     let fresh = worker_state(0);
-    let start = Past::of(story.job()).start(&[(Rank(0), &fresh)]).unwrap();
+    let start = HistorySummary::from_job(scenario.job())
+        .start(&[(Rank(0), &fresh)])
+        .unwrap();
     assert_eq!((start.parent, start.step), (Generation(2), StepIndex(7)));
     assert!(start.source.unwrap().restore.is_some());
 }
 
 #[test]
-fn who_is_next_follows_from_who_came_and_whose_machine_drains() {
-    let story = training(&[0, 1]);
-    assert_eq!(next(&story, &[]), Some(vec![0, 1, 2]), "2 came");
-    assert_eq!(next(&story, &[2]), None, "it is about to go");
-    assert_eq!(next(&story, &[1]), Some(vec![0, 2]));
+fn next_generation_adds_joiners_and_drops_leaving_workers() {
+    let scenario = training(&[0, 1]);
     assert_eq!(
-        next(&story, &[0, 1]),
+        next_worker_ids(&scenario, &[]),
+        Some(vec![0, 1, 2]),
+        "2 came"
+    );
+    assert_eq!(next_worker_ids(&scenario, &[2]), None, "it is about to go");
+    assert_eq!(next_worker_ids(&scenario, &[1]), Some(vec![0, 2]));
+    assert_eq!(
+        next_worker_ids(&scenario, &[0, 1]),
         Some(vec![0, 1, 2]),
         "2 takes the state over first"
     );
-    assert_eq!(next(&story, &[0, 1, 2]), Some(vec![]));
+    assert_eq!(next_worker_ids(&scenario, &[0, 1, 2]), Some(vec![]));
     let complete = training(&[0, 1, 2]);
-    assert_eq!(next(&complete, &[]), None);
-    assert_eq!(next(&complete, &[0, 1]), Some(vec![2]));
+    assert_eq!(next_worker_ids(&complete, &[]), None);
+    assert_eq!(next_worker_ids(&complete, &[0, 1]), Some(vec![2]));
 }
 
 #[test]
 fn plan_is_proposed_once_the_members_of_both_generations_are_ready() {
-    let story = training(&[0, 1]);
-    let mut planning = planning(&story, 2, &[1, 2]);
-    let succession = planning.succession();
+    let scenario = training(&[0, 1]);
+    let mut switch = switch_attempt(&scenario, 2, &[1, 2]);
+    let next_generation = switch.next_generation();
     assert_eq!(
-        (succession.source, &succession.receivers[..]),
+        (next_generation.source, &next_generation.receivers[..]),
         (Rank(0), &[Rank(1)][..])
     );
-    let late: Vec<&WorkerRef> = planning.late_newcomers().collect();
-    assert_eq!(late, [&life(&story, 2)]);
-    planning.ready(&life(&story, 0), attempt(1)).unwrap_err();
+    let late: Vec<&WorkerRef> = switch.late_joiners().collect();
+    assert_eq!(late, [&worker_ref(&scenario, 2)]);
+    switch
+        .on_ready(&worker_ref(&scenario, 0), attempt(1))
+        .unwrap_err();
     for (index, is_last) in [(0, false), (2, false), (2, false), (1, true), (1, false)] {
-        let command = planning.ready(&life(&story, index), attempt(2)).unwrap();
+        let command = switch
+            .on_ready(&worker_ref(&scenario, index), attempt(2))
+            .unwrap();
         assert_eq!(command.is_some(), is_last, "worker {index}");
     }
 }
 
 #[test]
-fn only_newcomers_are_to_blame_for_a_plan_that_fails() {
-    let story = training(&[0, 1]);
-    let planning = planning(&story, 2, &[0, 1, 2]);
-    let accused = |by, rank| {
-        let accused = planning.accused(&life(&story, by), &[Rank(rank)]);
-        let ids: BTreeSet<u32> = accused.iter().map(|worker| worker.worker.0).collect();
+fn only_joiners_are_blamed_for_a_failed_switch() {
+    let scenario = training(&[0, 1]);
+    let switch = switch_attempt(&scenario, 2, &[0, 1, 2]);
+    let suspects = |reporter, rank| {
+        let suspects = switch.suspects(&worker_ref(&scenario, reporter), &[Rank(rank)]);
+        let ids: BTreeSet<u32> = suspects.iter().map(|worker| worker.worker.0).collect();
         ids.into_iter().collect::<Vec<u32>>()
     };
-    assert_eq!(accused(0, 2), [2]);
-    assert_eq!(accused(2, 0), [2]);
-    assert!(accused(0, 1).is_empty());
+    assert_eq!(suspects(0, 2), [2]);
+    assert_eq!(suspects(2, 0), [2]);
+    assert!(suspects(0, 1).is_empty());
 }
 
 #[test]
-fn node_that_drains_takes_no_workers_until_that_is_undone() {
-    let mut story = Story::submitted();
-    story.ok(Command::SetClusterVersion {
+fn draining_node_takes_no_workers_until_the_drain_ends() {
+    let mut scenario = Scenario::submitted();
+    scenario.apply_ok(Command::SetClusterVersion {
         version: ClusterVersion::ELASTIC,
     });
     let drain = |reason: Option<&str>| Command::DrainNode {
         node: node("a"),
         reason: reason.map(str::to_owned),
     };
-    story.ok(drain(Some("new disks")));
+    scenario.apply_ok(drain(Some("new disks")));
     let Decision::Wait(Some(reason @ WaitReason::Draining { .. })) =
-        decide(&story.cluster, story.job())
+        decide(&scenario.cluster, scenario.job())
     else {
         panic!("nothing takes workers");
     };
@@ -353,59 +388,62 @@ fn node_that_drains_takes_no_workers_until_that_is_undone() {
         reason.to_string(),
         "waits for 2 worker slots: 2 wanted, no node takes workers; node a drains: new disks"
     );
-    let refusal = Refusal::NodeDrains {
+    let rejection = Rejection::NodeDrains {
         node: node("a"),
         reason: "new disks".to_owned(),
     };
-    story.refused(place(&story.id.clone(), &[("a", 0), ("a", 1)]), &refusal);
-    // Another agent changes nothing about what someone wanted.
-    story.ok(register("a", 2, 2));
-    assert!(!story.cluster.node(&node("a")).unwrap().takes_workers());
-    story.ok(drain(None));
-    assert_eq!(story.ok(drain(None)), Outcome::Unchanged);
+    scenario.assert_rejected(
+        place_workers(&scenario.id.clone(), &[("a", 0), ("a", 1)]),
+        &rejection,
+    );
+    // A requested drain survives an agent restart.
+    scenario.apply_ok(register("a", 2, 2));
+    assert!(!scenario.cluster.node(&node("a")).unwrap().accepts_workers());
+    scenario.apply_ok(drain(None));
+    assert_eq!(scenario.apply_ok(drain(None)), Outcome::Unchanged);
     assert!(matches!(
-        decide(&story.cluster, story.job()),
+        decide(&scenario.cluster, scenario.job()),
         Decision::Place(_)
     ));
 }
 
 #[test]
-fn node_whose_agent_leaves_takes_workers_again_with_its_next_life() {
-    let mut story = training(&[0, 1]);
-    story.ok(Command::AgentLeaves {
+fn node_with_a_leaving_agent_takes_workers_again_after_a_restart() {
+    let mut scenario = training(&[0, 1]);
+    scenario.apply_ok(Command::AgentLeaves {
         agent: agent("a", 1),
         reason: "its agent received SIGTERM".to_owned(),
     });
-    // It comes back in another session, and still leaves.
-    story.ok(register("a", 1, 2));
-    let worker = life(&story, 1);
-    assert!(story.cluster.why_leaves(&worker).is_some());
-    story.ok(Command::EvictWorker {
+    // Reconnecting with the same incarnation does not end the drain.
+    scenario.apply_ok(register("a", 1, 2));
+    let worker = worker_ref(&scenario, 1);
+    assert!(scenario.cluster.leave_reason(&worker).is_some());
+    scenario.apply_ok(Command::EvictWorker {
         worker: worker.clone(),
         reason: "its node drains".to_owned(),
     });
-    story.ok(ended(worker));
-    assert!(replacements(&story.cluster, story.job()).is_empty());
-    story.ok(register("a", 2, 2));
-    assert!(story.cluster.node(&node("a")).unwrap().takes_workers());
+    scenario.apply_ok(worker_exited(worker));
+    assert!(replacements(&scenario.cluster, scenario.job()).is_empty());
+    scenario.apply_ok(register("a", 2, 2));
+    assert!(scenario.cluster.node(&node("a")).unwrap().accepts_workers());
 }
 
 #[test]
-fn drained_worker_that_never_was_a_member_is_no_failed_start() {
-    let mut story = training(&[0, 1]);
-    let failed = |story: &mut Story| {
+fn drained_joiner_does_not_count_as_a_failed_start() {
+    let mut scenario = training(&[0, 1]);
+    let failed = |scenario: &mut Scenario| {
         let evict = Command::EvictWorker {
-            worker: life(story, 2),
+            worker: worker_ref(scenario, 2),
             reason: "gone".to_owned(),
         };
-        story.ok(evict);
-        story.job().failed_starts_after(WorkerId(2))
+        scenario.apply_ok(evict);
+        scenario.job().failed_starts_after(WorkerId(2))
     };
-    story.ok(Command::DrainNode {
+    scenario.apply_ok(Command::DrainNode {
         node: node("b"),
         reason: Some("new disks".to_owned()),
     });
-    assert_eq!(failed(&mut story), 0);
-    let mut story = training(&[0, 1]);
-    assert_eq!(failed(&mut story), 1);
+    assert_eq!(failed(&mut scenario), 0);
+    let mut scenario = training(&[0, 1]);
+    assert_eq!(failed(&mut scenario), 1);
 }

@@ -1,4 +1,5 @@
-//! Random histories of commands, good and bad ones mixed: what must hold after each of them.
+//! Property test: applies random sequences of valid and invalid commands, checks the invariants
+//! after each, and checks that replay is deterministic.
 
 mod invariants;
 
@@ -9,18 +10,18 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::fixtures::*;
-use crate::command::{Answer, Command, Envelope, Fence, Outcome, PlannedFormation};
+use crate::command::{Command, CommandResult, Envelope, Fence, Outcome, PlannedFormation};
 use crate::job::Job;
 use crate::records::CheckpointKey;
 use crate::replica::Replica;
 use crate::version::ClusterVersion;
-use crate::{Cluster, Refusal, codec};
+use crate::{Cluster, Rejection, codec};
 
 use invariants::check_invariants;
 
-/// What is tried next. Jobs are named by their place among all, so that many tries hit.
+/// A random operation. Jobs are selected by index, so that many operations hit an existing job.
 #[derive(Clone, Debug)]
-enum Try {
+enum Op {
     Submit {
         workers: u32,
     },
@@ -29,27 +30,27 @@ enum Try {
         incarnation: u64,
         slots: u32,
     },
-    Lose {
+    LoseNode {
         node: u8,
         incarnation: u64,
     },
-    Remove {
+    RemoveNode {
         node: u8,
     },
     Version(u32),
-    Member {
+    Coordinator {
         replica: u64,
         supports: u32,
-        comes: bool,
+        is_added: bool,
     },
     OnJob {
         job: usize,
-        what: OnJob,
+        op: JobOp,
     },
 }
 
 #[derive(Clone, Debug)]
-enum OnJob {
+enum JobOp {
     Place,
     PlaceAnywhere {
         slots: Vec<(u8, u32)>,
@@ -61,10 +62,10 @@ enum OnJob {
     Evict {
         worker: u32,
     },
-    Bar {
+    Exclude {
         worker: u32,
     },
-    Accuse {
+    FailAttempt {
         counter: u64,
         worker: u32,
     },
@@ -75,20 +76,20 @@ enum OnJob {
     },
     Plan {
         counter: u64,
-        everyone_leaves: bool,
+        all_leave: bool,
     },
     Form {
         counter: u64,
         start: u64,
-        shift_shards: bool,
-        /// It continues the planned generation, which began so many steps earlier.
-        unheard: Option<u64>,
+        drop_shard: bool,
+        /// If set, continue the planned generation, which started this many steps earlier.
+        unreported_steps: Option<u64>,
     },
     Cancel,
     Fail,
     Pause,
     Resume {
-        anew: Option<u64>,
+        from_start: Option<u64>,
     },
     Copy {
         node: u8,
@@ -99,14 +100,14 @@ enum OnJob {
     },
     Report {
         step: u64,
-        stale: Stale,
-        what: Report,
+        stale: StaleField,
+        op: Report,
     },
 }
 
-/// What is wrong with a report's fence.
+/// Which field of a report's fence is stale.
 #[derive(Clone, Copy, Debug)]
-enum Stale {
+enum StaleField {
     Nothing,
     Incarnation,
     Generation,
@@ -117,117 +118,117 @@ enum Stale {
 #[derive(Clone, Debug)]
 enum Report {
     Start,
-    GoOver,
+    Switch,
     Progress,
     Verified,
     Evaluation { correct: u64 },
     Commit { weights: u8, last: bool },
-    Written,
+    ManifestWritten,
     Finish,
 }
 
-fn tries() -> impl Strategy<Value = Try> {
+fn ops() -> impl Strategy<Value = Op> {
     let (node, incarnation) = (|| 0u8..3, || 1u64..4);
     prop_oneof![
-        2 => (0u32..6).prop_map(|workers| Try::Submit { workers }),
+        2 => (0u32..6).prop_map(|workers| Op::Submit { workers }),
         2 => (node(), incarnation(), 0u32..4)
-            .prop_map(|(node, incarnation, slots)| Try::Register { node, incarnation, slots }),
-        1 => (node(), incarnation()).prop_map(|(node, incarnation)| Try::Lose { node, incarnation }),
-        1 => node().prop_map(|node| Try::Remove { node }),
-        1 => (0u32..5).prop_map(Try::Version),
+            .prop_map(|(node, incarnation, slots)| Op::Register { node, incarnation, slots }),
+        1 => (node(), incarnation()).prop_map(|(node, incarnation)| Op::LoseNode { node, incarnation }),
+        1 => node().prop_map(|node| Op::RemoveNode { node }),
+        1 => (0u32..5).prop_map(Op::Version),
         1 => (0u64..3, 0u32..5, any::<bool>())
-            .prop_map(|(replica, supports, comes)| Try::Member { replica, supports, comes }),
-        24 => (0usize..4, on_job()).prop_map(|(job, what)| Try::OnJob { job, what }),
+            .prop_map(|(replica, supports, is_added)| Op::Coordinator { replica, supports, is_added }),
+        24 => (0usize..4, job_ops()).prop_map(|(job, op)| Op::OnJob { job, op }),
     ]
 }
 
-/// Who wants it: nobody in particular, or a client with this sequence.
+/// An optional (client, sequence number).
 fn origins() -> impl Strategy<Value = Option<(u8, u64)>> {
     prop::option::weighted(0.4, (0u8..3, 1u64..12))
 }
 
-fn on_job() -> impl Strategy<Value = OnJob> {
+fn job_ops() -> impl Strategy<Value = JobOp> {
     let slots = prop::collection::vec((0u8..3, 0u32..4), 1..4);
     let stale = prop_oneof![
-        7 => Just(Stale::Nothing),
-        1 => Just(Stale::Incarnation),
-        1 => Just(Stale::Generation),
-        1 => Just(Stale::Attempt),
+        7 => Just(StaleField::Nothing),
+        1 => Just(StaleField::Incarnation),
+        1 => Just(StaleField::Generation),
+        1 => Just(StaleField::Attempt),
     ];
     prop_oneof![
-        4 => Just(OnJob::Place),
-        1 => slots.prop_map(|slots| OnJob::PlaceAnywhere { slots }),
-        1 => (0u32..4, any::<bool>()).prop_map(|(worker, older)| OnJob::End { worker, older }),
-        2 => (0u32..4).prop_map(|worker| OnJob::Evict { worker }),
-        1 => (0u32..4).prop_map(|worker| OnJob::Bar { worker }),
-        2 => (0u64..9, 0u32..4).prop_map(|(counter, worker)| OnJob::Accuse { counter, worker }),
-        2 => Just(OnJob::Replace),
-        1 => (0u64..9, any::<bool>()).prop_map(|(counter, newest)| OnJob::Restore { counter, newest }),
+        4 => Just(JobOp::Place),
+        1 => slots.prop_map(|slots| JobOp::PlaceAnywhere { slots }),
+        1 => (0u32..4, any::<bool>()).prop_map(|(worker, older)| JobOp::End { worker, older }),
+        2 => (0u32..4).prop_map(|worker| JobOp::Evict { worker }),
+        1 => (0u32..4).prop_map(|worker| JobOp::Exclude { worker }),
+        2 => (0u64..9, 0u32..4).prop_map(|(counter, worker)| JobOp::FailAttempt { counter, worker }),
+        2 => Just(JobOp::Replace),
+        1 => (0u64..9, any::<bool>()).prop_map(|(counter, newest)| JobOp::Restore { counter, newest }),
         4 => (0u64..9, 0u64..20, prop::bool::weighted(0.2), prop::option::weighted(0.3, 0u64..4))
-            .prop_map(|(counter, start, shift_shards, unheard)| OnJob::Form { counter, start, shift_shards, unheard }),
+            .prop_map(|(counter, start, drop_shard, unreported_steps)| JobOp::Form { counter, start, drop_shard, unreported_steps }),
         4 => (0u64..9, prop::bool::weighted(0.2))
-            .prop_map(|(counter, everyone_leaves)| OnJob::Plan { counter, everyone_leaves }),
-        1 => prop_oneof![Just(OnJob::Cancel), Just(OnJob::Fail), Just(OnJob::Pause)],
-        2 => prop::option::of(0u64..9).prop_map(|anew| OnJob::Resume { anew }),
-        1 => (0u8..3).prop_map(|node| OnJob::Copy { node }),
-        2 => (0u8..3, prop::option::of(0u8..3)).prop_map(|(key, value)| OnJob::Annotate { key, value }),
-        14 => (0u64..20, stale, report()).prop_map(|(step, stale, what)| OnJob::Report { step, stale, what }),
+            .prop_map(|(counter, all_leave)| JobOp::Plan { counter, all_leave }),
+        1 => prop_oneof![Just(JobOp::Cancel), Just(JobOp::Fail), Just(JobOp::Pause)],
+        2 => prop::option::of(0u64..9).prop_map(|from_start| JobOp::Resume { from_start }),
+        1 => (0u8..3).prop_map(|node| JobOp::Copy { node }),
+        2 => (0u8..3, prop::option::of(0u8..3)).prop_map(|(key, value)| JobOp::Annotate { key, value }),
+        14 => (0u64..20, stale, report()).prop_map(|(step, stale, op)| JobOp::Report { step, stale, op }),
     ]
 }
 
 fn report() -> impl Strategy<Value = Report> {
     prop_oneof![
         Just(Report::Start),
-        Just(Report::GoOver),
+        Just(Report::Switch),
         Just(Report::Progress),
         Just(Report::Verified),
         (0u64..120).prop_map(|correct| Report::Evaluation { correct }),
         (0u8..2, any::<bool>()).prop_map(|(weights, last)| Report::Commit { weights, last }),
-        Just(Report::Written),
+        Just(Report::ManifestWritten),
         Just(Report::Finish),
     ]
 }
 
-fn named(number: u8) -> &'static str {
+fn node_name(number: u8) -> &'static str {
     ["a", "b", "c"][usize::from(number) % 3]
 }
 
-fn command(cluster: &Cluster, attempt: Try) -> Option<Command> {
-    Some(match attempt {
-        Try::Submit { workers } => Command::SubmitJob {
+fn command(cluster: &Cluster, op: Op) -> Option<Command> {
+    Some(match op {
+        Op::Submit { workers } => Command::SubmitJob {
             request: Default::default(),
             spec: spec(),
             workers,
         },
-        Try::Register {
+        Op::Register {
             node,
             incarnation,
             slots,
         } => match slots {
-            2 => copies(named(node), incarnation),
-            _other => register(named(node), incarnation, slots),
+            2 => register_with_copies(node_name(node), incarnation),
+            _other => register(node_name(node), incarnation, slots),
         },
-        Try::Lose { node, incarnation } => lose(named(node), incarnation),
-        Try::Remove { node: number } => Command::RemoveNode {
-            node: node(named(number)),
+        Op::LoseNode { node, incarnation } => node_lost(node_name(node), incarnation),
+        Op::RemoveNode { node: number } => Command::RemoveNode {
+            node: node(node_name(number)),
         },
-        Try::Version(version) => Command::SetClusterVersion {
+        Op::Version(version) => Command::SetClusterVersion {
             version: ClusterVersion(version),
         },
-        Try::Member {
+        Op::Coordinator {
             replica,
             supports,
-            comes,
-        } => coordinator(ReplicaId(replica), supports, comes),
-        Try::OnJob { job, what } => {
-            let found = cluster.jobs().nth(job)?;
-            return on_job_command(cluster, found, found.id.clone(), what);
+            is_added,
+        } => coordinator(ReplicaId(replica), supports, is_added),
+        Op::OnJob { job, op: job_op } => {
+            let state = cluster.jobs().nth(job)?;
+            return job_command(cluster, state, state.id.clone(), job_op);
         }
     })
 }
 
-fn coordinator(replica: ReplicaId, supports: u32, comes: bool) -> Command {
-    if !comes {
+fn coordinator(replica: ReplicaId, supports: u32, is_added: bool) -> Command {
+    if !is_added {
         return Command::RemoveCoordinator { replica };
     }
     let description = Replica {
@@ -243,72 +244,72 @@ fn coordinator(replica: ReplicaId, supports: u32, comes: bool) -> Command {
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-fn on_job_command(cluster: &Cluster, found: &Job, job: JobId, what: OnJob) -> Option<Command> {
-    match what {
-        OnJob::Place => match decide(cluster, found) {
+fn job_command(cluster: &Cluster, state: &Job, job: JobId, op: JobOp) -> Option<Command> {
+    match op {
+        JobOp::Place => match decide(cluster, state) {
             Decision::Place(slots) => Some(Command::PlaceWorkers { job, slots }),
             Decision::Wait(_) => None,
         },
-        OnJob::PlaceAnywhere { slots } => {
+        JobOp::PlaceAnywhere { slots } => {
             let slots: Vec<_> = slots
                 .iter()
-                .map(|(node, slot)| (named(*node), *slot))
+                .map(|(node, slot)| (node_name(*node), *slot))
                 .collect();
-            Some(place(&job, &slots))
+            Some(place_workers(&job, &slots))
         }
-        OnJob::End { worker, older } => {
-            let mut worker = found.worker_ref(WorkerId(worker))?;
+        JobOp::End { worker, older } => {
+            let mut worker = state.worker_ref(WorkerId(worker))?;
             worker.incarnation.0 -= u64::from(older);
-            let node = &found.workers.get(&worker.worker)?.node;
+            let node = &state.workers.get(&worker.worker)?.node;
             let incarnation = cluster.node(node)?.incarnation;
             Some(Command::WorkerEnded {
                 agent: agent(node.as_str(), incarnation),
                 worker,
-                obituary: killed(),
+                exit_report: sigkill_report(),
             })
         }
-        OnJob::Evict { .. }
-        | OnJob::Bar { .. }
-        | OnJob::Accuse { .. }
-        | OnJob::Replace
-        | OnJob::Restore { .. }
-        | OnJob::Plan { .. } => elastic_command(cluster, found, job, &what),
-        OnJob::Form {
+        JobOp::Evict { .. }
+        | JobOp::Exclude { .. }
+        | JobOp::FailAttempt { .. }
+        | JobOp::Replace
+        | JobOp::Restore { .. }
+        | JobOp::Plan { .. } => elastic_command(cluster, state, job, &op),
+        JobOp::Form {
             counter,
             start,
-            shift_shards,
-            unheard,
+            drop_shard,
+            unreported_steps,
         } => {
-            let mut formation = formation(found, counter, start);
-            if let (Some(steps), Some(planned)) = (unheard, &found.planned) {
+            let mut formation = formation(state, counter, start);
+            if let (Some(steps), Some(planned)) = (unreported_steps, &state.planned) {
                 formation.current = Some(formation.parent);
                 formation.parent = planned.number;
                 formation.parent_start = Some(StepIndex(start.saturating_sub(steps)));
             }
-            if shift_shards {
+            if drop_shard {
                 formation.members.first_mut()?.shards.pop();
             }
             Some(Command::FormGeneration(formation))
         }
-        OnJob::Cancel => Some(Command::CancelJob {
+        JobOp::Cancel => Some(Command::CancelJob {
             job,
             reason: "no more".to_owned(),
         }),
-        OnJob::Fail => Some(Command::FailJob {
+        JobOp::Fail => Some(Command::FailJob {
             job,
             reason: "disk full".to_owned(),
         }),
-        OnJob::Pause => Some(Command::PauseJob {
+        JobOp::Pause => Some(Command::PauseJob {
             job,
             reason: "others are in a hurry".to_owned(),
         }),
-        OnJob::Resume { anew } => Some(Command::ResumeJob {
+        JobOp::Resume { from_start } => Some(Command::ResumeJob {
             job,
-            anew: anew.map(attempt),
+            from_start: from_start.map(attempt),
             may_move: false,
         }),
-        OnJob::Copy { node: number } => {
-            let (name, key) = (named(number), &found.checkpoints.last()?.key);
+        JobOp::Copy { node: number } => {
+            let (name, key) = (node_name(number), &state.checkpoints.last()?.key);
             Some(Command::CopyKept {
                 agent: agent(name, cluster.node(&node(name))?.incarnation),
                 job,
@@ -318,102 +319,99 @@ fn on_job_command(cluster: &Cluster, found: &Job, job: JobId, what: OnJob) -> Op
                 is_shared: false,
             })
         }
-        OnJob::Annotate { key, value } => {
+        JobOp::Annotate { key, value } => {
             let value = value.map(|value| value.to_string());
             Some(annotate(&job, &key.to_string(), value.as_deref()))
         }
-        OnJob::Report { step, stale, what } => {
-            let by = fence(found, stale)?;
-            report_command(found, job, by, StepIndex(step), what)
+        JobOp::Report { step, stale, op } => {
+            let by = fence(state, stale)?;
+            report_command(state, job, by, StepIndex(step), op)
         }
     }
 }
 
-fn elastic_command(cluster: &Cluster, found: &Job, job: JobId, what: &OnJob) -> Option<Command> {
-    match *what {
-        OnJob::Evict { worker } => Some(Command::EvictWorker {
-            worker: found.worker_ref(WorkerId(worker))?,
+fn elastic_command(cluster: &Cluster, state: &Job, job: JobId, op: &JobOp) -> Option<Command> {
+    match *op {
+        JobOp::Evict { worker } => Some(Command::EvictWorker {
+            worker: state.worker_ref(WorkerId(worker))?,
             reason: "silent".to_owned(),
         }),
-        OnJob::Bar { worker } => Some(Command::BarNode {
-            worker: found.worker_ref(WorkerId(worker))?,
+        JobOp::Exclude { worker } => Some(Command::ExcludeNode {
+            worker: state.worker_ref(WorkerId(worker))?,
             reason: "other bits".to_owned(),
             numerics: None,
         }),
-        OnJob::Accuse { counter, worker } => Some(Command::AttemptFailed {
+        JobOp::FailAttempt { counter, worker } => Some(Command::AttemptFailed {
             job,
             attempt: attempt(counter),
-            accused: vec![WorkerId(worker)],
+            suspected: vec![WorkerId(worker)],
         }),
-        OnJob::Replace => Some(Command::ReplaceWorkers {
+        JobOp::Replace => Some(Command::ReplaceWorkers {
             job,
-            places: replacements(cluster, found),
+            placements: replacements(cluster, state),
         }),
-        OnJob::Restore { counter, newest } => {
-            let newest = found.checkpoints.last().filter(|_| newest);
+        JobOp::Restore { counter, newest } => {
+            let newest = state.checkpoints.last().filter(|_| newest);
             Some(Command::RestoreFrom {
                 job,
-                current: found.current_generation(),
+                current: state.current_generation(),
                 attempt: attempt(counter),
-                checkpoint: newest.map(|known| known.key.step),
+                checkpoint: newest.map(|entry| entry.key.step),
                 reason: "nobody is left".to_owned(),
             })
         }
-        OnJob::Plan {
-            counter,
-            everyone_leaves,
-        } => {
-            let members = formation(found, counter, 0).members;
+        JobOp::Plan { counter, all_leave } => {
+            let members = formation(state, counter, 0).members;
             Some(Command::PlanGeneration(PlannedFormation {
                 job,
-                current: found.current_generation(),
+                current: state.current_generation(),
                 attempt: attempt(counter),
-                members: if everyone_leaves { Vec::new() } else { members },
+                members: if all_leave { Vec::new() } else { members },
                 numerics: None,
             }))
         }
-        OnJob::Place
-        | OnJob::PlaceAnywhere { .. }
-        | OnJob::End { .. }
-        | OnJob::Form { .. }
-        | OnJob::Cancel
-        | OnJob::Fail
-        | OnJob::Pause
-        | OnJob::Resume { .. }
-        | OnJob::Copy { .. }
-        | OnJob::Annotate { .. }
-        | OnJob::Report { .. } => None,
+        JobOp::Place
+        | JobOp::PlaceAnywhere { .. }
+        | JobOp::End { .. }
+        | JobOp::Form { .. }
+        | JobOp::Cancel
+        | JobOp::Fail
+        | JobOp::Pause
+        | JobOp::Resume { .. }
+        | JobOp::Copy { .. }
+        | JobOp::Annotate { .. }
+        | JobOp::Report { .. } => None,
     }
 }
 
-fn fence(found: &Job, stale: Stale) -> Option<Fence> {
-    let newest = found.newest_generation()?;
+fn fence(state: &Job, stale: StaleField) -> Option<Fence> {
+    let newest = state.newest_generation()?;
     let mut fence = Fence {
         worker: newest.members.first()?.worker.clone(),
         generation: newest.number,
         attempt: newest.attempt,
     };
     match stale {
-        Stale::Nothing => {}
-        Stale::Incarnation => fence.worker.incarnation.0 -= 1,
-        Stale::Generation => fence.generation.0 -= 1,
-        Stale::Attempt => fence.attempt.term -= 1,
+        StaleField::Nothing => {}
+        StaleField::Incarnation => fence.worker.incarnation.0 -= 1,
+        StaleField::Generation => fence.generation.0 -= 1,
+        StaleField::Attempt => fence.attempt.term -= 1,
     }
     Some(fence)
 }
 
 fn report_command(
-    found: &Job,
+    state: &Job,
     job: JobId,
     by: Fence,
     step: StepIndex,
-    what: Report,
+    op: Report,
 ) -> Option<Command> {
     let generation = by.generation;
-    Some(match what {
+    Some(match op {
         Report::Start => Command::GenerationStarted { by, start: None },
-        Report::GoOver => {
-            let planned = found.planned.as_ref()?;
+        Report::Switch => {
+            let planned = state.planned.as_ref()?;
             Command::GenerationStarted {
                 by: Fence {
                     generation: planned.number,
@@ -433,56 +431,58 @@ fn report_command(
             evaluation: evaluation(step.0, correct),
         },
         Report::Commit { weights, last } => {
-            let members = &found.newest_generation()?.members;
+            let members = &state.newest_generation()?.members;
             let key = CheckpointKey {
                 generation,
                 attempt: by.attempt,
                 ..checkpoint(step.0, last)
             };
-            let slices = members.iter().map(|member| slice(member.rank.0, weights));
+            let slices = members
+                .iter()
+                .map(|coordinator| slice(coordinator.rank.0, weights));
             Command::CommitCheckpoint {
                 worker: by.worker,
                 key,
                 slices: slices.collect(),
             }
         }
-        Report::Written => Command::ManifestWritten {
+        Report::ManifestWritten => Command::ManifestWritten {
             by,
-            step: found.last_checkpoint().map_or(step, |last| last.key.step),
+            step: state.final_checkpoint().map_or(step, |last| last.key.step),
         },
         Report::Finish => Command::FinishJob {
             job,
             generation,
-            evaluation: found.evaluations.last().map(|last| last.step),
-            checkpoint: found.last_checkpoint()?.key.step,
+            evaluation: state.evaluations.last().map(|last| last.step),
+            checkpoint: state.final_checkpoint()?.key.step,
         },
     })
 }
 
-/// The newest sequence and answer of each client, as they should be remembered.
-type Clients = BTreeMap<String, (u64, Answer)>;
+/// The model of the deduplication table: each client's newest sequence number and result.
+type Clients = BTreeMap<String, (u64, CommandResult)>;
 
-/// What the clients' memory asks of an answer; true when the command must have run.
-fn check_answer(clients: &mut Clients, envelope: &Envelope, answer: &Answer) -> bool {
+/// Checks the result against the model. Returns whether the command was new.
+fn check_deduplication(clients: &mut Clients, envelope: &Envelope, result: &CommandResult) -> bool {
     let Some(origin) = &envelope.origin else {
         return true;
     };
     match clients.get(&origin.client_id) {
         Some((newest, first)) if *newest == origin.sequence => {
-            assert_eq!(answer, first, "repeated {origin:?}");
+            assert_eq!(result, first, "repeated {origin:?}");
             false
         }
         Some((newest, _)) if *newest > origin.sequence => {
-            let stale = Refusal::StaleSequence {
+            let stale = Rejection::StaleSequence {
                 client_id: origin.client_id.clone(),
                 given: origin.sequence,
                 newest: *newest,
             };
-            assert_eq!(answer, &Err(stale));
+            assert_eq!(result, &Err(stale));
             false
         }
         Some(_) | None => {
-            let newest = (origin.sequence, answer.clone());
+            let newest = (origin.sequence, result.clone());
             clients.insert(origin.client_id.clone(), newest);
             true
         }
@@ -490,8 +490,8 @@ fn check_answer(clients: &mut Clients, envelope: &Envelope, answer: &Answer) -> 
 }
 
 /// Every placement gives larger incarnations than any before.
-fn check_incarnations(newest: &mut Incarnation, answer: &Answer) {
-    if let Ok(Outcome::Placed(workers)) = answer {
+fn check_incarnations(newest: &mut Incarnation, result: &CommandResult) {
+    if let Ok(Outcome::Placed(workers)) = result {
         for worker in workers {
             assert!(worker.incarnation > *newest, "{worker} after {newest}");
             *newest = worker.incarnation;
@@ -499,12 +499,12 @@ fn check_incarnations(newest: &mut Incarnation, answer: &Answer) {
     }
 }
 
-/// A history that happened: the log, and the state at its end.
-fn happen(history: Vec<(Try, Option<(u8, u64)>)>) -> (Vec<Envelope>, Cluster) {
+/// Applies the operations, and returns the resulting log and final state.
+fn run_history(history: Vec<(Op, Option<(u8, u64)>)>) -> (Vec<Envelope>, Cluster) {
     let mut cluster = Cluster::default();
     let (mut log, mut clients, mut newest) = (Vec::new(), Clients::new(), Incarnation(0));
-    for (attempt, origin) in history {
-        let Some(command) = command(&cluster, attempt) else {
+    for (op, origin) in history {
+        let Some(command) = command(&cluster, op) else {
             continue;
         };
         let envelope = match origin {
@@ -513,12 +513,12 @@ fn happen(history: Vec<(Try, Option<(u8, u64)>)>) -> (Vec<Envelope>, Cluster) {
         };
         log.push(envelope.clone());
         let before = cluster.clone();
-        let answer = cluster.apply(envelope.clone());
-        let ran = check_answer(&mut clients, &envelope, &answer);
+        let result = cluster.apply(envelope.clone());
+        let ran = check_deduplication(&mut clients, &envelope, &result);
         if ran {
-            check_incarnations(&mut newest, &answer);
+            check_incarnations(&mut newest, &result);
         }
-        if answer.is_err() || !ran {
+        if result.is_err() || !ran {
             assert!(before.jobs().eq(cluster.jobs()) && before.nodes().eq(cluster.nodes()));
         }
         check_invariants(&before, &cluster);
@@ -526,17 +526,17 @@ fn happen(history: Vec<(Try, Option<(u8, u64)>)>) -> (Vec<Envelope>, Cluster) {
     (log, cluster)
 }
 
-fn bytes(cluster: &Cluster) -> Vec<u8> {
+fn snapshot_bytes(cluster: &Cluster) -> Vec<u8> {
     let mut bytes = Vec::new();
     codec::write_snapshot(cluster, &mut bytes).unwrap();
     bytes
 }
 
-/// Applies what others would read from their log.
+/// Applies the log through the codec, as another replica would.
 fn replay(mut replica: Cluster, log: &[Envelope]) -> Cluster {
     for envelope in log {
-        let kept = codec::encode_command(envelope).unwrap();
-        let _ = replica.apply(codec::decode_command(&kept).unwrap());
+        let encoded = codec::encode_command(envelope).unwrap();
+        let _ = replica.apply(codec::decode_command(&encoded).unwrap());
     }
     replica
 }
@@ -545,22 +545,22 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(2), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_histories_keep_the_invariants_and_replay_to_the_same_bytes_from_the_log_and_from_any_snapshot(
-        history in prop::collection::vec((tries(), origins()), 1..80), snapshot_at in any::<prop::sample::Index>()
+    fn random_histories_keep_the_invariants_and_replay_identically(
+        history in prop::collection::vec((ops(), origins()), 1..80), snapshot_at in any::<prop::sample::Index>()
     ) {
-        let (log, cluster) = happen(history);
-        let expected = bytes(&cluster);
+        let (log, cluster) = run_history(history);
+        let expected = snapshot_bytes(&cluster);
         let replica = replay(Cluster::default(), &log);
         prop_assert_eq!(&replica, &cluster);
-        prop_assert!(bytes(&replica) == expected, "two replicas have different bytes");
+        prop_assert!(snapshot_bytes(&replica) == expected, "two replicas have different bytes");
 
         let (before, after) = log.split_at(snapshot_at.index(log.len() + 1));
-        let snapshot = bytes(&replay(Cluster::default(), before));
+        let snapshot = snapshot_bytes(&replay(Cluster::default(), before));
         let restored = codec::read_snapshot(&snapshot[..]).unwrap();
-        prop_assert!(bytes(&restored) == snapshot, "a snapshot that was read is written differently");
+        prop_assert!(snapshot_bytes(&restored) == snapshot, "a snapshot that was read is written differently");
         let restored = replay(restored, after);
         prop_assert_eq!(&restored, &cluster);
-        prop_assert!(bytes(&restored) == expected, "snapshot and rest of the log lead elsewhere");
-        restored.check_orders();
+        prop_assert!(snapshot_bytes(&restored) == expected, "snapshot and rest of the log lead elsewhere");
+        restored.check_indexes();
     }
 }

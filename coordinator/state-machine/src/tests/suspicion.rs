@@ -1,63 +1,64 @@
-//! Attempts that fail although all are heard: the state knows who was accused, so that the next leader goes on from there.
+//! Tests that failed attempts to form a generation record their suspects in the replicated state,
+//! where the next leader finds them.
 
 use convoy_common::ids::{Generation, WorkerId};
 
 use super::fixtures::*;
-use crate::Refusal;
+use crate::Rejection;
 use crate::command::Command;
 use crate::version::ClusterVersion;
 
-fn training() -> Story {
-    let mut story = Story::training();
+fn training() -> Scenario {
+    let mut scenario = Scenario::training();
     let version = ClusterVersion::ELASTIC;
-    story.ok(Command::SetClusterVersion { version });
-    story
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario
 }
 
-fn failed(story: &Story, counter: u64, accused: &[u32]) -> Command {
+fn attempt_failed(scenario: &Scenario, counter: u64, suspected: &[u32]) -> Command {
     Command::AttemptFailed {
-        job: story.id.clone(),
+        job: scenario.id.clone(),
         attempt: attempt(counter),
-        accused: accused.iter().copied().map(WorkerId).collect(),
+        suspected: suspected.iter().copied().map(WorkerId).collect(),
     }
 }
 
-fn most_accused(story: &Story) -> Option<(WorkerId, u32)> {
-    story.job().suspicion.as_ref()?.most_accused(|_| true)
+fn top_suspect(scenario: &Scenario) -> Option<(WorkerId, u32)> {
+    scenario.job().suspicion.as_ref()?.top_suspect(|_| true)
 }
 
 #[test]
-fn workers_are_accused_until_a_generation_is_formed() {
-    let mut story = training();
-    assert_eq!(most_accused(&story), None);
-    story.ok(failed(&story, 2, &[]));
-    assert_eq!(most_accused(&story), None, "nobody was named");
-    story.ok(failed(&story, 3, &[0, 1]));
-    assert_eq!(most_accused(&story), Some((WorkerId(1), 1)), "the newest");
-    story.ok(failed(&story, 4, &[0, 7]));
-    assert_eq!(most_accused(&story), Some((WorkerId(0), 2)));
-    let suspicion = story.job().suspicion.as_ref().unwrap();
+fn suspicion_accumulates_until_a_generation_is_formed() {
+    let mut scenario = training();
+    assert_eq!(top_suspect(&scenario), None);
+    scenario.apply_ok(attempt_failed(&scenario, 2, &[]));
+    assert_eq!(top_suspect(&scenario), None, "nobody was named");
+    scenario.apply_ok(attempt_failed(&scenario, 3, &[0, 1]));
+    assert_eq!(top_suspect(&scenario), Some((WorkerId(1), 1)), "the newest");
+    scenario.apply_ok(attempt_failed(&scenario, 4, &[0, 7]));
+    assert_eq!(top_suspect(&scenario), Some((WorkerId(0), 2)));
+    let suspicion = scenario.job().suspicion.as_ref().unwrap();
     assert_eq!(suspicion.failed, 3);
-    let others = suspicion.most_accused(|worker| worker != WorkerId(0));
+    let others = suspicion.top_suspect(|worker| worker != WorkerId(0));
     assert_eq!(others, Some((WorkerId(1), 1)));
-    story.ok(Command::FormGeneration(formation(story.job(), 5, 0)));
-    assert_eq!(story.job().suspicion, None);
-    let stale = Refusal::StaleAttempt {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 5, 0)));
+    assert_eq!(scenario.job().suspicion, None);
+    let stale = Rejection::StaleAttempt {
+        job: scenario.id.clone(),
         given: attempt(4),
         newest: attempt(5),
     };
-    story.refused(failed(&story, 4, &[0]), &stale);
-    assert_eq!(story.job().current_generation(), Generation(2));
+    scenario.assert_rejected(attempt_failed(&scenario, 4, &[0]), &stale);
+    assert_eq!(scenario.job().current_generation(), Generation(2));
 }
 
 #[test]
-fn nobody_is_accused_any_more_once_one_was_left_out() {
-    let mut story = training();
-    story.ok(failed(&story, 2, &[1]));
-    story.ok(Command::EvictWorker {
-        worker: worker(&story.id, 1, 2),
+fn eviction_clears_the_suspicion() {
+    let mut scenario = training();
+    scenario.apply_ok(attempt_failed(&scenario, 2, &[1]));
+    scenario.apply_ok(Command::EvictWorker {
+        worker: worker(&scenario.id, 1, 2),
         reason: "nobody reaches it".to_owned(),
     });
-    assert_eq!(story.job().suspicion, None);
+    assert_eq!(scenario.job().suspicion, None);
 }

@@ -1,4 +1,4 @@
-//! The committed cluster version and the coordinators that must support it.
+//! Tests of the cluster version and of the coordinators that must support it.
 
 use convoy_common::ids::ReplicaId;
 
@@ -6,13 +6,13 @@ use super::fixtures::*;
 use crate::command::{Command, Outcome};
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_REPLICAS};
 use crate::replica::Replica;
-use crate::text::Text;
+use crate::text::TextField;
 use crate::version::{BuildTooOld, ClusterVersion};
-use crate::{Cluster, Refusal};
+use crate::{Cluster, Rejection};
 
-const NEXT: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
+const FUTURE_VERSION: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
 
-fn set(version: ClusterVersion) -> Command {
+fn set_version(version: ClusterVersion) -> Command {
     Command::SetClusterVersion { version }
 }
 
@@ -30,104 +30,122 @@ fn coordinator(replica: u64, supports: ClusterVersion) -> Command {
 }
 
 #[test]
-fn commands_beyond_the_committed_version_are_refused_with_both_versions() {
+fn commands_newer_than_the_committed_version_are_rejected() {
     let committed = ClusterVersion(0);
     let mut cluster = Cluster::at_version(committed);
     let needed = ClusterVersion(1);
-    let refused = Refusal::ClusterVersionNeeded { needed, committed };
-    assert_eq!(cluster.apply(register("a", 1, 2)), Err(refused));
-    assert_eq!(cluster.apply(set(needed)), Ok(Outcome::Done));
+    let rejection = Rejection::ClusterVersionNeeded { needed, committed };
+    assert_eq!(cluster.apply(register("a", 1, 2)), Err(rejection));
+    assert_eq!(cluster.apply(set_version(needed)), Ok(Outcome::Done));
     assert_eq!(cluster.apply(register("a", 1, 2)), Ok(Outcome::Done));
     assert_eq!(cluster.version(), needed);
 }
 
 #[test]
-fn committed_version_does_not_fall() {
-    let mut story = Story::submitted();
-    assert_eq!(story.ok(set(ClusterVersion::NEWEST)), Outcome::Done);
-    assert_eq!(story.ok(set(ClusterVersion::NEWEST)), Outcome::Unchanged);
-    let lower = Refusal::ClusterVersionLower {
+fn committed_version_never_decreases() {
+    let mut scenario = Scenario::submitted();
+    assert_eq!(
+        scenario.apply_ok(set_version(ClusterVersion::NEWEST)),
+        Outcome::Done
+    );
+    assert_eq!(
+        scenario.apply_ok(set_version(ClusterVersion::NEWEST)),
+        Outcome::Unchanged
+    );
+    let lower = Rejection::ClusterVersionLower {
         given: ClusterVersion::FIRST,
         committed: ClusterVersion::NEWEST,
     };
-    story.refused(set(ClusterVersion::FIRST), &lower);
+    scenario.assert_rejected(set_version(ClusterVersion::FIRST), &lower);
 }
 
 #[test]
-fn version_that_some_coordinator_does_not_support_is_refused_by_every_build_alike() {
-    let mut story = Story::submitted();
-    story.ok(coordinator(1, NEXT));
-    story.ok(coordinator(2, ClusterVersion::NEWEST));
-    let too_old = Refusal::ReplicaTooOld {
+fn version_that_a_coordinator_does_not_support_is_rejected() {
+    let mut scenario = Scenario::submitted();
+    scenario.apply_ok(coordinator(1, FUTURE_VERSION));
+    scenario.apply_ok(coordinator(2, ClusterVersion::NEWEST));
+    let too_old = Rejection::ReplicaTooOld {
         replica: ReplicaId(2),
         build: "convoy test".to_owned(),
         supports: ClusterVersion::NEWEST,
-        needed: NEXT,
+        needed: FUTURE_VERSION,
     };
-    story.refused(set(NEXT), &too_old);
-    assert_eq!(story.cluster.check_build(&set(NEXT)), Ok(()));
+    scenario.assert_rejected(set_version(FUTURE_VERSION), &too_old);
+    assert_eq!(
+        scenario.cluster.check_build(&set_version(FUTURE_VERSION)),
+        Ok(())
+    );
 }
 
 #[test]
-fn build_that_does_not_know_a_version_that_all_support_must_stop() {
-    let mut story = Story::submitted();
-    story.ok(coordinator(1, NEXT));
-    let (committed, known) = (NEXT, ClusterVersion::NEWEST);
-    let stop = BuildTooOld { committed, known };
-    assert_eq!(story.cluster.check_build(&set(NEXT)), Err(stop));
-    let unknown = Refusal::ClusterVersionUnknown { given: NEXT, known };
-    story.refused(set(NEXT), &unknown);
-    assert_eq!(story.cluster.version(), ClusterVersion::FIRST);
+fn build_must_stop_when_an_unknown_version_is_committed() {
+    let mut scenario = Scenario::submitted();
+    scenario.apply_ok(coordinator(1, FUTURE_VERSION));
+    let (committed, known) = (FUTURE_VERSION, ClusterVersion::NEWEST);
+    let too_old = BuildTooOld { committed, known };
+    assert_eq!(
+        scenario.cluster.check_build(&set_version(FUTURE_VERSION)),
+        Err(too_old)
+    );
+    let unknown = Rejection::ClusterVersionUnknown {
+        given: FUTURE_VERSION,
+        known,
+    };
+    scenario.assert_rejected(set_version(FUTURE_VERSION), &unknown);
+    assert_eq!(scenario.cluster.version(), ClusterVersion::FIRST);
 }
 
 #[test]
-fn coordinator_below_the_committed_version_is_not_taken_in() {
-    let mut story = Story::submitted();
-    let too_old = Refusal::ReplicaTooOld {
+fn coordinator_below_the_committed_version_is_rejected() {
+    let mut scenario = Scenario::submitted();
+    let too_old = Rejection::ReplicaTooOld {
         replica: ReplicaId(3),
         build: "convoy test".to_owned(),
         supports: ClusterVersion(0),
         needed: ClusterVersion::FIRST,
     };
-    story.refused(coordinator(3, ClusterVersion(0)), &too_old);
+    scenario.assert_rejected(coordinator(3, ClusterVersion(0)), &too_old);
 }
 
 #[test]
-fn coordinators_come_change_and_go() {
-    let mut story = Story::submitted();
+fn coordinators_are_added_updated_and_removed() {
+    let mut scenario = Scenario::submitted();
     assert_eq!(
-        story.ok(coordinator(1, ClusterVersion::FIRST)),
+        scenario.apply_ok(coordinator(1, ClusterVersion::FIRST)),
         Outcome::Done
     );
     assert_eq!(
-        story.ok(coordinator(1, ClusterVersion::FIRST)),
+        scenario.apply_ok(coordinator(1, ClusterVersion::FIRST)),
         Outcome::Unchanged
     );
-    assert_eq!(story.ok(coordinator(1, NEXT)), Outcome::Done);
-    let known = story.cluster.replica(ReplicaId(1)).unwrap();
     assert_eq!(
-        (known.api_address.as_str(), known.supports),
-        ("c1:7001", NEXT)
+        scenario.apply_ok(coordinator(1, FUTURE_VERSION)),
+        Outcome::Done
+    );
+    let stored = scenario.cluster.replica(ReplicaId(1)).unwrap();
+    assert_eq!(
+        (stored.api_address.as_str(), stored.supports),
+        ("c1:7001", FUTURE_VERSION)
     );
     let remove = Command::RemoveCoordinator {
         replica: ReplicaId(1),
     };
-    assert_eq!(story.ok(remove.clone()), Outcome::Done);
-    assert_eq!(story.ok(remove), Outcome::Unchanged);
-    assert_eq!(story.cluster.replicas().count(), 0);
+    assert_eq!(scenario.apply_ok(remove.clone()), Outcome::Done);
+    assert_eq!(scenario.apply_ok(remove), Outcome::Unchanged);
+    assert_eq!(scenario.cluster.replicas().count(), 0);
 }
 
 #[test]
 fn number_of_coordinators_and_length_of_addresses_are_limited() {
-    let mut story = Story::submitted();
+    let mut scenario = Scenario::submitted();
     for replica in 0..MAX_REPLICAS as u64 {
-        story.ok(coordinator(replica, ClusterVersion::FIRST));
+        scenario.apply_ok(coordinator(replica, ClusterVersion::FIRST));
     }
-    let too_many = Refusal::TooManyReplicas {
+    let too_many = Rejection::TooManyReplicas {
         replica: ReplicaId(99),
         replicas: MAX_REPLICAS,
     };
-    story.refused(coordinator(99, ClusterVersion::FIRST), &too_many);
+    scenario.assert_rejected(coordinator(99, ClusterVersion::FIRST), &too_many);
     let Command::SetCoordinator {
         replica,
         mut description,
@@ -136,13 +154,13 @@ fn number_of_coordinators_and_length_of_addresses_are_limited() {
         unreachable!("made one line above");
     };
     description.raft_address = String::new();
-    let empty = Refusal::TextLength {
-        what: Text::Address,
+    let empty = Rejection::TextLength {
+        field: TextField::Address,
         bytes: 0,
-        least: 1,
-        most: MAX_ADDRESS_BYTES,
+        min: 1,
+        max: MAX_ADDRESS_BYTES,
     };
-    story.refused(
+    scenario.assert_rejected(
         Command::SetCoordinator {
             replica,
             description,

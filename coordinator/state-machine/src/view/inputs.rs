@@ -1,4 +1,5 @@
-//! What is shown of a job's inputs.
+//! The view of a job's inputs (network, starting weights, data): which nodes have them, and their
+//! staging status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,23 +9,22 @@ use convoy_common::limits::MAX_INPUT_SOURCES;
 
 use crate::job::Job;
 
-/// An input that a job is bound to.
+/// A pinned input of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InputView {
-    /// Which of the job's inputs it is.
     pub kind: InputKind,
     /// The digest of its file list.
     pub id: Digest,
-    /// The first of the nodes that hold it.
+    /// Up to [`MAX_INPUT_SOURCES`] nodes that have the input.
     pub nodes: Vec<NodeId>,
 }
 
-/// What the leader knows about a job's inputs beyond the state.
+/// The leader's soft state about inputs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LiveInputs<'a> {
-    /// Of all inputs.
+    /// The nodes that have each input, for all jobs.
     pub holders: Option<&'a BTreeMap<Digest, BTreeSet<NodeId>>>,
-    /// What a node of the job does before it can start a worker, with bytes and time left.
+    /// A node's progress in preparing the inputs before it can start a worker.
     pub staging: Option<&'a StagingView>,
 }
 
@@ -42,13 +42,13 @@ impl LiveInputs<'_> {
         job.pins().into_iter().map(view).collect()
     }
 
-    pub(super) fn staging_of(self, job: &Job) -> Option<StagingView> {
+    pub(super) fn active_staging(self, job: &Job) -> Option<StagingView> {
         self.staging.filter(|_| !job.phase.is_over()).cloned()
     }
 
-    /// Staging comes first, since lists cut long reasons.
-    pub(super) fn added_to(self, reason: String, job: &Job) -> String {
-        match self.staging_of(job) {
+    /// Puts the staging status before `reason`, since lists truncate long messages.
+    pub(super) fn prefix_staging(self, reason: String, job: &Job) -> String {
+        match self.active_staging(job) {
             Some(staging) => format!("{staging}; {reason}"),
             None => reason,
         }

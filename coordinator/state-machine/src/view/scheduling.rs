@@ -1,4 +1,4 @@
-//! What a job asks of the scheduler, and where it stands in the queue.
+//! The view of a job's scheduling request and queue position.
 
 use convoy_common::scheduling::JobRequest;
 
@@ -6,10 +6,10 @@ use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::scheduler::Plan;
 
-/// In the view of a job, and in its line of a list.
+/// Part of both the job view and the job list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scheduling {
-    /// As it was submitted or changed.
+pub struct SchedulingView {
+    /// As submitted or last changed.
     pub request: JobRequest,
     /// See [`Job::size`].
     pub size: u32,
@@ -21,7 +21,7 @@ pub struct Scheduling {
     pub never_fits: bool,
 }
 
-impl Scheduling {
+impl SchedulingView {
     pub(super) fn new(cluster: &Cluster, job: &Job, plan: &Plan) -> Self {
         let queued = plan.job(job).filter(|_| job.is_queued());
         Self {

@@ -1,72 +1,66 @@
-//! What a worker looks like from outside.
+//! Builds the view of a worker that users see: its placement, stage and speed.
 
 use convoy_common::ids::{Incarnation, NodeId, Rank, ShardIndex, SlotIndex, WorkerId};
 
-use super::Live;
+use super::LiveState;
 use crate::job::{AssignedWorker, Job, JobPhase, WorkerProcess};
-use crate::membership::Planning;
+use crate::membership::SwitchAttempt;
 
 /// A worker as a user sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerView {
-    /// Which.
     pub worker: WorkerId,
-    /// Which life of it.
     pub incarnation: Incarnation,
-    /// Where it runs.
     pub node: NodeId,
-    /// In which slot.
     pub slot: SlotIndex,
-    /// 0 until it was started.
+    /// 0 until the process has started.
     pub pid: u32,
-    /// Empty until it was started.
+    /// Empty until the process has started.
     pub log_path: String,
-    /// How far its life is.
     pub stage: WorkerStage,
     /// 0 before the first generation.
     pub rank: Rank,
-    /// Why it works no longer; none while it may.
-    pub gone: Option<String>,
-    /// Whether it ended otherwise than it should.
+    /// Why the worker exited or was evicted; `None` while it is live.
+    pub exit_reason: Option<String>,
+    /// Whether the worker ended unexpectedly.
     pub is_lost: bool,
     /// The data shards that it owns in the current generation, ascending.
     pub shards: Vec<ShardIndex>,
-    /// How fast it is, while it trains.
+    /// Set only while the worker trains.
     pub pace: Pace,
 }
 
-/// How fast a worker is, by itself and in its group.
+/// A worker's speed, alone and within its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pace {
-    /// Its own computing time for one data shard; 0 until that is known.
+    /// Compute time per data shard; 0 until known.
     pub shard_us: u64,
-    /// Where the time of its newest steps went, once that is known.
+    /// `None` until known.
     pub step: Option<StepTimes>,
 }
 
-/// Where the time of a worker's newest steps went, as means.
+/// The mean time of each part of a worker's recent steps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StepTimes {
     /// Waiting for batches.
     pub data_us: u64,
-    /// Forward.
     pub forward_us: u64,
-    /// Backward, with the reductions that it hides.
+    /// The backward pass, including the reductions that overlap with it.
     pub backward_us: u64,
-    /// Waiting for the rest of them, and for slower members.
+    /// Waiting for the remaining reductions and for slower members.
     pub reduction_us: u64,
-    /// The optimizer.
+    /// The optimizer update.
     pub update_us: u64,
 }
 
-/// How far a worker's life is.
+/// A worker's lifecycle stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkerStage {
     /// It has a slot.
     Assigned,
     /// Its process runs.
     Started,
-    /// It has a session.
+    /// It has a session with the leader.
     Attached,
     /// It is ready for a generation.
     Ready,
@@ -80,22 +74,22 @@ pub(super) fn worker_view(
     job: &Job,
     id: WorkerId,
     worker: &AssignedWorker,
-    live: Live<'_>,
+    live: LiveState<'_>,
 ) -> WorkerView {
-    let mut own = job.members().filter(|member| {
+    let mut membership = job.members().filter(|member| {
         member.worker.worker == id && member.worker.incarnation == worker.incarnation
     });
-    let own = own.next();
-    let rank = own.map(|member| member.rank);
+    let membership = membership.next();
+    let rank = membership.map(|member| member.rank);
     let stage = match &worker.process {
         WorkerProcess::Ended(_) | WorkerProcess::Evicted { .. } => WorkerStage::Exited,
         WorkerProcess::Assigned | WorkerProcess::Started { .. } if rank.is_some() => {
             WorkerStage::Training
         }
         WorkerProcess::Assigned | WorkerProcess::Started { .. } if live.attached.contains(&id) => {
-            let is_ready = |planning: &Planning| {
-                let name = job.worker_ref(id);
-                name.is_some_and(|name| planning.is_ready(&name))
+            let is_ready = |switch_attempt: &SwitchAttempt| {
+                let worker_ref = job.worker_ref(id);
+                worker_ref.is_some_and(|worker_ref| switch_attempt.is_ready(&worker_ref))
             };
             let ready = live.forming.is_some_and(|forming| forming.is_ready(id))
                 || live.planning.is_some_and(is_ready);
@@ -117,9 +111,9 @@ pub(super) fn worker_view(
         log_path: worker.log_path().to_owned(),
         stage,
         rank: rank.unwrap_or_default(),
-        gone: worker.gone().map(str::to_owned),
+        exit_reason: worker.exit_reason().map(str::to_owned),
         is_lost: is_lost(job, worker),
-        shards: own.map_or_else(Vec::new, |member| member.shards.clone()),
+        shards: membership.map_or_else(Vec::new, |member| member.shards.clone()),
         pace: match stage {
             WorkerStage::Training => live.paces.get(&id).copied().unwrap_or_default(),
             WorkerStage::Assigned
@@ -131,9 +125,10 @@ pub(super) fn worker_view(
     }
 }
 
-/// Who leaves, or whose job is done or cancelled, ends as it should, however its process does.
+/// A worker that was asked to leave, or whose job finished or was cancelled, is not lost, whatever
+/// its exit status.
 fn is_lost(job: &Job, worker: &AssignedWorker) -> bool {
-    let may_end = match job.phase {
+    let is_exit_expected = match job.phase {
         JobPhase::Finished { .. } | JobPhase::Cancelled { .. } => true,
         JobPhase::Waiting | JobPhase::Forming | JobPhase::Training | JobPhase::Failed { .. } => {
             worker.is_drained
@@ -142,7 +137,7 @@ fn is_lost(job: &Job, worker: &AssignedWorker) -> bool {
     let is_clean = match &worker.process {
         WorkerProcess::Assigned | WorkerProcess::Started { .. } => true,
         WorkerProcess::Evicted { .. } => false,
-        WorkerProcess::Ended(obituary) => obituary.clean,
+        WorkerProcess::Ended(exit_report) => exit_report.clean,
     };
-    !may_end && !is_clean
+    !is_exit_expected && !is_clean
 }

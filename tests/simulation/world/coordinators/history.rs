@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use convoy_consensus::Committed;
 use convoy_proto::raft::v1;
-use convoy_state_machine::{Answer, Cluster, Command, Envelope, codec};
+use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, codec};
 
 use crate::record::{Checked, Violation, violated};
 
@@ -35,7 +35,7 @@ struct Ran {
 /// A command with what came of it.
 pub(crate) struct Applied {
     pub(crate) envelope: Envelope,
-    pub(crate) answer: Answer,
+    pub(crate) answer: CommandResult,
     /// Whether it ran before, and changed nothing now.
     pub(crate) is_repeated: bool,
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use convoy_consensus::{Replica, ReplicaConfig, ReplicaError, ReplicaId};
 use convoy_coordinator::simulation::{Broken, Coordinator, Writing};
 use convoy_journal::{Journal, JournalError, SimulatedDisk, SnapshotMeta};
-use convoy_state_machine::time::Moment;
+use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::version::ClusterVersion;
 
 use super::clients::Open;
@@ -113,12 +113,12 @@ impl Machine {
         }
     }
 
-    pub(crate) fn moment(&self, now_us: u64) -> Moment {
+    pub(crate) fn moment(&self, now_us: u64) -> MonotonicTime {
         let Clock {
             permille,
             jumped_us,
         } = self.clock;
-        Moment::from_ms((now_us * permille / 1_000 + jumped_us) / 1_000)
+        MonotonicTime::from_ms((now_us * permille / 1_000 + jumped_us) / 1_000)
     }
 
     /// Its clock is ahead from now on by so much more.

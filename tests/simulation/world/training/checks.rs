@@ -11,7 +11,7 @@ use convoy_common::ledger::Ledger;
 use convoy_common::timeline::BestEvaluation;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::{Checkpoint, GenerationRecord};
-use convoy_state_machine::{Answer, Command, Outcome};
+use convoy_state_machine::{Command, CommandResult, Outcome};
 
 use super::copies::node_number;
 use super::plan::Plan;
@@ -155,7 +155,12 @@ impl Checks {
     }
 
     /// A command was applied.
-    pub(crate) fn applied(&mut self, job: &Job, command: &Command, answer: &Answer) -> Checked {
+    pub(crate) fn applied(
+        &mut self,
+        job: &Job,
+        command: &Command,
+        answer: &CommandResult,
+    ) -> Checked {
         let Ok(outcome) = answer else {
             return Ok(());
         };
@@ -253,7 +258,7 @@ impl Checks {
     /// The job is finished.
     pub(crate) fn finished(&self, job: &Job, plan: &Plan) -> Checked {
         let JobPhase::Finished { checkpoint, .. } = job.phase else {
-            let why = convoy_state_machine::actions::outcome(job);
+            let why = convoy_state_machine::actions::describe_outcome(job);
             return violated(format!("the job is {}: {why}", job.phase));
         };
         let course = self.toy.course;
@@ -340,7 +345,7 @@ fn speaker(command: &Command) -> Option<&WorkerRef> {
         | Command::WorkerSlow(_)
         | Command::FinishJob { .. }
         | Command::EvictWorker { .. }
-        | Command::BarNode { .. }
+        | Command::ExcludeNode { .. }
         | Command::MoveJob { .. }
         | Command::ReplaceWorkers { .. }
         | Command::AttemptFailed { .. }

@@ -83,7 +83,7 @@ impl World {
         let is_elsewhere = |id: &str| node_number(id) != node;
         let state = self.coordinators.state();
         // Who has not come back to a leader since the cluster's version rose is not known to copy checkpoints.
-        let copies = |known: &Node| known.stays() && !known.offer.copies_address.is_empty();
+        let copies = |known: &Node| known.is_in_service() && !known.offer.copies_address.is_empty();
         let mut stay = state.nodes().filter(|(_, known)| copies(known));
         let could_copy = stay.any(|(id, _)| is_elsewhere(id.as_str()));
         let mut live = job.workers.values().filter(|worker| worker.is_live());

@@ -5,7 +5,7 @@ use convoy_common::ids::{Generation, Phase, WorkerRef};
 use convoy_membership::Report;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Command, Refusal};
+use convoy_state_machine::{Command, CommandResult, Rejection};
 
 use super::checks::Checks;
 use super::copies::node_id;
@@ -369,7 +369,7 @@ impl World {
     }
 
     /// Something was committed, or refused.
-    pub(crate) fn job_command(&mut self, command: &Command, answer: &Answer) -> Checked {
+    pub(crate) fn job_command(&mut self, command: &Command, answer: &CommandResult) -> Checked {
         self.note_command(command, answer);
         self.check_kinds(command, answer)?;
         self.check_transfers(command, answer)?;
@@ -402,7 +402,7 @@ impl World {
         }
     }
 
-    fn note_command(&mut self, command: &Command, answer: &Answer) {
+    fn note_command(&mut self, command: &Command, answer: &CommandResult) {
         match (command, answer) {
             (Command::FormGeneration(formation), Ok(_)) => {
                 self.see("generations formed");
@@ -420,7 +420,7 @@ impl World {
             }),
             (Command::EvictWorker { .. }, Ok(_)) => self.see("workers evicted"),
             (Command::CommitCheckpoint { .. }, Ok(_)) => self.see("checkpoints committed"),
-            (_, Err(Refusal::WorkerHasEnded { .. })) => self.see("words of the dead refused"),
+            (_, Err(Rejection::WorkerHasEnded { .. })) => self.see("words of the dead refused"),
             (_, Err(refusal)) if refusal.is_stale() => self.see("stale commands refused"),
             (_, _) => {}
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{Generation, WorkerRef};
 use convoy_proto::v1;
-use convoy_state_machine::{Answer, Command, Outcome};
+use convoy_state_machine::{Command, CommandResult, Outcome};
 
 use super::World;
 use crate::record::{Checked, violated};
@@ -39,7 +39,7 @@ impl World {
         if has_kind && self.random.chance(RESUME_PERMILLE) {
             self.propose_by_nobody(Command::ResumeJob {
                 job: self.job().id.clone(),
-                anew: None,
+                from_start: None,
                 may_move: true,
             });
         }
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// A command was applied.
-    pub(crate) fn check_kinds(&mut self, command: &Command, answer: &Answer) -> Checked {
+    pub(crate) fn check_kinds(&mut self, command: &Command, answer: &CommandResult) -> Checked {
         let (members, number) = match (command, answer) {
             (Command::FormGeneration(next), Ok(Outcome::Formed(number))) => (&next.members, number),
             (Command::PlanGeneration(next), Ok(Outcome::Planned(number))) => {

@@ -11,7 +11,7 @@ use convoy_common::inputs::Digest;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Answer, Command, Outcome};
+use convoy_state_machine::{Command, CommandResult, Outcome};
 
 use super::World;
 use super::copies::{node_id, node_number};
@@ -236,7 +236,7 @@ impl World {
     }
 
     /// A command was applied.
-    pub(super) fn check_transfers(&mut self, command: &Command, answer: &Answer) -> Checked {
+    pub(super) fn check_transfers(&mut self, command: &Command, answer: &CommandResult) -> Checked {
         if self.plan.inputs.is_none() || matches!(answer, Err(_) | Ok(Outcome::Unchanged)) {
             return Ok(());
         }
@@ -289,7 +289,9 @@ impl World {
         };
         let (node, state) = (store.node, self.coordinators.state());
         let could_copy = self.stores.agents.values().any(|other| {
-            let stays = state.node(&node_id(other.node)).is_some_and(Node::stays);
+            let stays = state
+                .node(&node_id(other.node))
+                .is_some_and(Node::is_in_service);
             stays && other.leaves_since_us.is_none()
         });
         let is_settled = store.leaves_since_us > Some(self.stores.history.unsettled_until_us);

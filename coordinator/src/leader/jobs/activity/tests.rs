@@ -22,7 +22,7 @@ enum Act {
 struct Group {
     members: Vec<Member>,
     activities: Activities,
-    now: Moment,
+    now: MonotonicTime,
     moves: u64,
     shard_us: Vec<u64>,
 }
@@ -42,7 +42,7 @@ impl Group {
         Self {
             members: (0..).zip(shards).map(member).collect(),
             activities: Activities::default(),
-            now: Moment::default(),
+            now: MonotonicTime::default(),
             moves: 1,
             shard_us: vec![0; shards.len()],
         }

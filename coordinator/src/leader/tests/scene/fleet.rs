@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Phase, Rank, StepIndex, WorkerId};
 use convoy_common::spec::JobSpec;
-use convoy_state_machine::job::{Job, Obituary};
+use convoy_state_machine::job::{ExitReport, Job};
 use convoy_state_machine::numerics::NumericsClass;
 use convoy_state_machine::spec::StoredSpec;
 
@@ -110,7 +110,7 @@ impl Fleet {
     /// The worker's agent reports its end.
     pub(in crate::leader::tests) fn kill(&mut self, cause: ExitCause) {
         let node = self.job().workers[&WorkerId(0)].node.to_string();
-        let obituary = Obituary {
+        let obituary = ExitReport {
             cause: Some(cause),
             ..killed()
         };

@@ -7,7 +7,7 @@ use convoy_common::ids::{
 };
 use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::command::{AgentRef, Origin};
-use convoy_state_machine::job::Obituary;
+use convoy_state_machine::job::ExitReport;
 use convoy_state_machine::node::NodeOffer;
 use convoy_state_machine::records::{CheckpointKey, DatasetFingerprint, Digest, Progress};
 use futures::FutureExt;
@@ -120,10 +120,10 @@ pub(in crate::leader::tests) fn position(generation: u64, step: u64, phase: Phas
     }
 }
 
-pub(in crate::leader::tests) fn killed() -> Obituary {
-    Obituary {
+pub(in crate::leader::tests) fn killed() -> ExitReport {
+    ExitReport {
         pid: 42,
-        how: "killed by signal 9 (SIGKILL)".to_owned(),
+        description: "killed by signal 9 (SIGKILL)".to_owned(),
         clean: false,
         last_lines: Vec::new(),
         log_path: "/logs/worker.log".to_owned(),

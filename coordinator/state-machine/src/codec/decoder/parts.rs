@@ -1,15 +1,15 @@
-//! What lists, maps and enums consist of.
+//! The serde access types through which the MessagePack decoder reads lists, maps and enums.
 
 use rmp_serde::decode::Error;
 use serde::de::{self, Deserialize, DeserializeSeed, Unexpected, Visitor};
 
 use super::Decoder;
 
-/// What is left of a list or a map.
+/// The unread items of a list or map.
 pub(super) struct Items<'a, 'b> {
     decoder: &'a mut Decoder<'b>,
     length: u32,
-    left: u32,
+    remaining: u32,
 }
 
 impl<'a, 'b> Items<'a, 'b> {
@@ -17,21 +17,21 @@ impl<'a, 'b> Items<'a, 'b> {
         Self {
             decoder,
             length,
-            left: length,
+            remaining: length,
         }
     }
 
     fn has_next(&mut self) -> bool {
-        let next = self.left.checked_sub(1);
-        self.left = next.unwrap_or_default();
+        let next = self.remaining.checked_sub(1);
+        self.remaining = next.unwrap_or_default();
         next.is_some()
     }
 
     pub(super) fn end(self) -> Result<(), Error> {
-        self.decoder.levels -= 1;
-        match self.left {
+        self.decoder.depth -= 1;
+        match self.remaining {
             0 => Ok(()),
-            left => Err(Error::LengthMismatch(self.length - left)),
+            remaining => Err(Error::LengthMismatch(self.length - remaining)),
         }
     }
 }
@@ -50,7 +50,7 @@ impl<'de> de::SeqAccess<'de> for Items<'_, '_> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left as usize)
+        Some(self.remaining as usize)
     }
 }
 
@@ -73,13 +73,13 @@ impl<'de> de::MapAccess<'de> for Items<'_, '_> {
     }
 }
 
-/// A case of an enum: its name alone, or a map of its name to what is in it.
-pub(super) struct Case<'a, 'b> {
+/// Reads an enum variant, encoded as its name alone or as a map from its name to its content.
+pub(super) struct VariantReader<'a, 'b> {
     pub(super) decoder: &'a mut Decoder<'b>,
     pub(super) has_content: bool,
 }
 
-impl Case<'_, '_> {
+impl VariantReader<'_, '_> {
     fn check_content(&self, expected: &'static str) -> Result<(), Error> {
         match self.has_content {
             true => Ok(()),
@@ -88,7 +88,7 @@ impl Case<'_, '_> {
     }
 }
 
-impl<'de> de::EnumAccess<'de> for Case<'_, '_> {
+impl<'de> de::EnumAccess<'de> for VariantReader<'_, '_> {
     type Error = Error;
     type Variant = Self;
 
@@ -97,7 +97,7 @@ impl<'de> de::EnumAccess<'de> for Case<'_, '_> {
     }
 }
 
-impl<'de> de::VariantAccess<'de> for Case<'_, '_> {
+impl<'de> de::VariantAccess<'de> for VariantReader<'_, '_> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {

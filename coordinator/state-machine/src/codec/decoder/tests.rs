@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::*;
 
-fn written(value: &impl Serialize) -> Vec<u8> {
+fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
     value.serialize(&mut serializer).unwrap();
@@ -19,12 +19,12 @@ fn read<T: for<'de> Deserialize<'de>>(mut bytes: &[u8]) -> Result<T, Error> {
 }
 
 #[track_caller]
-fn comes_back<T: for<'de> Deserialize<'de> + Serialize + PartialEq + Debug>(value: T) {
-    assert_eq!(read::<T>(&written(&value)).unwrap(), value);
+fn assert_round_trip<T: for<'de> Deserialize<'de> + Serialize + PartialEq + Debug>(value: T) {
+    assert_eq!(read::<T>(&encode(&value)).unwrap(), value);
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Case {
+enum TestEnum {
     Empty,
     One(Option<u8>),
     Two(i8, String),
@@ -35,60 +35,63 @@ enum Case {
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Nothing;
+struct UnitStruct;
 
 #[test]
-fn numbers_of_every_width_come_back() {
+fn numbers_of_every_width_round_trip() {
     for shift in 0..64 {
         let value = u64::MAX >> shift;
-        comes_back(value);
-        comes_back(value.cast_signed());
-        comes_back(-value.cast_signed().saturating_abs());
+        assert_round_trip(value);
+        assert_round_trip(value.cast_signed());
+        assert_round_trip(-value.cast_signed().saturating_abs());
     }
-    comes_back(f64::MIN_POSITIVE);
-    comes_back(-1.5_f32);
+    assert_round_trip(f64::MIN_POSITIVE);
+    assert_round_trip(-1.5_f32);
 }
 
 #[test]
-fn texts_and_lists_of_every_length_come_back() {
+fn strings_and_collections_of_every_length_round_trip() {
     for length in [0, 1, 15, 16, 31, 32, 255, 256, 65_535, 65_536, 200_000] {
-        comes_back("x".repeat(length));
-        comes_back(vec![true; length]);
-        comes_back((0..length).map(|key| (key, ())).collect::<BTreeMap<_, _>>());
+        assert_round_trip("x".repeat(length));
+        assert_round_trip(vec![true; length]);
+        assert_round_trip((0..length).map(|key| (key, ())).collect::<BTreeMap<_, _>>());
     }
 }
 
 #[test]
-fn cases_of_an_enum_come_back() {
+fn enum_variants_round_trip() {
     let shares = BTreeMap::from([(7, 0.5)]);
-    comes_back(vec![
-        Case::Empty,
-        Case::One(None),
-        Case::One(Some(3)),
-        Case::Two(-4, "é".to_owned()),
-        Case::Named { unit: (), shares },
+    assert_round_trip(vec![
+        TestEnum::Empty,
+        TestEnum::One(None),
+        TestEnum::One(Some(3)),
+        TestEnum::Two(-4, "é".to_owned()),
+        TestEnum::Named { unit: (), shares },
     ]);
-    comes_back((Nothing, 'c', Some(Nothing)));
+    assert_round_trip((UnitStruct, 'c', Some(UnitStruct)));
 }
 
 #[test]
-fn value_of_another_type_is_refused_with_both() {
-    let told = |bytes: &[u8]| read::<Vec<u8>>(bytes).unwrap_err().to_string();
+fn type_mismatch_names_the_found_and_expected_types() {
+    let error_message = |bytes: &[u8]| read::<Vec<u8>>(bytes).unwrap_err().to_string();
     assert_eq!(
-        told(&written(&"text")),
+        error_message(&encode(&"text")),
         "invalid type: string, expected a sequence"
     );
     assert_eq!(
-        told(&written(&[1_000])),
+        error_message(&encode(&[1_000])),
         "invalid value: integer `1000`, expected u8"
     );
-    let case = read::<Case>(&written(&"Two")).unwrap_err().to_string();
-    assert_eq!(case, "invalid type: unit variant, expected tuple variant");
+    let variant_error = read::<TestEnum>(&encode(&"Two")).unwrap_err().to_string();
+    assert_eq!(
+        variant_error,
+        "invalid type: unit variant, expected tuple variant"
+    );
 }
 
 #[test]
-fn length_that_nothing_follows_takes_no_memory() {
-    // Text, bytes, a list and a map of 4 billion.
+fn huge_length_prefix_without_data_does_not_exhaust_memory() {
+    // A string, byte array, list and map that each claim a length of 4 billion.
     for marker in [0xdb, 0xc6, 0xdd, 0xdf] {
         let bytes = [marker, 0xff, 0xff, 0xff, 0xff, 1];
         assert!(read::<de::IgnoredAny>(&bytes).is_err());
@@ -98,7 +101,7 @@ fn length_that_nothing_follows_takes_no_memory() {
 }
 
 #[test]
-fn lists_within_lists_end_somewhere() {
+fn nesting_depth_is_limited() {
     #[derive(Debug, Deserialize)]
     struct Nested(#[expect(dead_code, reason = "only read")] Vec<Nested>);
     let deep = vec![0x91; 1_000_000];

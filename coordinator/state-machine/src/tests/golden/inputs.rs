@@ -1,4 +1,4 @@
-//! Samples of pinned inputs.
+//! Golden-file samples of pinned inputs and of newer stored spec fields.
 
 use convoy_common::inputs::{Digest, InputKind};
 
@@ -18,9 +18,9 @@ pub(super) fn pin() -> Command {
     }
 }
 
-/// One job whose inputs a node pinned, and one with an upload, which version 4 refuses.
+/// One job with inputs pinned by a node, and one with an upload. Cluster version 4 rejects both.
 pub(super) fn pinned_state() -> Cluster {
-    let mut story = Story::submitted();
+    let mut scenario = Scenario::submitted();
     let mut uploaded = serde_json::to_value(spec()).unwrap();
     uploaded["uploads"] = serde_json::json!({ "network": Digest([3; 32]) });
     let submit = Command::SubmitJob {
@@ -29,20 +29,20 @@ pub(super) fn pinned_state() -> Cluster {
         workers: 1,
     };
     for version in [ClusterVersion::RESUMABLE, ClusterVersion::PORTABLE] {
-        story.ok(Command::SetClusterVersion { version });
+        scenario.apply_ok(Command::SetClusterVersion { version });
         for command in [pin(), submit.clone()] {
             assert_eq!(
-                story.cluster.apply(command).is_ok(),
+                scenario.cluster.apply(command).is_ok(),
                 version == ClusterVersion::PORTABLE
             );
         }
     }
-    story.cluster
+    scenario.cluster
 }
 
-/// With a job whose stored spec has a number that version 4 refuses.
+/// A state with a job whose stored spec sets `key`, which cluster version 4 rejects.
 pub(super) fn state_with(key: &str, value: u32) -> Cluster {
-    let mut story = Story::submitted();
+    let mut scenario = Scenario::submitted();
     let mut stored = serde_json::to_value(spec()).unwrap();
     stored[key] = value.into();
     let submit = Command::SubmitJob {
@@ -51,11 +51,11 @@ pub(super) fn state_with(key: &str, value: u32) -> Cluster {
         workers: 1,
     };
     for version in [ClusterVersion::RESUMABLE, ClusterVersion::PORTABLE] {
-        story.ok(Command::SetClusterVersion { version });
+        scenario.apply_ok(Command::SetClusterVersion { version });
         assert_eq!(
-            story.cluster.apply(submit.clone()).is_ok(),
+            scenario.cluster.apply(submit.clone()).is_ok(),
             version == ClusterVersion::PORTABLE
         );
     }
-    story.cluster
+    scenario.cluster
 }

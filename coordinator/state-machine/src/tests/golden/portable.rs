@@ -1,4 +1,5 @@
-//! Samples of what came with ranking metrics, typed exit causes and moves to other hardware.
+//! Golden-file samples for cluster version 5: ranking metrics, typed exit causes and hardware
+//! moves.
 
 use convoy_common::best::RankingMetric;
 use convoy_common::exit::{ExitCause, MemoryLimit};
@@ -9,7 +10,7 @@ use convoy_common::spec::BestIs;
 use super::super::fixtures::*;
 use crate::Cluster;
 use crate::command::{Command, Envelope};
-use crate::job::Obituary;
+use crate::job::ExitReport;
 use crate::numerics::NumericsClass;
 use crate::records::Evaluation;
 use crate::version::ClusterVersion;
@@ -17,7 +18,7 @@ use crate::version::ClusterVersion;
 fn on_gpu(canary: u8) -> NumericsClass {
     NumericsClass {
         on_gpu: Some(true),
-        ..class(canary)
+        ..numerics_class(canary)
     }
 }
 
@@ -25,7 +26,7 @@ pub(super) fn commands() -> Vec<Command> {
     let id = job("digits-1");
     vec![
         Command::RecordEvaluation {
-            by: by(&id, 1),
+            by: worker0_fence(&id, 1),
             evaluation: Evaluation {
                 score: Some(1 << 62),
                 ranking: Some(RankingMetric {
@@ -38,17 +39,17 @@ pub(super) fn commands() -> Vec<Command> {
         Command::WorkerEnded {
             agent: agent("a", 1),
             worker: worker(&id, 0, 1),
-            obituary: Obituary {
+            exit_report: ExitReport {
                 cause: Some(ExitCause::OutOfMemory(MemoryLimit::Kernel)),
-                ..killed()
+                ..sigkill_report()
             },
         },
         Command::ResumeJob {
             job: id.clone(),
-            anew: None,
+            from_start: None,
             may_move: true,
         },
-        Command::BarNode {
+        Command::ExcludeNode {
             worker: worker(&id, 0, 3),
             reason: "other bits".to_owned(),
             numerics: Some(on_gpu(3)),
@@ -71,7 +72,7 @@ pub(super) fn commands() -> Vec<Command> {
 
 pub(super) fn skipping_evaluation() -> Command {
     Command::RecordEvaluation {
-        by: by(&job("digits-1"), 1),
+        by: worker0_fence(&job("digits-1"), 1),
         evaluation: Evaluation {
             skipped_samples: Some(Box::new(SkippedSamples {
                 train: 3,
@@ -87,43 +88,44 @@ pub(super) fn skipping_evaluation() -> Command {
     }
 }
 
-/// A job that ran out of memory, barred a node of another kind, and moved to a third kind.
+/// A job that ran out of memory, excluded a node of another hardware kind, and moved to a third
+/// kind.
 pub(super) fn moved_state() -> Cluster {
-    let mut story = Story::training();
+    let mut scenario = Scenario::training();
     let version = ClusterVersion::PORTABLE;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(register("b", 1, 1));
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(register("b", 1, 1));
     let mut commands = commands();
     let replacement = Command::ReplaceWorkers {
-        job: story.id.clone(),
-        places: vec![(WorkerId(0), node("b"), SlotIndex(0))],
+        job: scenario.id.clone(),
+        placements: vec![(WorkerId(0), node("b"), SlotIndex(0))],
     };
     commands.insert(3, replacement);
     for command in commands {
-        story.ok(command);
+        scenario.apply_ok(command);
     }
-    story.cluster
+    scenario.cluster
 }
 
 /// A job that was paused for a minute and is paused again.
 pub(super) fn idle_state() -> Cluster {
-    let mut story = Story::training();
-    let (id, version) = (story.id.clone(), ClusterVersion::PORTABLE);
-    story.ok(Command::SetClusterVersion { version });
+    let mut scenario = Scenario::training();
+    let (id, version) = (scenario.id.clone(), ClusterVersion::PORTABLE);
+    scenario.apply_ok(Command::SetClusterVersion { version });
     let pause = Command::PauseJob {
         job: id.clone(),
         reason: "the GPUs are needed".to_owned(),
     };
     let resume = Command::ResumeJob {
         job: id,
-        anew: None,
+        from_start: None,
         may_move: false,
     };
     for (unix_ms, command) in [(1_000, &pause), (61_000, &resume), (62_000, &pause)] {
-        story.ok(Envelope {
+        scenario.apply_ok(Envelope {
             unix_ms: Some(unix_ms),
             ..command.clone().into()
         });
     }
-    story.cluster
+    scenario.cluster
 }

@@ -1,4 +1,4 @@
-//! Samples of the scheduler's commands and state.
+//! Golden-file samples of the scheduler's commands and state.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use convoy_common::scheduling::{InvalidRange, JobRequest, Priority};
 
 use super::super::fixtures::*;
 use crate::command::{Command, Resize};
-use crate::{Cluster, Refusal};
+use crate::{Cluster, Rejection};
 
 pub(super) fn commands() -> Vec<Command> {
     let resize = |resize| Command::ResizeJob {
@@ -25,7 +25,7 @@ pub(super) fn commands() -> Vec<Command> {
             reason: "job digits-2 needs its slots".to_owned(),
         }),
         resize(Resize::Grow {
-            places: vec![(WorkerId(1), node("a"), SlotIndex(1))],
+            placements: vec![(WorkerId(1), node("a"), SlotIndex(1))],
         }),
         resize(Resize::Readmit { workers: 2 }),
         Command::SetQuota {
@@ -44,37 +44,37 @@ pub(super) fn commands() -> Vec<Command> {
     ]
 }
 
-pub(super) fn refusals() -> Vec<Refusal> {
+pub(super) fn rejections() -> Vec<Rejection> {
     vec![
-        Refusal::Range(InvalidRange::Reversed { min: 3, max: 2 }),
-        Refusal::TooManyRequirements { labels: 33 },
-        Refusal::StaleResize {
+        Rejection::Range(InvalidRange::Reversed { min: 3, max: 2 }),
+        Rejection::TooManyRequirements { labels: 33 },
+        Rejection::StaleResize {
             job: job("digits-1"),
             size: 2,
         },
     ]
 }
 
-/// A job that has a rate, and was shrunk.
+/// A job that has a measured rate and was shrunk.
 pub(super) fn state() -> Cluster {
-    let mut story = Story {
-        cluster: Cluster::of_one_command(1),
+    let mut scenario = Scenario {
+        cluster: Cluster::for_single_run(1),
         id: job("digits-1"),
     };
-    story.ok(register("a", 1, 2));
-    story.ok(submit(1, 2));
-    story.ok(place(&job("digits-1"), &[("a", 0), ("a", 1)]));
-    story.ok(Command::FormGeneration(formation(story.job(), 1, 0)));
-    story.ok(Command::GenerationStarted {
-        by: by(&job("digits-1"), 1),
+    scenario.apply_ok(register("a", 1, 2));
+    scenario.apply_ok(submit(1, 2));
+    scenario.apply_ok(place_workers(&job("digits-1"), &[("a", 0), ("a", 1)]));
+    scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 1, 0)));
+    scenario.apply_ok(Command::GenerationStarted {
+        by: worker0_fence(&job("digits-1"), 1),
         start: None,
     });
-    story.ok(Command::RecordProgress {
-        by: by(&job("digits-1"), 1),
+    scenario.apply_ok(Command::RecordProgress {
+        by: worker0_fence(&job("digits-1"), 1),
         progress: progress(5),
     });
     for command in commands().into_iter().take(2) {
-        story.ok(command);
+        scenario.apply_ok(command);
     }
-    story.cluster
+    scenario.cluster
 }

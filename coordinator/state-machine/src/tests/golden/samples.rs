@@ -1,4 +1,4 @@
-//! One of everything that is kept or sent.
+//! Golden-file samples of commands, outcomes and cluster states.
 
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Generation, ReplicaId, SlotIndex, StepIndex, WorkerId};
@@ -6,7 +6,7 @@ use convoy_common::ids::{Generation, ReplicaId, SlotIndex, StepIndex, WorkerId};
 use super::super::fixtures::*;
 use crate::Cluster;
 use crate::command::{Command, Envelope, Formation, Outcome, PlannedFormation};
-use crate::node::{NodeOffer, Withheld};
+use crate::node::{NodeOffer, WithheldSlots};
 use crate::records::{
     ClassResult, ClassResults, CopyReport, Evaluation, EvaluationCounts, Metric, Progress,
 };
@@ -30,13 +30,13 @@ fn submission() -> Command {
     }
 }
 
-/// One command of each case.
+/// One sample of each command of cluster version 1.
 pub(super) fn commands() -> Vec<Command> {
     let id = job("digits-1");
-    let by = || by(&id, 1);
-    let mut skipping = progress(12);
-    skipping.skipped_steps = vec![StepIndex(3), StepIndex(300)];
-    skipping.coordinator_waits = 5;
+    let by = || worker0_fence(&id, 1);
+    let mut with_skipped_steps = progress(12);
+    with_skipped_steps.skipped_steps = vec![StepIndex(3), StepIndex(300)];
+    with_skipped_steps.coordinator_waits = 5;
     vec![
         submission(),
         Command::CancelJob {
@@ -45,18 +45,18 @@ pub(super) fn commands() -> Vec<Command> {
         },
         annotate(&id, "best", Some("yes")),
         register("a", 1, 2),
-        lose("a", 1),
-        place(&id, &[("a", 0), ("a", 1)]),
-        started(worker(&id, 0, 1)),
-        ended(worker(&id, 0, 1)),
-        Command::FormGeneration(formation(Story::placed().job(), 1, 0)),
+        node_lost("a", 1),
+        place_workers(&id, &[("a", 0), ("a", 1)]),
+        worker_started(worker(&id, 0, 1)),
+        worker_exited(worker(&id, 0, 1)),
+        Command::FormGeneration(formation(Scenario::placed().job(), 1, 0)),
         Command::GenerationStarted {
             by: by(),
             start: None,
         },
         Command::RecordProgress {
             by: by(),
-            progress: skipping,
+            progress: with_skipped_steps,
         },
         Command::RecordEvaluation {
             by: by(),
@@ -102,18 +102,17 @@ fn copy(name: &str) -> CopyReport {
     }
 }
 
-/// Some slots of a node can't be used.
-pub(super) fn withholding() -> Command {
+pub(super) fn register_with_withheld_slots() -> Command {
     let reason = "GPU 1: it fell off the bus".to_owned();
     let offer = NodeOffer {
-        withheld: Withheld::of(1, reason),
+        withheld: WithheldSlots::new(1, reason),
         ..offer(2)
     };
     let agent = agent("a", 1);
     Command::RegisterNode { agent, offer }
 }
 
-/// One command of each case that came with jobs that outlive their workers.
+/// The commands added or extended in [`ClusterVersion::ELASTIC`].
 #[expect(clippy::too_many_lines, reason = "one sample of each command")]
 pub(super) fn elastic_commands() -> Vec<Command> {
     let id = job("digits-1");
@@ -122,7 +121,7 @@ pub(super) fn elastic_commands() -> Vec<Command> {
             worker: worker(&id, 1, 2),
             reason: "silent".to_owned(),
         },
-        Command::BarNode {
+        Command::ExcludeNode {
             worker: worker(&id, 1, 2),
             reason: "other bits".to_owned(),
             numerics: None,
@@ -130,15 +129,15 @@ pub(super) fn elastic_commands() -> Vec<Command> {
         Command::AttemptFailed {
             job: id.clone(),
             attempt: attempt(2),
-            accused: vec![WorkerId(1)],
+            suspected: vec![WorkerId(1)],
         },
         Command::RecordVerified {
-            by: by(&id, 1),
+            by: worker0_fence(&id, 1),
             step: StepIndex(30),
         },
         Command::ReplaceWorkers {
             job: id.clone(),
-            places: vec![(WorkerId(1), node("a"), SlotIndex(1))],
+            placements: vec![(WorkerId(1), node("a"), SlotIndex(1))],
         },
         Command::RestoreFrom {
             job: id,
@@ -162,7 +161,7 @@ pub(super) fn elastic_commands() -> Vec<Command> {
             copies: vec![copy("a"), copy("b")],
         },
         Command::RecordEvaluation {
-            by: by(&job("digits-1"), 1),
+            by: worker0_fence(&job("digits-1"), 1),
             evaluation: Evaluation {
                 epoch: Some(epoch_sums(640)),
                 ..evaluation(30, 91)
@@ -172,11 +171,11 @@ pub(super) fn elastic_commands() -> Vec<Command> {
             job: job("digits-1"),
             current: Generation(1),
             attempt: attempt(5),
-            members: formation(Story::placed().job(), 5, 0).members,
-            numerics: Some(class(4)),
+            members: formation(Scenario::placed().job(), 5, 0).members,
+            numerics: Some(numerics_class(4)),
         }),
         Command::GenerationStarted {
-            by: by(&job("digits-1"), 2),
+            by: worker0_fence(&job("digits-1"), 2),
             start: Some(StepIndex(12)),
         },
         Command::AgentLeaves {
@@ -191,11 +190,11 @@ pub(super) fn elastic_commands() -> Vec<Command> {
             parent: Generation(4),
             parent_start: Some(StepIndex(20)),
             current: Some(Generation(3)),
-            numerics: Some(class(4)),
-            ..formation(Story::placed().job(), 4, 30)
+            numerics: Some(numerics_class(4)),
+            ..formation(Scenario::placed().job(), 4, 30)
         }),
         Command::RecordProgress {
-            by: by(&job("digits-1"), 1),
+            by: worker0_fence(&job("digits-1"), 1),
             progress: Progress {
                 time: Some(Box::new(TimeAccount::from_array([
                     9, 8, 7, 6, 5, 4, 3, 2, 1, 1_000,
@@ -206,7 +205,7 @@ pub(super) fn elastic_commands() -> Vec<Command> {
     ]
 }
 
-/// One command of each case that came with events.
+/// The commands added in [`ClusterVersion::OBSERVED`].
 pub(super) fn observed_commands() -> Vec<Command> {
     vec![Command::LeaderElected {
         replica: ReplicaId(2),
@@ -214,19 +213,19 @@ pub(super) fn observed_commands() -> Vec<Command> {
     }]
 }
 
-/// A command of a client, with its moment.
-pub(super) fn of_a_moment() -> Envelope {
+/// A client's command with a timestamp.
+pub(super) fn with_timestamp() -> Envelope {
     Envelope {
         unix_ms: Some(1_800_000_000_123),
-        ..of_a_client()
+        ..with_origin()
     }
 }
 
-pub(super) fn of_a_client() -> Envelope {
+pub(super) fn with_origin() -> Envelope {
     annotate(&job("digits-1"), "best", None).from_client("cli", 7)
 }
 
-/// One outcome of each case.
+/// One sample of each variant.
 pub(super) fn outcomes() -> Vec<Outcome> {
     let id = job("digits-1");
     vec![
@@ -239,169 +238,172 @@ pub(super) fn outcomes() -> Vec<Outcome> {
     ]
 }
 
-/// A state in which everything has some value: each phase, each process, each kind of node, answers of both kinds.
+/// A state with every job phase, process state and node state, and both an accepted and a rejected
+/// client command.
 pub(super) fn state() -> Cluster {
-    let mut story = Story::submitted();
-    // The first job trains, tells about it, and finishes.
+    let mut scenario = Scenario::submitted();
+    // The first job trains, reports results and finishes.
     for command in commands() {
         let is_end = matches!(command, Command::CancelJob { .. } | Command::FailJob { .. });
         let is_early = matches!(
             command,
             Command::SubmitJob { .. } | Command::NodeLost { .. }
         );
-        let is_death = matches!(
+        let is_removal = matches!(
             command,
             Command::WorkerEnded { .. } | Command::RemoveCoordinator { .. }
         );
-        if !is_end && !is_early && !is_death {
-            story.ok(command);
+        if !is_end && !is_early && !is_removal {
+            scenario.apply_ok(command);
         }
     }
-    story.ok(ended(worker(&story.id, 0, 1)));
-    // One trains, one waits for its workers, two are over by force, one waits.
-    story.ok(register("b", 1, 4));
-    story.ok(register("c", 7, 1));
-    story.ok(register("c", 8, 1));
-    story.ok(lose("c", 8));
+    scenario.apply_ok(worker_exited(worker(&scenario.id, 0, 1)));
+    // Five more jobs: training, forming, cancelled, failed and waiting.
+    scenario.apply_ok(register("b", 1, 4));
+    scenario.apply_ok(register("c", 7, 1));
+    scenario.apply_ok(register("c", 8, 1));
+    scenario.apply_ok(node_lost("c", 8));
     for sequence in 2..=6 {
-        story.ok(submit(sequence, 2));
+        scenario.apply_ok(submit(sequence, 2));
     }
-    story.ok(place(&job("digits-2"), &[("b", 0), ("b", 1)]));
-    let second = formation(story.cluster.job(&job("digits-2")).unwrap(), 1, 0);
-    story.ok(Command::FormGeneration(second));
-    story.ok(place(&job("digits-3"), &[("b", 2), ("b", 3)]));
-    story.ok(Command::CancelJob {
+    scenario.apply_ok(place_workers(&job("digits-2"), &[("b", 0), ("b", 1)]));
+    let second = formation(scenario.cluster.job(&job("digits-2")).unwrap(), 1, 0);
+    scenario.apply_ok(Command::FormGeneration(second));
+    scenario.apply_ok(place_workers(&job("digits-3"), &[("b", 2), ("b", 3)]));
+    scenario.apply_ok(Command::CancelJob {
         job: job("digits-4"),
         reason: "no more".to_owned(),
     });
-    story.ok(Command::FailJob {
+    scenario.apply_ok(Command::FailJob {
         job: job("digits-5"),
         reason: "disk full".to_owned(),
     });
-    story.ok(of_a_client());
-    let refused = annotate(&job("other-9"), "a", None).from_client("tool", 3);
-    story.cluster.apply(refused).unwrap_err();
-    story.cluster
+    scenario.apply_ok(with_origin());
+    let invalid = annotate(&job("other-9"), "a", None).from_client("tool", 3);
+    scenario.cluster.apply(invalid).unwrap_err();
+    scenario.cluster
 }
 
-/// A job that lost workers in every way: one crashed, one was evicted, one left its slot on a lost node; it went back once.
+/// A job that rolled back once and lost workers in every way: by a crash, by eviction, and with a
+/// lost node.
 pub(super) fn elastic_state() -> Cluster {
-    let mut story = Story::training();
+    let mut scenario = Scenario::training();
     let version = ClusterVersion::ELASTIC;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(Command::RecordVerified {
-        by: by(&story.id, 1),
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(Command::RecordVerified {
+        by: worker0_fence(&scenario.id, 1),
         step: StepIndex(5),
     });
     let restore = Command::RestoreFrom {
-        job: story.id.clone(),
+        job: scenario.id.clone(),
         current: Generation(1),
         attempt: attempt(2),
         checkpoint: None,
         reason: "nobody is left".to_owned(),
     };
-    story.ok(restore);
-    story.ok(Command::FormGeneration(Formation {
-        numerics: Some(class(4)),
-        ..formation(story.job(), 3, 0)
+    scenario.apply_ok(restore);
+    scenario.apply_ok(Command::FormGeneration(Formation {
+        numerics: Some(numerics_class(4)),
+        ..formation(scenario.job(), 3, 0)
     }));
-    let mut crash = killed();
-    crash.how = "exit code 101".to_owned();
-    story.ok(Command::WorkerEnded {
+    let mut crash = sigkill_report();
+    crash.description = "exit code 101".to_owned();
+    scenario.apply_ok(Command::WorkerEnded {
         agent: agent("a", 1),
-        worker: worker(&story.id, 0, 1),
-        obituary: crash,
+        worker: worker(&scenario.id, 0, 1),
+        exit_report: crash,
     });
-    story.ok(register("b", 1, 2));
-    story.ok(lose("a", 1));
+    scenario.apply_ok(register("b", 1, 2));
+    scenario.apply_ok(node_lost("a", 1));
     let evict = |worker| Command::EvictWorker {
         worker,
         reason: "silent".to_owned(),
     };
-    story.ok(evict(worker(&story.id, 1, 2)));
-    let place = |worker, slot| (WorkerId(worker), node("b"), SlotIndex(slot));
-    story.ok(Command::ReplaceWorkers {
-        job: story.id.clone(),
-        places: vec![place(0, 0), place(1, 1)],
+    scenario.apply_ok(evict(worker(&scenario.id, 1, 2)));
+    let placement = |worker, slot| (WorkerId(worker), node("b"), SlotIndex(slot));
+    scenario.apply_ok(Command::ReplaceWorkers {
+        job: scenario.id.clone(),
+        placements: vec![placement(0, 0), placement(1, 1)],
     });
-    story.ok(evict(worker(&story.id, 0, 3)));
-    story.ok(Command::BarNode {
-        worker: worker(&story.id, 1, 4),
+    scenario.apply_ok(evict(worker(&scenario.id, 0, 3)));
+    scenario.apply_ok(Command::ExcludeNode {
+        worker: worker(&scenario.id, 1, 4),
         reason: "other bits".to_owned(),
         numerics: None,
     });
-    story.ok(Command::AttemptFailed {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::AttemptFailed {
+        job: scenario.id.clone(),
         attempt: attempt(4),
-        accused: vec![WorkerId(0), WorkerId(9)],
+        suspected: vec![WorkerId(0), WorkerId(9)],
     });
-    story.cluster
+    scenario.cluster
 }
 
-/// A job whose times, curve and events are kept, one event of each form.
+/// A job with timestamps, a training curve and events of each shape.
 pub(super) fn observed_state() -> Cluster {
-    let mut story = Story::training();
+    let mut scenario = Scenario::training();
     let version = ClusterVersion::OBSERVED;
-    story.ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(Command::SetClusterVersion { version });
     let progress = Command::RecordProgress {
-        by: by(&story.id, 1),
+        by: worker0_fence(&scenario.id, 1),
         progress: progress(12),
     };
     let commands = [
         submit(2, 1),
         progress.into(),
-        ended(worker(&story.id, 0, 1)).into(),
+        worker_exited(worker(&scenario.id, 0, 1)).into(),
         observed_commands().remove(0).into(),
         Command::CancelJob {
-            job: story.id.clone(),
+            job: scenario.id.clone(),
             reason: "no more".to_owned(),
         }
         .into(),
     ];
     for (unix_ms, command) in (1_800_000_000_000..).zip(commands) {
-        story.ok(Envelope {
+        scenario.apply_ok(Envelope {
             unix_ms: Some(unix_ms),
             ..command
         });
     }
-    story.cluster
+    scenario.cluster
 }
 
-/// A job whose next generation is planned, on a node that drains, as another does whose agent leaves.
+/// A job with a planned generation on a draining node, and a second node whose agent is shutting
+/// down.
 pub(super) fn planned_state() -> Cluster {
-    let mut story = Story::training();
+    let mut scenario = Scenario::training();
     let version = ClusterVersion::ELASTIC;
-    story.ok(Command::SetClusterVersion { version });
-    let next = formation(story.job(), 2, 0).members;
-    story.ok(Command::PlanGeneration(PlannedFormation {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    let next = formation(scenario.job(), 2, 0).members;
+    scenario.apply_ok(Command::PlanGeneration(PlannedFormation {
+        job: scenario.id.clone(),
         current: Generation(1),
         attempt: attempt(2),
         members: next,
         numerics: None,
     }));
-    story.ok(Command::DrainNode {
+    scenario.apply_ok(Command::DrainNode {
         node: node("a"),
         reason: Some("new disks".to_owned()),
     });
-    story.ok(Command::EvictWorker {
-        worker: worker(&story.id, 1, 2),
+    scenario.apply_ok(Command::EvictWorker {
+        worker: worker(&scenario.id, 1, 2),
         reason: "node a drains: new disks".to_owned(),
     });
-    story.ok(register("b", 1, 2));
-    story.ok(Command::AgentLeaves {
+    scenario.apply_ok(register("b", 1, 2));
+    scenario.apply_ok(Command::AgentLeaves {
         agent: agent("b", 1),
         reason: "its agent received SIGTERM".to_owned(),
     });
-    story.cluster
+    scenario.cluster
 }
 
-/// One command of each case that came with jobs that are paused and continued.
+/// The commands added or extended in [`ClusterVersion::RESUMABLE`].
 pub(super) fn resumable_commands() -> Vec<Command> {
-    let (id, which) = (job("digits-1"), (Generation(1), StepIndex(10)));
-    let resume = |anew| Command::ResumeJob {
+    let (id, checkpoint_id) = (job("digits-1"), (Generation(1), StepIndex(10)));
+    let resume = |from_start| Command::ResumeJob {
         job: id.clone(),
-        anew,
+        from_start,
         may_move: false,
     };
     vec![
@@ -414,20 +416,20 @@ pub(super) fn resumable_commands() -> Vec<Command> {
         Command::CopyKept {
             agent: agent("b", 2),
             job: id.clone(),
-            generation: which.0,
-            step: which.1,
+            generation: checkpoint_id.0,
+            step: checkpoint_id.1,
             folder: "/b/digits-1/step-00000010".to_owned(),
             is_shared: false,
         },
         Command::CopyDeleted {
             agent: agent("b", 2),
             job: id.clone(),
-            generation: which.0,
-            step: which.1,
+            generation: checkpoint_id.0,
+            step: checkpoint_id.1,
         },
         Command::RemoveNode { node: node("a") },
         Command::RecordEvaluation {
-            by: by(&id, 1),
+            by: worker0_fence(&id, 1),
             evaluation: Evaluation {
                 validation: Some(EvaluationCounts {
                     samples: 50,
@@ -445,7 +447,7 @@ pub(super) fn resumable_commands() -> Vec<Command> {
             },
         },
         Command::RecordClasses {
-            by: by(&id, 1),
+            by: worker0_fence(&id, 1),
             results: ClassResults {
                 step: StepIndex(30),
                 classes: vec![
@@ -466,32 +468,32 @@ fn class_result(name: &str, samples: u64, confused_with: Option<&str>) -> ClassR
     }
 }
 
-/// A paused job whose only checkpoint lies on two nodes, of which one copied it.
+/// A paused job whose only checkpoint was written on one node and copied to another.
 pub(super) fn resumable_state() -> Cluster {
-    let mut story = Story::saved_on_one_node();
-    story.ok(Command::CopyKept {
+    let mut scenario = Scenario::saved_on_one_node();
+    scenario.apply_ok(Command::CopyKept {
         agent: agent("b", 2),
-        job: story.id.clone(),
+        job: scenario.id.clone(),
         generation: Generation(1),
         step: StepIndex(4),
         folder: "/b/digits-1/step-00000004".to_owned(),
         is_shared: false,
     });
-    story.ok(Command::PauseJob {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::PauseJob {
+        job: scenario.id.clone(),
         reason: "the GPUs are needed".to_owned(),
     });
-    story.cluster
+    scenario.cluster
 }
 
-/// A cluster that counts how jobs end, of which one was cancelled.
+/// A cluster that has counted one cancelled job.
 pub(super) fn counted_state() -> Cluster {
-    let mut story = Story::submitted();
+    let mut scenario = Scenario::submitted();
     let version = ClusterVersion::RESUMABLE;
-    story.ok(Command::SetClusterVersion { version });
-    story.ok(Command::CancelJob {
-        job: story.id.clone(),
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    scenario.apply_ok(Command::CancelJob {
+        job: scenario.id.clone(),
         reason: "no more".to_owned(),
     });
-    story.cluster
+    scenario.cluster
 }

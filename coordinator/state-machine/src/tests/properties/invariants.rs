@@ -1,4 +1,4 @@
-//! What must hold of a state, whatever happened.
+//! The invariants that the property test checks after every command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::job::{Job, JobPhase};
 use crate::records::GenerationRecord;
 
 pub(super) fn check_invariants(before: &Cluster, after: &Cluster) {
-    after.check_orders();
+    after.check_indexes();
     let workers = after.jobs().flat_map(|job| job.workers.values());
     let holding = workers.filter(|worker| worker.holds_slot()).count();
     let departing: usize = after.jobs().map(|job| job.departing.len()).sum();
@@ -42,7 +42,7 @@ pub(super) fn check_invariants(before: &Cluster, after: &Cluster) {
             continue;
         };
         assert!(
-            continues(&earlier.generations, &job.generations),
+            is_prefix(&earlier.generations, &job.generations),
             "a generation was taken back"
         );
         if earlier.phase.is_over() && job.phase.is_over() {
@@ -53,7 +53,7 @@ pub(super) fn check_invariants(before: &Cluster, after: &Cluster) {
             );
         }
         if let JobPhase::Finished { checkpoint, .. } = job.phase {
-            let last = job.last_checkpoint().unwrap();
+            let last = job.final_checkpoint().unwrap();
             assert!(last.manifest_written && last.key.step == checkpoint);
         }
     }
@@ -78,7 +78,7 @@ fn check_generations(job: &Job) {
             .members
             .iter()
             .flat_map(|member| member.shards.clone())
-            .map(|v| v.0)
+            .map(|shard| shard.0)
             .collect();
         owned.sort_unstable();
         assert_eq!(owned, (0..SHARDS).collect::<Vec<_>>(), "shards do not tile");
@@ -92,8 +92,8 @@ fn check_generations(job: &Job) {
     check_history(job);
 }
 
-/// The history is whole: from the newest generation back to the beginning, each part where the one before it ended, and all
-/// that is recorded lies within.
+/// Checks that the history is a gapless chain back to the first generation, and contains all
+/// checkpoints.
 fn check_history(job: &Job) {
     let parts: Vec<_> = job.history().collect();
     for (child, parent) in parts.iter().zip(parts.iter().skip(1)) {
@@ -104,19 +104,20 @@ fn check_history(job: &Job) {
     assert!(matches!(first, None | Some(Generation(0))), "{first:?}");
     for checkpoint in &job.checkpoints {
         let part = job.contribution(checkpoint.key.generation);
-        let holds = part.is_some_and(|part| part.holds(checkpoint.key.step));
+        let holds = part.is_some_and(|part| part.contains(checkpoint.key.step));
         assert!(holds, "{:?} is no part of the history", checkpoint.key);
     }
 }
 
-fn continues(before: &[GenerationRecord], after: &[GenerationRecord]) -> bool {
-    let same = before.iter().zip(after);
-    same.filter(|(a, b)| a.number == b.number && a.members == b.members)
+fn is_prefix(before: &[GenerationRecord], after: &[GenerationRecord]) -> bool {
+    let pairs = before.iter().zip(after);
+    pairs
+        .filter(|(a, b)| a.number == b.number && a.members == b.members)
         .count()
         == before.len()
 }
 
-/// A job without what may change after its end: its workers' processes and notes.
+/// Clears the fields that may still change after a job ends: workers and annotations.
 fn without_processes(job: &Job) -> Job {
     Job {
         workers: BTreeMap::new(),

@@ -1,24 +1,26 @@
-//! The sentence of each event.
+//! Formats cluster events as one-sentence messages for users.
 
 use std::fmt::Write;
 
-use super::{About, Fact};
-use crate::crew::names;
-use crate::text::{count, slow_worker};
+use super::{EventSubject, Fact};
+use crate::text::{describe_slow_worker, pluralize};
+use crate::worker_set::format_workers;
 
-/// What happened, with subject and numbers.
 #[expect(clippy::too_many_lines, reason = "one arm for each fact")]
-pub(super) fn sentence(fact: &Fact, about: &About) -> String {
-    let job = about.job.as_ref().map_or("", |job| job.as_str());
-    let node = about.node.as_ref().map_or("", |node| node.as_str());
-    let worker = about.worker.unwrap_or_default();
-    let generation = about.generation.unwrap_or_default();
-    let step = about.step.unwrap_or_default();
+pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
+    let job = subject.job.as_ref().map_or("", |job| job.as_str());
+    let node = subject.node.as_ref().map_or("", |node| node.as_str());
+    let worker = subject.worker.unwrap_or_default();
+    let generation = subject.generation.unwrap_or_default();
+    let step = subject.step.unwrap_or_default();
     match fact {
         Fact::JobSubmitted { workers } => {
-            format!("job {job} was submitted for {}", count(*workers, "worker"))
+            format!(
+                "job {job} was submitted for {}",
+                pluralize(*workers, "worker")
+            )
         }
-        Fact::JobPlaced { slots } => format!("job {job} got {}", count(*slots, "slot")),
+        Fact::JobPlaced { slots } => format!("job {job} got {}", pluralize(*slots, "slot")),
         Fact::JobRestored { reason } if step.0 == 0 => {
             format!("job {job} starts again from step 0: {reason}")
         }
@@ -30,7 +32,7 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
             tested,
             metrics,
         } => {
-            let epochs = count(*epochs, "epoch");
+            let epochs = pluralize(*epochs, "epoch");
             let tested =
                 results(metrics, *tested).map_or_else(String::new, |all| format!(", {all}"));
             format!("job {job} finished after {epochs}{tested}")
@@ -45,13 +47,13 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
             (0, Some(reason)) => format!("job {job} is paused and queued again: {reason}"),
             (_, Some(reason)) => format!(
                 "job {job} shrinks to {}: {reason}",
-                count(*workers, "worker")
+                pluralize(*workers, "worker")
             ),
-            (_, None) => format!("job {job} grows to {}", count(*workers, "worker")),
+            (_, None) => format!("job {job} grows to {}", pluralize(*workers, "worker")),
         },
         Fact::QuotaSet { user, slots: 0 } => format!("the quota of user {user} was removed"),
         Fact::QuotaSet { user, slots } => {
-            format!("user {user} has a quota of {}", count(*slots, "slot"))
+            format!("user {user} has a quota of {}", pluralize(*slots, "slot"))
         }
         Fact::JobRemoved { models: false } => format!("job {job} was removed"),
         Fact::JobRemoved { models: true } => format!("job {job} was removed with its models"),
@@ -61,8 +63,8 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
             format!("job {job} moves to other hardware after step {step}: {to}")
         }
         Fact::WorkerPlaced { workers } => {
-            let mut text = format!("{} will be restarted", names(workers));
-            if about.node.is_some() {
+            let mut text = format!("{} will be restarted", format_workers(workers));
+            if subject.node.is_some() {
                 let _ = write!(text, " on node {node}");
             }
             text
@@ -70,24 +72,32 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::WorkerStarted { pid } => {
             format!("worker {worker} started on node {node} as process {pid}")
         }
-        Fact::WorkerEnded { how } => format!("worker {worker} on node {node} ended: {how}"),
-        Fact::WorkerLost { how } => format!("worker {worker} on node {node} was lost: {how}"),
+        Fact::WorkerEnded { description } => {
+            format!("worker {worker} on node {node} ended: {description}")
+        }
+        Fact::WorkerLost { description } => {
+            format!("worker {worker} on node {node} was lost: {description}")
+        }
         Fact::AttemptFailed { unreachable } => {
             let mut text = format!("job {job} could not form its next generation");
             if !unreachable.is_empty() {
-                let _ = write!(text, ": {} could not be reached", names(unreachable));
+                let _ = write!(
+                    text,
+                    ": {} could not be reached",
+                    format_workers(unreachable)
+                );
             }
             text
         }
-        Fact::GenerationFormed { workers, wanted } => {
-            let wanted = count(*wanted, "worker");
-            format!("generation {generation} formed after step {step}: {workers} of {wanted}")
+        Fact::GenerationFormed { workers, newer } => {
+            let newer = pluralize(*newer, "worker");
+            format!("generation {generation} formed after step {step}: {workers} of {newer}")
         }
         Fact::GenerationPlanned { workers: 0 } => {
             format!("all workers are leaving: generation {generation} begins once others are there")
         }
         Fact::GenerationPlanned { workers } => {
-            let workers = count(*workers, "worker");
+            let workers = pluralize(*workers, "worker");
             format!("generation {generation} will follow without a pause: {workers}")
         }
         Fact::GenerationStarted { workers: 0 } => format!("all workers left after step {step}"),
@@ -109,14 +119,14 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
         Fact::CheckpointLost { reason } => format!(
             "job {job} lost the last copy of its checkpoint of step {step}, on node {node}: {reason}"
         ),
-        Fact::WorkerSlow { percent } => slow_worker(worker, node, *percent),
+        Fact::WorkerSlow { percent } => describe_slow_worker(worker, node, *percent),
         Fact::NodeBarred { reason } => format!("job {job} avoids node {node}: {reason}"),
         Fact::NodeJoined {
             slots,
             host,
             withheld,
         } => {
-            let mut text = format!("node {node} is up at {host}: {}", count(*slots, "slot"));
+            let mut text = format!("node {node} is up at {host}: {}", pluralize(*slots, "slot"));
             if let Some(withheld) = withheld {
                 let (slots, reason) = (withheld.slots, &withheld.reason);
                 let _ = write!(text, ", {slots} of them unusable: {reason}");
@@ -152,7 +162,8 @@ pub(super) fn sentence(fact: &Fact, about: &About) -> String {
     }
 }
 
-/// Events of older cluster versions have no metrics, and at most the counts of an accuracy.
+/// Formats test results. Events of older cluster versions have no metrics, only (correct, total)
+/// `counts`.
 fn results(metrics: &[(String, u64)], counts: Option<(u64, u64)>) -> Option<String> {
     if metrics.is_empty() {
         let (correct, samples) = counts?;

@@ -1,4 +1,4 @@
-//! One refusal of each case.
+//! Golden-file samples of the `Rejection` variants.
 
 use convoy_common::ids::{
     Generation, Incarnation, Rank, ReplicaId, ShardIndex, SlotIndex, StepIndex, WorkerId,
@@ -6,112 +6,111 @@ use convoy_common::ids::{
 use convoy_common::spec::WorkerCountError;
 
 use super::super::fixtures::*;
-use crate::Refusal;
+use crate::Rejection;
 use crate::job::PhaseName;
-use crate::text::Text;
+use crate::text::TextField;
 use crate::version::ClusterVersion;
 
-/// One refusal of each case.
-pub(super) fn all() -> Vec<Refusal> {
+pub(super) fn all() -> Vec<Rejection> {
     [
-        of_jobs(),
-        of_the_cluster(),
-        of_nodes_and_workers(),
-        of_replacements(),
-        of_generations(),
-        of_results(),
-        super::super::removals::refusals(),
-        super::super::accounts::refusals(),
+        job_rejections(),
+        cluster_rejections(),
+        node_and_worker_rejections(),
+        replacement_rejections(),
+        generation_rejections(),
+        result_rejections(),
+        super::super::removals::rejections(),
+        super::super::accounts::rejections(),
     ]
     .concat()
 }
 
-fn of_replacements() -> Vec<Refusal> {
+fn replacement_rejections() -> Vec<Rejection> {
     let job = job("digits-1");
     vec![
-        Refusal::WorkerLives {
+        Rejection::WorkerIsLive {
             job: job.clone(),
             worker: WorkerId(1),
         },
-        Refusal::NodeIsBarred {
+        Rejection::NodeIsExcluded {
             job: job.clone(),
             node: node("a"),
             reason: "other bits".to_owned(),
         },
-        Refusal::NewestCheckpoint {
+        Rejection::NewestCheckpoint {
             job: job.clone(),
             step: StepIndex(10),
         },
-        Refusal::PlannedAlready {
+        Rejection::PlannedAlready {
             job,
             planned: Generation(2),
         },
-        Refusal::NodeDrains {
+        Rejection::NodeDrains {
             node: node("a"),
             reason: "new disks".to_owned(),
         },
-        Refusal::JobHasWorkers {
+        Rejection::JobHasWorkers {
             job: super::super::fixtures::job("digits-1"),
             workers: 2,
         },
-        Refusal::NodeIsHeard { node: node("a") },
-        Refusal::NodeHasWorkers {
+        Rejection::NodeIsAlive { node: node("a") },
+        Rejection::NodeHasWorkers {
             node: node("a"),
             workers: 2,
         },
     ]
 }
 
-fn of_jobs() -> Vec<Refusal> {
+fn job_rejections() -> Vec<Rejection> {
     let job = job("digits-1");
-    let why = WorkerCountError::MoreThanShards {
+    let reason = WorkerCountError::MoreThanShards {
         workers: 5,
         data_shards: 4,
     };
     vec![
-        Refusal::UnknownJob { job: job.clone() },
-        Refusal::InvalidName {
+        Rejection::UnknownJob { job: job.clone() },
+        Rejection::InvalidName {
             name: "?".to_owned(),
         },
-        Refusal::Workers {
+        Rejection::Workers {
             name: "digits".to_owned(),
-            why,
+            reason,
         },
-        Refusal::StaleSequence {
+        Rejection::StaleSequence {
             client_id: "cli".to_owned(),
             given: 1,
             newest: 2,
         },
-        Refusal::TooManyOpenJobs { open: 1_000 },
-        Refusal::JobOver {
+        Rejection::TooManyOpenJobs { open: 1_000 },
+        Rejection::JobOver {
             job: job.clone(),
             phase: PhaseName::Finished,
         },
-        Refusal::WrongPhase {
+        Rejection::WrongPhase {
             job: job.clone(),
             phase: PhaseName::Forming,
             wanted: PhaseName::Training,
         },
-        Refusal::TextLength {
-            what: Text::AnnotationKey,
+        Rejection::TextLength {
+            field: TextField::AnnotationKey,
             bytes: 0,
-            least: 1,
-            most: 128,
+            min: 1,
+            max: 128,
         },
-        Refusal::TooManyAnnotations {
+        Rejection::TooManyAnnotations {
             job: job.clone(),
             annotations: 64,
         },
-        Refusal::NotTheLastCheckpoint {
+        Rejection::NotTheLastCheckpoint {
             job: job.clone(),
             given: StepIndex(10),
             last: Some(StepIndex(30)),
         },
-        Refusal::ManifestMissing {
+        Rejection::ManifestMissing {
             job: job.clone(),
             step: StepIndex(30),
         },
-        Refusal::NotTheLastEvaluation {
+        Rejection::NotTheLastEvaluation {
             job,
             given: None,
             last: Some(StepIndex(30)),
@@ -119,95 +118,95 @@ fn of_jobs() -> Vec<Refusal> {
     ]
 }
 
-fn of_the_cluster() -> Vec<Refusal> {
+fn cluster_rejections() -> Vec<Rejection> {
     let [zero, one, two] = [0, 1, 2].map(ClusterVersion);
     let replica = ReplicaId(3);
     vec![
-        Refusal::ClusterVersionNeeded {
+        Rejection::ClusterVersionNeeded {
             needed: two,
             committed: one,
         },
-        Refusal::ClusterVersionLower {
+        Rejection::ClusterVersionLower {
             given: zero,
             committed: one,
         },
-        Refusal::ClusterVersionUnknown {
+        Rejection::ClusterVersionUnknown {
             given: two,
             known: one,
         },
-        Refusal::ReplicaTooOld {
+        Rejection::ReplicaTooOld {
             replica,
             build: "convoy 0.1".to_owned(),
             supports: one,
             needed: two,
         },
-        Refusal::TooManyReplicas {
+        Rejection::TooManyReplicas {
             replica,
             replicas: 16,
         },
-        Refusal::TooManyNodes {
+        Rejection::TooManyNodes {
             node: node("a"),
             nodes: 20_000,
         },
     ]
 }
 
-fn of_nodes_and_workers() -> Vec<Refusal> {
+fn node_and_worker_rejections() -> Vec<Rejection> {
     let (job, node, slot) = (job("digits-1"), node("a"), SlotIndex(1));
     let worker = worker(&job, 0, 1);
     vec![
-        Refusal::UnknownNode { node: node.clone() },
-        Refusal::UnknownWorker {
+        Rejection::UnknownNode { node: node.clone() },
+        Rejection::UnknownWorker {
             job: job.clone(),
             worker: WorkerId(7),
             workers: 2,
         },
-        Refusal::TooManyLabels {
+        Rejection::TooManyLabels {
             node: node.clone(),
             labels: 33,
         },
-        Refusal::SlotsOutOfRange {
+        Rejection::SlotsOutOfRange {
             node: node.clone(),
             slots: 0,
-            most: 256,
+            max: 256,
         },
-        Refusal::AgentReplaced {
+        Rejection::AgentReplaced {
             node: node.clone(),
             given: 1,
             current: 9,
         },
-        Refusal::NodeIsLost {
+        Rejection::NodeIsLost {
             node: node.clone(),
             reason: "silent".to_owned(),
         },
-        Refusal::WrongSlotCount {
+        Rejection::WrongSlotCount {
             job,
             given: 1,
             wanted: 2,
         },
-        Refusal::NoSuchSlot {
+        Rejection::NoSuchSlot {
             node: node.clone(),
             slot,
             slots: 1,
         },
-        Refusal::SlotTaken {
+        Rejection::SlotTaken {
             node: node.clone(),
             slot,
             holder: worker.clone(),
         },
-        Refusal::SlotNamedTwice {
+        Rejection::SlotNamedTwice {
             node: node.clone(),
             slot,
         },
-        Refusal::StaleIncarnation {
+        Rejection::StaleIncarnation {
             given: worker.clone(),
             current: Incarnation(4),
         },
-        Refusal::WorkerHasEnded {
+        Rejection::WorkerHasEnded {
             worker: worker.clone(),
-            how: "exit code 1".to_owned(),
+            description: "exit code 1".to_owned(),
         },
-        Refusal::OnAnotherNode {
+        Rejection::OnAnotherNode {
             worker,
             given: node.clone(),
             current: node,
@@ -215,102 +214,102 @@ fn of_nodes_and_workers() -> Vec<Refusal> {
     ]
 }
 
-fn of_generations() -> Vec<Refusal> {
+fn generation_rejections() -> Vec<Rejection> {
     let job = job("digits-1");
     let (worker, generation, other) = (worker(&job, 0, 1), Generation(1), dataset());
     let [first, second] = [1, 2].map(attempt);
     vec![
-        Refusal::StaleGeneration {
+        Rejection::StaleGeneration {
             job: job.clone(),
             given: Generation(0),
             current: generation,
         },
-        Refusal::WrongAttempt {
+        Rejection::WrongAttempt {
             job: job.clone(),
             generation,
             given: first,
             formed: second,
         },
-        Refusal::NotAMember {
+        Rejection::NotAMember {
             worker: worker.clone(),
             generation,
         },
-        Refusal::StaleAttempt {
+        Rejection::StaleAttempt {
             job: job.clone(),
             given: first,
             newest: second,
         },
-        Refusal::WrongMemberCount {
+        Rejection::WrongMemberCount {
             job: job.clone(),
             given: 1,
             wanted: 2,
         },
-        Refusal::RanksOutOfOrder {
+        Rejection::RanksOutOfOrder {
             worker: worker.clone(),
-            place: 1,
+            index: 1,
             rank: Rank(0),
         },
-        Refusal::MemberNamedTwice { worker },
-        Refusal::ShardsDoNotTile {
+        Rejection::MemberNamedTwice { worker },
+        Rejection::ShardsDoNotTile {
             shard: ShardIndex(2),
             data_shards: 4,
             owners: 2,
         },
-        Refusal::StartBeforeParent {
+        Rejection::StartBeforeParent {
             job: job.clone(),
             given: StepIndex(9),
             parent_start: StepIndex(10),
         },
-        Refusal::DatasetDiffers {
+        Rejection::DatasetDiffers {
             job: job.clone(),
             given: other.clone(),
             pinned: other,
         },
-        Refusal::NumericsDiffer {
+        Rejection::NumericsDiffer {
             job: job.clone(),
             given: digest(1),
             pinned: digest(2),
         },
-        Refusal::NotStarted { job, generation },
+        Rejection::NotStarted { job, generation },
     ]
 }
 
 #[expect(clippy::too_many_lines, reason = "one sample of each refusal")]
-fn of_results() -> Vec<Refusal> {
+fn result_rejections() -> Vec<Rejection> {
     let (step, generation, rank) = (StepIndex(10), Generation(1), Rank(0));
-    let [one, other] = [5, 6].map(digest);
+    let [digest_a, digest_b] = [5, 6].map(digest);
     vec![
-        Refusal::EvaluationIncomplete {
+        Rejection::EvaluationIncomplete {
             step,
             given: 99,
             expected: 100,
         },
-        Refusal::EvaluationImpossible {
+        Rejection::EvaluationImpossible {
             step,
             correct: 101,
             samples: 100,
         },
-        Refusal::EvaluationDiffers {
+        Rejection::EvaluationDiffers {
             step,
             given: 51,
             recorded: 50,
         },
-        Refusal::EpochDiffers {
+        Rejection::EpochDiffers {
             step,
             given: epoch_sums(99),
             recorded: epoch_sums(100),
         },
-        Refusal::EvaluationTooLate {
+        Rejection::EvaluationTooLate {
             given: StepIndex(9),
             newest: step,
         },
-        Refusal::CheckpointOutside {
+        Rejection::CheckpointOutside {
             step,
             generation,
             start: StepIndex(0),
             end: Some(StepIndex(9)),
         },
-        Refusal::SlicesIncomplete {
+        Rejection::SlicesIncomplete {
             step,
             generation,
             given: 1,
@@ -318,23 +317,23 @@ fn of_results() -> Vec<Refusal> {
             rank,
             slices: 0,
         },
-        Refusal::WeightsDiffer {
+        Rejection::WeightsDiffer {
             step,
             first: rank,
-            first_digest: one.clone(),
+            first_digest: digest_a.clone(),
             other: Rank(1),
-            other_digest: other.clone(),
+            other_digest: digest_b.clone(),
         },
-        Refusal::CopiesDiffer {
+        Rejection::CopiesDiffer {
             step,
             nodes: vec![node("a"), node("b")],
         },
-        Refusal::CheckpointDiffers {
+        Rejection::CheckpointDiffers {
             step,
-            given: other,
-            committed: one,
+            given: digest_b,
+            committed: digest_a,
         },
-        Refusal::UnknownCheckpoint {
+        Rejection::UnknownCheckpoint {
             generation,
             step,
             newest: None,

@@ -1,16 +1,16 @@
-//! Which refusals only say that a command came too late.
+//! Distinguishes harmless rejections of late commands from real errors.
 
-use super::Refusal;
+use super::Rejection;
 
-impl Refusal {
-    /// Whether what was refused comes from the past: nothing is wrong, it is only too late.
+impl Rejection {
+    /// Whether the command was rejected only because it arrived too late.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         if let Self::WrongAttempt { given, formed, .. } = self {
             return given < formed;
         }
         if let Self::CheckpointOutside { step, end, .. } = self {
-            // The job went on from a step before it.
+            // The job continued from an earlier step than the checkpoint's.
             return end.is_some_and(|end| *step > end);
         }
         matches!(
@@ -22,9 +22,9 @@ impl Refusal {
                 | Self::StaleGeneration { .. }
                 | Self::StaleAttempt { .. }
                 | Self::EvaluationTooLate { .. }
-                // Of a point that the job went back behind.
+                // The checkpoint's step was rolled back.
                 | Self::CheckpointOutside { .. }
-                // Not kept any longer, or of steps that the job went back behind.
+                // The checkpoint was released or rolled back.
                 | Self::UnknownCheckpoint { .. }
                 | Self::AgentReplaced { .. }
         )

@@ -5,39 +5,41 @@ use serde::{Deserialize, Serialize};
 
 /// How a worker's process ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Obituary {
-    /// 0 when it could not be started at all.
+pub struct ExitReport {
+    /// 0 if the process could not be started.
     pub pid: u32,
-    /// In words: "exit code 1", "killed by signal 9 (SIGKILL)", "could not be started: ...".
-    pub how: String,
-    /// Whether it said itself that it was done.
+    /// E.g. "exit code 1", "killed by signal 9 (SIGKILL)" or "could not be started: ...".
+    #[serde(rename = "how")]
+    pub description: String,
+    /// Whether the worker itself signalled success.
     pub clean: bool,
-    /// The last lines of its log, oldest first.
+    /// The last lines of the worker's log, oldest first.
     pub last_lines: Vec<String>,
-    /// Its log on its node.
+    /// A path on the worker's node.
     pub log_path: String,
-    /// None in logs and from agents that are older than cluster version 5: see [`Self::cause`].
+    /// `None` in Raft logs and from agents older than cluster version 5; use [`Self::cause`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<ExitCause>,
 }
 
-impl Obituary {
-    /// Why it ended.
+impl ExitReport {
+    /// The reported cause or, for old reports, one inferred from the description.
     #[must_use]
     pub fn cause(&self) -> ExitCause {
         self.cause.unwrap_or_else(|| self.cause_from_old_text())
     }
 
-    /// Frozen: these are the words of released agents, and their logs must replay as they did.
+    /// Do not change: this matches the text of released agents, and old Raft logs must replay
+    /// identically.
     fn cause_from_old_text(&self) -> ExitCause {
-        let says = |words: &str| self.how.contains(words);
+        let mentions = |text: &str| self.description.contains(text);
         if self.clean {
             ExitCause::Completed
         } else if self.pid == 0 {
             ExitCause::NotStarted
-        } else if !says("(SIGKILL)") && !says("(SIGTERM)") {
+        } else if !mentions("(SIGKILL)") && !mentions("(SIGTERM)") {
             ExitCause::Failed
-        } else if says("(worker_memory_limit_mib)") {
+        } else if mentions("(worker_memory_limit_mib)") {
             ExitCause::OutOfMemory(MemoryLimit::Agent)
         } else {
             ExitCause::Killed

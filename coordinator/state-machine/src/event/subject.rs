@@ -1,21 +1,17 @@
-//! The subjects of an event.
+//! The job, node, worker, generation and step that a cluster event refers to.
 
 use convoy_common::ids::{Generation, JobId, NodeId, StepIndex, WorkerId, WorkerRef};
 use serde::{Deserialize, Serialize};
 
-/// What an event is about, as far as that applies.
+/// Fields that don't apply to the event are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct About {
-    /// A job.
+pub struct EventSubject {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobId>,
-    /// A machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
-    /// A worker of the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<WorkerId>,
-    /// A generation of the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<Generation>,
     /// Completed steps of the job.
@@ -23,7 +19,7 @@ pub struct About {
     pub step: Option<StepIndex>,
 }
 
-impl About {
+impl EventSubject {
     pub(super) fn job(job: &JobId) -> Self {
         Self {
             job: Some(job.clone()),
@@ -54,7 +50,7 @@ impl About {
         }
     }
 
-    pub(super) fn at(self, step: StepIndex) -> Self {
+    pub(super) fn at_step(self, step: StepIndex) -> Self {
         Self {
             step: Some(step),
             ..self

@@ -1,4 +1,5 @@
-//! A checkpoint that a lost cluster committed, as an agent of the recovered one finds it.
+//! After disaster recovery, an agent's report of a checkpoint on its disk that the lost cluster
+//! committed.
 
 use convoy_common::ids::{Attempt, JobId};
 use serde::{Deserialize, Serialize};
@@ -11,10 +12,9 @@ use crate::records::Checkpoint;
 pub struct FoundCheckpoint {
     /// The agent that read its manifest.
     pub agent: AgentRef,
-    /// The job in whose folder it lies.
     pub job: JobId,
-    /// Fences what was formed before, if the job continues from it.
+    /// Fences all earlier attempts if the job continues from this checkpoint.
     pub attempt: Attempt,
-    /// With its folder on that node, and without holders.
+    /// Has the folder on that node, and no holders.
     pub checkpoint: Checkpoint,
 }

@@ -1,32 +1,29 @@
-//! Why candidates can't become members of one generation.
+//! Errors that prevent candidate workers from forming a generation.
 
 use convoy_common::ids::{Attempt, JobId, NodeId, StepIndex, WorkerId};
 
-use super::Basis;
-use crate::dispute::Dispute;
+use super::FormationInput;
+use crate::digest_mismatch::DigestMismatch;
 use crate::numerics::NumericsClass;
 use crate::records::{DatasetFingerprint, Digest};
 use crate::time::Seconds;
 
-/// What to do about workers that compute other bits. No setting makes CPUs of two vendors agree.
-const SAME_NUMERICS: &str = "the workers of a job need one model of CPU or GPU and the same numerics in `convoy --version`: take the other \
+/// The hint for workers whose results are not bit-identical. No setting makes CPUs of two vendors
+/// agree.
+const NUMERICS_HINT: &str = "the workers of a job need one model of CPU or GPU and the same numerics in `convoy --version`: take the other \
                              nodes out with `convoy drain`, or ask for no more workers than one node has slots";
 
-/// Why candidates can't become members of one generation. Both sides are named with their values.
+/// A mismatch between candidates, with both values, or a timeout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "the message of each case says what its fields are"
-)]
-pub enum Disagreement {
+pub enum FormationError {
     #[error(
         "{first} and {other} of job {job} train on different data: {first_dataset}, and {other_dataset}; give all nodes the same files"
     )]
     Datasets {
         job: JobId,
-        first: Named,
+        first: WorkerLocation,
         first_dataset: DatasetFingerprint,
-        other: Named,
+        other: WorkerLocation,
         other_dataset: DatasetFingerprint,
     },
     #[error(
@@ -34,18 +31,18 @@ pub enum Disagreement {
     )]
     OtherDataset {
         job: JobId,
-        worker: Named,
+        worker: WorkerLocation,
         given: DatasetFingerprint,
         pinned: DatasetFingerprint,
     },
     #[error(
-        "{first} and {other} of job {job} compute other bits: {first_class}, and {other_class}; {SAME_NUMERICS}"
+        "{first} and {other} of job {job} compute other bits: {first_class}, and {other_class}; {NUMERICS_HINT}"
     )]
     Numerics {
         job: JobId,
-        first: Named,
+        first: WorkerLocation,
         first_class: NumericsClass,
-        other: Named,
+        other: WorkerLocation,
         other_class: NumericsClass,
     },
     #[error(
@@ -53,47 +50,45 @@ pub enum Disagreement {
     )]
     OtherNumerics {
         job: JobId,
-        worker: Named,
+        worker: WorkerLocation,
         given: NumericsClass,
         pinned: NumericsClass,
     },
     #[error("{0}")]
-    States(Dispute),
-    #[error("{who} of job {job} did not {what} within {} of attempt {attempt}", Seconds { ms: *.waited_ms })]
+    States(DigestMismatch),
+    #[error("{missing_workers} of job {job} did not {action} within {} of attempt {attempt}", Seconds { ms: *.waited_ms })]
     Overdue {
         job: JobId,
-        who: String,
-        what: &'static str,
+        missing_workers: String,
+        action: &'static str,
         attempt: Attempt,
         waited_ms: u64,
     },
 }
 
-/// A candidate in words.
+/// A worker and its node, for error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
-    /// Which.
+pub struct WorkerLocation {
     pub worker: WorkerId,
-    /// Where it runs.
     pub node: NodeId,
 }
 
-impl std::fmt::Display for Named {
+impl std::fmt::Display for WorkerLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "worker {} on node {}", self.worker, self.node)
     }
 }
 
-/// All digests of the state at `step`, each of a candidate, are equal.
-pub(super) fn same_states<'a>(
-    basis: &Basis,
+/// Checks that all candidates report the same state digest at `step`.
+pub(super) fn check_same_states<'a>(
+    input: &FormationInput,
     step: StepIndex,
     digests: impl Iterator<Item = (WorkerId, &'a Digest)>,
-) -> Result<(), Box<Disagreement>> {
-    let said = digests.filter_map(|(worker, digest)| Some((basis.named(worker)?, digest)));
+) -> Result<(), Box<FormationError>> {
+    let reports = digests.filter_map(|(worker, digest)| Some((input.location(worker)?, digest)));
     let subject = format!("the digest of their state after step {step}");
-    match Dispute::of(&basis.job, subject, said) {
+    match DigestMismatch::detect(&input.job, subject, reports) {
         None => Ok(()),
-        Some(dispute) => Err(Box::new(Disagreement::States(dispute))),
+        Some(mismatch) => Err(Box::new(FormationError::States(mismatch))),
     }
 }

@@ -1,4 +1,4 @@
-//! What the scheduler knows of a job: its size, its times in the queue, and its rate.
+//! The scheduler's per-job state: size, queue timestamps and measured training rate.
 
 use convoy_common::ids::WorkerId;
 use convoy_common::scheduling::WorkerRange;
@@ -7,33 +7,34 @@ use serde::{Deserialize, Serialize};
 use super::{AssignedWorker, Job, JobPhase};
 use crate::records::Progress;
 
-/// Kept from cluster version 5 on. Times are by the clock of whoever led.
+/// Recorded from cluster version 5 on. Timestamps are by the leader's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
-    /// When it was submitted, or resumed by a user after it had trained.
+pub struct SchedulingState {
+    /// When the job was submitted, or resumed by a user after it had trained.
     pub queued_unix_ms: u64,
-    /// When it began to wait, or got slots after waiting.
+    /// When the job last started waiting, or got slots after waiting.
     pub since_unix_ms: Option<u64>,
-    /// When it last grew or shrank; none after its start and after `convoy scale`.
+    /// When the job last grew or shrank. Cleared by a start and by `convoy scale`.
     pub resized_unix_ms: Option<u64>,
-    /// How long it waited before its last start.
+    /// How long the job waited before its last start.
     pub waited_ms: u64,
-    /// Its turn among the jobs of other users, fixed at its first start.
+    /// The job's round-robin position among other users' jobs, fixed at its first start.
     pub turn_unix_ms: Option<u64>,
-    /// A worker's time for one data shard, evaluations included, as measured last.
+    /// The latest measured time of a worker per data shard, including evaluations.
     pub shard_us: Option<u64>,
-    /// The shortest such time. Ranking by it does not change with the job's size.
+    /// The lowest `shard_us` so far. Used for ranking, because it does not change with the job's
+    /// size.
     pub best_shard_us: Option<u64>,
 }
 
-impl Standing {
-    pub(super) fn is_untouched(&self) -> bool {
+impl SchedulingState {
+    pub(super) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl AssignedWorker {
-    /// Whether the scheduler took its slot away, and it has not stopped yet.
+    /// Whether the scheduler released the worker and it has not exited yet.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.released.is_some() && self.is_live()
@@ -41,23 +42,23 @@ impl AssignedWorker {
 }
 
 impl Job {
-    /// As it was submitted or scaled.
+    /// The requested worker range, as submitted or last scaled.
     #[must_use]
     pub fn worker_range(&self) -> WorkerRange {
         WorkerRange {
             min: self.request.min_workers,
-            max: self.wanted,
+            max: self.max_workers,
         }
     }
 
-    /// The workers that it is meant to have, also lost ones: all but those that were released.
+    /// All workers that the scheduler has not released, including lost ones.
     pub fn current_workers(&self) -> impl Iterator<Item = (&WorkerId, &AssignedWorker)> + Clone {
         self.workers
             .iter()
             .filter(|(_, worker)| worker.released.is_none())
     }
 
-    /// Their number; 0 while it waits in the queue.
+    /// The number of [`Self::current_workers`]; 0 while the job is queued.
     #[must_use]
     pub fn size(&self) -> u32 {
         match self.phase == JobPhase::Waiting {
@@ -66,17 +67,17 @@ impl Job {
         }
     }
 
-    /// Whether it waits for the scheduler: to start, or to continue after it made room.
+    /// Whether the job waits for slots, to start or to continue after preemption.
     #[must_use]
     pub fn is_queued(&self) -> bool {
-        let has_none =
+        let has_no_workers =
             || self.phase == JobPhase::Waiting || self.current_workers().next().is_none();
-        self.paused.is_none() && !self.phase.is_over() && has_none()
+        self.paused.is_none() && !self.phase.is_over() && has_no_workers()
     }
 
-    /// Whether a user or the scheduler paused it, so that lost workers are not replaced.
+    /// Whether a user or the scheduler paused the job, so that lost workers are not replaced.
     #[must_use]
-    pub fn is_resting(&self) -> bool {
+    pub fn is_suspended(&self) -> bool {
         self.paused.is_some() || (self.phase == JobPhase::Training && self.size() == 0)
     }
 
@@ -89,20 +90,23 @@ impl Job {
     /// Orders jobs of users that hold equally many slots: they take turns. Preemption changes no
     /// job's turn, so it can't lead to further preemption.
     pub(crate) fn turn_unix_ms(&self, owner_served_unix_ms: u64) -> u64 {
-        let next = owner_served_unix_ms.max(self.standing.queued_unix_ms);
-        self.standing.turn_unix_ms.unwrap_or(next)
+        let next = owner_served_unix_ms.max(self.scheduling.queued_unix_ms);
+        self.scheduling.turn_unix_ms.unwrap_or(next)
     }
 
-    /// The time that it would still take with this many workers, once its rate is known.
+    /// The estimated remaining time with this many workers, once the rate is known.
     #[must_use]
     pub fn remaining_ms(&self, workers: u32) -> Option<u64> {
         let shards = self.spec.bounds().data_shards.div_ceil(workers.max(1));
-        self.time_left_ms(self.standing.shard_us?, shards)
+        self.time_left_ms(self.scheduling.shard_us?, shards)
     }
 
-    /// The same for one worker, at its best rate.
+    /// The estimated remaining time with one worker at the best measured rate.
     pub(crate) fn remaining_work_ms(&self) -> Option<u64> {
-        self.time_left_ms(self.standing.best_shard_us?, self.spec.bounds().data_shards)
+        self.time_left_ms(
+            self.scheduling.best_shard_us?,
+            self.spec.bounds().data_shards,
+        )
     }
 
     fn time_left_ms(&self, shard_us: u64, shards: u32) -> Option<u64> {
@@ -111,7 +115,8 @@ impl Job {
         Some(steps.saturating_mul(shard_us).saturating_mul(shards.into()) / 1_000)
     }
 
-    /// Measures the rate from the recorded progress to `next`, if the same members made both.
+    /// Updates the rate from the recorded progress and `next`, if both come from the same
+    /// generation.
     pub(crate) fn measure_rate(&mut self, next: &Progress) {
         let totals = |progress: &Progress| (progress.position.step.0, progress.step_seconds);
         let (from, to) = match &self.progress {
@@ -126,13 +131,13 @@ impl Job {
         let Some(shards) = shards.filter(|shards| *shards > 0 && steps > 0 && seconds > 0.0) else {
             return;
         };
-        // Evaluations come seldom, so their share is that of the whole job.
+        // Evaluations are rare, so average their overhead over the whole job.
         let overhead = 1.0 + next.other_seconds / next.step_seconds;
         let shard_us = (1e6 * seconds * overhead / (steps as f64 * shards as f64)) as u64;
-        let standing = &mut self.standing;
-        standing.shard_us = Some(shard_us);
-        standing.best_shard_us = Some(
-            standing
+        let scheduling = &mut self.scheduling;
+        scheduling.shard_us = Some(shard_us);
+        scheduling.best_shard_us = Some(
+            scheduling
                 .best_shard_us
                 .map_or(shard_us, |best| best.min(shard_us)),
         );

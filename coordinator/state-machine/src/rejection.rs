@@ -1,4 +1,5 @@
-//! Why a command is refused; each refusal carries what was given and what holds.
+//! The errors with which the state machine rejects commands. Each carries the given and the
+//! expected values.
 
 mod stale;
 
@@ -17,17 +18,13 @@ use crate::limits::{MAX_ANNOTATIONS, MAX_LABELS, MAX_NODES, MAX_REPLICAS};
 use crate::lost_copies::CheckpointList;
 use crate::node::AgentIncarnation;
 use crate::records::{DatasetFingerprint, Digest};
-use crate::text::Text;
-use crate::text::count;
+use crate::text::TextField;
+use crate::text::pluralize;
 use crate::version::ClusterVersion;
 
-/// Why a command changed nothing. Part of the state, as the answer of a client's last command.
+/// Why a command was not applied. Stored in the state as the result of a client's last command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[expect(
-    missing_docs,
-    reason = "the message of each case says what its fields are"
-)]
-pub enum Refusal {
+pub enum Rejection {
     #[error("there is no job {job}")]
     UnknownJob { job: JobId },
     #[error("there is no node {node}")]
@@ -44,8 +41,12 @@ pub enum Refusal {
     Account(AccountError),
     #[error("job name {name:?} makes no id")]
     InvalidName { name: String },
-    #[error("job {name} can't run: {why}")]
-    Workers { name: String, why: WorkerCountError },
+    #[error("job {name} can't run: {reason}")]
+    Workers {
+        name: String,
+        #[serde(rename = "why")]
+        reason: WorkerCountError,
+    },
     #[error(transparent)]
     Range(InvalidRange),
     #[error("the job requires {labels} labels, and a node has at most {MAX_LABELS}")]
@@ -78,12 +79,15 @@ pub enum Refusal {
     )]
     JobHasWorkers { job: JobId, workers: usize },
 
-    #[error("{what} has {bytes} bytes, not {least} to {most}")]
+    #[error("{field} has {bytes} bytes, not {min} to {max}")]
     TextLength {
-        what: Text,
+        #[serde(rename = "what")]
+        field: TextField,
         bytes: usize,
-        least: usize,
-        most: usize,
+        #[serde(rename = "least")]
+        min: usize,
+        #[serde(rename = "most")]
+        max: usize,
     },
     #[error(
         "job {job} has {annotations} annotations, the limit is {MAX_ANNOTATIONS}: take one away first"
@@ -125,8 +129,13 @@ pub enum Refusal {
         "{nodes} nodes are known and each is alive or has workers, the limit is {MAX_NODES}: node {node} can't be added"
     )]
     TooManyNodes { node: NodeId, nodes: usize },
-    #[error("node {node} offers {slots} slots, not 1 to {most}")]
-    SlotsOutOfRange { node: NodeId, slots: u32, most: u32 },
+    #[error("node {node} offers {slots} slots, not 1 to {max}")]
+    SlotsOutOfRange {
+        node: NodeId,
+        slots: u32,
+        #[serde(rename = "most")]
+        max: u32,
+    },
     #[error(
         "agent incarnation {given} of node {node} was replaced by {current}: two agents use this node id, or an old one came back"
     )]
@@ -136,11 +145,13 @@ pub enum Refusal {
         current: AgentIncarnation,
     },
     #[error("worker {worker} of job {job} is not gone: it can't be replaced")]
-    WorkerLives { job: JobId, worker: WorkerId },
+    #[serde(rename = "WorkerLives")]
+    WorkerIsLive { job: JobId, worker: WorkerId },
     #[error(
         "the agent of node {node} is heard, and a node is removed when its machine is gone: drain it, and stop its agent first"
     )]
-    NodeIsHeard { node: NodeId },
+    #[serde(rename = "NodeIsHeard")]
+    NodeIsAlive { node: NodeId },
     #[error(
         "{workers} of node {node} were not evicted yet, though its agent is lost: try again in a few seconds", workers = count_workers(*workers)
     )]
@@ -158,7 +169,8 @@ pub enum Refusal {
     NodeDrains { node: NodeId, reason: String },
 
     #[error("job {job} avoids node {node}: {reason}")]
-    NodeIsBarred {
+    #[serde(rename = "NodeIsBarred")]
+    NodeIsExcluded {
         job: JobId,
         node: NodeId,
         reason: String,
@@ -190,8 +202,12 @@ pub enum Refusal {
         given: WorkerRef,
         current: Incarnation,
     },
-    #[error("{worker} has ended: {how}")]
-    WorkerHasEnded { worker: WorkerRef, how: String },
+    #[error("{worker} has ended: {description}")]
+    WorkerHasEnded {
+        worker: WorkerRef,
+        #[serde(rename = "how")]
+        description: String,
+    },
     #[error("{worker} is placed on node {current}, not on node {given}")]
     OnAnotherNode {
         worker: WorkerRef,
@@ -233,10 +249,11 @@ pub enum Refusal {
         given: usize,
         wanted: u32,
     },
-    #[error("{worker} stands at place {place} with rank {rank}: members must come by rank")]
+    #[error("{worker} stands at place {index} with rank {rank}: members must come by rank")]
     RanksOutOfOrder {
         worker: WorkerRef,
-        place: usize,
+        #[serde(rename = "place")]
+        index: usize,
         rank: Rank,
     },
     #[error("{worker} is named as a member twice")]
@@ -306,7 +323,7 @@ pub enum Refusal {
     #[error("the evaluation after step {given} comes after the one after step {newest}")]
     EvaluationTooLate { given: StepIndex, newest: StepIndex },
 
-    #[error("a checkpoint after step {step} is none of generation {generation}: it starts at step {start} and reaches {}", reach(*.end))]
+    #[error("a checkpoint after step {step} is none of generation {generation}: it starts at step {start} and reaches {}", describe_end(*.end))]
     CheckpointOutside {
         step: StepIndex,
         generation: Generation,
@@ -371,10 +388,10 @@ pub enum Refusal {
 }
 
 fn count_workers(workers: usize) -> String {
-    count(u32::try_from(workers).unwrap_or(u32::MAX), "worker")
+    pluralize(u32::try_from(workers).unwrap_or(u32::MAX), "worker")
 }
 
-fn reach(end: Option<StepIndex>) -> String {
+fn describe_end(end: Option<StepIndex>) -> String {
     end.map_or_else(|| "on".to_owned(), |end| format!("step {end}"))
 }
 

@@ -1,24 +1,23 @@
-//! How far the consequences of a command reach.
+//! Classifies commands by what the leader must recompute after applying them.
 
 use convoy_common::accounts::AccountChange;
 
 use super::Command;
 
-/// What has to be looked at again after a command.
+/// What a command can affect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// What is shown of the job, at most: nothing is decided by it.
-    Shown,
-    /// Also the plan, decisions about jobs, and what is owed to their workers.
-    Decided,
+pub enum CommandImpact {
+    /// At most what users see of the job.
+    Views,
+    /// Also the scheduler's plan, decisions about jobs, and pending worker actions.
+    Decisions,
 }
 
 impl Command {
-    /// What has to be looked at again after it.
     #[must_use]
-    pub fn reach(&self) -> Reach {
+    pub fn impact(&self) -> CommandImpact {
         match self {
-            Self::ChangeAccounts(AccountChange::RevokeNode { .. }) => Reach::Decided,
+            Self::ChangeAccounts(AccountChange::RevokeNode { .. }) => CommandImpact::Decisions,
             Self::AnnotateJob { .. }
             | Self::RemoveJob { .. }
             | Self::RecordProgress { .. }
@@ -29,7 +28,7 @@ impl Command {
             | Self::SetClusterVersion { .. }
             | Self::SetCoordinator { .. }
             | Self::RemoveCoordinator { .. }
-            | Self::LeaderElected { .. } => Reach::Shown,
+            | Self::LeaderElected { .. } => CommandImpact::Views,
             Self::WorkerStarted { .. }
             | Self::PinInputs { .. }
             | Self::FormGeneration(_)
@@ -42,7 +41,7 @@ impl Command {
             | Self::CopyDeleted { .. }
             | Self::ManifestWritten { .. }
             | Self::EvictWorker { .. }
-            | Self::BarNode { .. }
+            | Self::ExcludeNode { .. }
             | Self::AttemptFailed { .. }
             | Self::RestoreFrom { .. }
             | Self::AdoptCheckpoint(_)
@@ -68,7 +67,7 @@ impl Command {
             | Self::ReplaceWorkers { .. }
             | Self::WorkerEnded { .. }
             | Self::FinishJob { .. }
-            | Self::FailJob { .. } => Reach::Decided,
+            | Self::FailJob { .. } => CommandImpact::Decisions,
         }
     }
 }

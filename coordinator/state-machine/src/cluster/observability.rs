@@ -1,46 +1,47 @@
-//! What there is to see of a command besides its outcome: events, moments, curves. It came with cluster version 3.
+//! Records what users see of an applied command: events, job timestamps and training curves. Active
+//! from cluster version 3.
 
 use convoy_common::accounts::Actor;
 use convoy_common::ids::JobId;
 
 use super::Cluster;
-use crate::command::{Answer, Command, Outcome};
+use crate::command::{Command, CommandResult, Outcome};
 use crate::curve::CurvePoint;
 use crate::event::{Event, EventLog, facts};
 use crate::job::Job;
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    /// What happened, the newest events.
+    /// The most recent events.
     #[must_use]
     pub fn events(&self) -> &EventLog {
         &self.events
     }
 
-    /// Runs a command, proposed at `unix_ms`, and writes down what there is to see of it.
-    pub(super) fn observed(
+    /// Applies a command proposed at `unix_ms`, and records its event and timestamps.
+    pub(super) fn dispatch_and_record(
         &mut self,
         unix_ms: Option<u64>,
         command: Command,
         actor: Option<&Actor>,
-    ) -> Answer {
+    ) -> CommandResult {
         if self.version < ClusterVersion::OBSERVED {
-            return self.run(command);
+            return self.dispatch(command);
         }
-        let unix_ms = self.events.moment(unix_ms);
+        let unix_ms = self.events.advance_clock(unix_ms);
         let job = command.job().cloned();
-        let seen = facts::is_event(&command).then(|| command.clone());
+        let event_command = facts::is_event(&command).then(|| command.clone());
         let is_progress = matches!(command, Command::RecordProgress { .. });
-        let known = job.as_ref().and_then(|job| self.jobs.get(job));
-        let before = Stage::of(known);
-        let idle_since = known.and_then(|job| job.times.paused.or(job.times.ended));
+        let existing = job.as_ref().and_then(|job| self.jobs.get(job));
+        let before = JobStage::from_job(existing);
+        let idle_since = existing.and_then(|job| job.times.paused.or(job.times.ended));
         let size = job.as_ref().and_then(|job| self.scheduled_size(job));
-        let answer = self.run(command);
-        let Ok(outcome) = &answer else {
-            return answer;
+        let result = self.dispatch(command);
+        let Ok(outcome) = &result else {
+            return result;
         };
         if *outcome == Outcome::Unchanged {
-            return answer;
+            return result;
         }
         let submitted = match outcome {
             Outcome::Submitted(job) => Some(job.clone()),
@@ -51,56 +52,64 @@ impl Cluster {
             | Outcome::Planned(_) => None,
         };
         if let Some(job) = job.or(submitted) {
-            self.note_moments(&job, unix_ms, before, is_progress);
-            self.note_size(&job, size, unix_ms);
-            self.note_pause(&job, unix_ms, idle_since, is_progress);
+            self.record_times(&job, unix_ms, before, is_progress);
+            self.record_size_change(&job, size, unix_ms);
+            self.record_pause(&job, unix_ms, idle_since, is_progress);
         }
-        if let Some((fact, about)) =
-            seen.and_then(|command| facts::fact_of(self, &command, outcome))
+        if let Some((fact, subject)) =
+            event_command.and_then(|command| facts::from_command(self, &command, outcome))
         {
-            let mut event = Event::new(self.version, unix_ms, fact, about);
+            let mut event = Event::new(self.version, unix_ms, fact, subject);
             event.actor = actor.map(|actor| actor.name.clone());
             self.events.add(event);
         }
-        answer
+        result
     }
 
-    /// Only what this very command changed: when the rest was, nobody knows of a job from before this version.
-    fn note_moments(&mut self, id: &JobId, unix_ms: u64, before: Stage, is_progress: bool) {
-        let now = Stage::of(self.jobs.get(id));
+    /// Timestamps only the transitions made by this command. For a job that predates cluster
+    /// version 3, the earlier times stay unknown.
+    fn record_times(&mut self, id: &JobId, unix_ms: u64, before: JobStage, is_progress: bool) {
+        let now = JobStage::from_job(self.jobs.get(id));
         if now == before && !is_progress {
             return;
         }
-        // Not by `changed_job`, whose refusal is for commands.
+        // Not `job_mut`: a missing job must not reject the command here.
         let Some(job) = self.jobs.get_mut(id) else {
             return;
         };
-        if before < Stage::Submitted {
+        if before < JobStage::Submitted {
             job.times.submitted = Some(unix_ms);
         }
-        if before < Stage::Started && !job.generations.is_empty() {
+        if before < JobStage::Started && !job.generations.is_empty() {
             job.times.started = Some(unix_ms);
         }
-        if before < Stage::Over && now == Stage::Over {
+        if before < JobStage::Over && now == JobStage::Over {
             job.times.ended = Some(unix_ms);
-            job.curve.close();
+            job.curve.compact();
             if self.version >= ClusterVersion::RESUMABLE {
-                self.endings.count(&job.phase);
+                self.endings.record(&job.phase);
             }
         }
         if let Some(progress) = job.progress.as_ref().filter(|_| is_progress) {
-            let point = CurvePoint::of(progress, unix_ms);
+            let point = CurvePoint::from_progress(progress, unix_ms);
             job.curve.add(point);
         }
     }
 
-    /// A pause lasts from its order, or the last progress after that, until the job is resumed.
-    fn note_pause(&mut self, id: &JobId, unix_ms: u64, idle_since: Option<u64>, is_progress: bool) {
+    /// A pause lasts from the pause command, or the last progress report after it, until the job is
+    /// resumed.
+    fn record_pause(
+        &mut self,
+        id: &JobId,
+        unix_ms: u64,
+        idle_since: Option<u64>,
+        is_progress: bool,
+    ) {
         let job = self.jobs.get(id);
-        let Some(job) = job.filter(|job| Stage::of(Some(job)) == Stage::Started) else {
+        let Some(job) = job.filter(|job| JobStage::from_job(Some(job)) == JobStage::Started) else {
             return;
         };
-        let (paused, idle_ms) = match (job.is_resting(), idle_since) {
+        let (paused, idle_ms) = match (job.is_suspended(), idle_since) {
             _ if self.version < ClusterVersion::PORTABLE => return,
             (true, _) if job.times.paused.is_none() && idle_since.is_some() => (idle_since, 0),
             (true, _) if idle_since.is_none() || is_progress => (Some(unix_ms), 0),
@@ -115,18 +124,18 @@ impl Cluster {
     }
 }
 
-/// How far a job is, for its moments.
+/// The stages of a job that get a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum JobStage {
     Unknown,
     Submitted,
-    /// It had a generation.
+    /// The job has had a generation.
     Started,
     Over,
 }
 
-impl Stage {
-    fn of(job: Option<&Job>) -> Self {
+impl JobStage {
+    fn from_job(job: Option<&Job>) -> Self {
         match job {
             None => Self::Unknown,
             Some(job) if job.phase.is_over() => Self::Over,

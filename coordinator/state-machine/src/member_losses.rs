@@ -1,0 +1,162 @@
+//! Detects crash loops: jobs that keep losing members without making progress.
+//!
+//! Progress is a step that the job never reached before, or a newer checkpoint; either resets the
+//! count. A generation counts once, however many members it loses. It doesn't count if it started
+//! at a later step than the previous one with a loss: the survivors are then advancing, if only to
+//! catch up after a rollback.
+
+use convoy_common::exit::{ExitCause, MemoryLimit};
+use convoy_common::ids::{Generation, JobId, StepIndex, WorkerRef};
+use serde::{Deserialize, Serialize};
+
+use crate::job::Job;
+use crate::limits::{MAX_LOSS_DESCRIPTION_BYTES, MAX_MEMBER_LOSSES, MAX_OUT_OF_MEMORY_LOSSES};
+use crate::text::truncate_text;
+
+/// Losses of members since a job last made new progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberLosses {
+    /// The highest step that the job is known to have reached.
+    pub furthest: StepIndex,
+    /// The step of the newest checkpoint at the last loss.
+    pub checkpoint: StepIndex,
+    /// The generation that lost a member last.
+    pub generation: Generation,
+    /// The start step of that generation, or `checkpoint` if that is later.
+    pub start: StepIndex,
+    /// The number of generations that count towards [`MAX_MEMBER_LOSSES`].
+    pub count: u32,
+    /// The number of generations in which a member ran out of memory.
+    pub out_of_memory: u32,
+    /// The newest such generation, and the limit that was reached.
+    pub last_out_of_memory: Option<(Generation, MemoryLimit)>,
+    /// Describes the last loss for users.
+    pub last: String,
+}
+
+impl Job {
+    /// Counts the loss of `worker`, if it is a member.
+    pub(crate) fn count_member_loss(
+        &mut self,
+        worker: &WorkerRef,
+        cause: ExitCause,
+        description: &str,
+    ) {
+        let is_member = self.members().any(|member| member.worker == *worker);
+        let (Some(newest), Some(assigned), true) = (
+            self.newest_generation(),
+            self.workers.get(&worker.worker),
+            is_member,
+        ) else {
+            return;
+        };
+        let (generation, start) = (newest.number, newest.start);
+        let (id, node) = (worker.worker, &assigned.node);
+        let description = description.lines().next().unwrap_or_default();
+        let last = truncate_text(
+            format!("worker {id} on node {node}: {description}"),
+            MAX_LOSS_DESCRIPTION_BYTES,
+        );
+        let furthest = self
+            .member_losses
+            .as_ref()
+            .map(|previous| previous.furthest);
+        let mut losses = self
+            .losses_without_progress()
+            .cloned()
+            .unwrap_or(MemberLosses {
+                furthest: self.reached().max(furthest.unwrap_or_default()),
+                checkpoint: StepIndex(0),
+                generation,
+                start,
+                count: 1,
+                out_of_memory: 0,
+                last_out_of_memory: None,
+                last: String::new(),
+            });
+        let is_carried_forward = start > losses.start;
+        if generation > losses.generation && !is_carried_forward {
+            losses.count = losses.count.saturating_add(1);
+        }
+        losses.checkpoint = self.newest_checkpoint_step();
+        (losses.generation, losses.start) = (generation, start.max(losses.checkpoint));
+        // Once a member ran out of memory, further losses in its generation add no information.
+        if losses.last_out_of_memory.map(|(previous, _)| previous) != Some(generation) {
+            losses.last = last;
+            if let Some(limit) = cause.memory_limit().filter(|_| !is_carried_forward) {
+                losses.out_of_memory = losses.out_of_memory.saturating_add(1);
+                losses.last_out_of_memory = Some((generation, limit));
+            }
+        }
+        self.member_losses = Some(Box::new(losses));
+    }
+
+    /// The recorded losses, unless the job has made progress since the last one.
+    #[must_use]
+    pub fn losses_without_progress(&self) -> Option<&MemberLosses> {
+        self.member_losses.as_deref().filter(|losses| {
+            self.reached() <= losses.furthest && self.newest_checkpoint_step() <= losses.checkpoint
+        })
+    }
+
+    fn newest_checkpoint_step(&self) -> StepIndex {
+        let newest = self.restorable_checkpoint(None);
+        newest.map_or(StepIndex(0), |newest| newest.key.step)
+    }
+}
+
+impl MemberLosses {
+    /// Why `job` fails, if it ran out of memory too often.
+    #[must_use]
+    pub fn memory_failure(&self, job: &Job) -> Option<String> {
+        let (_, limit) = self.last_out_of_memory?;
+        let (times, last) = (self.out_of_memory, &self.last);
+        (times >= MAX_OUT_OF_MEMORY_LOSSES).then(|| {
+            format!(
+                "workers ran out of memory {times} times without new progress after step {}; the last was {last}; {}",
+                self.furthest,
+                memory_hint(job, limit)
+            )
+        })
+    }
+
+    /// Why `job` fails, if it lost members too often, for whatever cause.
+    #[must_use]
+    pub fn failure(&self, job: &JobId) -> Option<String> {
+        let (times, last) = (self.count, &self.last);
+        (times >= MAX_MEMBER_LOSSES).then(|| {
+            format!(
+                "workers were lost {times} times without new progress after step {}; the last was {last}; stop what ends them \
+                 (a scheduler, or a daemon that guards memory), then resume job {job}; on nodes that don't live longer, submit it \
+                 with a checkpoints.every_steps that workers reach",
+                self.furthest
+            )
+        })
+    }
+}
+
+/// Advice for a job whose workers reach this memory limit.
+fn memory_hint(job: &Job, limit: MemoryLimit) -> String {
+    let remedy = match limit {
+        MemoryLimit::Kernel => {
+            "raise the memory limit of the node, container or batch job, or run fewer workers on it"
+        }
+        MemoryLimit::Agent => "raise worker_memory_limit_mib of the agent",
+        MemoryLimit::Allocation => "free memory on the node, or raise `ulimit -v` and `ulimit -d`",
+        MemoryLimit::Gpu => "end other processes on the GPU, or use one with more memory",
+    };
+    // A run that never trained leaves nothing to resume.
+    let next_step = match job.generations.is_empty() {
+        true => "start the job again".to_owned(),
+        false => format!("resume job {}", job.id),
+    };
+    format!(
+        "{remedy}, then {next_step}; or start it anew with training.recompute = true, a higher training.data_shards or a lower training.global_batch: `convoy validate --device-memory GB` says which keys make it fit"
+    )
+}
+
+/// The hint to append to an exit message if the worker ran out of memory; otherwise empty.
+pub(crate) fn hint_suffix(job: &Job, cause: ExitCause) -> String {
+    let hint = cause.memory_limit().map(|limit| memory_hint(job, limit));
+    hint.map_or_else(String::new, |hint| format!("; {hint}"))
+}

@@ -1,0 +1,69 @@
+//! Placement rules for jobs that must restore from a checkpoint on node-local disks. At least one
+//! worker has to run on a node with a copy (a *restore node*).
+
+use convoy_common::ids::{NodeId, WorkerRef};
+
+use super::replacements::replacement_slots;
+use super::reserved::Reservations;
+use crate::cluster::Cluster;
+use crate::job::Job;
+use crate::node::Node;
+
+/// The restore nodes, one of which must get the job's next worker. Empty if every node can read the
+/// state, or a worker is already on one of them.
+pub(super) fn required_nodes(job: &Job) -> Vec<&NodeId> {
+    let mut restore_nodes = job.restore_nodes();
+    // Copies on faulty nodes are not used. Those on a node of another hardware kind are copied.
+    restore_nodes.retain(|id| {
+        job.exclusion(id)
+            .is_none_or(|exclusion| exclusion.numerics.is_some())
+    });
+    let mut live = job.workers.values().filter(|worker| worker.is_live());
+    if live.any(|worker| restore_nodes.contains(&&worker.node)) {
+        return Vec::new();
+    }
+    restore_nodes
+}
+
+/// Whether the job's state is lost, or only on nodes without a worker of the job. Workers elsewhere
+/// could only restart from step 0, so they wait for a worker there or for a copy.
+#[must_use]
+pub fn is_state_unreachable(job: &Job) -> bool {
+    job.has_lost_state() || !required_nodes(job).is_empty()
+}
+
+/// Whether the state or all restore nodes are lost, so that slots elsewhere would be useless.
+pub(super) fn is_stranded(cluster: &Cluster, job: &Job) -> bool {
+    let restore_nodes = required_nodes(job);
+    let is_alive = |id: &&NodeId| cluster.node(id).is_some_and(Node::is_alive);
+    job.has_lost_state() || (!restore_nodes.is_empty() && !restore_nodes.iter().any(is_alive))
+}
+
+/// The required restore nodes, if none has a free slot or the job has no worker left to start;
+/// otherwise empty. Without them the job would roll back to an older state.
+#[must_use]
+pub fn blocked_restore_nodes<'j>(cluster: &Cluster, job: &'j Job) -> Vec<&'j NodeId> {
+    let restore_nodes = required_nodes(job);
+    if restore_nodes.is_empty() {
+        return restore_nodes;
+    }
+    let free = replacement_slots(cluster, job, &Reservations::new(cluster));
+    let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
+    match !all_live && free.iter().any(|(node, _)| restore_nodes.contains(node)) {
+        true => Vec::new(),
+        false => restore_nodes,
+    }
+}
+
+/// A live worker to restart on a restore node. `None` if the state is reachable, no slot is free
+/// there, or a lost worker can be started there instead.
+#[must_use]
+pub fn worker_to_relocate(cluster: &Cluster, job: &Job) -> Option<WorkerRef> {
+    let restore_nodes = required_nodes(job);
+    let all_live = job.current_workers().all(|(_, worker)| worker.is_live());
+    let free = replacement_slots(cluster, job, &Reservations::new(cluster));
+    let has_free_slot = free.iter().any(|(node, _)| restore_nodes.contains(node));
+    job.live_workers()
+        .next()
+        .filter(|_| all_live && has_free_slot)
+}

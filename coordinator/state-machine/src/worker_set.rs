@@ -1,0 +1,116 @@
+//! Classifies a job's workers, to decide whether its generation can continue and which workers
+//! would be in the next one.
+
+use std::collections::BTreeSet;
+
+use convoy_common::ids::{WorkerId, WorkerRef};
+
+use crate::job::{Job, WorkerProcess};
+use crate::member_losses::hint_suffix;
+
+/// The limit on consecutive incarnations of a worker that exit before joining a generation.
+pub const MAX_FAILED_STARTS: u32 = 3;
+
+/// A job's workers, grouped by their role in the newest and the planned generation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerSet {
+    /// Members that exited or were evicted.
+    pub lost: Vec<WorkerId>,
+    /// Live current or former members that are disconnected. One of them may have the newest state.
+    pub absent: Vec<WorkerId>,
+    /// Workers that are connected and have loaded the job, members or not.
+    pub present: Vec<WorkerRef>,
+    /// The `present` workers that are not members.
+    pub joiners: Vec<WorkerId>,
+    /// Non-members that have not loaded the job yet.
+    pub loading: Vec<WorkerId>,
+}
+
+impl WorkerSet {
+    /// `is_present` returns whether a worker is connected and has loaded the job.
+    #[must_use]
+    pub fn new(job: &Job, is_present: impl Fn(&WorkerRef) -> bool) -> Self {
+        let members: BTreeSet<&WorkerRef> = job.members().map(|member| &member.worker).collect();
+        let needed = job.needed_workers();
+        let mut worker_set = Self::default();
+        let gone = needed.iter().filter(|worker| !job.is_live(worker));
+        worker_set.lost = gone.map(|member| member.worker).collect();
+        for worker in job.live_workers() {
+            let id = worker.worker;
+            let is_member = members.contains(&worker);
+            match (is_present(&worker), is_member) {
+                (true, true) => worker_set.present.push(worker),
+                (true, false) => {
+                    worker_set.present.push(worker);
+                    worker_set.joiners.push(id);
+                }
+                (false, true) => worker_set.absent.push(id),
+                (false, false) if needed.contains(&worker) || job.was_member(&worker) => {
+                    worker_set.absent.push(id);
+                }
+                (false, false) => worker_set.loading.push(id),
+            }
+        }
+        worker_set
+    }
+
+    /// Whether a member is left that may hold the state.
+    #[must_use]
+    pub fn holds_state(&self) -> bool {
+        self.present.len() > self.joiners.len() || !self.absent.is_empty()
+    }
+}
+
+impl Job {
+    /// The [`failed_starts`](crate::job::AssignedWorker::failed_starts) that the worker's next
+    /// incarnation would get.
+    #[must_use]
+    pub fn failed_starts_after(&self, id: WorkerId) -> u32 {
+        let was_member = self
+            .worker_ref(id)
+            .is_some_and(|worker| self.was_member(&worker));
+        match self.workers.get(&id) {
+            Some(assigned) if !was_member => {
+                let increment = u32::from(!assigned.is_drained);
+                assigned.failed_starts.saturating_add(increment)
+            }
+            Some(_) | None => 0,
+        }
+    }
+}
+
+/// The job's failure reason if every worker has exited and reached [`MAX_FAILED_STARTS`].
+#[must_use]
+pub fn startup_failure(job: &Job) -> Option<String> {
+    let mut workers = job.current_workers();
+    if !workers.all(|(_, worker)| !worker.is_live() && worker.failed_starts >= MAX_FAILED_STARTS) {
+        return None;
+    }
+    let (id, last) = job
+        .current_workers()
+        .max_by_key(|(_, worker)| worker.incarnation)?;
+    let description = last.exit_reason().unwrap_or_default();
+    let hint = match &last.process {
+        WorkerProcess::Ended(exit_report) => hint_suffix(job, exit_report.cause()),
+        WorkerProcess::Assigned | WorkerProcess::Started { .. } | WorkerProcess::Evicted { .. } => {
+            String::new()
+        }
+    };
+    Some(format!(
+        "no worker could join the job: each exited {} times in a row while starting; worker {id} on node {} last: {description}{hint}",
+        last.failed_starts + 1,
+        last.node
+    ))
+}
+
+/// Formats ids as "worker 2" or "workers 0, 2".
+#[must_use]
+pub fn format_workers(workers: &[WorkerId]) -> String {
+    let noun = if workers.len() == 1 {
+        "worker"
+    } else {
+        "workers"
+    };
+    let ids: Vec<String> = workers.iter().map(ToString::to_string).collect();
+    format!("{noun} {}", ids.join(", "))
+}
