@@ -204,7 +204,7 @@ fn embedded_limits() -> ReplicaLimits {
         journal: JournalLimits {
             segment_bytes: 6 << 20,
             reserve_bytes: 0,
-            refuse_below_bytes: 16 << 20,
+            min_free_bytes: 16 << 20,
         },
         ..replica_limits()
     }

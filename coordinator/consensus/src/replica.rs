@@ -324,7 +324,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn look_for_room(&mut self) {
-        match self.journal.room() {
+        match self.journal.disk_space() {
             Ok(room) if room.is_enough() => self.no_room = None,
             Ok(room) => self.no_room = Some(room.to_string()),
             Err(error) => {

@@ -1,35 +1,32 @@
-//! Numbers in files: little-endian, at fixed places.
+//! Reads and writes the little-endian integers of the journal's file formats. The accessors panic
+//! if the offset is out of bounds.
 
-/// The number at `offset`, which lies within.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     let mut number = [0; 4];
     number.copy_from_slice(&bytes[offset..offset + 4]);
     u32::from_le_bytes(number)
 }
 
-/// The number at `offset`, which lies within.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&bytes[offset..offset + 8]);
     u64::from_le_bytes(number)
 }
 
-/// Puts a number to its place, which lies within.
 pub(crate) fn set_u32(bytes: &mut [u8], offset: usize, number: u32) {
     bytes[offset..offset + 4].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Puts a number to its place, which lies within.
 pub(crate) fn set_u64(bytes: &mut [u8], offset: usize, number: u64) {
     bytes[offset..offset + 8].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Sizes of what lies in memory or in a file of limited length fit both ways.
+/// Saturates, but the sizes of buffers and of length-limited files always fit.
 pub(crate) fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// The same for 32 bits: segments, records and chunks are limited to less.
+/// Saturates, but segments, records and chunks are limited to less than 4 GiB.
 pub(crate) fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,5 @@
-//! The few operations on files that durability rests on, as a trait: real, or simulated with faults.
+//! The file operations that the journal's durability depends on, as traits with a real and a
+//! fault-injecting implementation.
 
 mod real;
 #[cfg(feature = "simulation")]
@@ -12,8 +13,8 @@ pub use simulated::{SimulatedDisk, SimulatedFile};
 
 /// One flat folder of files.
 ///
-/// Names that were added, replaced or removed are durable after [`sync_folder`](Self::sync_folder) only, bytes after
-/// [`DiskFile::sync`]. A full disk is reported as `ENOSPC` or `EDQUOT`.
+/// Creating, renaming and removing files is durable only after [`sync_folder`](Self::sync_folder),
+/// and written data only after [`DiskFile::sync`]. A full disk is reported as `ENOSPC` or `EDQUOT`.
 pub trait Disk: Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
@@ -27,41 +28,42 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// If there is none of that name, or it can't be opened.
+    /// If the file does not exist or can't be opened.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Creates a file of `zeroed_bytes` bytes that read as zero and have their place on the disk, so that writing them
-    /// later needs no more room.
+    /// Creates a file of `zeroed_bytes` preallocated zero bytes, so that overwriting them needs no
+    /// more disk space.
     ///
     /// # Errors
-    /// If the name is taken, or there is no room; no file is left then.
+    /// If the file exists or the disk is full. No new file is left behind.
     fn create(&self, name: &str, zeroed_bytes: u64) -> io::Result<Self::File>;
 
-    /// Renames a file; one that has the name `to` is replaced, atomically.
+    /// Renames a file, atomically replacing `to` if it exists.
     ///
     /// # Errors
     /// If there is no file `from`, or it can't be renamed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file; who has it open can still read it.
+    /// Removes a file. Open handles can still read it.
     ///
     /// # Errors
-    /// If there is none of that name, or it can't be removed.
+    /// If the file does not exist or can't be removed.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes the names durable.
+    /// Makes the directory entries durable.
     ///
     /// # Errors
-    /// If the disk fails; what is durable is unknown then, and trying again tells nothing.
+    /// If the disk fails. It is then unknown what is durable, even if a retry succeeds.
     fn sync_folder(&self) -> io::Result<()>;
 
     /// Bytes that may still be allocated.
     ///
     /// # Errors
-    /// If the file system doesn't say.
+    /// If the file system can't report its free space.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// A hint that a file of `zeroed_bytes` will be created before long, so that it can be prepared beside other work.
+    /// Hints that a file of `zeroed_bytes` will be created soon, so that it can be prepared in the
+    /// background.
     fn prepare(&self, zeroed_bytes: u64) {
         let _ = zeroed_bytes;
     }
@@ -75,7 +77,7 @@ pub trait DiskFile: Send + 'static {
     /// If the disk fails.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at `offset`; the file grows where they reach beyond its end.
+    /// Writes all of `bytes` at `offset`, extending the file if needed.
     ///
     /// # Errors
     /// If the disk fails or is full; any part may have been written.
@@ -87,7 +89,7 @@ pub trait DiskFile: Send + 'static {
     /// If the disk fails.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it has no bytes.
+    /// Whether the length is zero.
     ///
     /// # Errors
     /// If the disk fails.
@@ -95,7 +97,7 @@ pub trait DiskFile: Send + 'static {
         Ok(self.len()? == 0)
     }
 
-    /// Cuts or extends to `bytes`.
+    /// Truncates or extends the file to `bytes`.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -104,7 +106,7 @@ pub trait DiskFile: Send + 'static {
     /// Makes everything written so far durable (`fdatasync`).
     ///
     /// # Errors
-    /// If the disk fails. Which bytes are durable is unknown then, and a second attempt may report success for bytes that
-    /// are lost: whoever promised something on them must stop.
+    /// If the disk fails. It is then unknown which bytes are durable, and a retry may report
+    /// success for lost bytes, so a caller that relies on them must stop.
     fn sync(&mut self) -> io::Result<()>;
 }

@@ -1,4 +1,5 @@
-//! One error for log and snapshots: which file, where, what was found, what to do.
+//! The error type of the write-ahead log and snapshots. Messages name the file, the problem and
+//! what the operator should do.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,20 +8,19 @@ use rustix::io::Errno;
 
 use crate::types::Identity;
 
-/// An operation on log or snapshots that failed.
+/// A failed operation on the log or on a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The disk refused something that harms nothing: the operation can be tried again.
+    /// An I/O error that damaged nothing. The operation can be retried.
     #[error("cannot {operation} {file}: {source}")]
     Io {
         /// A verb: "read", "remove".
         operation: &'static str,
-        /// What it was done to.
         file: String,
-        /// Why it failed.
         source: io::Error,
     },
-    /// A write or sync failed, so what is on the disk is unknown. Fatal: the process must abort, and recover at its next start.
+    /// A write or sync failed, so what is on the disk is unknown. Fatal: the process must abort,
+    /// and recover at its next start.
     #[error(
         "cannot {operation} {file}: {source}; what of it is durable is unknown, so this process must stop and recover from \
          the disk; check the disk's health"
@@ -28,12 +28,10 @@ pub enum JournalError {
     Fatal {
         /// A verb: "write", "sync".
         operation: &'static str,
-        /// What it was done to.
         file: String,
-        /// Why it failed.
         source: io::Error,
     },
-    /// An earlier call was fatal and its caller went on nevertheless.
+    /// The log was used again after a fatal error.
     #[error(
         "the log is closed since an earlier failure ({cause}); stop this process and start it again"
     )]
@@ -41,109 +39,96 @@ pub enum JournalError {
         /// The earlier error.
         cause: String,
     },
-    /// The disk is full. Nothing was changed; the call can be repeated when there is room.
+    /// The disk is full. Nothing was changed; the call can be retried once there is free space.
     #[error(
         "no room for {file}: {needed_bytes} bytes are needed and {free_bytes} are free; make room on the disk that holds \
          the data folder"
     )]
     Full {
-        /// What was to be written.
         file: String,
-        /// Bytes that it takes.
         needed_bytes: u64,
-        /// Bytes that may still be allocated.
         free_bytes: u64,
     },
     /// Another process uses the folder.
     #[error(
         "the data folder {} is in use by {}; two replicas cannot share one: stop that process or choose another folder",
-        folder.display(), process(*pid)
+        folder.display(), describe_process(*pid)
     )]
     Locked {
-        /// The folder.
         folder: PathBuf,
-        /// Whose it is, where that process wrote it down.
+        /// The process that holds the lock, if the lock file names it.
         pid: Option<u32>,
     },
-    /// Not a file of ours, or its first bytes are damaged.
+    /// The file is not a Convoy file, or its first bytes are corrupt.
     #[error(
-        "{file} begins with {found:02x?} instead of {expected:02x?}: it is no {what} of Convoy's, or it is damaged; put the \
+        "{file} begins with {found:02x?} instead of {expected:02x?}: it is no {file_kind} of Convoy's, or it is damaged; put the \
          right file back, or replace this replica by a new one (its data folder emptied, under a new id)"
     )]
     WrongMagic {
-        /// The file.
         file: String,
         /// "log segment" or "snapshot".
-        what: &'static str,
-        /// Its first 8 bytes.
+        file_kind: &'static str,
+        /// The file's first 8 bytes.
         found: [u8; 8],
-        /// What they should be.
         expected: [u8; 8],
     },
-    /// Written by another release.
+    /// The file was written by a release with another format version.
     #[error(
         "{file} has format version {found} and this release reads version {supported}; start the release that wrote it, or a \
          later one"
     )]
     WrongVersion {
-        /// The file.
         file: String,
-        /// Its version.
         found: u32,
-        /// The one that can be read.
         supported: u32,
     },
-    /// A file is shorter or longer than it says of itself.
+    /// A file's length differs from the length recorded in it.
     #[error(
         "{file} is {found_bytes} bytes long and should be {expected_bytes}: it was cut or extended from outside; put the right \
          file back, or replace this replica by a new one (its data folder emptied, under a new id)"
     )]
     WrongLength {
-        /// The file.
         file: String,
-        /// Its length.
         found_bytes: u64,
-        /// The length written in it, or the least it can have.
+        /// The recorded length, or the minimum valid length.
         expected_bytes: u64,
     },
-    /// Bytes that were durable are damaged.
+    /// Data that was durable is corrupt.
     #[error(
-        "{file} is damaged at byte {offset}: {found}{}; restore the file, or replace this replica by a new one (its data folder \
-         emptied, under a new id)", lost(*entries)
+        "{file} is damaged at byte {offset}: {reason}{}; restore the file, or replace this replica by a new one (its data folder \
+         emptied, under a new id)", describe_lost_entries(*entries)
     )]
     Corrupt {
-        /// The file.
         file: String,
-        /// Where, in bytes from its start.
+        /// In bytes from the start of the file.
         offset: u64,
-        /// What is wrong there.
-        found: String,
-        /// First and last index of entries that are lost with it, as far as is known.
+        /// A description of the corruption.
+        reason: String,
+        /// The first and last index of the lost entries, if known.
         entries: Option<(u64, u64)>,
     },
-    /// A segment that is needed is not there.
+    /// A required log segment is missing.
     #[error(
         "{file} is missing{}; put it back, or replace this replica by a new one (its data folder emptied, under a new id)",
-        lost(*entries)
+        describe_lost_entries(*entries)
     )]
     MissingSegment {
-        /// The file's name.
         file: String,
-        /// First and last index of entries that are lost with it, as far as is known.
+        /// The first and last index of the lost entries, if known.
         entries: Option<(u64, u64)>,
     },
-    /// The log begins after an entry that no snapshot contains.
+    /// No snapshot covers the entries that were compacted out of the log.
     #[error(
-        "the log begins after entry {needed_index} and no snapshot that can be read reaches it ({found}); put the snapshot \
+        "the log begins after entry {needed_index} and no snapshot that can be read reaches it ({newest_snapshot}); put the snapshot \
          back, or replace this replica by a new one (its data folder emptied, under a new id)"
     )]
     MissingSnapshot {
         /// The last entry that was compacted away.
         needed_index: u64,
-        /// The newest snapshot there is, in words.
-        found: String,
+        /// A description of the newest available snapshot.
+        newest_snapshot: String,
     },
-    /// The hard state promises more than the log holds.
+    /// The stored commit index is beyond the end of the log.
     #[error(
         "{file} says that entries up to {commit} are committed, but the log ends with {last}: its end was lost; replace this \
          replica by a new one (its data folder emptied, under a new id)"
@@ -151,41 +136,38 @@ pub enum JournalError {
     CommittedEntriesMissing {
         /// The last segment.
         file: String,
-        /// The committed index.
         commit: u64,
-        /// The last index there is.
+        /// The index of the last entry in the log.
         last: u64,
     },
-    /// [`Journal::initialise`](crate::Journal::initialise) of a log that has an owner.
+    /// [`Journal::initialise`](crate::Journal::initialise) was called on a log that already has an
+    /// identity.
     #[error(
-        "{file} already belongs to {found:?}, it cannot be given to {wanted:?}; choose another data folder"
+        "{file} already belongs to {found:?}, it cannot be given to {requested:?}; choose another data folder"
     )]
     AlreadyInitialised {
         /// The last segment.
         file: String,
-        /// Its owner.
+        /// The stored identity.
         found: Identity,
-        /// Who was to become it.
-        wanted: Identity,
+        /// The identity passed by the caller.
+        requested: Identity,
     },
-    /// The caller asked for what would break the log: an error in the program. Nothing was changed.
+    /// The call would have violated the log's invariants, which is a bug in the caller. Nothing was
+    /// changed.
     #[error("{file}: {reason}; this is an error in the program, nothing was written")]
-    Misuse {
-        /// What it was asked of.
-        file: String,
-        /// What was asked, with its numbers.
-        reason: String,
-    },
+    Misuse { file: String, reason: String },
 }
 
 impl JournalError {
-    /// Whether the disk is full: reading goes on, and the call can be repeated when there is room.
+    /// Whether the disk is full. Reads still work, and the call can be retried once there is free
+    /// space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Full { .. })
     }
 
-    /// Whether the process must abort, because nobody knows what is durable.
+    /// Whether the process must abort, because the state on disk is unknown.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         matches!(self, Self::Fatal { .. } | Self::Poisoned { .. })
@@ -207,11 +189,11 @@ impl JournalError {
         }
     }
 
-    pub(crate) fn corrupt(file: &str, offset: u64, found: impl Into<String>) -> Self {
+    pub(crate) fn corrupt(file: &str, offset: u64, reason: impl Into<String>) -> Self {
         Self::Corrupt {
             file: file.to_owned(),
             offset,
-            found: found.into(),
+            reason: reason.into(),
             entries: None,
         }
     }
@@ -224,21 +206,22 @@ impl JournalError {
     }
 }
 
-/// Whether the error says that the disk, or the user's share of it, is full.
+/// Whether `error` means a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull
         || Errno::from_io_error(error)
             .is_some_and(|errno| errno == Errno::NOSPC || errno == Errno::DQUOT)
 }
 
-fn process(pid: Option<u32>) -> String {
+fn describe_process(pid: Option<u32>) -> String {
     pid.map_or_else(
         || "another process".to_owned(),
         |pid| format!("process {pid}"),
     )
 }
 
-fn lost(entries: Option<(u64, u64)>) -> String {
+/// Formats the clause of an error message that names the lost entries.
+fn describe_lost_entries(entries: Option<(u64, u64)>) -> String {
     match entries {
         Some((first, last)) if first == last => format!(", entry {first} is lost with it"),
         Some((first, last)) => format!(", entries {first} to {last} are lost with it"),

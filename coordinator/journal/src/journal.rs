@@ -1,15 +1,15 @@
-//! The write-ahead log: segments of records, of which the newest is written to.
+//! Raft's write-ahead log: a sequence of segment files, with records appended to the newest one.
 //!
-//! Segments are only ever appended to. What an entry replaces is still there and is left out when the log is read; so a write
-//! that is torn can't harm what was there before it.
+//! Segments are append-only. Replaced entries stay in the file and are skipped on replay, so a torn
+//! write can't damage earlier data.
 
 mod active;
+mod index;
 mod record;
 mod recovery;
 mod replay;
 mod reserve;
 mod segment;
-mod shape;
 mod state;
 mod tail;
 mod write;
@@ -19,58 +19,60 @@ use std::sync::Arc;
 
 use crate::disk::Disk;
 use crate::error::JournalError;
-use crate::limits::{JournalLimits, Room};
+use crate::limits::{JournalLimits, JournalSpace};
 use crate::snapshots;
-use crate::types::{Entry, HardState, Identity, Position, Recovered};
-use active::Active;
+use crate::types::{Entry, HardState, Identity, Position, RecoveredLog};
+use active::ActiveSegment;
 use record::Record;
-use state::State;
+use state::LogState;
 
-pub(crate) use segment::room_for_entry;
+pub(crate) use segment::entry_capacity;
 
 /// The write-ahead log of one replica. It keeps no entries in memory.
 ///
-/// Errors: [`JournalError::is_full`] leaves the log as it was, and the call can be repeated (of a group that is longer than a
-/// segment the first entries may have been written, which repeating it puts right). [`JournalError::Misuse`] and
-/// [`JournalError::AlreadyInitialised`] wrote nothing. Every other error of a method that writes is fatal, and every further
-/// call fails: the process must abort.
+/// After a disk-full error ([`JournalError::is_full`]) the log is unchanged and the call can be
+/// retried. A batch larger than a segment may be partly written, which the retry repairs.
+/// [`JournalError::Misuse`] and [`JournalError::AlreadyInitialised`] write nothing. Any other write
+/// error is fatal: all later calls fail and the process must abort.
 pub struct Journal<D: Disk> {
     disk: Arc<D>,
     limits: JournalLimits,
-    state: State,
-    active: Option<Active<D::File>>,
-    /// A snapshot took the place of the log, which the segments don't say yet: the next write begins a segment that does.
-    restarts: bool,
+    state: LogState,
+    active: Option<ActiveSegment<D::File>>,
+    /// A snapshot has replaced the log, but no segment records that yet. The next write starts a
+    /// segment that does.
+    restart_pending: bool,
     reserve_bytes: u64,
     is_next_prepared: bool,
+    /// The message of the fatal error that closed the log, if any.
     poison: Option<String>,
-    /// Used again by every write.
+    /// The encoding buffer, reused across writes.
     buffer: Vec<u8>,
 }
 
 impl<D: Disk> Journal<D> {
-    /// Opens the log of the folder and reads it all; verifies the newest snapshot; removes what a crash left unfinished. A
-    /// torn tail is cut. Everything that is returned is durable.
+    /// Opens and replays the log, verifies the newest snapshot, and removes temporary files and any
+    /// torn tail left by a crash. Everything returned is durable.
     ///
     /// # Errors
-    /// If anything that was durable is damaged or missing, with its file, offset and entries; nothing was changed then. Or if
-    /// the disk fails.
-    pub fn open(disk: Arc<D>, limits: JournalLimits) -> Result<(Self, Recovered), JournalError> {
+    /// If the disk fails, or if durable data is corrupt or missing. In the latter case nothing is
+    /// changed, and the error names the file, offset and entries.
+    pub fn open(disk: Arc<D>, limits: JournalLimits) -> Result<(Self, RecoveredLog), JournalError> {
         recovery::open(disk, limits)
     }
 
     fn new(
         disk: Arc<D>,
         limits: JournalLimits,
-        state: State,
-        active: Option<Active<D::File>>,
+        state: LogState,
+        active: Option<ActiveSegment<D::File>>,
     ) -> Self {
         Self {
             disk,
             limits,
             state,
             active,
-            restarts: false,
+            restart_pending: false,
             reserve_bytes: 0,
             is_next_prepared: false,
             poison: None,
@@ -78,8 +80,8 @@ impl<D: Disk> Journal<D> {
         }
     }
 
-    /// Creates the log and writes down whose it is, durably; and the reserve. Everything else comes after it, snapshots as
-    /// well: those without a log are taken for the remains of a lost one.
+    /// Durably creates the log with its identity, and the reserve segment. Call it before writing
+    /// anything else, including snapshots: recovery treats a snapshot without a log as a lost log.
     ///
     /// # Errors
     /// [`JournalError::AlreadyInitialised`]; or if the disk is full or fails.
@@ -89,27 +91,28 @@ impl<D: Disk> Journal<D> {
             return Err(JournalError::AlreadyInitialised {
                 file: active.name.clone(),
                 found,
-                wanted: identity,
+                requested: identity,
             });
         }
         let created = self.create_segment(1, 0, identity)?;
         self.state.identity = Some(identity);
-        self.begin(created);
-        self.measure_room()
+        self.activate_segment(created);
+        self.measure_space()
             .map(|_| ())
-            .map_err(|source| self.failed("create", segment::RESERVE, 0, source))
+            .map_err(|source| self.on_io_error("create", segment::RESERVE, 0, source))
     }
 
-    /// Appends a group with one write, and syncs at most once; a segment that is full costs a few syncs more. An entry with an
-    /// index that exists cuts everything from there. With `sync` the group is durable when this returns, and so is everything
-    /// before it; without it a crash may lose it from any record on. With nothing to append it only syncs.
+    /// Appends a batch with one write and at most one sync, plus a few syncs if the segment is
+    /// full. An entry at an existing index truncates the log from there. With `sync`, this batch
+    /// and all earlier ones are durable on return; an empty batch only syncs.
     ///
-    /// After a crash the log ends with some prefix of what was not synced, in the order hard state, then entries; `commit` is
-    /// never recovered without the entries that it counts.
+    /// A crash keeps some prefix of the unsynced records, in the order hard state, then entries. A
+    /// commit index is never recovered without the entries that it covers.
     ///
     /// # Errors
-    /// See [`Journal`]. Misuse is: entries with gaps, with falling terms, with too much data or in the place of committed
-    /// ones; a term or commit that falls, a second vote in one term, a commit beyond the last entry.
+    /// See [`Journal`]. `Misuse` if entries have gaps or decreasing terms, are too large or
+    /// overwrite committed entries; or if the hard state lowers the term or commit index, votes
+    /// twice in a term, or commits beyond the last entry.
     pub fn append(
         &mut self,
         hard_state: Option<HardState>,
@@ -118,20 +121,20 @@ impl<D: Disk> Journal<D> {
     ) -> Result<(), JournalError> {
         self.check_usable()?;
         self.check_entries(entries)?;
-        let before = match entries.first() {
+        let previous_index = match entries.first() {
             Some(first) => first.index - 1,
-            None => self.state.shape.last().index,
+            None => self.state.log_index.last().index,
         };
-        let end = entries.last().map_or(before, |last| last.index);
+        let end = entries.last().map_or(previous_index, |last| last.index);
         let mut records = Vec::with_capacity(entries.len() + 2);
-        if let Some(wanted) = hard_state {
-            self.check_hard_state(wanted, end)?;
-            let early = HardState {
-                commit: wanted.commit.min(before),
-                ..wanted
+        if let Some(new_state) = hard_state {
+            self.check_hard_state(new_state, end)?;
+            let state_before_entries = HardState {
+                commit: new_state.commit.min(previous_index),
+                ..new_state
             };
-            if early != self.state.hard_state {
-                records.push(Record::HardState(early));
+            if state_before_entries != self.state.hard_state {
+                records.push(Record::HardState(state_before_entries));
             }
         }
         records.extend(entries.iter().map(|entry| Record::Entry {
@@ -139,94 +142,102 @@ impl<D: Disk> Journal<D> {
             kind: entry.kind,
             data: &entry.data,
         }));
-        if let Some(late) = hard_state.filter(|wanted| wanted.commit > before) {
-            records.push(Record::HardState(late));
+        if let Some(state_after_entries) =
+            hard_state.filter(|new_state| new_state.commit > previous_index)
+        {
+            records.push(Record::HardState(state_after_entries));
         }
         self.write(&records, sync)
     }
 
-    /// An installed snapshot takes the place of the log up to `end`, which is its last entry; call it after
-    /// [`SnapshotWriter::finish`](crate::SnapshotWriter::finish) and before a hard state that counts its entries. Entries
-    /// after `end` stay if they follow from it (the log has the same term there) and go otherwise. Durable when it returns.
+    /// Durably replaces the log up to `end` with an installed snapshot that ends there. Later
+    /// entries are kept only if the log has the same term at `end`. Call it after
+    /// [`SnapshotWriter::finish`](crate::SnapshotWriter::finish), and before appending a hard state
+    /// that commits the snapshot's entries.
     ///
     /// # Errors
-    /// See [`Journal`]. Misuse is: no such snapshot; `end` below what is committed or compacted.
+    /// See [`Journal`]. `Misuse` if there is no such snapshot, or `end` is below the committed or
+    /// compacted index.
     pub fn restart_after(&mut self, end: Position) -> Result<(), JournalError> {
         self.check_usable()?;
-        let (start, last) = (self.state.shape.start(), self.state.shape.last());
+        let (start, last) = (self.state.log_index.start(), self.state.log_index.last());
         if end == start {
             return Ok(());
         }
-        let least = self.state.hard_state.commit.max(start.index);
-        let known = self.state.shape.term_at(end.index);
-        if end.index < least || (end.index == least && least > 0 && known != Some(end.term)) {
+        let min_index = self.state.hard_state.commit.max(start.index);
+        let log_term = self.state.log_index.term_at(end.index);
+        if end.index < min_index
+            || (end.index == min_index && min_index > 0 && log_term != Some(end.term))
+        {
             let reason = format!(
-                "it cannot begin after entry {} of term {}, entries to {least} are committed",
+                "it cannot begin after entry {} of term {}, entries to {min_index} are committed",
                 end.index, end.term
             );
             return Err(JournalError::misuse("the log", reason));
         }
-        self.check_snapshot("begin after", |found| found == end)?;
-        let keeps = known == Some(end.term);
+        self.check_snapshot("begin after", |snapshot| snapshot == end)?;
+        let keeps_suffix = log_term == Some(end.term);
         let record = Record::Start {
             start: end,
-            last: if keeps { last.index } else { end.index },
+            last: if keeps_suffix { last.index } else { end.index },
         };
         self.write(&[record], true)?;
-        self.remove_dead()
+        self.remove_obsolete_segments()
     }
 
-    /// The log begins with `keep_from` from now on; segments with nothing else are removed. A snapshot must reach to
-    /// `keep_from - 1`. Nothing happens where no segment could be removed: the newest always stays, so what
-    /// [`bytes`](Self::bytes) counts can't be less than what it holds. Works on a full disk as well.
+    /// Discards the entries before `keep_from`, which a snapshot must cover, and deletes the
+    /// obsolete segments. Does nothing if no segment would be deleted. The newest segment is always
+    /// kept, so it is a lower bound for [`bytes`](Self::bytes). Also works on a full disk.
     ///
     /// # Errors
-    /// See [`Journal`]. Misuse is: no such snapshot; `keep_from` more than one beyond the last entry.
+    /// See [`Journal`]. `Misuse` if there is no such snapshot, or `keep_from` is more than one past
+    /// the last entry.
     pub fn compact(&mut self, keep_from: u64) -> Result<(), JournalError> {
         self.check_usable()?;
-        let shape = &self.state.shape;
+        let log_index = &self.state.log_index;
         let end = keep_from.saturating_sub(1);
-        if end <= shape.start().index || self.state.segments.dead_below(end).is_none() {
+        if end <= log_index.start().index || self.state.segments.oldest_obsolete(end).is_none() {
             return Ok(());
         }
-        let Some(term) = shape.term_at(end) else {
-            let last = shape.last().index;
+        let Some(term) = log_index.term_at(end) else {
+            let last = log_index.last().index;
             let reason =
                 format!("it cannot be compacted to begin with {keep_from}, it ends with {last}");
             return Err(JournalError::misuse("the log", reason));
         };
-        let last = shape.last().index;
-        self.check_snapshot("be compacted up to", |found| found.index >= end)?;
+        let last = log_index.last().index;
+        self.check_snapshot("be compacted up to", |snapshot| snapshot.index >= end)?;
         let start = Position { index: end, term };
         self.write(&[Record::Start { start, last }], true)?;
-        self.remove_dead()
+        self.remove_obsolete_segments()
     }
 
-    /// Bytes written into live segments: what compaction may free, but for the newest segment.
+    /// Bytes written to live segments. Compaction can free all but those of the newest segment.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.state.segments.used_bytes()
     }
 
-    /// How much room there is; makes the reserve anew when there is enough again, which takes as long as writing it.
+    /// Reports the free disk space. If the reserve segment was used and there is enough space
+    /// again, first recreates it, blocking while it is written.
     ///
     /// # Errors
-    /// If the file system doesn't say, or fails.
-    pub fn room(&mut self) -> io::Result<Room> {
+    /// If the file system fails.
+    pub fn disk_space(&mut self) -> io::Result<JournalSpace> {
         self.check_usable().map_err(io::Error::other)?;
-        self.measure_room()
+        self.measure_space()
     }
 
-    /// Removes segments that hold nothing that is still needed. Their names need no sync: one that comes back after a crash
-    /// is removed again.
-    fn remove_dead(&mut self) -> Result<(), JournalError> {
-        let start = self.state.shape.start().index;
-        while let Some(segment) = self.state.segments.dead_below(start) {
+    /// Deletes the segments that hold only compacted entries. The folder needs no sync: a segment
+    /// that reappears after a crash is deleted again.
+    fn remove_obsolete_segments(&mut self) -> Result<(), JournalError> {
+        let start = self.state.log_index.start().index;
+        while let Some(segment) = self.state.segments.oldest_obsolete(start) {
             let name = segment::name(segment.sequence);
             self.disk
                 .remove(&name)
-                .map_err(|source| self.failed("remove", &name, 0, source))?;
-            self.state.segments.forget_oldest();
+                .map_err(|source| self.on_io_error("remove", &name, 0, source))?;
+            self.state.segments.pop_oldest();
         }
         Ok(())
     }
@@ -242,10 +253,10 @@ impl<D: Disk> Journal<D> {
     fn check_snapshot(
         &self,
         purpose: &str,
-        is_wanted: impl Fn(Position) -> bool,
+        predicate: impl Fn(Position) -> bool,
     ) -> Result<(), JournalError> {
-        let found = snapshots::positions(&*self.disk)?;
-        if found.into_iter().any(is_wanted) {
+        let positions = snapshots::positions(&*self.disk)?;
+        if positions.into_iter().any(predicate) {
             return Ok(());
         }
         let reason = format!("it cannot {purpose} an entry that no snapshot contains");
@@ -253,46 +264,47 @@ impl<D: Disk> Journal<D> {
     }
 
     fn check_entries(&self, entries: &[Entry]) -> Result<(), JournalError> {
-        let refused = |reason: String| Err(JournalError::misuse("the log", reason));
+        let reject = |reason: String| Err(JournalError::misuse("the log", reason));
         let Some(first) = entries.first() else {
             return Ok(());
         };
-        if let Some(reason) = self.state.shape.refusal(position(first)) {
-            return refused(reason);
+        if let Some(reason) = self.state.log_index.append_error(position(first)) {
+            return reject(reason);
         }
         let committed = self.state.hard_state.commit;
         if first.index <= committed {
             let index = first.index;
-            return refused(format!(
+            return reject(format!(
                 "entry {index} is committed ({committed} are) and stays"
             ));
         }
         for pair in entries.windows(2) {
             if pair[1].index != pair[0].index + 1 || pair[1].term < pair[0].term {
-                let (one, other) = (position(&pair[0]), position(&pair[1]));
-                return refused(format!("{other:?} cannot follow on {one:?}"));
+                let (previous, next) = (position(&pair[0]), position(&pair[1]));
+                return reject(format!("{next:?} cannot follow on {previous:?}"));
             }
         }
-        let most = self.limits.max_entry_bytes();
-        let has_too_much = |entry: &&Entry| entry.data.len() as u64 > most;
-        if let Some(entry) = entries.iter().find(has_too_much) {
+        let max_bytes = self.limits.max_entry_bytes();
+        let is_too_large = |entry: &&Entry| entry.data.len() as u64 > max_bytes;
+        if let Some(entry) = entries.iter().find(is_too_large) {
             let (index, bytes) = (entry.index, entry.data.len());
-            return refused(format!(
-                "entry {index} has {bytes} bytes, {most} are allowed"
+            return reject(format!(
+                "entry {index} has {bytes} bytes, {max_bytes} are allowed"
             ));
         }
         Ok(())
     }
 
-    /// `end` is the log's last index once the group is written.
-    fn check_hard_state(&self, wanted: HardState, end: u64) -> Result<(), JournalError> {
+    /// Checks that `new_state` may follow the stored hard state. `end` is the log's last index once
+    /// the batch is written.
+    fn check_hard_state(&self, new_state: HardState, end: u64) -> Result<(), JournalError> {
         let stored = self.state.hard_state;
         let votes_twice =
-            wanted.term == stored.term && stored.vote != 0 && wanted.vote != stored.vote;
-        let falls = wanted.term < stored.term || wanted.commit < stored.commit;
-        if votes_twice || falls || wanted.commit > end {
+            new_state.term == stored.term && stored.vote != 0 && new_state.vote != stored.vote;
+        let regresses = new_state.term < stored.term || new_state.commit < stored.commit;
+        if votes_twice || regresses || new_state.commit > end {
             let reason =
-                format!("{wanted:?} cannot follow {stored:?} in a log that ends with {end}");
+                format!("{new_state:?} cannot follow {stored:?} in a log that ends with {end}");
             return Err(JournalError::misuse("the log", reason));
         }
         Ok(())

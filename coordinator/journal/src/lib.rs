@@ -1,11 +1,11 @@
 //! The coordinator's write-ahead log and snapshot files.
 //!
-//! Everything goes through a [`Disk`]: the real one, or a simulated one with its faults. A record of the log is durable when
-//! [`Journal::append`] returned after a sync; a snapshot appears whole or not at all.
+//! All I/O goes through a [`Disk`], either real or simulated with fault injection. A log record is
+//! durable once [`Journal::append`] has synced it. Snapshots appear atomically.
 //!
-//! **Invariants.** What was synced is recovered, or the start is refused with file and offset; what was never written does
-//! not appear; the recovered log has no gap. After a failed sync nothing is promised any more: the error is fatal.
-//! **Absent:** clocks, networks, Raft's rules, the meaning of data.
+//! **Invariants.** Synced data is recovered, or startup fails with the file and offset. Recovery
+//! never returns data that was not written, or a log with a gap. A failed sync is fatal.
+//! **Absent:** clocks, networking, Raft's rules, interpretation of entry data.
 
 mod bytes;
 mod disk;
@@ -20,11 +20,11 @@ pub use disk::{Disk, DiskFile, LOCK_FILE, RealDisk, RealFile};
 pub use disk::{SimulatedDisk, SimulatedFile};
 pub use error::JournalError;
 pub use journal::Journal;
-pub use limits::{JournalLimits, Room};
+pub use limits::{JournalLimits, JournalSpace};
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
-pub use types::{Entry, EntryKind, HardState, Identity, Position, Recovered, SnapshotMeta};
+pub use types::{Entry, EntryKind, HardState, Identity, Position, RecoveredLog, SnapshotMeta};
 
-/// Of the format of the log's segments.
+/// The format version of log segments.
 pub const JOURNAL_VERSION: u32 = 1;
-/// Of the format of snapshots.
+/// The format version of snapshot files.
 pub const SNAPSHOT_VERSION: u32 = 1;

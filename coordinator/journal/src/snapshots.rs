@@ -1,4 +1,5 @@
-//! Snapshot files: written beside their place, renamed when they are whole and durable.
+//! Stores Raft snapshots. Each is written to a temporary file and renamed once it is complete and
+//! durable.
 
 mod format;
 mod reader;
@@ -19,45 +20,46 @@ const FOLDER: &str = "the data folder";
 /// The snapshot files of one replica. Clones share the folder, and can be used by other threads.
 pub struct Snapshots<D: Disk> {
     disk: Arc<D>,
-    /// Files begun so far, so that two of the same position don't get in each other's way.
-    begun: Arc<AtomicU64>,
+    /// Numbers the temporary files, so that two writers of the same snapshot don't collide.
+    next_temp_id: Arc<AtomicU64>,
 }
 
 impl<D: Disk> Clone for Snapshots<D> {
     fn clone(&self) -> Self {
         Self {
             disk: Arc::clone(&self.disk),
-            begun: Arc::clone(&self.begun),
+            next_temp_id: Arc::clone(&self.next_temp_id),
         }
     }
 }
 
 impl<D: Disk> Snapshots<D> {
-    /// Removes unfinished ones; so call it once and clone it, or a writer loses its file.
+    /// Opens the store and deletes temporary files. Call it once and clone the result: a second
+    /// call would delete the files of active writers.
     ///
     /// # Errors
     /// If the folder can't be read or a file can't be removed.
     pub fn open(disk: Arc<D>) -> Result<Self, JournalError> {
-        for name in list(&*disk)?.iter().filter(|name| is_unfinished(name)) {
+        for name in list(&*disk)?.iter().filter(|name| is_temp_name(name)) {
             disk.remove(name)
                 .map_err(|source| JournalError::io("remove", name, source))?;
         }
         Ok(Self {
             disk,
-            begun: Arc::new(AtomicU64::new(0)),
+            next_temp_id: Arc::new(AtomicU64::new(0)),
         })
     }
 
-    /// The newest; its whole file is read and verified.
+    /// Returns the newest snapshot's metadata, after verifying the whole file.
     ///
     /// # Errors
-    /// If it is damaged, with file and offset. [`Journal::open`](crate::Journal::open) renames one that is not needed, because
-    /// an older one and the log hold the same; so after it there is no such error but for later damage.
+    /// If the file is corrupt. After [`Journal::open`](crate::Journal::open), which quarantines
+    /// corrupt snapshots that are not needed, this means new corruption.
     pub fn newest(&self) -> Result<Option<SnapshotMeta>, JournalError> {
-        let survey = survey(&*self.disk, &list(&*self.disk)?)?;
-        match survey.damaged.into_iter().next() {
+        let scan = scan(&*self.disk, &list(&*self.disk)?)?;
+        match scan.corrupt.into_iter().next() {
             Some((_, error)) => Err(error),
-            None => Ok(survey.newest),
+            None => Ok(scan.newest),
         }
     }
 
@@ -66,32 +68,38 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// If the disk is full or fails, or `meta` names too many members.
     pub fn writer(&self, meta: SnapshotMeta) -> Result<SnapshotWriter<D>, JournalError> {
-        SnapshotWriter::begin(Arc::clone(&self.disk), &self.begun, &meta)
+        SnapshotWriter::create(Arc::clone(&self.disk), &self.next_temp_id, &meta)
     }
 
-    /// Opens a snapshot's payload; checksums are verified on the way. A snapshot that is pruned meanwhile can be read to its end.
+    /// Opens a snapshot's payload. Checksums are verified while reading. The reader stays valid if
+    /// the snapshot is pruned.
     ///
     /// # Errors
-    /// If there is none of that index and term, or its header or end is damaged.
+    /// If no snapshot has that index and term, or its header or trailer is corrupt.
     pub fn reader(&self, meta: &SnapshotMeta) -> Result<SnapshotReader<D>, JournalError> {
         SnapshotReader::open(&*self.disk, meta.position())
     }
 
-    /// Removes all but the newest `keep`, of which there is at least one; and damaged ones that were set aside, once there is
-    /// a newer one.
+    /// Deletes all but the newest `keep` snapshots (at least one is kept), and the quarantined
+    /// snapshots that have been superseded.
     ///
     /// # Errors
     /// If the folder can't be read or a file can't be removed.
     pub fn prune(&self, keep: usize) -> Result<(), JournalError> {
         let names = list(&*self.disk)?;
-        let kept = newest_first(&names);
-        let Some(newest) = kept.first() else {
+        let snapshots = newest_first(&names);
+        let Some(newest) = snapshots.first() else {
             return Ok(());
         };
-        let old = kept.iter().skip(keep.max(1)).map(|found| name(*found));
+        let old = snapshots
+            .iter()
+            .skip(keep.max(1))
+            .map(|snapshot| name(*snapshot));
         let obsolete = names.iter().filter(|name| {
-            let before = name.strip_suffix(SET_ASIDE).and_then(position);
-            before.is_some_and(|before| before.index <= newest.index)
+            let quarantined = name
+                .strip_suffix(QUARANTINE_SUFFIX)
+                .and_then(parse_position);
+            quarantined.is_some_and(|quarantined| quarantined.index <= newest.index)
         });
         for name in old.chain(obsolete.cloned()) {
             self.disk
@@ -102,53 +110,57 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-/// What the snapshot files are worth.
+/// The result of verifying the snapshot files.
 #[derive(Debug, Default)]
-pub(crate) struct Survey {
-    /// The newest that is whole.
+pub(crate) struct SnapshotScan {
+    /// The newest intact snapshot.
     pub(crate) newest: Option<SnapshotMeta>,
-    /// Damaged ones that are newer, the newest first.
-    pub(crate) damaged: Vec<(String, JournalError)>,
+    /// The names and errors of newer, corrupt snapshots, newest first.
+    pub(crate) corrupt: Vec<(String, JournalError)>,
 }
 
-impl Survey {
+impl SnapshotScan {
     /// Whether there is no snapshot file.
     pub(crate) fn is_empty(&self) -> bool {
-        self.newest.is_none() && self.damaged.is_empty()
+        self.newest.is_none() && self.corrupt.is_empty()
     }
 }
 
-/// Verifies snapshots from the newest on until one is whole.
+/// Verifies snapshots, newest first, until it finds an intact one.
 ///
 /// # Errors
-/// If one can't be read, or was written by another release; an older one is no replacement then.
-pub(crate) fn survey<D: Disk>(disk: &D, names: &[String]) -> Result<Survey, JournalError> {
-    let mut survey = Survey::default();
+/// On an I/O error or an unsupported format version. Neither justifies falling back to an older
+/// snapshot.
+pub(crate) fn scan<D: Disk>(disk: &D, names: &[String]) -> Result<SnapshotScan, JournalError> {
+    let mut scan = SnapshotScan::default();
     for position in newest_first(names) {
-        match SnapshotReader::open(disk, position).and_then(SnapshotReader::verified) {
+        match SnapshotReader::open(disk, position).and_then(SnapshotReader::verify) {
             Ok(meta) => {
-                survey.newest = Some(meta);
+                scan.newest = Some(meta);
                 break;
             }
             Err(
                 error @ (JournalError::Corrupt { .. }
                 | JournalError::WrongLength { .. }
                 | JournalError::WrongMagic { .. }),
-            ) => survey.damaged.push((name(position), error)),
+            ) => scan.corrupt.push((name(position), error)),
             Err(error) => return Err(error),
         }
     }
-    Ok(survey)
+    Ok(scan)
 }
 
-/// Positions of all snapshot files, the newest first; whether they are whole is not looked at.
+/// The positions of all snapshot files, newest first. The files are not verified.
 pub(crate) fn positions<D: Disk>(disk: &D) -> Result<Vec<Position>, JournalError> {
     Ok(newest_first(&list(disk)?))
 }
 
 fn newest_first(names: &[String]) -> Vec<Position> {
-    let mut positions: Vec<Position> = names.iter().filter_map(|name| position(name)).collect();
-    positions.sort_unstable_by_key(|found| std::cmp::Reverse((found.index, found.term)));
+    let mut positions: Vec<Position> = names
+        .iter()
+        .filter_map(|name| parse_position(name))
+        .collect();
+    positions.sort_unstable_by_key(|snapshot| std::cmp::Reverse((snapshot.index, snapshot.term)));
     positions
 }
 
@@ -157,31 +169,30 @@ fn list<D: Disk>(disk: &D) -> Result<Vec<String>, JournalError> {
         .map_err(|source| JournalError::io("list", FOLDER, source))
 }
 
-/// What a damaged snapshot's name ends with when it was set aside.
-const SET_ASIDE: &str = ".corrupt";
+/// Appended to the name of a corrupt snapshot.
+const QUARANTINE_SUFFIX: &str = ".corrupt";
 
-/// The name of the snapshot that ends with `position`; sorting names sorts positions.
+/// The file name of the snapshot that ends at `position`. Names sort in position order.
 pub(crate) fn name(position: Position) -> String {
     format!("snapshot-{:020}-{:020}.bin", position.index, position.term)
 }
 
-/// The name of an unfinished one.
-fn unfinished(position: Position, number: u64) -> String {
+/// The file name of a snapshot while it is being written.
+fn temp_name(position: Position, number: u64) -> String {
     format!("{}.{number}.tmp", name(position))
 }
 
-/// Whether a name is one of an unfinished snapshot.
-pub(crate) fn is_unfinished(name: &str) -> bool {
+pub(crate) fn is_temp_name(name: &str) -> bool {
     name.starts_with("snapshot-") && name.ends_with(".tmp")
 }
 
-/// The name of a damaged snapshot that is not needed, kept for whoever looks for the cause.
-pub(crate) fn set_aside(name: &str) -> String {
-    format!("{name}{SET_ASIDE}")
+/// The name under which a corrupt snapshot is kept for diagnosis.
+pub(crate) fn quarantine_name(name: &str) -> String {
+    format!("{name}{QUARANTINE_SUFFIX}")
 }
 
 /// The position in a snapshot's name; None for other files.
-fn position(name: &str) -> Option<Position> {
+fn parse_position(name: &str) -> Option<Position> {
     let numbers = name.strip_prefix("snapshot-")?.strip_suffix(".bin")?;
     let (index, term) = numbers.split_once('-')?;
     let number = |digits: &str| {

@@ -1,26 +1,26 @@
-//! What is stored: Raft's log and state in our own words.
+//! The Raft types that the journal stores, defined independently of raft-rs.
 
-/// Who this log belongs to. Written once by [`Journal::initialise`](crate::Journal::initialise), found again at every open.
+/// The replica that owns a log. Written once by [`Journal::initialise`](crate::Journal::initialise)
+/// and returned by every open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster's random number.
+    /// The cluster's random id.
     pub cluster: u64,
-    /// This replica's number in it.
+    /// The replica's id within the cluster.
     pub replica: u64,
 }
 
-/// What a replica promised and what it knows to be committed.
+/// The Raft state that must survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The newest term this replica has heard of.
+    /// The latest term that this replica has seen.
     pub term: u64,
-    /// Whom it voted for in `term`; 0 for nobody.
+    /// The replica voted for in `term`; 0 for none.
     pub vote: u64,
     /// Index of the last entry known to be committed; never beyond the log's last entry.
     pub commit: u64,
 }
 
-/// What an entry is to Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     /// For the state machine (raft-rs: `EntryNormal`).
@@ -34,11 +34,11 @@ pub enum EntryKind {
 pub struct Entry {
     /// Position in the log, from 1, without gaps.
     pub index: u64,
-    /// Term of the leader that made it; never smaller than its predecessor's.
+    /// The term of the leader that created the entry. Terms never decrease along the log.
     pub term: u64,
-    /// What it is to Raft.
     pub kind: EntryKind,
-    /// Opaque here; empty is fine. At most [`JournalLimits::max_entry_bytes`](crate::JournalLimits::max_entry_bytes).
+    /// Opaque to the journal, and may be empty. At most
+    /// [`JournalLimits::max_entry_bytes`](crate::JournalLimits::max_entry_bytes) long.
     pub data: Vec<u8>,
 }
 
@@ -51,7 +51,7 @@ pub struct Position {
     pub term: u64,
 }
 
-/// What a snapshot stands for: the state after `index`, and who belonged to the group then.
+/// The log position that a snapshot covers, and the Raft membership at that position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The last entry it contains.
@@ -64,14 +64,14 @@ pub struct SnapshotMeta {
     pub learners: Vec<u64>,
     /// In a joint configuration, voters of the outgoing one.
     pub voters_outgoing: Vec<u64>,
-    /// In a joint configuration, who becomes a learner when it ends.
+    /// In a joint configuration, the voters that become learners when it ends.
     pub learners_next: Vec<u64>,
-    /// Whether the joint configuration ends by itself.
+    /// Whether Raft leaves the joint configuration automatically.
     pub auto_leave: bool,
 }
 
 impl SnapshotMeta {
-    /// Its last entry.
+    /// The position of the last entry that the snapshot covers.
     #[must_use]
     pub fn position(&self) -> Position {
         Position {
@@ -81,13 +81,14 @@ impl SnapshotMeta {
     }
 }
 
-/// What [`Journal::open`](crate::Journal::open) found. It fits together: `entries` follow `start` without a gap, `snapshot`
-/// reaches at least to `start`, and `hard_state.commit` lies between `start` and the last entry.
+/// The state recovered by [`Journal::open`](crate::Journal::open). It is consistent: `entries`
+/// follow `start` without a gap, `snapshot` covers at least `start`, and `hard_state.commit` is
+/// between `start` and the last entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
-    /// None: nothing was ever written here, and [`Journal::initialise`](crate::Journal::initialise) comes next.
+pub struct RecoveredLog {
+    /// `None` for a new folder, which needs [`Journal::initialise`](crate::Journal::initialise).
     pub identity: Option<Identity>,
-    /// The newest hard state, raised to what the snapshot proves.
+    /// The latest hard state, advanced to at least the snapshot's term and index.
     pub hard_state: HardState,
     /// The entry before the first of `entries`: compacted, or contained in the snapshot.
     pub start: Position,
@@ -95,14 +96,15 @@ pub struct Recovered {
     pub entries: Vec<Entry>,
     /// The newest snapshot; its whole file was verified.
     pub snapshot: Option<SnapshotMeta>,
-    /// Bytes of a torn tail that were cut: written, but never synced, when the machine stopped.
+    /// The length of the discarded torn tail: bytes written but not synced before a crash.
     pub torn_bytes: u64,
-    /// Corrupt snapshot files that were renamed to `*.corrupt`, because an older one and the log together replace them.
-    pub set_aside: Vec<String>,
+    /// Corrupt snapshot files that were renamed to `*.corrupt`, because an older one and the log
+    /// together replace them.
+    pub quarantined: Vec<String>,
 }
 
-impl Recovered {
-    /// The last entry, or the end of the snapshot where no entry follows it.
+impl RecoveredLog {
+    /// The position of the last entry, or `start` if there are no entries.
     #[must_use]
     pub fn last(&self) -> Position {
         self.entries.last().map_or(self.start, |entry| Position {

@@ -127,7 +127,7 @@ async fn full_disk_refuses_writes_with_the_reason_and_serves_reads() {
         let member = group.members.get_mut(&id).unwrap();
         // However much is free, it is too little.
         let journal = &mut member.settings.replica.limits.journal;
-        journal.refuse_below_bytes = u64::MAX;
+        journal.min_free_bytes = u64::MAX;
         group.start(id).await.unwrap();
     }
     let jobs: JobsClient = group.jobs().await;
@@ -143,7 +143,7 @@ async fn full_disk_refuses_writes_with_the_reason_and_serves_reads() {
     }
     for id in 1..=3 {
         let member = group.members.get_mut(&id).unwrap();
-        member.settings.replica.limits.journal.refuse_below_bytes = 0;
+        member.settings.replica.limits.journal.min_free_bytes = 0;
         group.start(id).await.unwrap();
     }
     let jobs = group.jobs().await;

@@ -4,15 +4,15 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use convoy_journal::{
-    Disk, Entry, EntryKind, HardState, Identity, Journal, JournalError, JournalLimits, Recovered,
-    SimulatedDisk, SnapshotMeta, Snapshots,
+    Disk, Entry, EntryKind, HardState, Identity, Journal, JournalError, JournalLimits,
+    RecoveredLog, SimulatedDisk, SnapshotMeta, Snapshots,
 };
 
 /// A segment as small as it may be.
 const LIMITS: JournalLimits = JournalLimits {
-    segment_bytes: JournalLimits::LEAST_SEGMENT_BYTES,
+    segment_bytes: JournalLimits::MIN_SEGMENT_BYTES,
     reserve_bytes: 0,
-    refuse_below_bytes: 0,
+    min_free_bytes: 0,
 };
 
 const SEGMENT: &str = "log-00000000000000000001.wal";
@@ -24,7 +24,7 @@ const RECORD_HEADER_BYTES: usize = 24;
 /// No log gets so long.
 const MOST_INDEX: u64 = u64::MAX >> 2;
 
-fn open(disk: &SimulatedDisk) -> Result<(Journal<SimulatedDisk>, Recovered), JournalError> {
+fn open(disk: &SimulatedDisk) -> Result<(Journal<SimulatedDisk>, RecoveredLog), JournalError> {
     Journal::open(Arc::new(disk.clone()), LIMITS)
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn segment(bytes: &[u8]) {
     }
 }
 
-fn fits_together(found: &Recovered) {
+fn fits_together(found: &RecoveredLog) {
     let mut before = found.start;
     for entry in &found.entries {
         let follows = entry.index == before.index + 1 && entry.term >= before.term;
@@ -54,7 +54,7 @@ fn fits_together(found: &Recovered) {
 }
 
 /// What was found is found again, with what is written after it.
-fn goes_on(disk: &SimulatedDisk, mut log: Journal<SimulatedDisk>, found: &Recovered) {
+fn goes_on(disk: &SimulatedDisk, mut log: Journal<SimulatedDisk>, found: &RecoveredLog) {
     let last = found.last();
     if found.identity.is_none() || last.index > MOST_INDEX {
         return;

@@ -42,7 +42,7 @@ fn config(id: u64) -> ReplicaConfig {
             journal: JournalLimits {
                 segment_bytes: 4_096,
                 reserve_bytes: 0,
-                refuse_below_bytes: 0,
+                min_free_bytes: 0,
             },
         },
     }

@@ -164,7 +164,7 @@ fn alone() -> Coordinator<SimulatedDisk> {
             journal: JournalLimits {
                 segment_bytes: SEGMENT_BYTES,
                 reserve_bytes: 0,
-                refuse_below_bytes: 0,
+                min_free_bytes: 0,
             },
             ..ReplicaLimits::default()
         },

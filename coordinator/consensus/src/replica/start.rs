@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use convoy_common::ids::ReplicaId;
 use convoy_journal::{
-    Disk, Entry, EntryKind, HardState, Identity, Journal, Position, Recovered, Snapshots,
+    Disk, Entry, EntryKind, HardState, Identity, Journal, Position, RecoveredLog, Snapshots,
 };
 use raft::{Config, RawNode, ReadOnlyOption};
 
@@ -129,7 +129,7 @@ impl<D: Disk> Replica<D> {
         let start = Start {
             restore: recovered.snapshot.clone(),
             torn_bytes: recovered.torn_bytes,
-            set_aside: recovered.set_aside.clone(),
+            set_aside: recovered.quarantined.clone(),
         };
         let parts = Parts {
             birth,
@@ -143,7 +143,7 @@ impl<D: Disk> Replica<D> {
     fn assemble(
         config: ReplicaConfig,
         parts: Parts<D>,
-        recovered: Recovered,
+        recovered: RecoveredLog,
     ) -> Result<Self, ReplicaError> {
         let drawn = Drawn::from(config.seed);
         let snapshot = recovered.snapshot.as_ref();
@@ -224,7 +224,7 @@ fn founding_entries(voters: &[u64]) -> Vec<Entry> {
 
 fn raw_node(
     config: &ReplicaConfig,
-    recovered: Recovered,
+    recovered: RecoveredLog,
     applied: u64,
 ) -> Result<RawNode<LogStore>, ReplicaError> {
     let limits = &config.limits;

@@ -54,7 +54,7 @@ pub(super) fn limits() -> ReplicaLimits {
         journal: JournalLimits {
             segment_bytes: 8_192,
             reserve_bytes: 8_192,
-            refuse_below_bytes: 40_000,
+            min_free_bytes: 40_000,
         },
     }
 }

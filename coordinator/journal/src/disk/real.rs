@@ -1,4 +1,4 @@
-//! A folder of a file system.
+//! The production [`Disk`]: a locked folder on the local file system.
 
 mod spare;
 
@@ -12,20 +12,21 @@ use rustix::io::Errno;
 
 use super::{Disk, DiskFile};
 use crate::error::JournalError;
-use spare::Spare;
+use spare::SpareFile;
 
-/// Locked while a process has the folder open. Hidden from [`Disk::list`], as every name with a dot
-/// in front.
+/// The file that is locked while a process has the folder open. [`Disk::list`] hides it, like all
+/// dotfiles.
 pub const LOCK_FILE: &str = ".lock";
-/// Zeroes are written this many at a time, and synced, so that a sync of the log beside it never waits for many.
+/// The chunk size for zero-filling. Each chunk is synced, so that a concurrent fsync of the log
+/// never waits for much dirty data.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
-/// A folder that this process alone uses, as long as the value lives.
+/// A folder that is exclusively locked by this process until the value is dropped.
 pub struct RealDisk {
     path: PathBuf,
     folder: File,
-    spare: Spare,
-    /// Held, not used: closing it gives the folder free.
+    spare: SpareFile,
+    /// Closing this file releases the lock.
     _lock: File,
 }
 
@@ -33,16 +34,17 @@ impl RealDisk {
     /// Opens the folder, which is created if it's missing, and locks it.
     ///
     /// # Errors
-    /// [`JournalError::Locked`] names the process that has it; otherwise if the folder can't be created or opened.
+    /// [`JournalError::Locked`] if another process holds the lock, or an I/O error if the folder
+    /// can't be created or opened.
     pub fn open(folder: &Path) -> Result<Self, JournalError> {
-        let shown = folder.display().to_string();
+        let folder_name = folder.display().to_string();
         convoy_files::ensure_folder(folder)
-            .map_err(|error| JournalError::io("create folder", &shown, error.source))?;
+            .map_err(|error| JournalError::io("create folder", &folder_name, error.source))?;
         let lock = lock(folder)?;
-        let spare = Spare::new(folder)
-            .map_err(|source| JournalError::io("remove a spare file from", &shown, source))?;
-        let handle =
-            File::open(folder).map_err(|source| JournalError::io("open folder", &shown, source))?;
+        let spare = SpareFile::new(folder)
+            .map_err(|source| JournalError::io("remove a spare file from", &folder_name, source))?;
+        let handle = File::open(folder)
+            .map_err(|source| JournalError::io("open folder", &folder_name, source))?;
         Ok(Self {
             path: folder.to_owned(),
             folder: handle,
@@ -51,15 +53,15 @@ impl RealDisk {
         })
     }
 
-    fn named(&self, name: &str) -> PathBuf {
+    fn file_path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 }
 
-/// Takes the lock of `folder` for this process and writes its id into it.
+/// Locks `folder` and writes this process's id into the lock file.
 fn lock(folder: &Path) -> Result<File, JournalError> {
     let path = folder.join(LOCK_FILE);
-    let failed = |operation| {
+    let io_error = |operation| {
         let path = path.display().to_string();
         move |source: io::Error| JournalError::io(operation, &path, source)
     };
@@ -70,24 +72,24 @@ fn lock(folder: &Path) -> Result<File, JournalError> {
         .truncate(false)
         .mode(0o600)
         .open(&path)
-        .map_err(failed("open"))?;
+        .map_err(io_error("open"))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(Errno::WOULDBLOCK) => {
             let mut text = String::new();
-            file.read_to_string(&mut text).map_err(failed("read"))?;
+            file.read_to_string(&mut text).map_err(io_error("read"))?;
             return Err(JournalError::Locked {
                 folder: folder.to_owned(),
                 pid: text.trim().parse().ok(),
             });
         }
-        Err(errno) => return Err(failed("lock")(errno.into())),
+        Err(errno) => return Err(io_error("lock")(errno.into())),
     }
     let pid = format!("{}\n", std::process::id());
     file.set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| file.write_all(pid.as_bytes()))
-        .map_err(failed("write"))?;
+        .map_err(io_error("write"))?;
     Ok(file)
 }
 
@@ -97,7 +99,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
-            // No name of ours is other than UTF-8.
+            // All journal file names are UTF-8, so other names are skipped.
             if let Ok(name) = entry?.file_name().into_string()
                 && !name.starts_with('.')
             {
@@ -111,14 +113,14 @@ impl Disk for RealDisk {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
-            .open(self.named(name))?;
+            .open(self.file_path(name))?;
         Ok(RealFile { file })
     }
 
     fn create(&self, name: &str, zeroed_bytes: u64) -> io::Result<RealFile> {
-        let path = self.named(name);
+        let path = self.file_path(name);
         if zeroed_bytes > 0 {
-            // The lock keeps others from taking the name meanwhile.
+            // Not a race: the folder lock keeps other processes from creating the file.
             if path.try_exists()? {
                 return Err(Errno::EXIST.into());
             }
@@ -126,21 +128,22 @@ impl Disk for RealDisk {
                 return Ok(RealFile { file });
             }
         }
-        let file = zeroed(&path, zeroed_bytes, || false)?;
+        let file = create_zeroed(&path, zeroed_bytes, || false)?;
         Ok(RealFile { file })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.named(from), self.named(to))
+        fs::rename(self.file_path(from), self.file_path(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.named(name))
+        fs::remove_file(self.file_path(name))
     }
 
     fn sync_folder(&self) -> io::Result<()> {
         match rustix::fs::fsync(&self.folder) {
-            // Some network and FUSE file systems refuse fsync on folders; there is nothing more that could be done.
+            // Some network and FUSE file systems don't support fsync on folders, and there is no
+            // fallback.
             Ok(()) | Err(Errno::INVAL | Errno::NOTSUP) => Ok(()),
             Err(errno) => Err(errno.into()),
         }
@@ -161,34 +164,35 @@ fn free_bytes(folder: &Path) -> io::Result<u64> {
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
-/// A new file of `bytes` zeroes that were written, not only promised: the first write of a block then costs what the second
-/// does, and a sync has no metadata to wait for. On any failure, and when `stops` says so, no file is left.
-fn zeroed(path: &Path, bytes: u64, stops: impl Fn() -> bool) -> io::Result<File> {
+/// Creates a file of `bytes` zeroes. They are actually written, not just allocated, so that later
+/// writes are plain overwrites and fsync has no metadata to flush. Removes the file on failure or
+/// cancellation.
+fn create_zeroed(path: &Path, bytes: u64, is_cancelled: impl Fn() -> bool) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    fill(&file, bytes, stops).inspect_err(|_| {
-        // The first error is the one to tell.
+    fill_with_zeroes(&file, bytes, is_cancelled).inspect_err(|_| {
+        // Report the original error, even if the removal fails too.
         let _ = fs::remove_file(path);
     })?;
     Ok(file)
 }
 
-fn fill(file: &File, bytes: u64, stops: impl Fn() -> bool) -> io::Result<()> {
+fn fill_with_zeroes(file: &File, bytes: u64, is_cancelled: impl Fn() -> bool) -> io::Result<()> {
     if bytes == 0 {
         return Ok(());
     }
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
-        // Where it can't be done in one go the zeroes below do it.
+        // If fallocate is unsupported, the writes below allocate the space.
         Ok(()) | Err(Errno::NOTSUP | Errno::NOSYS | Errno::INVAL) => {}
         Err(errno) => return Err(errno.into()),
     }
     let mut written = 0;
     while written < bytes {
-        if stops() {
+        if is_cancelled() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let count = (bytes - written).min(ZEROES.len() as u64);

@@ -1,4 +1,5 @@
-//! A disk in memory that loses, tears and damages what real disks do, by a seed.
+//! An in-memory [`Disk`] for tests. It simulates lost writes, torn writes and bit rot,
+//! deterministically from a seed.
 
 mod state;
 
@@ -6,28 +7,31 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{Disk, DiskFile};
-use state::State;
+use state::DiskState;
 
-/// A disk in memory. Clones are the same disk.
+/// An in-memory disk. Clones share the same state.
 ///
-/// Writes and names are seen at once and durable after a sync only; [`crash`](Self::crash) keeps any part of the rest. A
-/// file's bytes and the folder's names are independent of each other, as POSIX has it.
+/// Changes are visible immediately but durable only after a sync; [`crash`](Self::crash) keeps a
+/// random part of the unsynced ones. As in POSIX, file contents and folder entries are synced
+/// independently.
 #[derive(Clone)]
 pub struct SimulatedDisk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl SimulatedDisk {
-    /// An empty disk; `seed` decides what a crash leaves and where [`rot`](Self::rot) strikes.
+    /// Creates an empty disk. `seed` decides what survives a crash and which bit
+    /// [`flip_random_bit`](Self::flip_random_bit) picks.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
-            state: Arc::new(Mutex::new(State::new(seed))),
+            state: Arc::new(Mutex::new(DiskState::new(seed))),
         }
     }
 
-    /// What survives when the machine stops now: everything synced, and of the rest any part, torn at any byte. Every handle
-    /// of this disk fails from now on. The new disk has its size and latency, and none of its other faults.
+    /// Simulates a power loss and returns the disk after the reboot: all synced data and a random
+    /// part of the rest, torn at any byte. All handles of the old disk fail from now on. The new
+    /// disk keeps the capacity and latency, but no other faults.
     #[must_use]
     pub fn crash(&self) -> Self {
         Self {
@@ -35,8 +39,9 @@ impl SimulatedDisk {
         }
     }
 
-    /// What a killed process leaves while the machine goes on: everything written is seen, and what was not synced is still
-    /// not durable. Every handle of this disk fails from now on. The new disk has none of its faults.
+    /// Simulates a killed process and returns the disk that the next process sees: all writes are
+    /// visible, but unsynced ones are still not durable. All handles of the old disk fail from now
+    /// on. The new disk has no scheduled faults.
     #[must_use]
     pub fn kill(&self) -> Self {
         Self {
@@ -44,9 +49,9 @@ impl SimulatedDisk {
         }
     }
 
-    /// After `changes` more operations that change the disk (write, sync, create, rename, ...) everything fails, as if the
-    /// machine had stopped; [`crash`](Self::crash) then gives what survives (or [`kill`](Self::kill), if only the process
-    /// had stopped). None: never.
+    /// Fails every operation after `changes` more mutations (write, sync, create, rename, ...), as
+    /// if the machine had stopped. Then call [`crash`](Self::crash) or [`kill`](Self::kill) to get
+    /// the surviving disk. `None` disables the fault.
     pub fn crash_after(&self, changes: Option<u64>) {
         self.lock().faults.crash_after = changes;
     }
@@ -57,30 +62,33 @@ impl SimulatedDisk {
         self.lock().faults.has_stopped
     }
 
-    /// The sync after `syncs` more fails, and what it should have made durable never will be for sure, whatever later syncs
-    /// report. None: never.
+    /// Fails one sync after `syncs` more have succeeded. Its data can then be lost in a crash even
+    /// if later syncs succeed. `None` disables the fault.
     pub fn fail_sync_after(&self, syncs: Option<u64>) {
         self.lock().faults.fail_sync_after = syncs;
     }
 
-    /// The write after `writes` more fails with an I/O error; any part of it may have been written. None: never.
+    /// Fails one write with an I/O error after `writes` more have succeeded. Any part of it may
+    /// have been written. `None` disables the fault.
     pub fn fail_write_after(&self, writes: Option<u64>) {
         self.lock().faults.fail_write_after = writes;
     }
 
-    /// The disk's size; None: endless. What is there already stays, also beyond it.
+    /// Sets the disk's size; `None` is unlimited. Existing data is kept even if it exceeds the
+    /// size.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
 
-    /// What each operation takes, added up in [`busy_us`](Self::busy_us); nothing waits.
+    /// Sets the simulated duration of operations. It is added to [`busy_us`](Self::busy_us); no
+    /// call sleeps.
     pub fn set_latency(&self, write_us: u64, sync_us: u64) {
         let faults = &mut self.lock().faults;
         faults.write_us = write_us;
         faults.sync_us = sync_us;
     }
 
-    /// Time that operations took so far, microseconds.
+    /// Total simulated duration of all operations, in microseconds.
     #[must_use]
     pub fn busy_us(&self) -> u64 {
         self.lock().faults.busy_us
@@ -92,34 +100,36 @@ impl SimulatedDisk {
         self.lock().faults.changes
     }
 
-    /// How many syncs of files and of the folder were asked for so far.
+    /// The number of file and folder syncs attempted so far.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.lock().faults.syncs
     }
 
-    /// Flips one bit of a file, counted from its first byte's lowest. Nothing happens where there is no such file or bit.
+    /// Flips one bit of a file; bit 0 is the lowest bit of the first byte. Does nothing if the file
+    /// or bit doesn't exist.
     pub fn flip_bit(&self, name: &str, bit: u64) {
         self.lock().flip_bit(name, bit);
     }
 
-    /// Flips a random bit of a random file: its name and the bit's position; None where all files are empty.
-    pub fn rot(&self) -> Option<(String, u64)> {
-        self.lock().rot()
+    /// Flips a random bit of a random file. Returns the file name and bit index, or `None` if all
+    /// files are empty.
+    pub fn flip_random_bit(&self) -> Option<(String, u64)> {
+        self.lock().flip_random_bit()
     }
 
-    /// All bytes of a file as they are seen now.
+    /// The current contents of a file, including unsynced writes.
     #[must_use]
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
         self.lock().contents(name)
     }
 
-    /// Puts a file there from outside, or in the place of one, durably.
+    /// Creates or replaces a file durably, bypassing fault injection.
     pub fn put(&self, name: &str, bytes: &[u8]) {
         self.lock().put(name, bytes);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -165,7 +175,7 @@ impl Disk for SimulatedDisk {
     }
 }
 
-/// An open file of a [`SimulatedDisk`]; it stays readable when its name is gone.
+/// An open file of a [`SimulatedDisk`]. It stays readable after it is unlinked.
 pub struct SimulatedFile {
     disk: SimulatedDisk,
     inode: u64,
@@ -195,7 +205,7 @@ impl DiskFile for SimulatedFile {
 
 impl Drop for SimulatedFile {
     fn drop(&mut self) {
-        self.disk.lock().closed(self.inode);
+        self.disk.lock().close(self.inode);
     }
 }
 

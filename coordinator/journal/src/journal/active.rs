@@ -1,24 +1,26 @@
-//! The segment that is written to.
+//! The active segment: the log file to which records are currently appended.
 
-use super::record::{Place, Record, SEAL_BYTES};
-use super::replay::Newest;
+use super::record::{Record, RecordContext, SEAL_BYTES};
+use super::replay::ActiveTail;
 use super::segment::{self, Header};
 use crate::bytes::to_usize;
 
-/// An open segment and where it ends.
-pub(super) struct Active<F> {
+/// An open segment and its write offset.
+pub(super) struct ActiveSegment<F> {
     pub(super) name: String,
     pub(super) file: F,
     pub(super) sequence: u64,
     length: usize,
+    /// The checksum of the segment header.
     seed: u32,
+    /// The checksum of the last record, to which the next one is chained.
     chain: u32,
     offset: usize,
-    synced: usize,
+    synced_offset: usize,
 }
 
-impl<F> Active<F> {
-    /// A new one; the header is durable.
+impl<F> ActiveSegment<F> {
+    /// Wraps an empty segment whose header is durable.
     pub(super) fn new(header: &Header, seed: u32, file: F) -> Self {
         Self {
             name: segment::name(header.sequence),
@@ -28,17 +30,17 @@ impl<F> Active<F> {
             seed,
             chain: seed,
             offset: segment::HEADER_BYTES,
-            synced: segment::HEADER_BYTES,
+            synced_offset: segment::HEADER_BYTES,
         }
     }
 
-    /// One that was read; all of it is durable.
-    pub(super) fn continuing(newest: Newest, file: F) -> Self {
+    /// Continues a replayed segment, all of which is durable.
+    pub(super) fn resume(active_tail: ActiveTail, file: F) -> Self {
         Self {
-            chain: newest.chain,
-            offset: newest.offset,
-            synced: newest.offset,
-            ..Self::new(&newest.header, newest.seed, file)
+            chain: active_tail.chain,
+            offset: active_tail.offset,
+            synced_offset: active_tail.offset,
+            ..Self::new(&active_tail.header, active_tail.seed, file)
         }
     }
 
@@ -47,54 +49,54 @@ impl<F> Active<F> {
     }
 
     pub(super) fn is_synced(&self) -> bool {
-        self.synced == self.offset
+        self.synced_offset == self.offset
     }
 
     pub(super) fn is_half_full(&self) -> bool {
         self.offset > self.length / 2
     }
 
-    /// Whether records of `bytes` fit, and the seal after them.
+    /// Whether `bytes` of records fit, leaving space for the seal record that ends a segment.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         self.offset + bytes + SEAL_BYTES <= self.length
     }
 
-    /// How many of `records` fit, and the seal after them.
-    pub(super) fn how_many_fit(&self, records: &[Record<'_>]) -> usize {
+    /// How many of `records` fit, leaving space for the seal record.
+    pub(super) fn count_fitting(&self, records: &[Record<'_>]) -> usize {
         let mut bytes = 0;
         records
             .iter()
             .take_while(|record| {
-                bytes += record.bytes();
+                bytes += record.encoded_len();
                 self.fits(bytes)
             })
             .count()
     }
 
-    /// Appends the records to `out` as they are to be written at [`offset`](Self::offset); the chain after them.
+    /// Encodes `records` into `out` for writing at [`offset`](Self::offset). Returns the last
+    /// record's checksum.
     pub(super) fn encode(&self, records: &[Record<'_>], out: &mut Vec<u8>) -> u32 {
-        let begin = out.len();
+        let start = out.len();
         let mut chain = self.chain;
         for record in records {
-            let place = Place {
+            let context = RecordContext {
                 seed: self.seed,
-                offset: self.offset + out.len() - begin,
+                offset: self.offset + out.len() - start,
                 chain,
-                synced: self.synced,
+                synced_offset: self.synced_offset,
             };
-            chain = record.encode(place, out);
+            chain = record.encode(context, out);
         }
         chain
     }
 
-    /// What was encoded has been written.
-    pub(super) fn written(&mut self, bytes: usize, chain: u32) {
+    /// Moves the write offset past the encoded records, once they are written.
+    pub(super) fn advance(&mut self, bytes: usize, chain: u32) {
         self.offset += bytes;
         self.chain = chain;
     }
 
-    /// Everything written is durable.
-    pub(super) fn synced(&mut self) {
-        self.synced = self.offset;
+    pub(super) fn mark_synced(&mut self) {
+        self.synced_offset = self.offset;
     }
 }

@@ -1,4 +1,4 @@
-//! One record of a segment, format version 1. All numbers are little-endian.
+//! The encoding of one record in a log segment, format version 1. All numbers are little-endian.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -11,8 +11,9 @@
 //! | 20..24 | CRC-32C of the segment header's checksum, this record's offset, and bytes 0..20 |
 //! | 24.. | payload, then zeroes up to a multiple of 8 |
 //!
-//! The checksum ties a record to its place, so bytes that were copied or left over elsewhere are no record; the chain ties it
-//! to its predecessor, so a record that followed on another one that was replaced since is none either.
+//! The header checksum covers the segment and offset, so a record copied elsewhere is invalid.
+//! Bytes 12..16 chain a record to its predecessor, so a stale record whose predecessor was
+//! overwritten is invalid too.
 
 use crate::bytes::{set_u32, to_u32, to_usize, u32_at, u64_at};
 use crate::types::{EntryKind, HardState, Position};
@@ -21,64 +22,63 @@ use crate::types::{EntryKind, HardState, Position};
 pub(super) const HEADER_BYTES: usize = 24;
 /// Records begin at multiples of this.
 pub(super) const ALIGNMENT: usize = 8;
-/// A [`Record::Seal`], for which every segment keeps room.
+/// The size of a [`Record::Seal`]. Every segment reserves space for one.
 pub(super) const SEAL_BYTES: usize = HEADER_BYTES + 8;
 /// Payload of an entry before its data: index and term.
 const ENTRY_HEAD_BYTES: usize = 16;
 
-/// An entry without data.
-pub(super) const ENTRY_BYTES: usize = HEADER_BYTES + ENTRY_HEAD_BYTES;
+/// The size of an entry record, excluding its data.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = HEADER_BYTES + ENTRY_HEAD_BYTES;
 
-/// What a record says.
+/// The contents of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Record<'a> {
-    /// The hard state from here on.
+    /// Replaces the hard state.
     HardState(HardState),
-    /// An entry, in the place of all that have its index or a greater one.
+    /// A Raft entry. It replaces all entries with the same or a greater index.
     Entry {
         at: Position,
         kind: EntryKind,
         data: &'a [u8],
     },
-    /// The log begins after `start` from here on, and ends with the index `last`: entries after `start` were kept, or, if the
-    /// two are the same, given up.
+    /// Compaction or snapshot installation: the log now starts after `start` and ends at index
+    /// `last`. If `last == start.index`, all entries are discarded.
     Start { start: Position, last: u64 },
-    /// The segment ends here and `next` follows.
+    /// Ends the segment. `next` is the sequence number of the following segment.
     Seal { next: u64 },
 }
 
-/// Where a record is written.
+/// The state of the segment at the point where a record is written.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct RecordContext {
     /// Checksum of the segment's header.
     pub(super) seed: u32,
     /// In bytes from the segment's start.
     pub(super) offset: usize,
-    /// [`Found::checksum`] of the record before, or `seed`.
+    /// The previous record's [`DecodedRecord::checksum`], or `seed` for the first record.
     pub(super) chain: u32,
     /// Bytes of the segment known to be durable.
-    pub(super) synced: usize,
+    pub(super) synced_offset: usize,
 }
 
-/// A record that was read.
+/// A valid record with the fields of its header.
 #[derive(Debug)]
-pub(super) struct Found<'a> {
+pub(super) struct DecodedRecord<'a> {
     pub(super) record: Record<'a>,
     pub(super) chain: u32,
-    pub(super) synced: usize,
+    pub(super) synced_offset: usize,
     pub(super) checksum: u32,
-    /// Offset behind it.
+    /// The offset of the next record.
     pub(super) end: usize,
 }
 
-/// What lies at an offset.
 #[derive(Debug)]
-pub(super) enum Parsed<'a> {
-    Valid(Found<'a>),
-    /// Nothing but zeroes where a header would be: the end of what was written.
+pub(super) enum ParseOutcome<'a> {
+    Valid(DecodedRecord<'a>),
+    /// The header is all zeroes, which marks the end of the written data.
     Zero,
-    /// Something else, in words.
-    Bad(&'static str),
+    /// Not a valid record, for the given reason.
+    Invalid(&'static str),
 }
 
 impl<'a> Record<'a> {
@@ -102,47 +102,47 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Bytes that it takes in a segment.
-    pub(super) fn bytes(&self) -> usize {
+    /// The record's size in bytes, including header and padding.
+    pub(super) fn encoded_len(&self) -> usize {
         (HEADER_BYTES + self.payload_bytes()).next_multiple_of(ALIGNMENT)
     }
 
-    /// Appends it to `out`; its checksum, the next record's chain.
-    pub(super) fn encode(&self, place: Place, out: &mut Vec<u8>) -> u32 {
-        let begin = out.len();
-        out.resize(begin + HEADER_BYTES, 0);
+    /// Appends the record to `out`. Returns its checksum, which is the next record's `chain`.
+    pub(super) fn encode(&self, context: RecordContext, out: &mut Vec<u8>) -> u32 {
+        let record_start = out.len();
+        out.resize(record_start + HEADER_BYTES, 0);
         match self {
-            Self::HardState(state) => put(out, &[state.term, state.vote, state.commit]),
+            Self::HardState(state) => put_u64s(out, &[state.term, state.vote, state.commit]),
             Self::Entry { at, data, .. } => {
-                put(out, &[at.index, at.term]);
+                put_u64s(out, &[at.index, at.term]);
                 out.extend_from_slice(data);
             }
-            Self::Start { start, last } => put(out, &[start.index, start.term, *last]),
-            Self::Seal { next } => put(out, &[*next]),
+            Self::Start { start, last } => put_u64s(out, &[start.index, start.term, *last]),
+            Self::Seal { next } => put_u64s(out, &[*next]),
         }
-        let (head, payload) = out[begin..].split_at_mut(HEADER_BYTES);
-        set_u32(head, 0, to_u32(payload.len()));
-        head[4] = self.kind();
-        set_u32(head, 8, to_u32(place.synced));
-        set_u32(head, 12, place.chain);
-        set_u32(head, 16, crc32c::crc32c(payload));
-        let checksum = checksum(place.seed, place.offset, head);
-        set_u32(head, 20, checksum);
-        out.resize(begin + self.bytes(), 0);
+        let (header, payload) = out[record_start..].split_at_mut(HEADER_BYTES);
+        set_u32(header, 0, to_u32(payload.len()));
+        header[4] = self.kind();
+        set_u32(header, 8, to_u32(context.synced_offset));
+        set_u32(header, 12, context.chain);
+        set_u32(header, 16, crc32c::crc32c(payload));
+        let checksum = checksum(context.seed, context.offset, header);
+        set_u32(header, 20, checksum);
+        out.resize(record_start + self.encoded_len(), 0);
         checksum
     }
 
     fn decode(kind: u8, payload: &'a [u8]) -> Option<Self> {
-        let number = |at: usize| u64_at(payload, at * 8);
-        let has = |count: usize| payload.len() == count * 8;
+        let field = |index: usize| u64_at(payload, index * 8);
+        let has_fields = |count: usize| payload.len() == count * 8;
         match kind {
-            1 if has(3) => Some(Self::HardState(HardState {
-                term: number(0),
-                vote: number(1),
-                commit: number(2),
+            1 if has_fields(3) => Some(Self::HardState(HardState {
+                term: field(0),
+                vote: field(1),
+                commit: field(2),
             })),
             2 | 3 if payload.len() >= ENTRY_HEAD_BYTES => Some(Self::Entry {
-                at: position(number(0), number(1)),
+                at: position(field(0), field(1)),
                 kind: if kind == 2 {
                     EntryKind::Command
                 } else {
@@ -150,60 +150,62 @@ impl<'a> Record<'a> {
                 },
                 data: &payload[ENTRY_HEAD_BYTES..],
             }),
-            4 if has(3) => Some(Self::Start {
-                start: position(number(0), number(1)),
-                last: number(2),
+            4 if has_fields(3) => Some(Self::Start {
+                start: position(field(0), field(1)),
+                last: field(2),
             }),
-            5 if has(1) => Some(Self::Seal { next: number(0) }),
+            5 if has_fields(1) => Some(Self::Seal { next: field(0) }),
             _ => None,
         }
     }
 }
 
-/// What lies at `offset` of a segment with the checksum `seed`.
-pub(super) fn parse(segment: &[u8], offset: usize, seed: u32) -> Parsed<'_> {
+/// Parses the record at `offset`. `seed` is the checksum of the segment header.
+pub(super) fn parse(segment: &[u8], offset: usize, seed: u32) -> ParseOutcome<'_> {
     let rest = segment.get(offset..).unwrap_or_default();
-    let Some((head, behind)) = rest.split_at_checked(HEADER_BYTES) else {
+    let Some((header, body)) = rest.split_at_checked(HEADER_BYTES) else {
         return if rest.iter().all(|byte| *byte == 0) {
-            Parsed::Zero
+            ParseOutcome::Zero
         } else {
-            Parsed::Bad("too few bytes for a record are left")
+            ParseOutcome::Invalid("too few bytes for a record are left")
         };
     };
-    if head.iter().all(|byte| *byte == 0) {
-        return Parsed::Zero;
+    if header.iter().all(|byte| *byte == 0) {
+        return ParseOutcome::Zero;
     }
-    if checksum(seed, offset, head) != u32_at(head, 20) {
-        return Parsed::Bad("the checksum of a record's header is wrong");
+    if checksum(seed, offset, header) != u32_at(header, 20) {
+        return ParseOutcome::Invalid("the checksum of a record's header is wrong");
     }
-    let length = to_usize(u64::from(u32_at(head, 0)));
-    let Some(payload) = behind.get(..length) else {
-        return Parsed::Bad("a record reaches beyond the segment's end");
+    let length = to_usize(u64::from(u32_at(header, 0)));
+    let Some(payload) = body.get(..length) else {
+        return ParseOutcome::Invalid("a record reaches beyond the segment's end");
     };
-    if crc32c::crc32c(payload) != u32_at(head, 16) {
-        return Parsed::Bad("the checksum of a record's payload is wrong");
+    if crc32c::crc32c(payload) != u32_at(header, 16) {
+        return ParseOutcome::Invalid("the checksum of a record's payload is wrong");
     }
-    let Some(record) = Record::decode(head[4], payload) else {
-        return Parsed::Bad("a record has a kind or length that this release doesn't know");
+    let Some(record) = Record::decode(header[4], payload) else {
+        return ParseOutcome::Invalid(
+            "a record has a kind or length that this release doesn't know",
+        );
     };
-    Parsed::Valid(Found {
-        end: offset + record.bytes(),
+    ParseOutcome::Valid(DecodedRecord {
+        end: offset + record.encoded_len(),
         record,
-        chain: u32_at(head, 12),
-        synced: to_usize(u64::from(u32_at(head, 8))),
-        checksum: u32_at(head, 20),
+        chain: u32_at(header, 12),
+        synced_offset: to_usize(u64::from(u32_at(header, 8))),
+        checksum: u32_at(header, 20),
     })
 }
 
-/// The checksum of a header, of which the last 4 bytes are left out.
-fn checksum(seed: u32, offset: usize, head: &[u8]) -> u32 {
-    let mut place = [0; 8];
-    set_u32(&mut place, 0, seed);
-    set_u32(&mut place, 4, to_u32(offset));
-    crc32c::crc32c_append(crc32c::crc32c(&place), &head[..20])
+/// The checksum of a record header, excluding the checksum field itself.
+fn checksum(seed: u32, offset: usize, header: &[u8]) -> u32 {
+    let mut prefix = [0; 8];
+    set_u32(&mut prefix, 0, seed);
+    set_u32(&mut prefix, 4, to_u32(offset));
+    crc32c::crc32c_append(crc32c::crc32c(&prefix), &header[..20])
 }
 
-fn put(out: &mut Vec<u8>, numbers: &[u64]) {
+fn put_u64s(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
         out.extend_from_slice(&number.to_le_bytes());
     }
@@ -217,14 +219,14 @@ fn position(index: u64, term: u64) -> Position {
 mod tests {
     use super::*;
 
-    const PLACE: Place = Place {
+    const CONTEXT: RecordContext = RecordContext {
         seed: 7,
         offset: 8,
         chain: 11,
-        synced: 4,
+        synced_offset: 4,
     };
 
-    fn all(data: &[u8]) -> [Record<'_>; 5] {
+    fn sample_records(data: &[u8]) -> [Record<'_>; 5] {
         let entry = |kind| Record::Entry {
             at: position(3, 2),
             kind,
@@ -247,58 +249,65 @@ mod tests {
     }
 
     fn encoded(record: &Record<'_>) -> Vec<u8> {
-        let mut bytes = vec![0; PLACE.offset];
-        record.encode(PLACE, &mut bytes);
+        let mut bytes = vec![0; CONTEXT.offset];
+        record.encode(CONTEXT, &mut bytes);
         bytes
     }
 
     #[test]
-    fn every_record_is_read_as_it_was_written() {
+    fn every_record_round_trips() {
         for length in 0..20 {
-            for record in all(&vec![9; length]) {
+            for record in sample_records(&vec![9; length]) {
                 let bytes = encoded(&record);
-                assert_eq!(bytes.len(), PLACE.offset + record.bytes());
+                assert_eq!(bytes.len(), CONTEXT.offset + record.encoded_len());
                 assert_eq!(bytes.len() % ALIGNMENT, 0);
-                let Parsed::Valid(found) = parse(&bytes, PLACE.offset, PLACE.seed) else {
+                let ParseOutcome::Valid(decoded) = parse(&bytes, CONTEXT.offset, CONTEXT.seed)
+                else {
                     panic!("{record:?}");
                 };
-                assert_eq!(found.record, record);
-                assert_eq!((found.chain, found.synced, found.end), (11, 4, bytes.len()));
+                assert_eq!(decoded.record, record);
+                assert_eq!(
+                    (decoded.chain, decoded.synced_offset, decoded.end),
+                    (11, 4, bytes.len())
+                );
             }
         }
-        assert_eq!(Record::Seal { next: 1 }.bytes(), SEAL_BYTES);
+        assert_eq!(Record::Seal { next: 1 }.encoded_len(), SEAL_BYTES);
     }
 
     #[test]
-    fn every_flipped_bit_but_of_the_padding_is_noticed() {
-        for record in all(b"some data") {
+    fn every_bit_flip_outside_the_padding_is_detected() {
+        for record in sample_records(b"some data") {
             let bytes = encoded(&record);
-            let written = PLACE.offset + HEADER_BYTES + record.payload_bytes();
-            for bit in PLACE.offset * 8..written * 8 {
+            let written = CONTEXT.offset + HEADER_BYTES + record.payload_bytes();
+            for bit in CONTEXT.offset * 8..written * 8 {
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                let parsed = parse(&flipped, PLACE.offset, PLACE.seed);
-                assert!(matches!(parsed, Parsed::Bad(_)), "bit {bit}: {parsed:?}");
+                let parse_outcome = parse(&flipped, CONTEXT.offset, CONTEXT.seed);
+                assert!(
+                    matches!(parse_outcome, ParseOutcome::Invalid(_)),
+                    "bit {bit}: {parse_outcome:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn record_at_another_place_or_of_another_segment_is_none() {
+    fn record_is_invalid_at_another_offset_or_in_another_segment() {
         let bytes = encoded(&Record::Seal { next: 1 });
-        let other = parse(&bytes, PLACE.offset, PLACE.seed + 1);
-        assert!(matches!(other, Parsed::Bad(_)), "{other:?}");
+        let other = parse(&bytes, CONTEXT.offset, CONTEXT.seed + 1);
+        assert!(matches!(other, ParseOutcome::Invalid(_)), "{other:?}");
         let mut moved = vec![0; 8];
         moved.extend(&bytes);
-        let moved = parse(&moved, 16, PLACE.seed);
-        assert!(matches!(moved, Parsed::Bad(_)), "{moved:?}");
+        let moved = parse(&moved, 16, CONTEXT.seed);
+        assert!(matches!(moved, ParseOutcome::Invalid(_)), "{moved:?}");
     }
 
     #[test]
-    fn zeroes_are_an_end_and_a_short_rest_is_too() {
-        assert!(matches!(parse(&[0; 64], 8, 7), Parsed::Zero));
-        assert!(matches!(parse(&[0; 64], 56, 7), Parsed::Zero));
-        assert!(matches!(parse(&[0; 64], 64, 7), Parsed::Zero));
-        assert!(matches!(parse(&[1; 64], 56, 7), Parsed::Bad(_)));
+    fn zeroes_mark_the_end_even_if_shorter_than_a_header() {
+        assert!(matches!(parse(&[0; 64], 8, 7), ParseOutcome::Zero));
+        assert!(matches!(parse(&[0; 64], 56, 7), ParseOutcome::Zero));
+        assert!(matches!(parse(&[0; 64], 64, 7), ParseOutcome::Zero));
+        assert!(matches!(parse(&[1; 64], 56, 7), ParseOutcome::Invalid(_)));
     }
 }

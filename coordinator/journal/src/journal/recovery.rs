@@ -1,161 +1,174 @@
-//! Opens a log: reads everything, decides, and only then changes anything on the disk.
+//! Recovers the log at startup. Segments and snapshots are read and checked against each other
+//! before anything on disk is changed.
 
 use std::sync::Arc;
 
 use super::Journal;
-use super::active::Active;
+use super::active::ActiveSegment;
 use super::record::SEAL_BYTES;
-use super::replay::{self, Newest, Replayed};
-use super::segment::{self, RESERVE, UNFINISHED, UNFINISHED_RESERVE};
-use super::state::State;
+use super::replay::{self, ActiveTail, ReplayedLog};
+use super::segment::{self, RESERVE, TEMP_RESERVE, TEMP_SEGMENT};
+use super::state::LogState;
 use super::tail;
 use crate::disk::{Disk, DiskFile};
 use crate::error::JournalError;
 use crate::limits::JournalLimits;
-use crate::snapshots::{self, Survey};
-use crate::types::{HardState, Position, Recovered, SnapshotMeta};
+use crate::snapshots::{self, SnapshotScan};
+use crate::types::{HardState, Position, RecoveredLog, SnapshotMeta};
 
 pub(super) fn open<D: Disk>(
     disk: Arc<D>,
     limits: JournalLimits,
-) -> Result<(Journal<D>, Recovered), JournalError> {
+) -> Result<(Journal<D>, RecoveredLog), JournalError> {
     limits.check()?;
     let names = disk
         .list()
         .map_err(|source| JournalError::io("list", "the data folder", source))?;
-    let survey = snapshots::survey(&*disk, &names)?;
+    let scan = snapshots::scan(&*disk, &names)?;
     let mut sequences: Vec<u64> = names
         .iter()
-        .filter_map(|name| segment::sequence(name))
+        .filter_map(|name| segment::parse_sequence(name))
         .collect();
     sequences.sort_unstable();
     if sequences.is_empty() {
-        return fresh(disk, limits, &names, &survey);
+        return open_empty(disk, limits, &names, &scan);
     }
-    let (left_over, run) = last_run(&sequences);
-    let replayed = replay::replay(&*disk, run)?;
-    if let Some(missing) = replayed.state.shape.missing() {
+    let (stale, contiguous) = split_at_last_gap(&sequences);
+    let replayed = replay::replay(&*disk, contiguous)?;
+    if let Some(missing) = replayed.state.log_index.missing() {
         return Err(JournalError::MissingSegment {
-            file: segment::name(run[0] - 1),
+            file: segment::name(contiguous[0] - 1),
             entries: Some(missing),
         });
     }
     let newest_name = segment::name(replayed.newest.header.sequence);
-    has_room_for_seal(&newest_name, &replayed.newest)?;
-    let fitting = fit(survey, &replayed.state, &newest_name)?;
+    check_seal_fits(&newest_name, &replayed.newest)?;
+    let plan = plan_recovery(scan, &replayed.state, &newest_name)?;
 
-    let doomed: Vec<String> = left_over
+    let to_remove: Vec<String> = stale
         .iter()
         .chain(&replayed.unused)
         .map(|sequence| segment::name(*sequence))
-        .chain(unfinished(&names))
+        .chain(temp_files(&names))
         .collect();
-    clean(&*disk, &doomed, &fitting.set_aside)?;
-    settle(disk, limits, replayed, fitting)
+    clean_up(&*disk, &to_remove, &plan.quarantined)?;
+    sync_and_open(disk, limits, replayed, plan)
 }
 
-/// Every write leaves that room. Without it the seal would make the file longer than its header says.
-fn has_room_for_seal(name: &str, newest: &Newest) -> Result<(), JournalError> {
-    if (newest.offset + SEAL_BYTES) as u64 > newest.header.length_bytes {
-        let what = format!("its records leave no room for its seal of {SEAL_BYTES} bytes");
-        return Err(JournalError::corrupt(name, newest.offset as u64, what));
+/// Checks that the seal record still fits, as every write guarantees. Otherwise sealing would grow
+/// the file beyond the length in its header.
+fn check_seal_fits(name: &str, active_tail: &ActiveTail) -> Result<(), JournalError> {
+    if (active_tail.offset + SEAL_BYTES) as u64 > active_tail.header.length_bytes {
+        let reason = format!("its records leave no room for its seal of {SEAL_BYTES} bytes");
+        return Err(JournalError::corrupt(
+            name,
+            active_tail.offset as u64,
+            reason,
+        ));
     }
     Ok(())
 }
 
-/// Without any segment: a new log, unless something shows that there was one.
-fn fresh<D: Disk>(
+/// Opens a folder without segments as a new log. Fails if a reserve segment or a snapshot shows
+/// that a log was lost.
+fn open_empty<D: Disk>(
     disk: Arc<D>,
     limits: JournalLimits,
     names: &[String],
-    survey: &Survey,
-) -> Result<(Journal<D>, Recovered), JournalError> {
-    if names.iter().any(|name| name == RESERVE) || !survey.is_empty() {
+    scan: &SnapshotScan,
+) -> Result<(Journal<D>, RecoveredLog), JournalError> {
+    if names.iter().any(|name| name == RESERVE) || !scan.is_empty() {
         return Err(JournalError::MissingSegment {
             file: "the log (log-*.wal)".to_owned(),
             entries: None,
         });
     }
-    clean(&*disk, &unfinished(names).collect::<Vec<_>>(), &[])?;
-    let journal = Journal::new(disk, limits, State::default(), None);
-    Ok((journal, Recovered::default()))
+    clean_up(&*disk, &temp_files(names).collect::<Vec<_>>(), &[])?;
+    let journal = Journal::new(disk, limits, LogState::default(), None);
+    Ok((journal, RecoveredLog::default()))
 }
 
-/// Segments whose numbers follow on each other up to the newest, and those before a gap, which compaction may have left: it
-/// removes without a sync, so any of them can come back.
-fn last_run(sequences: &[u64]) -> (&[u64], &[u64]) {
+/// Splits sorted sequence numbers into those before the last gap and the contiguous rest. Gaps
+/// arise because compaction deletes segments without a sync, so any of them can reappear after a
+/// crash.
+fn split_at_last_gap(sequences: &[u64]) -> (&[u64], &[u64]) {
     let gap = sequences.windows(2).rposition(|pair| pair[1] - pair[0] > 1);
     sequences.split_at(gap.map_or(0, |gap| gap + 1))
 }
 
-/// Files that nobody will finish.
-fn unfinished(names: &[String]) -> impl Iterator<Item = String> {
+/// The temporary files left by an earlier process.
+fn temp_files(names: &[String]) -> impl Iterator<Item = String> {
     names
         .iter()
         .filter(|name| {
-            [UNFINISHED, UNFINISHED_RESERVE].contains(&name.as_str())
-                || snapshots::is_unfinished(name)
+            [TEMP_SEGMENT, TEMP_RESERVE].contains(&name.as_str()) || snapshots::is_temp_name(name)
         })
         .cloned()
 }
 
-/// What snapshots and log say together.
-struct Fitting {
+/// The result of reconciling the snapshots with the log.
+struct RecoveryPlan {
     snapshot: Option<SnapshotMeta>,
-    set_aside: Vec<String>,
-    /// The log ends before the snapshot or contradicts it: it begins anew after it.
+    quarantined: Vec<String>,
+    /// The snapshot's position, if the log ends before it or conflicts with it. The log then
+    /// restarts after that position.
     restart: Option<Position>,
 }
 
-/// Chooses the snapshot, or refuses what does not fit together.
-fn fit(survey: Survey, state: &State, newest_segment: &str) -> Result<Fitting, JournalError> {
-    let (start, last) = (state.shape.start(), state.shape.last());
+/// Chooses the snapshot to recover from. Fails if the snapshots and the log are inconsistent.
+fn plan_recovery(
+    scan: SnapshotScan,
+    state: &LogState,
+    newest_segment: &str,
+) -> Result<RecoveryPlan, JournalError> {
+    let (start, last) = (state.log_index.start(), state.log_index.last());
     let commit = state.hard_state.commit;
-    let reaches_back = |meta: &SnapshotMeta| start.index <= meta.index;
-    let mut set_aside = Vec::new();
-    for (name, error) in survey.damaged {
-        // The log and an older snapshot hold all that the damaged one did, or the start is refused.
-        if !survey.newest.as_ref().is_some_and(reaches_back) {
+    let covers_log_start = |meta: &SnapshotMeta| start.index <= meta.index;
+    let mut quarantined = Vec::new();
+    for (name, error) in scan.corrupt {
+        // A corrupt snapshot can be skipped only if an older snapshot plus the log hold the same
+        // data.
+        if !scan.newest.as_ref().is_some_and(covers_log_start) {
             return Err(error);
         }
-        set_aside.push(name);
+        quarantined.push(name);
     }
-    let Some(meta) = survey.newest.as_ref().filter(|meta| reaches_back(meta)) else {
-        let found = survey.newest.as_ref().map_or_else(
+    let Some(meta) = scan.newest.as_ref().filter(|meta| covers_log_start(meta)) else {
+        let newest_snapshot = scan.newest.as_ref().map_or_else(
             || "there is none".to_owned(),
             |meta| format!("the newest is {}", snapshots::name(meta.position())),
         );
         if start.index > 0 {
             return Err(JournalError::MissingSnapshot {
                 needed_index: start.index,
-                found,
+                newest_snapshot,
             });
         }
-        holds_committed(newest_segment, commit, last.index)?;
-        return Ok(Fitting {
+        check_commit_index(newest_segment, commit, last.index)?;
+        return Ok(RecoveryPlan {
             snapshot: None,
-            set_aside,
+            quarantined,
             restart: None,
         });
     };
-    holds_committed(newest_segment, commit, last.index.max(meta.index))?;
-    let agrees = state.shape.term_at(meta.index) == Some(meta.term);
-    if !agrees && meta.index <= commit.max(start.index) {
-        let found = format!(
+    check_commit_index(newest_segment, commit, last.index.max(meta.index))?;
+    let matches_log = state.log_index.term_at(meta.index) == Some(meta.term);
+    if !matches_log && meta.index <= commit.max(start.index) {
+        let newest_snapshot = format!(
             "it ends with entry {} of term {}, and the log has another committed entry there",
             meta.index, meta.term
         );
         let name = snapshots::name(meta.position());
-        return Err(JournalError::corrupt(&name, 0, found));
+        return Err(JournalError::corrupt(&name, 0, newest_snapshot));
     }
-    Ok(Fitting {
-        restart: (!agrees).then(|| meta.position()),
-        snapshot: survey.newest,
-        set_aside,
+    Ok(RecoveryPlan {
+        restart: (!matches_log).then(|| meta.position()),
+        snapshot: scan.newest,
+        quarantined,
     })
 }
 
-fn holds_committed(file: &str, commit: u64, last: u64) -> Result<(), JournalError> {
+fn check_commit_index(file: &str, commit: u64, last: u64) -> Result<(), JournalError> {
     if commit > last {
         return Err(JournalError::CommittedEntriesMissing {
             file: file.to_owned(),
@@ -166,36 +179,41 @@ fn holds_committed(file: &str, commit: u64, last: u64) -> Result<(), JournalErro
     Ok(())
 }
 
-/// Removes what is left over, and renames damaged snapshots that are not needed.
-fn clean<D: Disk>(disk: &D, doomed: &[String], set_aside: &[String]) -> Result<(), JournalError> {
-    for name in doomed {
+/// Removes leftover files and quarantines (renames) corrupt snapshots that are not needed.
+fn clean_up<D: Disk>(
+    disk: &D,
+    to_remove: &[String],
+    quarantined: &[String],
+) -> Result<(), JournalError> {
+    for name in to_remove {
         disk.remove(name)
             .map_err(|source| JournalError::io("remove", name, source))?;
     }
-    for name in set_aside {
-        disk.rename(name, &snapshots::set_aside(name))
+    for name in quarantined {
+        disk.rename(name, &snapshots::quarantine_name(name))
             .map_err(|source| JournalError::io("rename", name, source))?;
     }
     Ok(())
 }
 
-/// Makes durable what was read, because an earlier process may have ended between a write and its sync; and begins.
-fn settle<D: Disk>(
+/// Zeroes the torn tail, syncs all replayed segments and builds the journal. The sync is needed
+/// because the previous process may have exited between a write and its sync.
+fn sync_and_open<D: Disk>(
     disk: Arc<D>,
     limits: JournalLimits,
-    replayed: Replayed<D::File>,
-    fitting: Fitting,
-) -> Result<(Journal<D>, Recovered), JournalError> {
-    let Replayed {
+    replayed: ReplayedLog<D::File>,
+    plan: RecoveryPlan,
+) -> Result<(Journal<D>, RecoveredLog), JournalError> {
+    let ReplayedLog {
         mut state,
         mut entries,
         mut files,
-        newest,
+        newest: active_tail,
         ..
     } = replayed;
-    let name = segment::name(newest.header.sequence);
+    let name = segment::name(active_tail.header.sequence);
     if let Some(file) = files.last_mut() {
-        tail::cut(file, newest.offset, newest.torn_bytes)
+        tail::erase(file, active_tail.offset, active_tail.torn_bytes)
             .map_err(|source| JournalError::fatal("zero the torn tail of", &name, source))?;
     }
     for file in &mut files {
@@ -204,37 +222,39 @@ fn settle<D: Disk>(
     }
     disk.sync_folder()
         .map_err(|source| JournalError::fatal("sync", "the data folder", source))?;
-    if let Some(position) = fitting.restart {
-        state.shape.restart(position, position.index);
+    if let Some(position) = plan.restart {
+        state.log_index.restart(position, position.index);
         entries.clear();
     }
-    let recovered = Recovered {
+    let recovered = RecoveredLog {
         identity: state.identity,
-        hard_state: raised(&state, fitting.snapshot.as_ref()),
-        start: state.shape.start(),
+        hard_state: recovered_hard_state(&state, plan.snapshot.as_ref()),
+        start: state.log_index.start(),
         entries,
-        snapshot: fitting.snapshot,
-        torn_bytes: newest.torn_bytes as u64,
-        set_aside: fitting.set_aside,
+        snapshot: plan.snapshot,
+        torn_bytes: active_tail.torn_bytes as u64,
+        quarantined: plan.quarantined,
     };
-    let active = files.pop().map(|file| Active::continuing(newest, file));
+    let active = files
+        .pop()
+        .map(|file| ActiveSegment::resume(active_tail, file));
     let mut journal = Journal::new(disk, limits, state, active);
-    if fitting.restart.is_some() {
-        journal.restarts = true;
+    if plan.restart.is_some() {
+        journal.restart_pending = true;
     } else {
-        journal.remove_dead()?;
+        journal.remove_obsolete_segments()?;
     }
-    journal.find_reserve()?;
+    journal.load_reserve()?;
     Ok((journal, recovered))
 }
 
-/// The hard state with what the log's start, its entries and the snapshot prove: what was compacted or is in a snapshot was
-/// committed, and a term of which an entry was stored has begun. No vote was given in a term that the hard state had not
-/// reached.
-fn raised(state: &State, snapshot: Option<&SnapshotMeta>) -> HardState {
+/// The stored hard state, advanced to match the log and the snapshot: compacted or snapshotted
+/// entries are committed, and the term is at least that of the last entry. If the term advances,
+/// the vote is cleared, since none was cast in that term.
+fn recovered_hard_state(state: &LogState, snapshot: Option<&SnapshotMeta>) -> HardState {
     let stored = state.hard_state;
     let snapshot = snapshot.map(SnapshotMeta::position).unwrap_or_default();
-    let (start, last) = (state.shape.start(), state.shape.last());
+    let (start, last) = (state.log_index.start(), state.log_index.last());
     let term = stored.term.max(last.term).max(snapshot.term);
     HardState {
         term,

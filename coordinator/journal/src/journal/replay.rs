@@ -1,39 +1,37 @@
-//! Reads segments one after the other and says what they amount to. Changes nothing on the disk.
+//! Replays the log's segments in order to rebuild its state and entries. Changes nothing on disk.
 
-use super::record::{self, Parsed, Record};
+use super::record::{self, ParseOutcome, Record};
 use super::segment::{self, Header};
-use super::state::State;
+use super::state::LogState;
 use super::tail;
 use crate::disk::{Disk, DiskFile};
 use crate::error::JournalError;
 use crate::types::Entry;
 
-/// Segments that were read.
-pub(super) struct Replayed<F> {
-    pub(super) state: State,
+pub(super) struct ReplayedLog<F> {
+    pub(super) state: LogState,
     pub(super) entries: Vec<Entry>,
-    /// All that were read, oldest first; the last one is written to.
+    /// The replayed segment files, oldest first. The last one is the active segment.
     pub(super) files: Vec<F>,
-    /// Where the last one ends.
-    pub(super) newest: Newest,
-    /// A segment that was created, but not used before the machine stopped: to be removed.
+    pub(super) newest: ActiveTail,
+    /// A segment that was created just before a crash and never used. Recovery removes it.
     pub(super) unused: Option<u64>,
 }
 
-/// The segment that is written to.
+/// Where appending resumes in the newest segment.
 #[derive(Clone, Copy)]
-pub(super) struct Newest {
+pub(super) struct ActiveTail {
     pub(super) header: Header,
     pub(super) seed: u32,
     pub(super) chain: u32,
     /// Where the next record goes.
     pub(super) offset: usize,
-    /// Bytes from `offset` on that are to be zeroed: a torn tail.
+    /// The length of the torn tail at `offset`, which must be zeroed.
     pub(super) torn_bytes: usize,
 }
 
 /// One segment in memory.
-struct Content<F> {
+struct LoadedSegment<F> {
     name: String,
     file: F,
     bytes: Vec<u8>,
@@ -42,87 +40,96 @@ struct Content<F> {
 }
 
 /// Where the records of a segment end.
-struct End {
+struct SegmentEnd {
     offset: usize,
     chain: u32,
-    why: Why,
+    reason: EndReason,
 }
 
-enum Why {
+enum EndReason {
     /// The segment is complete.
     Sealed,
-    /// What comes there is no record, in words.
+    /// The next bytes are not a valid record, for the given reason.
     NoRecord(&'static str),
 }
 
-/// Entries and state so far.
+/// Accumulates the entries and state during replay.
 #[derive(Default)]
-struct Log {
-    state: State,
+struct Replayer {
+    state: LogState,
     entries: Vec<Entry>,
 }
 
-/// Reads the segments `run`, whose numbers follow on each other; there is at least one.
-pub(super) fn replay<D: Disk>(disk: &D, run: &[u64]) -> Result<Replayed<D::File>, JournalError> {
-    let mut log = Log::default();
+/// Replays the segments numbered `sequences`, which must be consecutive and not empty.
+pub(super) fn replay<D: Disk>(
+    disk: &D,
+    sequences: &[u64],
+) -> Result<ReplayedLog<D::File>, JournalError> {
+    let mut replayer = Replayer::default();
     let mut files = Vec::new();
     let mut chain = None;
     let mut next = None;
-    for (place, sequence) in run.iter().enumerate() {
-        let content = match next.take() {
-            Some(content) => content,
-            None => Content::read(disk, *sequence)?,
+    for (index, sequence) in sequences.iter().enumerate() {
+        let loaded = match next.take() {
+            Some(loaded) => loaded,
+            None => LoadedSegment::read(disk, *sequence)?,
         };
-        log.begin(&content, chain)?;
-        let end = log.read(&content)?;
+        replayer.start_segment(&loaded, chain)?;
+        let end = replayer.replay_records(&loaded)?;
         chain = Some(end.chain);
-        let following = run.get(place + 1);
-        let Why::NoRecord(why) = end.why else {
+        let following = sequences.get(index + 1);
+        let EndReason::NoRecord(reason) = end.reason else {
             if following.is_none() {
                 return Err(JournalError::MissingSegment {
                     file: segment::name(sequence + 1),
                     entries: None,
                 });
             }
-            files.push(content.file);
+            files.push(loaded.file);
             continue;
         };
+        // An unsealed segment must be the last, or be followed only by one blank segment.
         if let Some(following) = following {
-            let unused = Content::read(disk, *following)?;
-            if !unused.is_blank() || place + 2 < run.len() {
-                let lost_to = unused.header.last.index;
-                return Err(log.damaged(&content.name, end.offset, why, lost_to));
+            let unused = LoadedSegment::read(disk, *following)?;
+            if !unused.is_blank() || index + 2 < sequences.len() {
+                let last_lost_index = unused.header.last.index;
+                return Err(replayer.corruption_error(
+                    &loaded.name,
+                    end.offset,
+                    reason,
+                    last_lost_index,
+                ));
             }
         }
-        let newest = log.newest(&content, &end, why)?;
-        files.push(content.file);
-        return Ok(Replayed {
-            state: log.state,
-            entries: log.entries,
+        let active_tail = replayer.check_tail(&loaded, &end, reason)?;
+        files.push(loaded.file);
+        return Ok(ReplayedLog {
+            state: replayer.state,
+            entries: replayer.entries,
             files,
-            newest,
+            newest: active_tail,
             unused: following.copied(),
         });
     }
-    // Each turn of the loop but those before a last one returns.
+    // Reached only if `sequences` is empty: the last iteration always returns.
     Err(JournalError::misuse("the log", "no segment was to be read"))
 }
 
-impl<F: DiskFile> Content<F> {
+impl<F: DiskFile> LoadedSegment<F> {
     fn read<D: Disk<File = F>>(disk: &D, sequence: u64) -> Result<Self, JournalError> {
         let name = segment::name(sequence);
-        let failed = |source| JournalError::io("read", &name, source);
-        let file = disk.open(&name).map_err(failed)?;
-        let length = file.len().map_err(failed)?;
-        if length > crate::JournalLimits::MOST_SEGMENT_BYTES {
+        let read_error = |source| JournalError::io("read", &name, source);
+        let file = disk.open(&name).map_err(read_error)?;
+        let length = file.len().map_err(read_error)?;
+        if length > crate::JournalLimits::MAX_SEGMENT_BYTES {
             return Err(JournalError::WrongLength {
                 file: name,
                 found_bytes: length,
-                expected_bytes: crate::JournalLimits::MOST_SEGMENT_BYTES,
+                expected_bytes: crate::JournalLimits::MAX_SEGMENT_BYTES,
             });
         }
         let mut bytes = vec![0; crate::bytes::to_usize(length)];
-        let count = file.read_at(0, &mut bytes).map_err(failed)?;
+        let count = file.read_at(0, &mut bytes).map_err(read_error)?;
         bytes.truncate(count);
         let (header, seed) = Header::decode(&name, &bytes)?;
         Ok(Self {
@@ -134,59 +141,81 @@ impl<F: DiskFile> Content<F> {
         })
     }
 
-    /// Whether no record was ever written into it.
+    /// Whether the segment has only zeroes after its header.
     fn is_blank(&self) -> bool {
         tail::is_zero(&self.bytes[segment::HEADER_BYTES..])
     }
 }
 
-impl Log {
-    /// Takes a header; `chain` is the end of the segment before, unless this is the first that was read.
-    fn begin<F>(&mut self, content: &Content<F>, chain: Option<u32>) -> Result<(), JournalError> {
-        let header = &content.header;
+impl Replayer {
+    /// Validates and applies a segment header. `chain` is the checksum of the previous segment's
+    /// seal, or `None` for the first segment.
+    fn start_segment<F>(
+        &mut self,
+        loaded: &LoadedSegment<F>,
+        chain: Option<u32>,
+    ) -> Result<(), JournalError> {
+        let header = &loaded.header;
         match chain {
-            None => self.state = State::before(header),
+            None => self.state = LogState::from_header(header),
             Some(chain) => self
                 .state
-                .accepts(header, chain)
-                .map_err(|(offset, found)| JournalError::corrupt(&content.name, offset, found))?,
+                .check_next_header(header, chain)
+                .map_err(|(offset, found)| JournalError::corrupt(&loaded.name, offset, found))?,
         }
         if header.restarts {
             self.entries.clear();
         }
-        self.state.begin(header, segment::HEADER_BYTES);
+        self.state.start_segment(header, segment::HEADER_BYTES);
         Ok(())
     }
 
-    /// Takes the records of a segment.
-    fn read<F>(&mut self, content: &Content<F>) -> Result<End, JournalError> {
+    /// Applies a segment's records up to its seal or the first invalid record.
+    fn replay_records<F>(&mut self, loaded: &LoadedSegment<F>) -> Result<SegmentEnd, JournalError> {
         let mut offset = segment::HEADER_BYTES;
-        let mut chain = content.seed;
+        let mut chain = loaded.seed;
         loop {
-            let found = match record::parse(&content.bytes, offset, content.seed) {
-                Parsed::Valid(found) if found.chain == chain => found,
-                Parsed::Valid(_) => {
-                    let why =
-                        Why::NoRecord("a record follows on another one than the one before it");
-                    return Ok(End { offset, chain, why });
+            let decoded = match record::parse(&loaded.bytes, offset, loaded.seed) {
+                ParseOutcome::Valid(decoded) if decoded.chain == chain => decoded,
+                ParseOutcome::Valid(_) => {
+                    let reason = EndReason::NoRecord(
+                        "a record follows on another one than the one before it",
+                    );
+                    return Ok(SegmentEnd {
+                        offset,
+                        chain,
+                        reason,
+                    });
                 }
-                Parsed::Zero => {
-                    let why = Why::NoRecord("zeroes stand where a record should be");
-                    return Ok(End { offset, chain, why });
+                ParseOutcome::Zero => {
+                    let reason = EndReason::NoRecord("zeroes stand where a record should be");
+                    return Ok(SegmentEnd {
+                        offset,
+                        chain,
+                        reason,
+                    });
                 }
-                Parsed::Bad(why) => {
-                    let why = Why::NoRecord(why);
-                    return Ok(End { offset, chain, why });
+                ParseOutcome::Invalid(reason) => {
+                    let reason = EndReason::NoRecord(reason);
+                    return Ok(SegmentEnd {
+                        offset,
+                        chain,
+                        reason,
+                    });
                 }
             };
-            self.apply(&found.record)
-                .map_err(|reason| JournalError::corrupt(&content.name, offset as u64, reason))?;
-            offset = found.end;
-            chain = found.checksum;
+            self.apply(&decoded.record)
+                .map_err(|message| JournalError::corrupt(&loaded.name, offset as u64, message))?;
+            offset = decoded.end;
+            chain = decoded.checksum;
             self.state.segments.set_used_bytes(offset as u64);
-            if matches!(found.record, Record::Seal { .. }) {
-                let why = Why::Sealed;
-                return Ok(End { offset, chain, why });
+            if matches!(decoded.record, Record::Seal { .. }) {
+                let reason = EndReason::Sealed;
+                return Ok(SegmentEnd {
+                    offset,
+                    chain,
+                    reason,
+                });
             }
         }
     }
@@ -195,7 +224,7 @@ impl Log {
         self.state.apply(record)?;
         match record {
             Record::Entry { at, kind, data } => {
-                self.keep_below(at.index);
+                self.truncate_from(at.index);
                 self.entries.push(Entry {
                     index: at.index,
                     term: at.term,
@@ -204,8 +233,8 @@ impl Log {
                 });
             }
             Record::Start { start, last } if *last > start.index => {
-                let gone = |entry: &Entry| entry.index <= start.index;
-                let count = self.entries.partition_point(gone);
+                let is_compacted = |entry: &Entry| entry.index <= start.index;
+                let count = self.entries.partition_point(is_compacted);
                 self.entries.drain(..count);
             }
             Record::Start { .. } => self.entries.clear(),
@@ -214,37 +243,44 @@ impl Log {
         Ok(())
     }
 
-    fn keep_below(&mut self, index: u64) {
+    fn truncate_from(&mut self, index: u64) {
         let count = self.entries.partition_point(|entry| entry.index < index);
         self.entries.truncate(count);
     }
 
-    /// The segment to write on, if what comes after its records can be a torn tail.
-    fn newest<F>(
+    /// Checks that the bytes after the last valid record can be a torn write rather than
+    /// corruption, and returns where appending resumes.
+    fn check_tail<F>(
         &self,
-        content: &Content<F>,
-        end: &End,
-        why: &'static str,
-    ) -> Result<Newest, JournalError> {
-        if let Some(proof) = tail::proof_of_damage(&content.bytes, end.offset, content.seed) {
-            return Err(self.damaged(&content.name, end.offset, why, proof.last_index));
+        loaded: &LoadedSegment<F>,
+        end: &SegmentEnd,
+        reason: &'static str,
+    ) -> Result<ActiveTail, JournalError> {
+        if let Some(proof) = tail::find_corruption(&loaded.bytes, end.offset, loaded.seed) {
+            return Err(self.corruption_error(&loaded.name, end.offset, reason, proof.last_index));
         }
-        Ok(Newest {
-            header: content.header,
-            seed: content.seed,
+        Ok(ActiveTail {
+            header: loaded.header,
+            seed: loaded.seed,
             chain: end.chain,
             offset: end.offset,
-            torn_bytes: tail::torn_bytes(&content.bytes, end.offset),
+            torn_bytes: tail::torn_bytes(&loaded.bytes, end.offset),
         })
     }
 
-    fn damaged(&self, name: &str, offset: usize, found: &str, lost_to: u64) -> JournalError {
-        let first = self.state.shape.last().index + 1;
+    fn corruption_error(
+        &self,
+        name: &str,
+        offset: usize,
+        found: &str,
+        last_lost_index: u64,
+    ) -> JournalError {
+        let first = self.state.log_index.last().index + 1;
         JournalError::Corrupt {
             file: name.to_owned(),
             offset: offset as u64,
-            found: format!("{found}, and what comes after it shows that it was durable"),
-            entries: (lost_to >= first).then_some((first, lost_to)),
+            reason: format!("{found}, and what comes after it shows that it was durable"),
+            entries: (last_lost_index >= first).then_some((first, last_lost_index)),
         }
     }
 }

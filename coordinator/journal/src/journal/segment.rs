@@ -1,6 +1,6 @@
-//! A segment file: its name and its header, format version 1. All numbers are little-endian.
+//! The name and header of a log segment file, format version 1. All numbers are little-endian.
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 0..8 | `CONVOYWL` |
 //! | 8..12 | format version |
@@ -11,11 +11,12 @@
 //! | 48..72 | hard state: term, vote, commit |
 //! | 72..88 | start of the log: index, term |
 //! | 88..104 | end of the log: index, term |
-//! | 104..108 | checksum of the seal of the segment before; 0 for the first |
-//! | 108 | 1: start, end and hard state are set anew; 0: they are what the segments before say |
+//! | 104..108 | checksum of the previous segment's seal; 0 for the first |
+//! | 108 | 1 if start, end and hard state are reset; 0 if they continue the previous segment |
 //! | 109..128 | zero |
 //!
-//! A header says everything that older segments are still needed for, but for their entries; so those can be removed.
+//! A header repeats all state of the older segments except their entries, so they can be deleted
+//! once those entries are compacted.
 
 use super::record;
 use crate::JOURNAL_VERSION;
@@ -26,37 +27,38 @@ use crate::types::{HardState, Identity, Position};
 /// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = 128;
 const MAGIC: [u8; 8] = *b"CONVOYWL";
-/// What a segment is called until its header is durable.
-pub(super) const UNFINISHED: &str = "log.tmp";
-/// The segment kept for when the disk is full.
+/// The name of a new segment until its header is durable.
+pub(super) const TEMP_SEGMENT: &str = "log.tmp";
+/// The preallocated segment that is used when the disk is full.
 pub(super) const RESERVE: &str = "reserve.wal";
-/// The same until it is whole.
-pub(super) const UNFINISHED_RESERVE: &str = "reserve.tmp";
+/// The name of the reserve until it is fully written.
+pub(super) const TEMP_RESERVE: &str = "reserve.tmp";
 
-/// The name of the segment with this number; sorting names sorts numbers.
+/// The file name of a segment. It is zero-padded so that names sort in sequence order.
 pub(super) fn name(sequence: u64) -> String {
     format!("log-{sequence:020}.wal")
 }
 
 /// The number in a segment's name; None for other files.
-pub(super) fn sequence(name: &str) -> Option<u64> {
+pub(super) fn parse_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".wal")?;
     let is_number = digits.len() == 20 && digits.bytes().all(|digit| digit.is_ascii_digit());
     is_number.then(|| digits.parse().ok()).flatten()
 }
 
-/// Bytes for records in a segment of `length_bytes`, its seal left out.
-pub(super) fn room(length_bytes: u64) -> u64 {
+/// The bytes available for records in a segment of `length_bytes`, excluding header and seal.
+pub(super) fn record_capacity(length_bytes: u64) -> u64 {
     length_bytes.saturating_sub((HEADER_BYTES + record::SEAL_BYTES) as u64)
 }
 
-/// The most data of an entry that fits into a segment of `length_bytes` by itself.
-pub(crate) fn room_for_entry(length_bytes: u64) -> u64 {
-    let whole = room(length_bytes) / record::ALIGNMENT as u64 * record::ALIGNMENT as u64;
-    whole.saturating_sub(record::ENTRY_BYTES as u64)
+/// The maximum data size of a single entry in a segment of `length_bytes`.
+pub(crate) fn entry_capacity(length_bytes: u64) -> u64 {
+    let aligned =
+        record_capacity(length_bytes) / record::ALIGNMENT as u64 * record::ALIGNMENT as u64;
+    aligned.saturating_sub(record::ENTRY_OVERHEAD_BYTES as u64)
 }
 
-/// What a segment says of itself and of the log before it.
+/// Describes a segment and the state of the log at its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) sequence: u64,
@@ -66,12 +68,13 @@ pub(super) struct Header {
     pub(super) start: Position,
     pub(super) last: Position,
     pub(super) chain: u32,
-    /// The log begins anew with it: a snapshot took its place.
+    /// Whether the log restarts with this segment, because a snapshot replaced all earlier entries.
     pub(super) restarts: bool,
 }
 
 impl Header {
-    /// Its bytes, and its checksum, to which its records are tied.
+    /// Returns the encoded header and its checksum, which seeds the checksums of the segment's
+    /// records.
     pub(super) fn encode(&self) -> ([u8; HEADER_BYTES], u32) {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
@@ -89,8 +92,8 @@ impl Header {
             self.last.index,
             self.last.term,
         ];
-        for (place, number) in numbers.into_iter().enumerate() {
-            set_u64(&mut bytes, 16 + place * 8, number);
+        for (field, number) in numbers.into_iter().enumerate() {
+            set_u64(&mut bytes, 16 + field * 8, number);
         }
         set_u32(&mut bytes, 104, self.chain);
         bytes[108] = u8::from(self.restarts);
@@ -113,7 +116,7 @@ impl Header {
         if found != MAGIC {
             return Err(JournalError::WrongMagic {
                 file: name.to_owned(),
-                what: "log segment",
+                file_kind: "log segment",
                 found,
                 expected: MAGIC,
             });
@@ -128,19 +131,19 @@ impl Header {
         }
         let checksum = checksum(bytes);
         if checksum != u32_at(bytes, 12) {
-            let what = "the checksum of the segment's header is wrong";
-            return Err(JournalError::corrupt(name, 0, what));
+            let reason = "the checksum of the segment's header is wrong";
+            return Err(JournalError::corrupt(name, 0, reason));
         }
-        let header = Self::from_numbers(bytes);
-        header.fits(name, segment.len() as u64)?;
+        let header = Self::decode_fields(bytes);
+        header.check_matches_file(name, segment.len() as u64)?;
         Ok((header, checksum))
     }
 
-    fn from_numbers(bytes: &[u8]) -> Self {
-        let number = |place: usize| u64_at(bytes, 16 + place * 8);
-        let position = |place: usize| Position {
-            index: number(place),
-            term: number(place + 1),
+    fn decode_fields(bytes: &[u8]) -> Self {
+        let number = |field: usize| u64_at(bytes, 16 + field * 8);
+        let position = |field: usize| Position {
+            index: number(field),
+            term: number(field + 1),
         };
         Self {
             sequence: number(0),
@@ -161,13 +164,13 @@ impl Header {
         }
     }
 
-    fn fits(&self, name: &str, length_bytes: u64) -> Result<(), JournalError> {
-        if sequence(name) != Some(self.sequence) {
-            let what = format!(
+    fn check_matches_file(&self, name: &str, length_bytes: u64) -> Result<(), JournalError> {
+        if parse_sequence(name) != Some(self.sequence) {
+            let reason = format!(
                 "it says it is {}: it was renamed",
                 super::segment::name(self.sequence)
             );
-            return Err(JournalError::corrupt(name, 16, what));
+            return Err(JournalError::corrupt(name, 16, reason));
         }
         if self.length_bytes != length_bytes {
             return Err(JournalError::WrongLength {
@@ -189,9 +192,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_as_their_numbers_and_other_names_are_none() {
+    fn names_are_zero_padded_and_other_names_do_not_parse() {
         assert_eq!(name(12), "log-00000000000000000012.wal");
-        assert_eq!(sequence(&name(u64::MAX)), Some(u64::MAX));
+        assert_eq!(parse_sequence(&name(u64::MAX)), Some(u64::MAX));
         for other in [
             "log.tmp",
             "reserve.wal",
@@ -200,12 +203,12 @@ mod tests {
             "log-99999999999999999999.wal",
             "log-00000000000000000012.wal.bak",
         ] {
-            assert_eq!(sequence(other), None, "{other}");
+            assert_eq!(parse_sequence(other), None, "{other}");
         }
     }
 
     #[test]
-    fn every_flipped_bit_of_a_header_is_noticed() {
+    fn every_bit_flip_in_a_header_is_detected() {
         let header = Header {
             sequence: 3,
             length_bytes: 256,

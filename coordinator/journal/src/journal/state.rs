@@ -1,32 +1,37 @@
-//! What the records of a log amount to, whether they are being read or written.
+//! The in-memory state of the log. Both replay and appends update it by applying records.
 
+use super::index::{LogIndex, Segments};
 use super::record::Record;
 use super::segment::Header;
-use super::shape::{Segments, Shape};
 use crate::types::{HardState, Identity};
 
-/// The log after some record, without the entries' data.
+/// The log's metadata, without the entries' data.
 #[derive(Clone, Debug, Default)]
-pub(super) struct State {
+pub(super) struct LogState {
     pub(super) identity: Option<Identity>,
     pub(super) hard_state: HardState,
-    pub(super) shape: Shape,
+    pub(super) log_index: LogIndex,
     pub(super) segments: Segments,
 }
 
-impl State {
-    /// What a header says of the log before its segment; none of that was read.
-    pub(super) fn before(header: &Header) -> Self {
+impl LogState {
+    /// The state at the start of a segment, when the earlier segments have not been read.
+    pub(super) fn from_header(header: &Header) -> Self {
         Self {
             identity: Some(header.identity),
             hard_state: header.hard_state,
-            shape: Shape::unread(header.start, header.last),
+            log_index: LogIndex::from_bounds(header.start, header.last),
             segments: Segments::default(),
         }
     }
 
-    /// Whether a segment with this header can follow; otherwise where in it and why not.
-    pub(super) fn accepts(&self, header: &Header, chain: u32) -> Result<(), (u64, &'static str)> {
+    /// Checks that `header` continues this log. The error is the byte offset of the mismatching
+    /// field and a description.
+    pub(super) fn check_next_header(
+        &self,
+        header: &Header,
+        chain: u32,
+    ) -> Result<(), (u64, &'static str)> {
         if self.identity != Some(header.identity) {
             return Err((32, "it belongs to another replica than the segment before"));
         }
@@ -45,53 +50,59 @@ impl State {
                 "its hard state is not the one that the segment before ends with",
             ));
         }
-        if (header.start, header.last) != (self.shape.start(), self.shape.last()) {
+        if (header.start, header.last) != (self.log_index.start(), self.log_index.last()) {
             return Err((72, "it does not continue the entries of the segment before"));
         }
         Ok(())
     }
 
-    /// A segment begins; its header was accepted.
-    pub(super) fn begin(&mut self, header: &Header, used_bytes: usize) {
+    /// Starts a segment whose header is known to be valid.
+    pub(super) fn start_segment(&mut self, header: &Header, used_bytes: usize) {
         if header.restarts {
             self.hard_state = header.hard_state;
-            self.shape.restart(header.start, header.last.index);
-            self.segments.emptied();
+            self.log_index.restart(header.start, header.last.index);
+            self.segments.on_log_cleared();
         }
         self.segments.add(header.sequence, used_bytes as u64);
     }
 
-    /// Takes a record, or says why it can't be one of this log. Nothing is changed then.
+    /// Applies a record. If it is inconsistent with the log, changes nothing and returns the
+    /// reason.
     pub(super) fn apply(&mut self, record: &Record<'_>) -> Result<(), String> {
         match record {
             Record::HardState(hard_state) => self.hard_state = *hard_state,
             Record::Entry { at, .. } => {
-                if let Some(reason) = self.shape.refusal(*at) {
+                if let Some(reason) = self.log_index.append_error(*at) {
                     return Err(reason);
                 }
-                self.segments.pushed(at.index, self.shape.last().index);
-                self.shape.push(*at);
+                self.segments
+                    .on_append(at.index, self.log_index.last().index);
+                self.log_index.push(*at);
             }
             Record::Start { start, last } => {
-                let keeps = *last > start.index;
-                let (begin, end) = (self.shape.start().index, self.shape.last().index);
-                if start.index < begin || *last < start.index || (keeps && *last != end) {
+                let keeps_suffix = *last > start.index;
+                let (log_start, log_end) =
+                    (self.log_index.start().index, self.log_index.last().index);
+                if start.index < log_start
+                    || *last < start.index
+                    || (keeps_suffix && *last != log_end)
+                {
                     return Err(format!(
-                        "a new start at {} up to {last} does not fit a log from {begin} to {end}",
+                        "a new start at {} up to {last} does not fit a log from {log_start} to {log_end}",
                         start.index
                     ));
                 }
-                let known = self.shape.term_at(start.index).filter(|_| keeps);
-                if let Some(known) = known.filter(|known| *known != start.term) {
+                let log_term = self.log_index.term_at(start.index).filter(|_| keeps_suffix);
+                if let Some(log_term) = log_term.filter(|log_term| *log_term != start.term) {
                     return Err(format!(
-                        "a new start at {} has term {}, where the log has {known}",
+                        "a new start at {} has term {}, where the log has {log_term}",
                         start.index, start.term
                     ));
                 }
-                if !keeps {
-                    self.segments.emptied();
+                if !keeps_suffix {
+                    self.segments.on_log_cleared();
                 }
-                self.shape.restart(*start, *last);
+                self.log_index.restart(*start, *last);
             }
             Record::Seal { .. } => {}
         }

@@ -1,41 +1,42 @@
-//! What comes after the last good record of the last segment: nothing, a torn tail, or damage.
+//! Decides whether the bytes after the last valid record of the log are a torn write or corruption.
 //!
-//! Writes that were not synced can reach the disk in any order, so even whole records behind a missing one prove nothing by
-//! themselves. But each record says how much of the segment was durable when it was written: one that says so of the place
-//! where no record is shows that there was one. That is damage; everything else was never promised to anybody, and is cut.
+//! Unsynced writes can reach the disk in any order, so a valid record after a gap does not prove
+//! corruption. But each record stores how much of the segment was durable when it was written. If
+//! that range includes the gap, durable data was lost. Otherwise the tail was never acknowledged
+//! and can be discarded.
 
-use super::record::{self, ALIGNMENT, Parsed, Record};
+use super::record::{self, ALIGNMENT, ParseOutcome, Record};
 use crate::disk::DiskFile;
 
-/// A record that shows that bytes before it were durable.
-pub(super) struct Proof {
-    /// The greatest index of an entry among the records that are left; 0 without one.
+/// Evidence from later records that an invalid record had been durable.
+pub(super) struct CorruptionProof {
+    /// The greatest entry index among the later records, or 0 if there is none.
     pub(super) last_index: u64,
 }
 
-/// Looks for a record behind `offset` that was written when what is at `offset` was durable.
-pub(super) fn proof_of_damage(segment: &[u8], offset: usize, seed: u32) -> Option<Proof> {
+/// Searches past `offset` for a record that was written after the data at `offset` became durable.
+pub(super) fn find_corruption(segment: &[u8], offset: usize, seed: u32) -> Option<CorruptionProof> {
     let end = offset + torn_bytes(segment, offset);
     let mut is_proven = false;
     let mut last_index = 0;
-    for place in (offset..end).step_by(ALIGNMENT) {
-        if let Parsed::Valid(found) = record::parse(segment, place, seed) {
-            is_proven |= found.synced > offset;
-            if let Record::Entry { at, .. } = found.record {
+    for record_offset in (offset..end).step_by(ALIGNMENT) {
+        if let ParseOutcome::Valid(decoded) = record::parse(segment, record_offset, seed) {
+            is_proven |= decoded.synced_offset > offset;
+            if let Record::Entry { at, .. } = decoded.record {
                 last_index = last_index.max(at.index);
             }
         }
     }
-    is_proven.then_some(Proof { last_index })
+    is_proven.then_some(CorruptionProof { last_index })
 }
 
-/// How many bytes from `offset` on hold something other than zeroes, up to the last that does.
+/// The number of bytes from `offset` through the last non-zero byte.
 pub(super) fn torn_bytes(segment: &[u8], offset: usize) -> usize {
-    static PAGE: [u8; 4096] = [0; 4096];
+    static ZERO_PAGE: [u8; 4096] = [0; 4096];
     let rest = segment.get(offset..).unwrap_or_default();
-    // Megabytes of zeroes follow as a rule: one comparison for each page.
-    let pages = rest.rchunks(PAGE.len());
-    let empty = pages.take_while(|page| Some(*page) == PAGE.get(..page.len()));
+    // A segment usually ends in megabytes of zeroes, so compare a page at a time.
+    let pages = rest.rchunks(ZERO_PAGE.len());
+    let empty = pages.take_while(|page| Some(*page) == ZERO_PAGE.get(..page.len()));
     let zeroes: usize = empty.map(<[u8]>::len).sum();
     let filled = rest.get(..rest.len() - zeroes).unwrap_or_default();
     let last = filled.iter().rposition(|byte| *byte != 0);
@@ -46,14 +47,14 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
-/// Zeroes a torn tail. It is not durable before the file is synced, and nothing may be written before that: what is left of
-/// the tail could become whole with it.
-pub(super) fn cut<F: DiskFile>(file: &mut F, offset: usize, bytes: usize) -> std::io::Result<()> {
-    static BLOCK: [u8; 64 * 1024] = [0; 64 * 1024];
+/// Zeroes a torn tail. The caller must sync before appending: otherwise remains of the tail could
+/// combine with the new data into valid records after a crash.
+pub(super) fn erase<F: DiskFile>(file: &mut F, offset: usize, bytes: usize) -> std::io::Result<()> {
+    static ZERO_BLOCK: [u8; 64 * 1024] = [0; 64 * 1024];
     let mut done = 0;
     while done < bytes {
-        let count = (bytes - done).min(BLOCK.len());
-        file.write_at((offset + done) as u64, &BLOCK[..count])?;
+        let count = (bytes - done).min(ZERO_BLOCK.len());
+        file.write_at((offset + done) as u64, &ZERO_BLOCK[..count])?;
         done += count;
     }
     Ok(())

@@ -1,30 +1,32 @@
-//! Writes records, and begins a new segment when one is full.
+//! The log's write path: appends records, and rolls over to a new segment when the active one is
+//! full.
 
 use super::Journal;
-use super::active::Active;
+use super::active::ActiveSegment;
 use super::record::Record;
-use super::segment::{self, Header, RESERVE, UNFINISHED};
+use super::segment::{self, Header, RESERVE, TEMP_SEGMENT};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{self, JournalError};
 use crate::types::Identity;
 
 impl<D: Disk> Journal<D> {
-    /// Writes `records` in as few writes as segments allow: one, where they fit into what is left or into a new segment.
+    /// Writes `records` with as few writes as possible: a single one if they fit in the active
+    /// segment or in a new one.
     pub(super) fn write(&mut self, records: &[Record<'_>], sync: bool) -> Result<(), JournalError> {
-        let total: usize = records.iter().map(Record::bytes).sum();
-        let fits_anew = total as u64 <= segment::room(self.limits.segment_bytes);
-        if self.restarts || (fits_anew && !self.active()?.fits(total)) {
+        let total: usize = records.iter().map(Record::encoded_len).sum();
+        let fits_new_segment = total as u64 <= segment::record_capacity(self.limits.segment_bytes);
+        if self.restart_pending || (fits_new_segment && !self.active()?.fits(total)) {
             self.roll()?;
         }
         let mut rest = records;
         while !rest.is_empty() {
-            let count = self.active()?.how_many_fit(rest);
-            let (now, later) = rest.split_at(count);
-            if now.is_empty() {
+            let count = self.active()?.count_fitting(rest);
+            let (batch, remaining) = rest.split_at(count);
+            if batch.is_empty() {
                 self.roll()?;
             } else {
-                self.write_here(now)?;
-                rest = later;
+                self.write_to_active(batch)?;
+                rest = remaining;
             }
         }
         if sync {
@@ -33,7 +35,7 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    pub(super) fn active(&mut self) -> Result<&mut Active<D::File>, JournalError> {
+    pub(super) fn active(&mut self) -> Result<&mut ActiveSegment<D::File>, JournalError> {
         self.active.as_mut().ok_or_else(|| {
             JournalError::misuse(
                 "the log",
@@ -42,8 +44,8 @@ impl<D: Disk> Journal<D> {
         })
     }
 
-    /// One write into the active segment, where the records fit.
-    fn write_here(&mut self, records: &[Record<'_>]) -> Result<(), JournalError> {
+    /// Appends `records`, which must fit in the active segment, with one write.
+    fn write_to_active(&mut self, records: &[Record<'_>]) -> Result<(), JournalError> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.clear();
         let active = self.active()?;
@@ -52,19 +54,19 @@ impl<D: Disk> Journal<D> {
         let written = active.file.write_at(offset, &buffer);
         self.buffer = buffer;
         if let Err(source) = written {
-            // Whatever part of it was written: the next write begins at the same place, and no record of this one can
-            // follow on a record of that one.
+            // A partial write is harmless: the next write starts at the same offset, and the
+            // checksum chain invalidates any leftover records.
             let name = self.active()?.name.clone();
-            return Err(self.failed("write", &name, bytes as u64, source));
+            return Err(self.on_io_error("write", &name, bytes as u64, source));
         }
         let active = self.active()?;
-        active.written(bytes, chain);
+        active.advance(bytes, chain);
         let used = active.offset() as u64;
         let is_half_full = active.is_half_full();
         self.state.segments.set_used_bytes(used);
         for record in records {
             if let Err(reason) = self.state.apply(record) {
-                return Err(self.poisoned(JournalError::misuse("the log", reason)));
+                return Err(self.poison_with(JournalError::misuse("the log", reason)));
             }
         }
         if is_half_full && !self.is_next_prepared {
@@ -82,15 +84,16 @@ impl<D: Disk> Journal<D> {
         }
         if let Err(source) = active.file.sync() {
             let name = active.name.clone();
-            return Err(self.poisoned(JournalError::fatal("sync", &name, source)));
+            return Err(self.poison_with(JournalError::fatal("sync", &name, source)));
         }
-        active.synced();
+        active.mark_synced();
         Ok(())
     }
 
-    /// Ends the active segment and begins the next. The next is durable before the seal is: a log whose last segment is
-    /// sealed has lost one. No record is written into the next before the seal is durable: one after a segment without a
-    /// seal is blank.
+    /// Seals the active segment and starts the next. Recovery relies on the order of the syncs. The
+    /// next segment is durable before the seal, so a sealed last segment means that one was lost.
+    /// The seal is durable before more records are written, so the segment after an unsealed one
+    /// must be blank.
     fn roll(&mut self) -> Result<(), JournalError> {
         let Some(identity) = self.state.identity else {
             return Err(JournalError::misuse("the log", "it was not initialised"));
@@ -103,78 +106,79 @@ impl<D: Disk> Journal<D> {
         let active = self.active()?;
         if let Err(source) = active.file.write_at(active.offset() as u64, &seal) {
             let name = active.name.clone();
-            return Err(self.failed("write", &name, seal.len() as u64, source));
+            return Err(self.on_io_error("write", &name, seal.len() as u64, source));
         }
-        active.written(seal.len(), chain);
+        active.advance(seal.len(), chain);
         let used = active.offset() as u64;
         self.state.segments.set_used_bytes(used);
         self.sync()?;
-        self.begin(next);
-        if self.restarts {
-            self.restarts = false;
-            self.remove_dead()?;
+        self.activate_segment(next);
+        if self.restart_pending {
+            self.restart_pending = false;
+            self.remove_obsolete_segments()?;
         }
         Ok(())
     }
 
-    /// Goes on with a segment that [`create_segment`](Self::create_segment) made.
-    pub(super) fn begin(&mut self, (header, active): (Header, Active<D::File>)) {
-        self.state.begin(&header, active.offset());
+    /// Switches to a segment returned by [`create_segment`](Self::create_segment).
+    pub(super) fn activate_segment(&mut self, (header, active): (Header, ActiveSegment<D::File>)) {
+        self.state.start_segment(&header, active.offset());
         self.active = Some(active);
         self.is_next_prepared = false;
     }
 
-    /// A segment under its name, its header durable; from the reserve where the disk is full.
+    /// Durably creates a segment file with its header. Uses the reserve if the disk is full.
     pub(super) fn create_segment(
         &mut self,
         sequence: u64,
         chain: u32,
         identity: Identity,
-    ) -> Result<(Header, Active<D::File>), JournalError> {
+    ) -> Result<(Header, ActiveSegment<D::File>), JournalError> {
         let name = segment::name(sequence);
         let bytes = self.limits.segment_bytes;
-        let (mut file, temporary) = match create_anew(&*self.disk, UNFINISHED, bytes) {
+        let (mut file, temporary) = match create_or_replace(&*self.disk, TEMP_SEGMENT, bytes) {
             Err(source) if error::is_full(&source) && self.reserve_bytes > 0 => {
                 let file = self.disk.open(RESERVE);
-                let file = file.map_err(|source| self.failed("open", RESERVE, 0, source))?;
+                let file = file.map_err(|source| self.on_io_error("open", RESERVE, 0, source))?;
                 (file, RESERVE)
             }
             created => {
-                let file = created.map_err(|source| self.failed("create", &name, bytes, source))?;
-                (file, UNFINISHED)
+                let file =
+                    created.map_err(|source| self.on_io_error("create", &name, bytes, source))?;
+                (file, TEMP_SEGMENT)
             }
         };
         let length = file.len();
         let header = Header {
             sequence,
-            length_bytes: length.map_err(|source| self.failed("read", &name, 0, source))?,
+            length_bytes: length.map_err(|source| self.on_io_error("read", &name, 0, source))?,
             identity,
             hard_state: self.state.hard_state,
-            start: self.state.shape.start(),
-            last: self.state.shape.last(),
+            start: self.state.log_index.start(),
+            last: self.state.log_index.last(),
             chain,
-            restarts: self.restarts,
+            restarts: self.restart_pending,
         };
         let (encoded, seed) = header.encode();
         file.write_at(0, &encoded)
-            .map_err(|source| self.failed("write", &name, encoded.len() as u64, source))?;
-        let placed = file
+            .map_err(|source| self.on_io_error("write", &name, encoded.len() as u64, source))?;
+        let published = file
             .sync()
             .and_then(|()| self.disk.rename(temporary, &name))
             .and_then(|()| self.disk.sync_folder());
-        if let Err(source) = placed {
-            return Err(self.poisoned(JournalError::fatal("create", &name, source)));
+        if let Err(source) = published {
+            return Err(self.poison_with(JournalError::fatal("create", &name, source)));
         }
         if temporary == RESERVE {
             self.reserve_bytes = 0;
         }
-        let active = Active::new(&header, seed, file);
+        let active = ActiveSegment::new(&header, seed, file);
         Ok((header, active))
     }
 
-    /// The error for an operation that failed before anything that was durable could be touched. A full disk leaves the log
-    /// as it was; after anything else nothing is known.
-    pub(super) fn failed(
+    /// Converts the error of an operation that touched no durable data. A full disk leaves the log
+    /// usable; any other error poisons it.
+    pub(super) fn on_io_error(
         &mut self,
         operation: &'static str,
         file: &str,
@@ -188,18 +192,22 @@ impl<D: Disk> Journal<D> {
                 free_bytes: self.disk.free_bytes().unwrap_or(0),
             };
         }
-        self.poisoned(JournalError::fatal(operation, file, source))
+        self.poison_with(JournalError::fatal(operation, file, source))
     }
 
-    /// Remembers that nothing can be promised any more.
-    pub(super) fn poisoned(&mut self, error: JournalError) -> JournalError {
+    /// Records a fatal error, so that all later calls fail, and returns it.
+    pub(super) fn poison_with(&mut self, error: JournalError) -> JournalError {
         self.poison = Some(error.to_string());
         error
     }
 }
 
-/// Creates a file, in the place of one that an earlier attempt left.
-pub(super) fn create_anew<D: Disk>(disk: &D, name: &str, bytes: u64) -> std::io::Result<D::File> {
+/// Creates a file, replacing any that an earlier attempt left.
+pub(super) fn create_or_replace<D: Disk>(
+    disk: &D,
+    name: &str,
+    bytes: u64,
+) -> std::io::Result<D::File> {
     match disk.create(name, bytes) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
             disk.remove(name)?;

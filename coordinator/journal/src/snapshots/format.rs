@@ -1,4 +1,5 @@
-//! Format version 1 of snapshot files. All numbers are little-endian.
+//! The snapshot file format, version 1: a header, checksummed chunks and a trailer. All numbers are
+//! little-endian.
 //!
 //! | header | what |
 //! |---|---|
@@ -11,9 +12,11 @@
 //! | 40..56 | how many voters, learners, outgoing voters and next learners |
 //! | 56.. | their ids, 8 bytes each |
 //!
-//! Then chunks: length (4 bytes, never 0), CRC-32C (4 bytes) of the header's checksum, the chunk's number from 0, its length
-//! and its payload; the payload. Then the trailer, with which the file ends: 4 bytes 0, CRC-32C (4 bytes) of the header's
-//! checksum and what follows: bytes of payload (8), number of chunks (8).
+//! Each chunk is its length (4 bytes, never 0), a CRC-32C (4 bytes) and its payload. The CRC covers
+//! the header's checksum, the chunk's index, its length and the payload.
+//!
+//! The trailer is 4 zero bytes, a CRC-32C (4 bytes), the total payload length (8 bytes) and the
+//! chunk count (8 bytes). The CRC covers the header's checksum and the last two fields.
 
 use crate::SNAPSHOT_VERSION;
 use crate::bytes::{set_u32, set_u64, to_u32, to_usize, u32_at, u64_at};
@@ -21,20 +24,21 @@ use crate::error::JournalError;
 use crate::types::{Position, SnapshotMeta};
 
 const MAGIC: [u8; 8] = *b"CONVOYSN";
-/// The header up to the ids.
-pub(super) const HEAD_BYTES: usize = 56;
-/// Ids in a header. Raft groups have 3 to 7 members, twice that while they change; more is damage.
-const MOST_MEMBERS: usize = 1024;
+/// The size of the header without the member ids.
+pub(super) const FIXED_HEADER_BYTES: usize = 56;
+/// Raft groups have 3 to 7 members, or twice that during a change. A count above this limit means
+/// corruption.
+const MAX_MEMBERS: usize = 1024;
 /// Length and checksum of a chunk.
-pub(super) const CHUNK_HEAD_BYTES: usize = 8;
-/// Payload of a chunk as we write it.
+pub(super) const CHUNK_HEADER_BYTES: usize = 8;
+/// The payload size of the chunks that this release writes.
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
-/// Payload of a chunk as we read it: what is longer is damage.
-pub(super) const MOST_CHUNK_BYTES: usize = 4 << 20;
+/// The largest chunk payload accepted when reading. A larger one means corruption.
+pub(super) const MAX_CHUNK_BYTES: usize = 4 << 20;
 pub(super) const TRAILER_BYTES: usize = 24;
 
 /// The header and its checksum; None if there are too many members.
-pub(super) fn header(meta: &SnapshotMeta) -> Option<(Vec<u8>, u32)> {
+pub(super) fn encode_header(meta: &SnapshotMeta) -> Option<(Vec<u8>, u32)> {
     let groups = [
         &meta.voters,
         &meta.learners,
@@ -42,18 +46,18 @@ pub(super) fn header(meta: &SnapshotMeta) -> Option<(Vec<u8>, u32)> {
         &meta.learners_next,
     ];
     let members: usize = groups.iter().map(|group| group.len()).sum();
-    if members > MOST_MEMBERS {
+    if members > MAX_MEMBERS {
         return None;
     }
-    let mut bytes = vec![0; HEAD_BYTES];
+    let mut bytes = vec![0; FIXED_HEADER_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
     set_u32(&mut bytes, 8, SNAPSHOT_VERSION);
-    set_u32(&mut bytes, 16, to_u32(HEAD_BYTES + members * 8));
+    set_u32(&mut bytes, 16, to_u32(FIXED_HEADER_BYTES + members * 8));
     set_u32(&mut bytes, 20, u32::from(meta.auto_leave));
     set_u64(&mut bytes, 24, meta.index);
     set_u64(&mut bytes, 32, meta.term);
-    for (place, group) in groups.into_iter().enumerate() {
-        set_u32(&mut bytes, 40 + place * 4, to_u32(group.len()));
+    for (group_index, group) in groups.into_iter().enumerate() {
+        set_u32(&mut bytes, 40 + group_index * 4, to_u32(group.len()));
         for id in group {
             bytes.extend_from_slice(&id.to_le_bytes());
         }
@@ -63,14 +67,15 @@ pub(super) fn header(meta: &SnapshotMeta) -> Option<(Vec<u8>, u32)> {
     Some((bytes, checksum))
 }
 
-/// The length of a header that begins with `head`, if it can be one of the file `name`.
-pub(super) fn header_bytes(name: &str, head: &[u8]) -> Result<usize, JournalError> {
+/// Checks the magic and version in `head`, the fixed part of the header, and returns the full
+/// header length.
+pub(super) fn decode_header_len(name: &str, head: &[u8]) -> Result<usize, JournalError> {
     let mut found = [0; 8];
     found.copy_from_slice(&head[..8]);
     if found != MAGIC {
         return Err(JournalError::WrongMagic {
             file: name.to_owned(),
-            what: "snapshot",
+            file_kind: "snapshot",
             found,
             expected: MAGIC,
         });
@@ -84,27 +89,31 @@ pub(super) fn header_bytes(name: &str, head: &[u8]) -> Result<usize, JournalErro
         });
     }
     let length = to_usize(u64::from(u32_at(head, 16)));
-    let most = HEAD_BYTES + MOST_MEMBERS * 8;
-    if !(HEAD_BYTES..=most).contains(&length) {
-        let what =
-            format!("its header would have {length} bytes, {HEAD_BYTES} to {most} are possible");
-        return Err(JournalError::corrupt(name, 16, what));
+    let max_length = FIXED_HEADER_BYTES + MAX_MEMBERS * 8;
+    if !(FIXED_HEADER_BYTES..=max_length).contains(&length) {
+        let reason = format!(
+            "its header would have {length} bytes, {FIXED_HEADER_BYTES} to {max_length} are possible"
+        );
+        return Err(JournalError::corrupt(name, 16, reason));
     }
     Ok(length)
 }
 
-/// Reads a whole header of the file `name`; what it says, and its checksum.
-pub(super) fn meta(name: &str, header: &[u8]) -> Result<(SnapshotMeta, u32), JournalError> {
+/// Decodes the full header of the file `name`. Returns the metadata and the header's checksum.
+pub(super) fn decode_header(
+    name: &str,
+    header: &[u8],
+) -> Result<(SnapshotMeta, u32), JournalError> {
     let checksum = header_checksum(header);
     if checksum != u32_at(header, 12) {
-        let what = "the checksum of the snapshot's header is wrong";
-        return Err(JournalError::corrupt(name, 0, what));
+        let reason = "the checksum of the snapshot's header is wrong";
+        return Err(JournalError::corrupt(name, 0, reason));
     }
-    let mut ids = header[HEAD_BYTES..]
+    let mut ids = header[FIXED_HEADER_BYTES..]
         .chunks_exact(8)
         .map(|bytes| u64_at(bytes, 0));
-    let mut group = |place: usize| -> Vec<u64> {
-        let count = to_usize(u64::from(u32_at(header, 40 + place * 4)));
+    let mut group = |group_index: usize| -> Vec<u64> {
+        let count = to_usize(u64::from(u32_at(header, 40 + group_index * 4)));
         ids.by_ref().take(count).collect()
     };
     let meta = SnapshotMeta {
@@ -117,9 +126,9 @@ pub(super) fn meta(name: &str, header: &[u8]) -> Result<(SnapshotMeta, u32), Jou
         auto_leave: u32_at(header, 20) == 1,
     };
     let Position { index, term } = meta.position();
-    if super::position(name) != Some(meta.position()) {
-        let what = format!("it says it ends with entry {index} of term {term}: it was renamed");
-        return Err(JournalError::corrupt(name, 24, what));
+    if super::parse_position(name) != Some(meta.position()) {
+        let reason = format!("it says it ends with entry {index} of term {term}: it was renamed");
+        return Err(JournalError::corrupt(name, 24, reason));
     }
     Ok((meta, checksum))
 }
@@ -128,16 +137,15 @@ fn header_checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }
 
-/// The checksum of a chunk.
-pub(super) fn chunk_checksum(seed: u32, number: u64, payload: &[u8]) -> u32 {
-    let mut place = [0; 16];
-    set_u32(&mut place, 0, seed);
-    set_u64(&mut place, 4, number);
-    set_u32(&mut place, 12, to_u32(payload.len()));
-    crc32c::crc32c_append(crc32c::crc32c(&place), payload)
+pub(super) fn chunk_checksum(seed: u32, index: u64, payload: &[u8]) -> u32 {
+    let mut prefix = [0; 16];
+    set_u32(&mut prefix, 0, seed);
+    set_u64(&mut prefix, 4, index);
+    set_u32(&mut prefix, 12, to_u32(payload.len()));
+    crc32c::crc32c_append(crc32c::crc32c(&prefix), payload)
 }
 
-/// How much payload there is.
+/// The totals at the end of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Trailer {
     pub(super) payload_bytes: u64,
@@ -154,20 +162,20 @@ impl Trailer {
         bytes
     }
 
-    /// None if it is damaged or no trailer.
+    /// Returns `None` if `bytes` is not a valid trailer.
     pub(super) fn decode(bytes: &[u8; TRAILER_BYTES], seed: u32) -> Option<Self> {
-        let is_whole = u32_at(bytes, 0) == 0 && u32_at(bytes, 4) == trailer_checksum(seed, bytes);
-        is_whole.then(|| Self {
+        let is_valid = u32_at(bytes, 0) == 0 && u32_at(bytes, 4) == trailer_checksum(seed, bytes);
+        is_valid.then(|| Self {
             payload_bytes: u64_at(bytes, 8),
             chunks: u64_at(bytes, 16),
         })
     }
 
-    /// The length of a file with such a trailer.
+    /// The file length that this trailer implies.
     pub(super) fn file_bytes(self, header_bytes: usize) -> u64 {
-        let heads = self.chunks.saturating_mul(CHUNK_HEAD_BYTES as u64);
+        let chunk_headers = self.chunks.saturating_mul(CHUNK_HEADER_BYTES as u64);
         let fixed = (header_bytes + TRAILER_BYTES) as u64;
-        heads
+        chunk_headers
             .saturating_add(self.payload_bytes)
             .saturating_add(fixed)
     }

@@ -1,62 +1,65 @@
-//! Reads a snapshot file and verifies it on the way.
+//! Streams the payload of a snapshot file, verifying each chunk's checksum.
 
 use std::io::{self, Read};
 
-use super::format::{self, CHUNK_HEAD_BYTES, HEAD_BYTES, MOST_CHUNK_BYTES, TRAILER_BYTES, Trailer};
+use super::format::{
+    self, CHUNK_HEADER_BYTES, FIXED_HEADER_BYTES, MAX_CHUNK_BYTES, TRAILER_BYTES, Trailer,
+};
 use crate::bytes::{to_usize, u32_at};
 use crate::disk::{Disk, DiskFile};
 use crate::error::JournalError;
 use crate::types::{Position, SnapshotMeta};
 
-/// The payload of a snapshot file. A damaged byte is an error of kind `InvalidData` that carries a [`JournalError`]; the
-/// end is reported only after all was verified.
+/// Reads a snapshot's payload. Corruption is reported as an `InvalidData` error that wraps a
+/// [`JournalError`]. End of file is reported only once everything is verified.
 pub struct SnapshotReader<D: Disk> {
     file: D::File,
     name: String,
     meta: SnapshotMeta,
+    /// The header's checksum, which seeds the chunk checksums.
     seed: u32,
     trailer: Trailer,
-    /// The chunk that is being handed out, and how much of it was.
+    /// The current chunk, of which `consumed` bytes have been returned.
     chunk: Vec<u8>,
-    taken: usize,
+    consumed: usize,
     /// Where the next chunk begins.
     offset: u64,
-    read: Trailer,
+    progress: Trailer,
 }
 
 impl<D: Disk> SnapshotReader<D> {
     pub(super) fn open(disk: &D, position: Position) -> Result<Self, JournalError> {
         let name = super::name(position);
-        let failed = |source| JournalError::io("read", &name, source);
-        let file = disk.open(&name).map_err(failed)?;
-        let length = file.len().map_err(failed)?;
-        let least = (HEAD_BYTES + TRAILER_BYTES) as u64;
-        let too_short = |expected_bytes| JournalError::WrongLength {
+        let read_error = |source| JournalError::io("read", &name, source);
+        let file = disk.open(&name).map_err(read_error)?;
+        let length = file.len().map_err(read_error)?;
+        let min_length = (FIXED_HEADER_BYTES + TRAILER_BYTES) as u64;
+        let wrong_length = |expected_bytes| JournalError::WrongLength {
             file: name.clone(),
             found_bytes: length,
             expected_bytes,
         };
-        if length < least {
-            return Err(too_short(least));
+        if length < min_length {
+            return Err(wrong_length(min_length));
         }
-        let mut header = vec![0; HEAD_BYTES];
-        read_exactly(&file, 0, &mut header).map_err(failed)?;
-        let header_bytes = format::header_bytes(&name, &header)?;
+        let mut header = vec![0; FIXED_HEADER_BYTES];
+        read_exactly(&file, 0, &mut header).map_err(read_error)?;
+        let header_bytes = format::decode_header_len(&name, &header)?;
         if length < (header_bytes + TRAILER_BYTES) as u64 {
-            return Err(too_short((header_bytes + TRAILER_BYTES) as u64));
+            return Err(wrong_length((header_bytes + TRAILER_BYTES) as u64));
         }
         header.resize(header_bytes, 0);
-        read_exactly(&file, 0, &mut header).map_err(failed)?;
-        let (meta, seed) = format::meta(&name, &header)?;
+        read_exactly(&file, 0, &mut header).map_err(read_error)?;
+        let (meta, seed) = format::decode_header(&name, &header)?;
         let end = length - TRAILER_BYTES as u64;
         let mut trailer = [0; TRAILER_BYTES];
-        read_exactly(&file, end, &mut trailer).map_err(failed)?;
+        read_exactly(&file, end, &mut trailer).map_err(read_error)?;
         let Some(trailer) = Trailer::decode(&trailer, seed) else {
-            let what = "it does not end with a trailer: it was cut, or its end is damaged";
-            return Err(JournalError::corrupt(&name, end, what));
+            let reason = "it does not end with a trailer: it was cut, or its end is damaged";
+            return Err(JournalError::corrupt(&name, end, reason));
         };
         if trailer.file_bytes(header_bytes) != length {
-            return Err(too_short(trailer.file_bytes(header_bytes)));
+            return Err(wrong_length(trailer.file_bytes(header_bytes)));
         }
         Ok(Self {
             file,
@@ -65,29 +68,28 @@ impl<D: Disk> SnapshotReader<D> {
             seed,
             trailer,
             chunk: Vec::new(),
-            taken: 0,
+            consumed: 0,
             offset: header_bytes as u64,
-            read: Trailer {
+            progress: Trailer {
                 payload_bytes: 0,
                 chunks: 0,
             },
         })
     }
 
-    /// What the file says of itself.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Bytes of payload in all.
+    /// The total payload length.
     #[must_use]
     pub fn payload_bytes(&self) -> u64 {
         self.trailer.payload_bytes
     }
 
-    /// Reads to the end.
-    pub(super) fn verified(mut self) -> Result<SnapshotMeta, JournalError> {
+    /// Reads the rest of the file to verify its checksums.
+    pub(super) fn verify(mut self) -> Result<SnapshotMeta, JournalError> {
         while self.next_chunk()? {}
         Ok(self.meta)
     }
@@ -95,38 +97,40 @@ impl<D: Disk> SnapshotReader<D> {
     /// Reads the next chunk; false at the end.
     fn next_chunk(&mut self) -> Result<bool, JournalError> {
         self.chunk.clear();
-        self.taken = 0;
-        if self.read.chunks == self.trailer.chunks {
-            return if self.read == self.trailer {
+        self.consumed = 0;
+        if self.progress.chunks == self.trailer.chunks {
+            return if self.progress == self.trailer {
                 Ok(false)
             } else {
-                Err(self.damaged("its chunks hold another number of bytes than its trailer says"))
+                Err(self.corruption_error(
+                    "its chunks hold another number of bytes than its trailer says",
+                ))
             };
         }
-        let failed = |source| JournalError::io("read", &self.name, source);
-        let mut head = [0; CHUNK_HEAD_BYTES];
-        read_exactly(&self.file, self.offset, &mut head).map_err(failed)?;
+        let read_error = |source| JournalError::io("read", &self.name, source);
+        let mut head = [0; CHUNK_HEADER_BYTES];
+        read_exactly(&self.file, self.offset, &mut head).map_err(read_error)?;
         let length = to_usize(u64::from(u32_at(&head, 0)));
-        let left = self.trailer.payload_bytes - self.read.payload_bytes;
-        if length == 0 || length > MOST_CHUNK_BYTES || length as u64 > left {
-            return Err(self.damaged("the length of a chunk is wrong"));
+        let remaining = self.trailer.payload_bytes - self.progress.payload_bytes;
+        if length == 0 || length > MAX_CHUNK_BYTES || length as u64 > remaining {
+            return Err(self.corruption_error("the length of a chunk is wrong"));
         }
         self.chunk.resize(length, 0);
-        let begin = self.offset + CHUNK_HEAD_BYTES as u64;
-        read_exactly(&self.file, begin, &mut self.chunk).map_err(failed)?;
-        let checksum = format::chunk_checksum(self.seed, self.read.chunks, &self.chunk);
+        let payload_offset = self.offset + CHUNK_HEADER_BYTES as u64;
+        read_exactly(&self.file, payload_offset, &mut self.chunk).map_err(read_error)?;
+        let checksum = format::chunk_checksum(self.seed, self.progress.chunks, &self.chunk);
         if checksum != u32_at(&head, 4) {
             self.chunk.clear();
-            return Err(self.damaged("the checksum of a chunk is wrong"));
+            return Err(self.corruption_error("the checksum of a chunk is wrong"));
         }
-        self.offset = begin + length as u64;
-        self.read.payload_bytes += length as u64;
-        self.read.chunks += 1;
+        self.offset = payload_offset + length as u64;
+        self.progress.payload_bytes += length as u64;
+        self.progress.chunks += 1;
         Ok(true)
     }
 
-    fn damaged(&self, what: &str) -> JournalError {
-        JournalError::corrupt(&self.name, self.offset, what)
+    fn corruption_error(&self, reason: &str) -> JournalError {
+        JournalError::corrupt(&self.name, self.offset, reason)
     }
 }
 
@@ -135,17 +139,17 @@ impl<D: Disk> Read for SnapshotReader<D> {
         if buffer.is_empty() {
             return Ok(0);
         }
-        if self.taken == self.chunk.len() {
-            let more = self
+        if self.consumed == self.chunk.len() {
+            let has_more = self
                 .next_chunk()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            if !more {
+            if !has_more {
                 return Ok(0);
             }
         }
-        let count = buffer.len().min(self.chunk.len() - self.taken);
-        buffer[..count].copy_from_slice(&self.chunk[self.taken..self.taken + count]);
-        self.taken += count;
+        let count = buffer.len().min(self.chunk.len() - self.consumed);
+        buffer[..count].copy_from_slice(&self.chunk[self.consumed..self.consumed + count]);
+        self.consumed += count;
         Ok(count)
     }
 }

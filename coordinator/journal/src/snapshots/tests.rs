@@ -20,7 +20,7 @@ fn meta(index: u64) -> SnapshotMeta {
     }
 }
 
-fn take(snapshots: &Snapshots<SimulatedDisk>, meta: SnapshotMeta, payload: &[u8]) {
+fn write_snapshot(snapshots: &Snapshots<SimulatedDisk>, meta: SnapshotMeta, payload: &[u8]) {
     let mut writer = snapshots.writer(meta).unwrap();
     writer.write_all(payload).unwrap();
     assert_eq!(writer.payload_bytes(), payload.len() as u64);
@@ -32,7 +32,7 @@ fn payload(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn snapshot_is_read_as_it_was_written_whatever_its_length() {
+fn snapshot_of_any_length_round_trips() {
     let disk = SimulatedDisk::new(1);
     let snapshots = snapshots(&disk);
     for (index, bytes) in (1..).zip([
@@ -43,7 +43,7 @@ fn snapshot_is_read_as_it_was_written_whatever_its_length() {
         CHUNK_BYTES + 1,
         3 * CHUNK_BYTES,
     ]) {
-        take(&snapshots, meta(index), &payload(bytes));
+        write_snapshot(&snapshots, meta(index), &payload(bytes));
         let mut reader = snapshots.reader(&meta(index)).unwrap();
         assert_eq!(reader.payload_bytes(), bytes as u64);
         let mut read = Vec::new();
@@ -55,17 +55,17 @@ fn snapshot_is_read_as_it_was_written_whatever_its_length() {
 }
 
 #[test]
-fn unfinished_snapshot_is_seen_by_nobody_and_leaves_nothing() {
+fn unfinished_snapshot_is_invisible_and_cleaned_up() {
     let disk = SimulatedDisk::new(1);
-    let all = snapshots(&disk);
-    let mut writer = all.writer(meta(1)).unwrap();
+    let store = snapshots(&disk);
+    let mut writer = store.writer(meta(1)).unwrap();
     writer.write_all(&payload(CHUNK_BYTES * 2)).unwrap();
-    assert_eq!(all.newest().unwrap(), None);
+    assert_eq!(store.newest().unwrap(), None);
     assert_eq!(disk.list().unwrap().len(), 1);
     drop(writer);
     assert!(disk.list().unwrap().is_empty());
 
-    // As a killed process leaves it.
+    // Simulate a temporary file left by a killed process.
     disk.put(
         "snapshot-00000000000000000001-00000000000000000002.bin.7.tmp",
         b"half",
@@ -75,14 +75,14 @@ fn unfinished_snapshot_is_seen_by_nobody_and_leaves_nothing() {
 }
 
 #[test]
-fn two_writers_of_one_position_do_not_meet() {
+fn two_writers_of_the_same_snapshot_do_not_collide() {
     let disk = SimulatedDisk::new(1);
     let snapshots = snapshots(&disk);
-    let mut one = snapshots.writer(meta(1)).unwrap();
-    let other = snapshots.clone().writer(meta(1)).unwrap();
-    one.write_all(b"one").unwrap();
-    one.finish().unwrap();
-    drop(other);
+    let mut first = snapshots.writer(meta(1)).unwrap();
+    let second = snapshots.clone().writer(meta(1)).unwrap();
+    first.write_all(b"one").unwrap();
+    first.finish().unwrap();
+    drop(second);
     let mut read = String::new();
     let mut reader = snapshots.reader(&meta(1)).unwrap();
     reader.read_to_string(&mut read).unwrap();
@@ -101,18 +101,18 @@ fn writer_works_on_another_thread() {
 }
 
 #[test]
-fn pruning_keeps_the_newest_and_a_reader_of_a_pruned_one_goes_on() {
+fn prune_keeps_the_newest_and_open_readers_stay_valid() {
     let disk = SimulatedDisk::new(1);
     let snapshots = snapshots(&disk);
-    (1..=4).for_each(|index| take(&snapshots, meta(index), b"state"));
-    disk.put(&set_aside(&name(meta(3).position())), b"");
-    disk.put(&set_aside(&name(meta(9).position())), b"");
+    (1..=4).for_each(|index| write_snapshot(&snapshots, meta(index), b"state"));
+    disk.put(&quarantine_name(&name(meta(3).position())), b"");
+    disk.put(&quarantine_name(&name(meta(9).position())), b"");
     let mut reader = snapshots.reader(&meta(1)).unwrap();
     snapshots.prune(2).unwrap();
     let expected = [
         name(meta(3).position()),
         name(meta(4).position()),
-        set_aside(&name(meta(9).position())),
+        quarantine_name(&name(meta(9).position())),
     ];
     assert_eq!(disk.list().unwrap(), expected);
     let mut read = Vec::new();
@@ -124,19 +124,19 @@ fn pruning_keeps_the_newest_and_a_reader_of_a_pruned_one_goes_on() {
 }
 
 #[test]
-fn damage_is_noticed_while_reading_and_named() {
+fn reader_reports_corruption_with_its_offset() {
     let disk = SimulatedDisk::new(1);
     let snapshots = snapshots(&disk);
-    take(&snapshots, meta(1), &payload(CHUNK_BYTES + 100));
+    write_snapshot(&snapshots, meta(1), &payload(CHUNK_BYTES + 100));
     let name = name(meta(1).position());
-    let whole = disk.contents(&name).unwrap();
-    disk.flip_bit(&name, (whole.len() as u64 - 30) * 8);
+    let original = disk.contents(&name).unwrap();
+    disk.flip_bit(&name, (original.len() as u64 - 30) * 8);
     let mut reader = snapshots.reader(&meta(1)).unwrap();
     let mut read = Vec::new();
     let error = reader.read_to_end(&mut read).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
     let inner = error.get_ref().unwrap().downcast_ref::<JournalError>();
-    let offset = whole.len() - 24 - 108;
+    let offset = original.len() - 24 - 108;
     assert!(
         matches!(inner, Some(JournalError::Corrupt { offset: at, .. }) if *at == offset as u64),
         "{error}"
@@ -146,27 +146,27 @@ fn damage_is_noticed_while_reading_and_named() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_noticed() {
+fn every_bit_flip_and_truncation_is_detected() {
     let disk = SimulatedDisk::new(1);
     let snapshots = snapshots(&disk);
-    take(&snapshots, meta(1), b"some state of the machine");
+    write_snapshot(&snapshots, meta(1), b"some state of the machine");
     let name = name(meta(1).position());
-    let whole = disk.contents(&name).unwrap();
-    for bit in 0..whole.len() as u64 * 8 {
+    let original = disk.contents(&name).unwrap();
+    for bit in 0..original.len() as u64 * 8 {
         disk.flip_bit(&name, bit);
         assert!(snapshots.newest().is_err(), "bit {bit}");
         disk.flip_bit(&name, bit);
     }
-    for length in 0..whole.len() {
-        disk.put(&name, &whole[..length]);
+    for length in 0..original.len() {
+        disk.put(&name, &original[..length]);
         assert!(snapshots.newest().is_err(), "{length} bytes");
     }
-    disk.put(&name, &[whole.as_slice(), b"\0"].concat());
+    disk.put(&name, &[original.as_slice(), b"\0"].concat());
     assert!(snapshots.newest().is_err(), "one byte more");
 }
 
 #[test]
-fn full_disk_ends_a_snapshot_and_gives_its_room_back() {
+fn full_disk_fails_the_snapshot_and_frees_its_space() {
     let disk = SimulatedDisk::new(1);
     disk.set_capacity(Some(CHUNK_BYTES as u64 * 2));
     let snapshots = snapshots(&disk);
@@ -185,7 +185,7 @@ fn full_disk_ends_a_snapshot_and_gives_its_room_back() {
 }
 
 #[test]
-fn snapshot_of_which_a_write_failed_cannot_be_finished() {
+fn snapshot_cannot_be_finished_after_a_failed_write() {
     let disk = SimulatedDisk::new(1);
     let snapshots = snapshots(&disk);
     let mut writer = snapshots.writer(meta(1)).unwrap();
@@ -196,7 +196,7 @@ fn snapshot_of_which_a_write_failed_cannot_be_finished() {
     assert!(!error.is_fatal(), "{error}");
     assert!(disk.list().unwrap().is_empty());
 
-    // One of the syncs on the way.
+    // Now fail one of the periodic syncs.
     let mut writer = snapshots.writer(meta(1)).unwrap();
     disk.fail_sync_after(Some(0));
     assert!(writer.write_all(&payload(CHUNK_BYTES * 40)).is_err());
@@ -218,10 +218,10 @@ fn failed_sync_is_fatal() {
 #[test]
 fn too_many_members_are_refused() {
     let snapshots = snapshots(&SimulatedDisk::new(1));
-    let crowd = SnapshotMeta {
+    let oversized = SnapshotMeta {
         voters: vec![1; 2000],
         ..meta(1)
     };
-    let error = snapshots.writer(crowd).err().unwrap();
+    let error = snapshots.writer(oversized).err().unwrap();
     assert!(error.to_string().contains("too many members"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Writes a snapshot file.
+//! Writes a snapshot to a temporary file in checksummed chunks, then renames it atomically.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -10,55 +10,55 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{self, JournalError};
 use crate::types::SnapshotMeta;
 
-/// Bytes between two syncs: so many a sync of the log beside it has to wait for at most.
+/// Syncing this often limits how much dirty data a concurrent fsync of the log has to wait for.
 const SYNC_EVERY_BYTES: u64 = 4 << 20;
 
-/// A snapshot file being written: whatever is written to it is the payload. Dropped before [`finish`](Self::finish), it is
-/// gone; so is one of which a write failed.
+/// Writes a snapshot's payload. The file is deleted if a write fails or the writer is dropped
+/// before [`finish`](Self::finish).
 pub struct SnapshotWriter<D: Disk> {
     disk: Arc<D>,
     file: D::File,
-    temporary: String,
+    temp_name: String,
     name: String,
+    /// The header's checksum, which seeds the chunk checksums.
     seed: u32,
     /// A chunk that is not full yet.
     chunk: Vec<u8>,
     offset: u64,
     unsynced_bytes: u64,
     written: Trailer,
-    state: State,
+    state: WriterState,
 }
 
-/// How far a file has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum WriterState {
     Open,
-    /// A write failed, so bytes are missing in it.
-    Broken,
-    /// A sync failed, so nobody knows which bytes are durable, whatever later syncs say.
-    Unsynced,
-    InPlace,
+    /// The file is missing bytes.
+    WriteFailed,
+    /// It is unknown which bytes are durable, even if later syncs succeed.
+    SyncFailed,
+    Renamed,
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    pub(super) fn begin(
+    pub(super) fn create(
         disk: Arc<D>,
-        begun: &AtomicU64,
+        next_temp_id: &AtomicU64,
         meta: &SnapshotMeta,
     ) -> Result<Self, JournalError> {
         let name = super::name(meta.position());
-        let Some((header, seed)) = format::header(meta) else {
+        let Some((header, seed)) = format::encode_header(meta) else {
             return Err(JournalError::misuse(&name, "it has too many members"));
         };
-        let number = begun.fetch_add(1, Ordering::Relaxed);
-        let temporary = super::unfinished(meta.position(), number);
+        let number = next_temp_id.fetch_add(1, Ordering::Relaxed);
+        let temp_name = super::temp_name(meta.position(), number);
         let file = disk
-            .create(&temporary, 0)
-            .map_err(|source| failed(&*disk, "create", &name, 0, source))?;
+            .create(&temp_name, 0)
+            .map_err(|source| write_error(&*disk, "create", &name, 0, source))?;
         let mut writer = Self {
             disk,
             file,
-            temporary,
+            temp_name,
             name,
             seed,
             chunk: Vec::with_capacity(CHUNK_BYTES),
@@ -68,28 +68,30 @@ impl<D: Disk> SnapshotWriter<D> {
                 payload_bytes: 0,
                 chunks: 0,
             },
-            state: State::Open,
+            state: WriterState::Open,
         };
         writer
-            .put(&header)
-            .map_err(|source| writer.failed("write", header.len(), source))?;
+            .append(&header)
+            .map_err(|source| writer.write_error("write", header.len(), source))?;
         Ok(writer)
     }
 
-    /// Puts the file in its place, atomically and durably. One of the same position is replaced.
+    /// Publishes the snapshot atomically and durably, replacing any with the same position.
     ///
     /// # Errors
-    /// If the disk is full or fails; the file is gone then. A failed sync is fatal.
+    /// If the disk is full or fails; the temporary file is then deleted. A failed sync is fatal.
     pub fn finish(mut self) -> Result<(), JournalError> {
-        let left = self.chunk.len();
-        self.check_whole()?;
-        self.put_chunk()
-            .and_then(|()| self.put(&self.written.encode(self.seed)))
-            .map_err(|source| self.failed("write", left + format::TRAILER_BYTES, source))?;
+        let buffered = self.chunk.len();
+        self.check_not_failed()?;
+        self.flush_chunk()
+            .and_then(|()| self.append(&self.written.encode(self.seed)))
+            .map_err(|source| {
+                self.write_error("write", buffered + format::TRAILER_BYTES, source)
+            })?;
         self.file
             .sync()
-            .and_then(|()| self.disk.rename(&self.temporary, &self.name))
-            .inspect(|()| self.state = State::InPlace)
+            .and_then(|()| self.disk.rename(&self.temp_name, &self.name))
+            .inspect(|()| self.state = WriterState::Renamed)
             .and_then(|()| self.disk.sync_folder())
             .map_err(|source| JournalError::fatal("put in place", &self.name, source))
     }
@@ -100,37 +102,41 @@ impl<D: Disk> SnapshotWriter<D> {
         self.written.payload_bytes + self.chunk.len() as u64
     }
 
-    /// No later success makes up for an earlier failure.
-    fn check_whole(&self) -> Result<(), JournalError> {
-        let lost = || io::Error::other("an earlier write of it failed");
+    /// Fails if any earlier write or sync failed.
+    fn check_not_failed(&self) -> Result<(), JournalError> {
+        let earlier_failure = || io::Error::other("an earlier write of it failed");
         match self.state {
-            State::Open | State::InPlace => Ok(()),
-            State::Broken => Err(JournalError::io("finish", &self.name, lost())),
-            State::Unsynced => Err(JournalError::fatal("sync", &self.name, lost())),
+            WriterState::Open | WriterState::Renamed => Ok(()),
+            WriterState::WriteFailed => {
+                Err(JournalError::io("finish", &self.name, earlier_failure()))
+            }
+            WriterState::SyncFailed => {
+                Err(JournalError::fatal("sync", &self.name, earlier_failure()))
+            }
         }
     }
 
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file
             .write_at(self.offset, bytes)
-            .inspect_err(|_| self.state = State::Broken)?;
+            .inspect_err(|_| self.state = WriterState::WriteFailed)?;
         self.offset += bytes.len() as u64;
         self.unsynced_bytes += bytes.len() as u64;
         Ok(())
     }
 
     /// Writes the chunk, unless it is empty.
-    fn put_chunk(&mut self) -> io::Result<()> {
+    fn flush_chunk(&mut self) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());
         }
         let chunk = std::mem::take(&mut self.chunk);
         let checksum = format::chunk_checksum(self.seed, self.written.chunks, &chunk);
-        let mut bytes = Vec::with_capacity(format::CHUNK_HEAD_BYTES + chunk.len());
+        let mut bytes = Vec::with_capacity(format::CHUNK_HEADER_BYTES + chunk.len());
         bytes.extend_from_slice(&to_u32(chunk.len()).to_le_bytes());
         bytes.extend_from_slice(&checksum.to_le_bytes());
         bytes.extend_from_slice(&chunk);
-        self.put(&bytes)?;
+        self.append(&bytes)?;
         self.written.payload_bytes += chunk.len() as u64;
         self.written.chunks += 1;
         self.chunk = chunk;
@@ -138,19 +144,24 @@ impl<D: Disk> SnapshotWriter<D> {
         if self.unsynced_bytes >= SYNC_EVERY_BYTES {
             self.file
                 .sync()
-                .inspect_err(|_| self.state = State::Unsynced)?;
+                .inspect_err(|_| self.state = WriterState::SyncFailed)?;
             self.unsynced_bytes = 0;
         }
         Ok(())
     }
 
-    fn failed(&self, operation: &'static str, bytes: usize, source: io::Error) -> JournalError {
-        failed(&*self.disk, operation, &self.name, bytes, source)
+    fn write_error(
+        &self,
+        operation: &'static str,
+        bytes: usize,
+        source: io::Error,
+    ) -> JournalError {
+        write_error(&*self.disk, operation, &self.name, bytes, source)
     }
 }
 
-/// A snapshot that can't be written harms nothing: it has no name yet.
-fn failed<D: Disk>(
+/// Converts a write error. It is not fatal, because only the temporary file is affected.
+fn write_error<D: Disk>(
     disk: &D,
     operation: &'static str,
     name: &str,
@@ -169,16 +180,16 @@ fn failed<D: Disk>(
 
 impl<D: Disk> Write for SnapshotWriter<D> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.check_whole().map_err(io::Error::other)?;
+        self.check_not_failed().map_err(io::Error::other)?;
         if self.chunk.len() == CHUNK_BYTES {
-            self.put_chunk()?;
+            self.flush_chunk()?;
         }
         let count = bytes.len().min(CHUNK_BYTES - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..count]);
         Ok(count)
     }
 
-    /// Nothing is durable, nor seen by anybody, before [`finish`](Self::finish).
+    /// Does nothing: the snapshot is neither durable nor visible before [`finish`](Self::finish).
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -186,9 +197,9 @@ impl<D: Disk> Write for SnapshotWriter<D> {
 
 impl<D: Disk> Drop for SnapshotWriter<D> {
     fn drop(&mut self) {
-        if self.state != State::InPlace {
-            // What can't be removed now is removed at the next start.
-            let _ = self.disk.remove(&self.temporary);
+        if self.state != WriterState::Renamed {
+            // If this fails, the file is removed at the next start.
+            let _ = self.disk.remove(&self.temp_name);
         }
     }
 }

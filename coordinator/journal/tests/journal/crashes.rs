@@ -1,5 +1,5 @@
-//! Random histories of a replica on a disk that stops at random writes: what was synced is found again, and nothing that was
-//! never written.
+//! Randomized crash tests: runs random log operations on a simulated disk that crashes at random
+//! writes. Recovery must return everything that was synced, and nothing that was never written.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -10,51 +10,52 @@ use convoy_journal::{
 };
 
 use crate::fixture::{IDENTITY, Log, Random};
-use crate::model::{Model, State};
+use crate::model::{LogState, Model};
 
 const SEEDS: u64 = 1_500;
 const STEPS: u64 = 60;
 
-/// One replica's life.
-struct Life {
+/// One seeded run of a log, checked against a model. Its operations return `Ok(false)` if a crash
+/// interrupted them.
+struct Simulation {
     random: Random,
     disk: SimulatedDisk,
     limits: JournalLimits,
     log: Option<Log>,
     model: Model,
     term: u64,
-    has_owner: bool,
+    is_initialised: bool,
     crashes: u32,
 }
 
-impl Life {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let mut random = Random(seed);
         let limits = JournalLimits {
             segment_bytes: random.between(64, 200) * 8,
             reserve_bytes: if random.one_in(2) { 0 } else { 512 },
-            refuse_below_bytes: 0,
+            min_free_bytes: 0,
         };
         Self {
-            disk: SimulatedDisk::new(random.draw()),
+            disk: SimulatedDisk::new(random.next_u64()),
             random,
             limits,
             log: None,
             model: Model::new(),
             term: 1,
-            has_owner: false,
+            is_initialised: false,
             crashes: 0,
         }
     }
 
-    /// Stops the machine at some change that is still to come, or never.
-    fn arm(&mut self) {
+    /// Schedules a crash at a random future disk operation, three times out of four.
+    fn schedule_crash(&mut self) {
         let changes = self.random.between(0, 60);
         self.disk
             .crash_after((!self.random.one_in(4)).then_some(changes));
     }
 
-    /// The machine stops, or only the process.
+    /// Simulates a power loss or a process kill.
     fn crash(&mut self) {
         self.log = None;
         self.disk = if self.random.one_in(4) {
@@ -65,25 +66,25 @@ impl Life {
         self.crashes += 1;
     }
 
-    /// Opens the log, as often as the machine stops meanwhile.
+    /// Opens the log and checks it against the model, retrying if the disk crashes during recovery.
     fn start(&mut self) -> Result<(), String> {
         loop {
-            self.arm();
+            self.schedule_crash();
             match Journal::open(Arc::new(self.disk.clone()), self.limits) {
-                Ok((log, found)) => {
-                    if self.has_owner && found.identity.is_none() {
+                Ok((log, recovered)) => {
+                    if self.is_initialised && recovered.identity.is_none() {
                         return Err("the owner is lost".to_owned());
                     }
-                    self.model.accept(&found)?;
+                    self.model.check_recovery(&recovered)?;
                     self.log = Some(log);
-                    self.term = self.term.max(found.hard_state.term);
-                    if found.identity.is_some() {
-                        self.has_owner = true;
+                    self.term = self.term.max(recovered.hard_state.term);
+                    if recovered.identity.is_some() {
+                        self.is_initialised = true;
                         return Ok(());
                     }
-                    let outcome = self.on_log(|log| log.initialise(IDENTITY))?;
-                    if outcome {
-                        self.has_owner = true;
+                    let done = self.try_on_log(|log| log.initialise(IDENTITY))?;
+                    if done {
+                        self.is_initialised = true;
                         return Ok(());
                     }
                 }
@@ -94,13 +95,13 @@ impl Life {
         }
     }
 
-    /// Whether it was done; false if the machine stopped.
-    fn on_log(
+    /// Runs `operation` on the log. Returns false if the disk crashed.
+    fn try_on_log(
         &mut self,
-        act: impl FnOnce(&mut Log) -> Result<(), JournalError>,
+        operation: impl FnOnce(&mut Log) -> Result<(), JournalError>,
     ) -> Result<bool, String> {
         let log = self.log.as_mut().ok_or("no log is open")?;
-        match act(log) {
+        match operation(log) {
             Ok(()) => Ok(true),
             Err(_) if self.disk.has_crashed() => Ok(false),
             Err(error) => Err(error.to_string()),
@@ -108,9 +109,9 @@ impl Life {
     }
 
     fn append(&mut self) -> Result<bool, String> {
-        let now = self.model.now().clone();
-        let last = now.last().index;
-        let committed = now.hard_state.commit.max(now.start.index);
+        let state = self.model.current().clone();
+        let last = state.last().index;
+        let committed = state.hard_state.commit.max(state.start.index);
         let replaces = self.random.one_in(4) && committed < last;
         let first = if replaces {
             self.term += 1;
@@ -120,31 +121,32 @@ impl Life {
         };
         let count = self.random.between(0, 5);
         let entries: Vec<Entry> = (first..first + count)
-            .map(|index| self.entry(index))
+            .map(|index| self.random_entry(index))
             .collect();
         let end = entries.last().map_or(last, |entry| entry.index);
-        let hard_state = (!self.random.one_in(3) || self.term > now.hard_state.term).then(|| {
-            let least = now.hard_state.commit.max(now.start.index);
+        let hard_state = (!self.random.one_in(3) || self.term > state.hard_state.term).then(|| {
+            let min_index = state.hard_state.commit.max(state.start.index);
             HardState {
                 term: self.term,
-                vote: if self.term == now.hard_state.term {
-                    now.hard_state.vote
+                vote: if self.term == state.hard_state.term {
+                    state.hard_state.vote
                 } else {
                     self.random.between(0, 3)
                 },
-                commit: self.random.between(least, end),
+                commit: self.random.between(min_index, end),
             }
         });
         let sync = !self.random.one_in(3);
-        self.model.wrote(now.appended(hard_state, &entries));
-        let done = self.on_log(|log| log.append(hard_state, &entries, sync))?;
+        self.model
+            .record_writes(state.append_states(hard_state, &entries));
+        let done = self.try_on_log(|log| log.append(hard_state, &entries, sync))?;
         if done && sync {
-            self.model.synced();
+            self.model.mark_synced();
         }
         Ok(done)
     }
 
-    fn entry(&mut self, index: u64) -> Entry {
+    fn random_entry(&mut self, index: u64) -> Entry {
         let bytes = match self.random.between(0, 9) {
             0 => 0,
             1 => self.limits.max_entry_bytes(),
@@ -158,12 +160,12 @@ impl Life {
             } else {
                 EntryKind::Command
             },
-            data: (0..bytes).map(|_| self.random.draw() as u8).collect(),
+            data: (0..bytes).map(|_| self.random.next_u64() as u8).collect(),
         }
     }
 
-    /// Writes a snapshot; whether it is in its place.
-    fn snapshot(&mut self, at: Position) -> Result<bool, String> {
+    /// Writes a snapshot. Returns false if the disk crashed.
+    fn write_snapshot(&mut self, at: Position) -> Result<bool, String> {
         let meta = SnapshotMeta {
             index: at.index,
             term: at.term,
@@ -194,43 +196,43 @@ impl Life {
         }
     }
 
-    /// Of what is committed, and compacts the log if that was done.
+    /// Snapshots a random committed entry, then compacts the log.
     fn take_snapshot(&mut self) -> Result<bool, String> {
-        let now = self.model.now().clone();
+        let state = self.model.current().clone();
         let newest = self.newest_snapshot();
-        let committed = now.hard_state.commit.max(now.start.index);
+        let committed = state.hard_state.commit.max(state.start.index);
         if committed <= newest {
             return Ok(true);
         }
         let index = self.random.between(newest + 1, committed);
-        let Some(term) = now.term_at(index) else {
+        let Some(term) = state.term_at(index) else {
             return Ok(true);
         };
-        // What a snapshot contains was committed, so it was durable.
-        let durable = self.on_log(|log| log.append(None, &[], true))?;
+        // Sync first: a snapshot contains only committed entries, which are durable.
+        let durable = self.try_on_log(|log| log.append(None, &[], true))?;
         if !durable {
             return Ok(false);
         }
-        self.model.synced();
-        if !self.snapshot(Position { index, term })? {
+        self.model.mark_synced();
+        if !self.write_snapshot(Position { index, term })? {
             return Ok(false);
         }
-        let end = self.random.between(now.start.index, index);
-        let Some(term) = now.term_at(end) else {
+        let end = self.random.between(state.start.index, index);
+        let Some(term) = state.term_at(end) else {
             return Ok(true);
         };
-        let begun = now.restarted(Position { index: end, term });
+        let compacted = state.with_start(Position { index: end, term });
         let changes = self.disk.changes();
-        self.model.wrote(vec![begun]);
-        let done = self.on_log(|log| log.compact(end + 1))?;
+        self.model.record_writes(vec![compacted]);
+        let done = self.try_on_log(|log| log.compact(end + 1))?;
         if !done {
             return Ok(false);
         }
         if self.disk.changes() == changes {
-            // No segment could go, so nothing was written.
+            // No segment was obsolete, so compaction wrote nothing.
             self.model.states.pop();
         }
-        self.model.synced();
+        self.model.mark_synced();
         self.prune()
     }
 
@@ -245,29 +247,30 @@ impl Life {
         }
     }
 
-    /// Takes over a snapshot from elsewhere: of entries that this log lacks or has otherwise.
-    fn install(&mut self) -> Result<bool, String> {
-        let now = self.model.now().clone();
-        let committed = now.hard_state.commit.max(now.start.index);
-        let least = committed.max(self.newest_snapshot()) + 1;
+    /// Installs a leader's snapshot, whose last entry is missing from this log or conflicts with
+    /// it.
+    fn install_snapshot(&mut self) -> Result<bool, String> {
+        let state = self.model.current().clone();
+        let committed = state.hard_state.commit.max(state.start.index);
+        let min_index = committed.max(self.newest_snapshot()) + 1;
         self.term += 1;
-        let most = least.max(now.last().index) + 3;
+        let max_index = min_index.max(state.last().index) + 3;
         let end = Position {
-            index: self.random.between(least, most),
+            index: self.random.between(min_index, max_index),
             term: self.term,
         };
-        if !self.snapshot(end)? {
+        if !self.write_snapshot(end)? {
             return Ok(false);
         }
         if self.random.one_in(3) {
-            // The process ends before it tells the log.
+            // Crash between writing the snapshot and updating the log.
             self.log = None;
             return Ok(false);
         }
-        self.model.wrote(vec![now.restarted(end)]);
-        let done = self.on_log(|log| log.restart_after(end))?;
+        self.model.record_writes(vec![state.with_start(end)]);
+        let done = self.try_on_log(|log| log.restart_after(end))?;
         if done {
-            self.model.synced();
+            self.model.mark_synced();
         }
         Ok(done)
     }
@@ -278,12 +281,12 @@ impl Life {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let goes_on = match self.random.between(0, 19) {
+        let survived = match self.random.between(0, 19) {
             0..=12 => self.append()?,
             13..=15 => self.take_snapshot()?,
-            16 => self.install()?,
+            16 => self.install_snapshot()?,
             17 => {
-                // The process is killed, the machine goes on.
+                // Restart the process without losing unsynced writes.
                 self.log = None;
                 return self.start();
             }
@@ -293,7 +296,7 @@ impl Life {
                 self.append()?
             }
         };
-        if !goes_on {
+        if !survived {
             self.crash();
             return self.start();
         }
@@ -301,38 +304,38 @@ impl Life {
     }
 }
 
-fn live(seed: u64) -> Result<u32, String> {
-    let mut life = Life::new(seed);
-    life.start()?;
+fn simulate(seed: u64) -> Result<u32, String> {
+    let mut simulation = Simulation::new(seed);
+    simulation.start()?;
     for _ in 0..STEPS {
-        life.step()?;
+        simulation.step()?;
     }
-    Ok(life.crashes)
+    Ok(simulation.crashes)
 }
 
 fn run(seeds: std::ops::Range<u64>) {
     let mut crashes = 0;
     for seed in seeds.clone() {
-        match live(seed) {
+        match simulate(seed) {
             Ok(count) => crashes += count,
             Err(reason) => panic!("seed {seed}: {reason}"),
         }
     }
-    let lives = seeds.end - seeds.start;
+    let runs = seeds.end - seeds.start;
     assert!(
-        u64::from(crashes) > lives,
-        "{crashes} crashes in {lives} lives"
+        u64::from(crashes) > runs,
+        "{crashes} crashes in {runs} lives"
     );
 }
 
 #[test]
-fn what_was_synced_survives_every_history_and_nothing_else_appears() {
+fn random_crashes_lose_no_synced_data_and_invent_none() {
     run(0..SEEDS);
 }
 
 #[test]
 #[ignore = "some minutes: the same with many more seeds"]
-fn long_what_was_synced_survives_very_many_histories() {
+fn long_random_crashes_lose_no_synced_data() {
     run(SEEDS..SEEDS + 60_000);
 }
 
@@ -340,14 +343,14 @@ fn long_what_was_synced_survives_very_many_histories() {
 fn model_finds_a_lost_entry() {
     let mut model = Model::new();
     let disk = SimulatedDisk::new(1);
-    let mut log = crate::fixture::initialised(&disk);
+    let mut log = crate::fixture::new_log(&disk);
     let entries = [crate::fixture::entry(1, 1), crate::fixture::entry(2, 1)];
     log.append(None, &entries, true).unwrap();
-    let mut lost: State = model.now().clone();
+    let mut lost: LogState = model.current().clone();
     lost.entries = entries.to_vec();
     lost.entries.push(crate::fixture::entry(3, 1));
-    model.wrote(vec![lost]);
-    model.synced();
-    let (_, found) = crate::fixture::open(&disk).unwrap();
-    assert!(model.accept(&found).is_err());
+    model.record_writes(vec![lost]);
+    model.mark_synced();
+    let (_, recovered) = crate::fixture::open(&disk).unwrap();
+    assert!(model.check_recovery(&recovered).is_err());
 }

@@ -1,11 +1,11 @@
-//! Small logs on simulated disks.
+//! Shared helpers for the journal tests: they build small logs and snapshots on simulated disks.
 
 use std::io::Write;
 use std::sync::Arc;
 
 use convoy_journal::{
     Disk, Entry, EntryKind, HardState, Identity, Journal, JournalError, JournalLimits, Position,
-    Recovered, SimulatedDisk, SnapshotMeta, Snapshots,
+    RecoveredLog, SimulatedDisk, SnapshotMeta, Snapshots,
 };
 
 pub(crate) type Log = Journal<SimulatedDisk>;
@@ -19,37 +19,37 @@ pub(crate) const IDENTITY: Identity = Identity {
 pub(crate) const LIMITS: JournalLimits = JournalLimits {
     segment_bytes: 1024,
     reserve_bytes: 0,
-    refuse_below_bytes: 0,
+    min_free_bytes: 0,
 };
 
 pub(crate) fn open_with(
     disk: &SimulatedDisk,
     limits: JournalLimits,
-) -> Result<(Log, Recovered), JournalError> {
+) -> Result<(Log, RecoveredLog), JournalError> {
     Journal::open(Arc::new(disk.clone()), limits)
 }
 
-pub(crate) fn open(disk: &SimulatedDisk) -> Result<(Log, Recovered), JournalError> {
+pub(crate) fn open(disk: &SimulatedDisk) -> Result<(Log, RecoveredLog), JournalError> {
     open_with(disk, LIMITS)
 }
 
-/// An empty log that has an owner.
-pub(crate) fn initialised_with(disk: &SimulatedDisk, limits: JournalLimits) -> Log {
+/// Creates an empty, initialised log.
+pub(crate) fn new_log_with(disk: &SimulatedDisk, limits: JournalLimits) -> Log {
     let (mut log, _) = open_with(disk, limits).unwrap();
     log.initialise(IDENTITY).unwrap();
     log
 }
 
-pub(crate) fn initialised(disk: &SimulatedDisk) -> Log {
-    initialised_with(disk, LIMITS)
+pub(crate) fn new_log(disk: &SimulatedDisk) -> Log {
+    new_log_with(disk, LIMITS)
 }
 
 /// An entry of 200 bytes.
 pub(crate) fn entry(index: u64, term: u64) -> Entry {
-    entry_of(index, term, 200)
+    sized_entry(index, term, 200)
 }
 
-pub(crate) fn entry_of(index: u64, term: u64, bytes: usize) -> Entry {
+pub(crate) fn sized_entry(index: u64, term: u64, bytes: usize) -> Entry {
     let kind = if index.is_multiple_of(3) {
         EntryKind::Membership
     } else {
@@ -67,8 +67,8 @@ pub(crate) fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term, vote, commit }
 }
 
-/// Appends the entries from `first` to `last`, each by itself and durably.
-pub(crate) fn fill(log: &mut Log, first: u64, last: u64, term: u64) {
+/// Appends the entries `first..=last`, syncing after each.
+pub(crate) fn append_range(log: &mut Log, first: u64, last: u64, term: u64) {
     for index in first..=last {
         log.append(None, &[entry(index, term)], true).unwrap();
     }
@@ -87,14 +87,14 @@ pub(crate) fn meta(index: u64, term: u64) -> SnapshotMeta {
     }
 }
 
-pub(crate) fn snapshot(disk: &SimulatedDisk, index: u64, term: u64) {
+pub(crate) fn write_snapshot(disk: &SimulatedDisk, index: u64, term: u64) {
     let snapshots = Snapshots::open(Arc::new(disk.clone())).unwrap();
     let mut writer = snapshots.writer(meta(index, term)).unwrap();
     writer.write_all(b"the state of the machine").unwrap();
     writer.finish().unwrap();
 }
 
-pub(crate) fn segment(sequence: u64) -> String {
+pub(crate) fn segment_file(sequence: u64) -> String {
     format!("log-{sequence:020}.wal")
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn snapshot_file(index: u64, term: u64) -> String {
 }
 
 /// Names and contents of all files.
-pub(crate) fn everything(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
+pub(crate) fn all_files(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
     let names = disk.list().unwrap();
     names
         .into_iter()
@@ -114,11 +114,11 @@ pub(crate) fn everything(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
         .collect()
 }
 
-/// Random numbers of the tests (SplitMix64).
+/// A seeded random number generator (SplitMix64).
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
-    pub(crate) fn draw(&mut self) -> u64 {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -126,12 +126,12 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from `least` to `most`.
-    pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.draw() % (most - least + 1)
+    /// A number in `min..=max`.
+    pub(crate) fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.next_u64() % (max - min + 1)
     }
 
-    pub(crate) fn one_in(&mut self, many: u64) -> bool {
-        self.draw().is_multiple_of(many)
+    pub(crate) fn one_in(&mut self, n: u64) -> bool {
+        self.next_u64().is_multiple_of(n)
     }
 }

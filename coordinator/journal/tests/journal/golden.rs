@@ -1,4 +1,4 @@
-//! The formats on the disk, byte by byte: a change of them fails here and needs a new version.
+//! Golden-file tests of the on-disk formats. A change that fails them needs a new format version.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use convoy_journal::{Entry, EntryKind, JournalLimits, SimulatedDisk, SnapshotMeta, Snapshots};
 
-use crate::fixture::{at, hard_state, initialised_with, open_with, segment, snapshot_file};
+use crate::fixture::{at, hard_state, new_log_with, open_with, segment_file, snapshot_file};
 
 const LIMITS: JournalLimits = JournalLimits {
     segment_bytes: 512,
     reserve_bytes: 0,
-    refuse_below_bytes: 0,
+    min_free_bytes: 0,
 };
 
-const FIRST: &str = include_str!("../../testdata/log-v1-first.hex");
-const SECOND: &str = include_str!("../../testdata/log-v1-second.hex");
+const FIRST_SEGMENT: &str = include_str!("../../testdata/log-v1-first.hex");
+const SECOND_SEGMENT: &str = include_str!("../../testdata/log-v1-second.hex");
 const SNAPSHOT: &str = include_str!("../../testdata/snapshot-v1.hex");
 
 fn entry(index: u64, kind: EntryKind, data: &[u8]) -> Entry {
@@ -39,10 +39,10 @@ fn meta() -> SnapshotMeta {
     }
 }
 
-/// Every kind of record, two segments, and a snapshot.
-fn written() -> SimulatedDisk {
+/// Writes two segments with every kind of record, and a snapshot.
+fn write_sample() -> SimulatedDisk {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised_with(&disk, LIMITS);
+    let mut log = new_log_with(&disk, LIMITS);
     let entries = [
         entry(1, EntryKind::Command, b"run"),
         entry(2, EntryKind::Membership, b""),
@@ -63,7 +63,7 @@ fn written() -> SimulatedDisk {
 }
 
 /// Lines of 16 bytes: offset, bytes. Lines of zeroes are left out; the last line is the length.
-fn dumped(bytes: &[u8]) -> String {
+fn hex_dump(bytes: &[u8]) -> String {
     let mut text = String::new();
     for (line, bytes) in bytes.chunks(16).enumerate() {
         if bytes.iter().any(|byte| *byte != 0) {
@@ -78,7 +78,7 @@ fn dumped(bytes: &[u8]) -> String {
     text
 }
 
-fn parsed(text: &str) -> Vec<u8> {
+fn parse_hex_dump(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for line in text.lines() {
         let mut numbers = line
@@ -92,18 +92,18 @@ fn parsed(text: &str) -> Vec<u8> {
 
 #[test]
 fn log_and_snapshot_are_written_as_version_1() {
-    let disk = written();
+    let disk = write_sample();
     for (name, golden) in [
-        (segment(1), FIRST),
-        (segment(2), SECOND),
+        (segment_file(1), FIRST_SEGMENT),
+        (segment_file(2), SECOND_SEGMENT),
         (snapshot_file(5, 2), SNAPSHOT),
     ] {
         let bytes = disk.contents(&name).unwrap();
         assert_eq!(
-            dumped(&bytes),
+            hex_dump(&bytes),
             golden,
             "{name} is written otherwise:\n{}",
-            dumped(&bytes)
+            hex_dump(&bytes)
         );
     }
 }
@@ -111,17 +111,17 @@ fn log_and_snapshot_are_written_as_version_1() {
 #[test]
 fn log_and_snapshot_of_version_1_are_read() {
     let disk = SimulatedDisk::new(1);
-    disk.put(&segment(1), &parsed(FIRST));
-    disk.put(&segment(2), &parsed(SECOND));
-    disk.put(&snapshot_file(5, 2), &parsed(SNAPSHOT));
-    let (_, found) = open_with(&disk, LIMITS).unwrap();
-    assert_eq!(found.identity, Some(crate::fixture::IDENTITY));
-    assert_eq!(found.hard_state, hard_state(3, 0, 7));
-    assert_eq!(found.start, at(5, 2));
-    assert_eq!(found.snapshot, Some(meta()));
+    disk.put(&segment_file(1), &parse_hex_dump(FIRST_SEGMENT));
+    disk.put(&segment_file(2), &parse_hex_dump(SECOND_SEGMENT));
+    disk.put(&snapshot_file(5, 2), &parse_hex_dump(SNAPSHOT));
+    let (_, recovered) = open_with(&disk, LIMITS).unwrap();
+    assert_eq!(recovered.identity, Some(crate::fixture::IDENTITY));
+    assert_eq!(recovered.hard_state, hard_state(3, 0, 7));
+    assert_eq!(recovered.start, at(5, 2));
+    assert_eq!(recovered.snapshot, Some(meta()));
     let expected = [
         entry(6, EntryKind::Command, b"stop"),
         entry(7, EntryKind::Command, &[7; 120]),
     ];
-    assert_eq!(found.entries, expected);
+    assert_eq!(recovered.entries, expected);
 }

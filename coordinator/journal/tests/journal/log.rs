@@ -1,12 +1,13 @@
-//! Appending, compacting, restarting; what is refused and what is fatal.
+//! Tests of the log's API: append, compaction, snapshot installation, invalid calls and fatal
+//! errors.
 
 use std::sync::Arc;
 
 use convoy_journal::{Disk, Entry, HardState, Journal, JournalError, Position, SimulatedDisk};
 
 use crate::fixture::{
-    IDENTITY, LIMITS, Log, at, entry, entry_of, fill, hard_state, initialised, open, segment,
-    snapshot,
+    IDENTITY, LIMITS, Log, append_range, at, entry, hard_state, new_log, open, segment_file,
+    sized_entry, write_snapshot,
 };
 
 fn positions(entries: &[Entry]) -> Vec<(u64, u64)> {
@@ -17,75 +18,76 @@ fn positions(entries: &[Entry]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn owner_and_all_that_was_appended_is_found_again() {
+fn identity_and_synced_appends_are_recovered() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    let entries = [entry(1, 1), entry_of(2, 1, 0), entry(3, 2)];
+    let mut log = new_log(&disk);
+    let entries = [entry(1, 1), sized_entry(2, 1, 0), entry(3, 2)];
     log.append(Some(hard_state(2, 3, 1)), &entries, true)
         .unwrap();
-    let (_, found) = open(&disk.crash()).unwrap();
-    assert_eq!(found.identity, Some(IDENTITY));
-    assert_eq!(found.hard_state, hard_state(2, 3, 1));
-    assert_eq!(found.entries, entries);
-    assert_eq!((found.start, found.last()), (at(0, 0), at(3, 2)));
-    assert_eq!((found.snapshot, found.torn_bytes), (None, 0));
+    let (_, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(recovered.identity, Some(IDENTITY));
+    assert_eq!(recovered.hard_state, hard_state(2, 3, 1));
+    assert_eq!(recovered.entries, entries);
+    assert_eq!((recovered.start, recovered.last()), (at(0, 0), at(3, 2)));
+    assert_eq!((recovered.snapshot, recovered.torn_bytes), (None, 0));
 }
 
 #[test]
-fn group_takes_one_write_and_one_sync_and_none_where_nothing_is_new() {
+fn batch_costs_one_write_and_one_sync_and_a_no_op_costs_none() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
+    let mut log = new_log(&disk);
     let count = |disk: &SimulatedDisk| (disk.changes(), disk.syncs());
     let before = count(&disk);
-    let group: Vec<Entry> = (1..=8).map(|index| entry_of(index, 1, 10)).collect();
-    log.append(Some(hard_state(1, 1, 3)), &group, true).unwrap();
+    let batch: Vec<Entry> = (1..=8).map(|index| sized_entry(index, 1, 10)).collect();
+    log.append(Some(hard_state(1, 1, 3)), &batch, true).unwrap();
     assert_eq!(count(&disk), (before.0 + 2, before.1 + 1));
     log.append(Some(hard_state(1, 1, 3)), &[], true).unwrap();
     assert_eq!(count(&disk), (before.0 + 2, before.1 + 1));
-    log.append(None, &[entry_of(9, 1, 10)], false).unwrap();
-    log.append(None, &[entry_of(10, 1, 10)], false).unwrap();
+    log.append(None, &[sized_entry(9, 1, 10)], false).unwrap();
+    log.append(None, &[sized_entry(10, 1, 10)], false).unwrap();
     assert_eq!(disk.syncs(), before.1 + 1);
     log.append(None, &[], true).unwrap();
     assert_eq!(disk.syncs(), before.1 + 2);
 }
 
 #[test]
-fn entry_in_the_place_of_another_cuts_everything_from_there() {
+fn conflicting_entry_truncates_the_log() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    fill(&mut log, 1, 7, 1);
+    let mut log = new_log(&disk);
+    append_range(&mut log, 1, 7, 1);
     log.append(Some(hard_state(2, 0, 1)), &[entry(3, 2), entry(4, 2)], true)
         .unwrap();
     let expected = [(1, 1), (2, 1), (3, 2), (4, 2)];
-    let (mut log, found) = open(&disk.crash()).unwrap();
-    assert_eq!(positions(&found.entries), expected);
+    let (mut log, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(positions(&recovered.entries), expected);
     log.append(None, &[entry(2, 2)], true).unwrap();
     drop(log);
 }
 
 #[test]
-fn group_longer_than_a_segment_is_spread_over_several() {
+fn batch_larger_than_a_segment_spans_several() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    let group: Vec<Entry> = (1..=20).map(|index| entry(index, 1)).collect();
-    log.append(Some(hard_state(1, 1, 20)), &group, true)
+    let mut log = new_log(&disk);
+    let batch: Vec<Entry> = (1..=20).map(|index| entry(index, 1)).collect();
+    log.append(Some(hard_state(1, 1, 20)), &batch, true)
         .unwrap();
     assert_eq!(disk.list().unwrap().len(), 7);
-    let (_, found) = open(&disk.crash()).unwrap();
-    assert_eq!(found.entries, group);
-    assert_eq!(found.hard_state.commit, 20);
+    let (_, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(recovered.entries, batch);
+    assert_eq!(recovered.hard_state.commit, 20);
 }
 
 #[test]
 fn longest_entry_fits_and_one_byte_more_is_refused() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    let most = LIMITS.max_entry_bytes() as usize;
+    let mut log = new_log(&disk);
+    let max_bytes = LIMITS.max_entry_bytes() as usize;
     for index in 1..=3 {
-        log.append(None, &[entry_of(index, 1, most)], true).unwrap();
+        log.append(None, &[sized_entry(index, 1, max_bytes)], true)
+            .unwrap();
     }
     let error = log
-        .append(None, &[entry_of(4, 1, most + 1)], true)
+        .append(None, &[sized_entry(4, 1, max_bytes + 1)], true)
         .unwrap_err();
     assert!(
         error
@@ -93,141 +95,143 @@ fn longest_entry_fits_and_one_byte_more_is_refused() {
             .contains("entry 4 has 825 bytes, 824 are allowed"),
         "{error}"
     );
-    let (_, found) = open(&disk).unwrap();
-    assert_eq!(found.entries.len(), 3);
+    let (_, recovered) = open(&disk).unwrap();
+    assert_eq!(recovered.entries.len(), 3);
 }
 
 #[test]
-fn compaction_removes_whole_segments_and_keeps_the_rest_exact() {
+fn compaction_removes_whole_segments_and_keeps_later_entries() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    fill(&mut log, 1, 8, 1);
+    let mut log = new_log(&disk);
+    append_range(&mut log, 1, 8, 1);
     log.append(Some(hard_state(1, 0, 8)), &[], true).unwrap();
-    snapshot(&disk, 8, 1);
+    write_snapshot(&disk, 8, 1);
     let before = log.bytes();
     log.compact(3).unwrap();
     assert_eq!(log.bytes(), before, "no segment could go");
     log.compact(6).unwrap();
     assert!(log.bytes() < before);
-    assert!(disk.contents(&segment(1)).is_none() && disk.contents(&segment(2)).is_some());
-    let (mut log, found) = open(&disk.crash()).unwrap();
-    assert_eq!(found.start, at(5, 1));
-    assert_eq!(positions(&found.entries), [(6, 1), (7, 1), (8, 1)]);
+    assert!(disk.contents(&segment_file(1)).is_none() && disk.contents(&segment_file(2)).is_some());
+    let (mut log, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(recovered.start, at(5, 1));
+    assert_eq!(positions(&recovered.entries), [(6, 1), (7, 1), (8, 1)]);
     log.compact(2).unwrap();
-    fill(&mut log, 9, 9, 1);
+    append_range(&mut log, 9, 9, 1);
 }
 
 #[test]
-fn log_begins_anew_after_an_installed_snapshot() {
+fn log_restarts_after_an_installed_snapshot() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    fill(&mut log, 1, 5, 1);
-    snapshot(&disk, 30, 4);
+    let mut log = new_log(&disk);
+    append_range(&mut log, 1, 5, 1);
+    write_snapshot(&disk, 30, 4);
     log.restart_after(at(30, 4)).unwrap();
     log.append(Some(hard_state(4, 0, 30)), &[entry(31, 4)], true)
         .unwrap();
     assert!(
-        disk.contents(&segment(1)).is_none(),
+        disk.contents(&segment_file(1)).is_none(),
         "it holds nothing more"
     );
-    let (_, found) = open(&disk.crash()).unwrap();
-    assert_eq!(found.start, at(30, 4));
-    assert_eq!(positions(&found.entries), [(31, 4)]);
-    assert_eq!(found.hard_state, hard_state(4, 0, 30));
+    let (_, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(recovered.start, at(30, 4));
+    assert_eq!(positions(&recovered.entries), [(31, 4)]);
+    assert_eq!(recovered.hard_state, hard_state(4, 0, 30));
 }
 
 #[test]
-fn entries_after_a_snapshot_that_agrees_with_the_log_stay() {
+fn entries_after_a_matching_snapshot_are_kept() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    fill(&mut log, 1, 5, 1);
-    snapshot(&disk, 4, 1);
+    let mut log = new_log(&disk);
+    append_range(&mut log, 1, 5, 1);
+    write_snapshot(&disk, 4, 1);
     log.restart_after(at(4, 1)).unwrap();
-    let (mut log, found) = open(&disk.crash()).unwrap();
-    assert_eq!((found.start, found.last()), (at(4, 1), at(5, 1)));
+    let (mut log, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!((recovered.start, recovered.last()), (at(4, 1), at(5, 1)));
     log.restart_after(at(4, 1)).unwrap();
 }
 
 #[test]
-fn snapshot_that_the_log_was_not_told_of_is_told_with_the_next_write() {
+fn interrupted_snapshot_install_is_completed_by_the_next_write() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    fill(&mut log, 1, 5, 1);
-    snapshot(&disk, 30, 4);
+    let mut log = new_log(&disk);
+    append_range(&mut log, 1, 5, 1);
+    write_snapshot(&disk, 30, 4);
     drop(log);
-    let (mut log, found) = open(&disk).unwrap();
-    assert_eq!(found.last(), at(30, 4));
-    assert_eq!(found.hard_state, hard_state(4, 0, 30));
+    let (mut log, recovered) = open(&disk).unwrap();
+    assert_eq!(recovered.last(), at(30, 4));
+    assert_eq!(recovered.hard_state, hard_state(4, 0, 30));
     log.restart_after(at(30, 4)).unwrap();
     log.append(Some(hard_state(5, 1, 31)), &[entry(31, 5)], true)
         .unwrap();
-    let (_, found) = open(&disk.crash()).unwrap();
-    assert_eq!(positions(&found.entries), [(31, 5)]);
-    assert_eq!(found.start, at(30, 4));
+    let (_, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(positions(&recovered.entries), [(31, 5)]);
+    assert_eq!(recovered.start, at(30, 4));
 }
 
-/// Bytes behind a torn record must not come to life when the same record is written again at its place.
+/// Rewriting a torn record at the same offset must not make the stale record after it valid again.
 #[test]
-fn record_behind_a_torn_one_never_comes_back() {
+fn record_after_a_torn_one_is_never_resurrected() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
-    log.append(None, &[entry_of(1, 1, 40)], false).unwrap();
-    log.append(None, &[entry_of(2, 1, 40)], false).unwrap();
+    let mut log = new_log(&disk);
+    log.append(None, &[sized_entry(1, 1, 40)], false).unwrap();
+    log.append(None, &[sized_entry(2, 1, 40)], false).unwrap();
     drop(log);
     // The first of the two writes was lost, the second was not.
-    let mut bytes = disk.contents(&segment(1)).unwrap();
+    let mut bytes = disk.contents(&segment_file(1)).unwrap();
     bytes[128..208].fill(0);
-    disk.put(&segment(1), &bytes);
-    let (mut log, found) = open(&disk).unwrap();
-    assert_eq!((found.entries.len(), found.torn_bytes), (0, 160));
-    log.append(None, &[entry_of(1, 1, 40)], true).unwrap();
-    let (_, found) = open(&disk.crash()).unwrap();
-    assert_eq!(positions(&found.entries), [(1, 1)]);
+    disk.put(&segment_file(1), &bytes);
+    let (mut log, recovered) = open(&disk).unwrap();
+    assert_eq!((recovered.entries.len(), recovered.torn_bytes), (0, 160));
+    log.append(None, &[sized_entry(1, 1, 40)], true).unwrap();
+    let (_, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(positions(&recovered.entries), [(1, 1)]);
 }
 
-/// Even where it lies right behind a record of the same length, and its own checksums are right.
+/// This holds even if the record's own checksums are valid and the new predecessor has the same
+/// length.
 #[test]
-fn record_that_followed_on_another_is_none() {
+fn record_chained_to_a_different_predecessor_is_discarded() {
     let write = |first: Entry| {
         let disk = SimulatedDisk::new(1);
-        let mut log = initialised(&disk);
+        let mut log = new_log(&disk);
         log.append(None, &[first], false).unwrap();
-        log.append(None, &[entry_of(2, 1, 40)], false).unwrap();
-        disk.contents(&segment(1)).unwrap()
+        log.append(None, &[sized_entry(2, 1, 40)], false).unwrap();
+        disk.contents(&segment_file(1)).unwrap()
     };
-    let old = write(entry_of(1, 1, 40));
+    let old = write(sized_entry(1, 1, 40));
     let mut bytes = write(Entry {
         data: vec![9; 40],
-        ..entry_of(1, 1, 40)
+        ..sized_entry(1, 1, 40)
     });
     bytes[208..288].copy_from_slice(&old[208..288]);
     let disk = SimulatedDisk::new(1);
-    disk.put(&segment(1), &bytes);
-    let (_, found) = open(&disk).unwrap();
-    assert_eq!(positions(&found.entries), [(1, 1)]);
-    assert_eq!(found.entries[0].data, [9; 40]);
-    assert_eq!(found.torn_bytes, 80);
+    disk.put(&segment_file(1), &bytes);
+    let (_, recovered) = open(&disk).unwrap();
+    assert_eq!(positions(&recovered.entries), [(1, 1)]);
+    assert_eq!(recovered.entries[0].data, [9; 40]);
+    assert_eq!(recovered.torn_bytes, 80);
 }
 
-/// What a killed process wrote and did not sync is seen by the next one, which reports it as durable.
+/// The next process can read the unsynced writes of a killed one, so it must sync them before
+/// reporting them.
 #[test]
-fn what_is_reported_at_open_is_durable() {
+fn recovered_state_is_durable() {
     for seed in 0..100 {
         let disk = SimulatedDisk::new(seed);
-        let mut log = initialised(&disk);
+        let mut log = new_log(&disk);
         log.append(Some(hard_state(1, 2, 0)), &[entry(1, 1)], false)
             .unwrap();
         drop(log);
-        let (_, found) = open(&disk).unwrap();
-        let (_, again) = open(&disk.crash()).unwrap();
-        assert_eq!(found, again, "seed {seed}");
+        let (_, recovered) = open(&disk).unwrap();
+        let (_, after_crash) = open(&disk.crash()).unwrap();
+        assert_eq!(recovered, after_crash, "seed {seed}");
     }
 }
 
 #[test]
 fn failed_sync_is_fatal_and_closes_the_log() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
+    let mut log = new_log(&disk);
     log.append(None, &[entry(1, 1)], true).unwrap();
     disk.fail_sync_after(Some(0));
     let error = log.append(None, &[entry(2, 1)], true).unwrap_err();
@@ -235,41 +239,40 @@ fn failed_sync_is_fatal_and_closes_the_log() {
     assert!(
         error
             .to_string()
-            .starts_with(&format!("cannot sync {}", segment(1))),
+            .starts_with(&format!("cannot sync {}", segment_file(1))),
         "{error}"
     );
-    closed(&mut log);
-    let (_, found) = open(&disk.crash()).unwrap();
-    assert_eq!(found.entries[0], entry(1, 1));
+    assert_poisoned(&mut log);
+    let (_, recovered) = open(&disk.crash()).unwrap();
+    assert_eq!(recovered.entries[0], entry(1, 1));
 }
 
 #[test]
 fn failed_write_is_fatal_and_closes_the_log() {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
+    let mut log = new_log(&disk);
     disk.fail_write_after(Some(0));
     let error = log.append(None, &[entry(1, 1)], true).unwrap_err();
     assert!(error.is_fatal(), "{error}");
-    closed(&mut log);
+    assert_poisoned(&mut log);
 }
 
-/// Every sync on the way into a new segment.
 #[test]
-fn failed_sync_of_a_new_segment_is_fatal_wherever_it_happens() {
+fn every_failed_sync_during_rollover_is_fatal() {
     for syncs in 0..3 {
         let disk = SimulatedDisk::new(syncs);
-        let mut log = initialised(&disk);
-        fill(&mut log, 1, 3, 1);
+        let mut log = new_log(&disk);
+        append_range(&mut log, 1, 3, 1);
         disk.fail_sync_after(Some(syncs));
         let error = log.append(None, &[entry(4, 1)], false).unwrap_err();
         assert!(error.is_fatal(), "{syncs}: {error}");
-        closed(&mut log);
-        let (_, found) = open(&disk.crash()).unwrap();
-        assert_eq!(found.entries.len(), 3);
+        assert_poisoned(&mut log);
+        let (_, recovered) = open(&disk.crash()).unwrap();
+        assert_eq!(recovered.entries.len(), 3);
     }
 }
 
-fn closed(log: &mut Log) {
+fn assert_poisoned(log: &mut Log) {
     let errors = [
         log.append(None, &[], false).unwrap_err(),
         log.compact(2).unwrap_err(),
@@ -279,14 +282,14 @@ fn closed(log: &mut Log) {
     for error in errors {
         assert!(matches!(error, JournalError::Poisoned { .. }) && error.is_fatal());
     }
-    assert!(log.room().is_err());
+    assert!(log.disk_space().is_err());
 }
 
 #[test]
-fn log_without_an_owner_takes_nothing_and_one_with_an_owner_no_other() {
+fn log_must_be_initialised_exactly_once() {
     let disk = SimulatedDisk::new(1);
-    let (mut log, found) = open(&disk).unwrap();
-    assert_eq!(found.identity, None);
+    let (mut log, recovered) = open(&disk).unwrap();
+    assert_eq!(recovered.identity, None);
     assert!(log.append(None, &[entry(1, 1)], true).is_err());
     log.initialise(IDENTITY).unwrap();
     let error = log.initialise(IDENTITY).unwrap_err();
@@ -297,12 +300,13 @@ fn log_without_an_owner_takes_nothing_and_one_with_an_owner_no_other() {
     log.append(None, &[entry(1, 1)], true).unwrap();
 }
 
-type Act = fn(&mut Log) -> Result<(), JournalError>;
+type Operation = fn(&mut Log) -> Result<(), JournalError>;
 
-/// A log of entries 1 to 5 of term 2, of which 3 are committed, with a snapshot at 3; vote 1 was given in term 3.
+/// Each case starts from entries 1 to 5 of term 2, commit index 3, a snapshot at 3, and a vote for
+/// replica 1 in term 3.
 #[test]
-fn what_would_break_the_log_is_refused_and_changes_nothing() {
-    let cases: [(&str, Act); 14] = [
+fn invalid_calls_are_rejected_and_change_nothing() {
+    let cases: [(&str, Operation); 14] = [
         (
             "does not follow the log, which takes entries 1 to 6",
             |log| log.append(None, &[entry(7, 3)], true),
@@ -345,24 +349,24 @@ fn what_would_break_the_log_is_refused_and_changes_nothing() {
         }),
         ("an entry that no snapshot contains", |log| log.compact(5)),
     ];
-    for (expected, act) in cases {
+    for (expected, operation) in cases {
         let disk = SimulatedDisk::new(1);
-        let mut log = initialised(&disk);
-        fill(&mut log, 1, 5, 2);
+        let mut log = new_log(&disk);
+        append_range(&mut log, 1, 5, 2);
         let state: HardState = hard_state(3, 1, 3);
         log.append(Some(state), &[], true).unwrap();
-        snapshot(&disk, 3, 2);
-        let before = crate::fixture::everything(&disk);
-        let error = act(&mut log).unwrap_err();
+        write_snapshot(&disk, 3, 2);
+        let before = crate::fixture::all_files(&disk);
+        let error = operation(&mut log).unwrap_err();
         assert!(matches!(error, JournalError::Misuse { .. }), "{error}");
         assert!(error.to_string().contains(expected), "{error}");
-        assert_eq!(crate::fixture::everything(&disk), before, "{expected}");
-        fill(&mut log, 6, 6, 3);
+        assert_eq!(crate::fixture::all_files(&disk), before, "{expected}");
+        append_range(&mut log, 6, 6, 3);
     }
 }
 
 #[test]
-fn limits_that_make_no_sense_are_refused() {
+fn invalid_limits_are_rejected() {
     for (segment_bytes, reserve_bytes) in [(511, 0), (1 << 31, 0), (1024, 100)] {
         let limits = convoy_journal::JournalLimits {
             segment_bytes,
@@ -377,36 +381,36 @@ fn limits_that_make_no_sense_are_refused() {
     assert!(SimulatedDisk::new(1).list().unwrap().is_empty());
 }
 
-/// The same on a file system, with segments that are prepared on the way.
+/// Also covers the background preallocation of segments.
 #[test]
-fn log_on_a_real_disk_is_found_again_over_several_segments() {
+fn log_of_several_segments_is_recovered_from_a_real_disk() {
     let folder = tempfile::tempdir().unwrap();
     let limits = convoy_journal::JournalLimits {
         segment_bytes: 1 << 20,
         reserve_bytes: 4096,
-        refuse_below_bytes: 0,
+        min_free_bytes: 0,
     };
     let open = || {
         let disk = Arc::new(convoy_journal::RealDisk::open(folder.path()).unwrap());
-        let (log, found) = Journal::open(Arc::clone(&disk), limits).unwrap();
-        (disk, log, found)
+        let (log, recovered) = Journal::open(Arc::clone(&disk), limits).unwrap();
+        (disk, log, recovered)
     };
     let (disk, mut log, _) = open();
     log.initialise(IDENTITY).unwrap();
-    let group = |first: u64| -> Vec<Entry> {
+    let batch = |first: u64| -> Vec<Entry> {
         (first..first + 64)
-            .map(|index| entry_of(index, 1, 1000))
+            .map(|index| sized_entry(index, 1, 1000))
             .collect()
     };
     for first in (1..).step_by(64).take(50) {
-        log.append(Some(hard_state(1, 1, first - 1)), &group(first), true)
+        log.append(Some(hard_state(1, 1, first - 1)), &batch(first), true)
             .unwrap();
     }
-    assert!(log.room().unwrap().is_enough());
+    assert!(log.disk_space().unwrap().is_enough());
     drop((disk, log));
-    let (disk, _, found) = open();
-    assert_eq!(found.entries.len(), 3200);
-    assert_eq!(found.entries[3100..3136], group(3101)[..36]);
+    let (disk, _, recovered) = open();
+    assert_eq!(recovered.entries.len(), 3200);
+    assert_eq!(recovered.entries[3100..3136], batch(3101)[..36]);
     let mut names = disk.list().unwrap();
     names.sort();
     assert_eq!(names.len(), 5, "{names:?}");

@@ -1,16 +1,17 @@
-//! What a log should hold, by the simplest means: all states that a crash may leave.
+//! A reference model of the log for the crash tests. It tracks every state that recovery may
+//! legally return.
 
-use convoy_journal::{Entry, HardState, Position, Recovered, SnapshotMeta};
+use convoy_journal::{Entry, HardState, Position, RecoveredLog, SnapshotMeta};
 
-/// The log after some record.
+/// The contents of the log at one point in time.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct State {
+pub(crate) struct LogState {
     pub(crate) hard_state: HardState,
     pub(crate) start: Position,
     pub(crate) entries: Vec<Entry>,
 }
 
-impl State {
+impl LogState {
     pub(crate) fn last(&self) -> Position {
         self.entries.last().map_or(self.start, position)
     }
@@ -19,38 +20,42 @@ impl State {
         if index == self.start.index {
             return Some(self.start.term);
         }
-        let place = index.checked_sub(self.start.index + 1)?;
-        self.entries.get(place as usize).map(|entry| entry.term)
+        let offset = index.checked_sub(self.start.index + 1)?;
+        self.entries.get(offset as usize).map(|entry| entry.term)
     }
 
-    /// The states on the way of one append, the last one being its result.
-    pub(crate) fn appended(&self, hard_state: Option<HardState>, entries: &[Entry]) -> Vec<Self> {
+    /// The state after each record of one append. The last is the final result.
+    pub(crate) fn append_states(
+        &self,
+        hard_state: Option<HardState>,
+        entries: &[Entry],
+    ) -> Vec<Self> {
         let mut states = Vec::new();
-        let mut now = self.clone();
-        let before = entries
+        let mut current = self.clone();
+        let previous_index = entries
             .first()
             .map_or(self.last().index, |first| first.index - 1);
-        if let Some(wanted) = hard_state {
-            now.hard_state = HardState {
-                commit: wanted.commit.min(before),
-                ..wanted
+        if let Some(new_hard_state) = hard_state {
+            current.hard_state = HardState {
+                commit: new_hard_state.commit.min(previous_index),
+                ..new_hard_state
             };
-            states.push(now.clone());
+            states.push(current.clone());
         }
         for entry in entries {
-            now.entries.retain(|old| old.index < entry.index);
-            now.entries.push(entry.clone());
-            states.push(now.clone());
+            current.entries.retain(|old| old.index < entry.index);
+            current.entries.push(entry.clone());
+            states.push(current.clone());
         }
-        if let Some(wanted) = hard_state {
-            now.hard_state = wanted;
-            states.push(now.clone());
+        if let Some(new_hard_state) = hard_state {
+            current.hard_state = new_hard_state;
+            states.push(current.clone());
         }
         states
     }
 
-    /// The log begins after `start`.
-    pub(crate) fn restarted(&self, start: Position) -> Self {
+    /// The state after the log is compacted or restarted to begin after `start`.
+    pub(crate) fn with_start(&self, start: Position) -> Self {
         let mut after = self.clone();
         if self.term_at(start.index) == Some(start.term) {
             after.entries.retain(|entry| entry.index > start.index);
@@ -61,26 +66,27 @@ impl State {
         after
     }
 
-    /// What opening this log beside that snapshot should give; None if the two can't be found together.
-    pub(crate) fn recovered(&self, snapshot: Option<&SnapshotMeta>) -> Option<Self> {
+    /// The state that recovery should return with `snapshot`, or `None` if the snapshot doesn't
+    /// cover the compacted entries.
+    pub(crate) fn after_recovery(&self, snapshot: Option<&SnapshotMeta>) -> Option<Self> {
         let Some(meta) = snapshot else {
             return (self.start.index == 0).then(|| self.clone());
         };
         if meta.index < self.start.index {
             return None;
         }
-        let mut found = self.clone();
+        let mut state = self.clone();
         if self.term_at(meta.index) != Some(meta.term) {
-            found = found.restarted(meta.position());
+            state = state.with_start(meta.position());
         }
-        let term = found.last().term.max(meta.term);
-        if term > found.hard_state.term {
-            found.hard_state.term = term;
-            found.hard_state.vote = 0;
+        let term = state.last().term.max(meta.term);
+        if term > state.hard_state.term {
+            state.hard_state.term = term;
+            state.hard_state.vote = 0;
         }
-        let least = found.start.index.max(meta.index);
-        found.hard_state.commit = found.hard_state.commit.max(least);
-        Some(found)
+        let min_commit = state.start.index.max(meta.index);
+        state.hard_state.commit = state.hard_state.commit.max(min_commit);
+        Some(state)
     }
 }
 
@@ -91,65 +97,69 @@ pub(crate) fn position(entry: &Entry) -> Position {
     }
 }
 
-/// Everything that a crash may leave, now.
+/// All states that a crash could leave at this point.
 pub(crate) struct Model {
-    /// The newest state last; all of them since the last sync.
-    pub(crate) states: Vec<State>,
-    /// The newest snapshot, and those that may have come in its place.
+    /// Every state since the last sync, oldest first.
+    pub(crate) states: Vec<LogState>,
+    /// The newest durable snapshot, and any whose write may have completed since.
     pub(crate) snapshots: Vec<Option<SnapshotMeta>>,
 }
 
 impl Model {
     pub(crate) fn new() -> Self {
         Self {
-            states: vec![State::default()],
+            states: vec![LogState::default()],
             snapshots: vec![None],
         }
     }
 
-    pub(crate) fn now(&self) -> &State {
+    pub(crate) fn current(&self) -> &LogState {
         &self.states[self.states.len() - 1]
     }
 
-    /// Records were or may have been written.
-    pub(crate) fn wrote(&mut self, states: Vec<State>) {
+    /// Adds states that may have reached the disk.
+    pub(crate) fn record_writes(&mut self, states: Vec<LogState>) {
         self.states.extend(states);
     }
 
-    /// Everything so far is durable.
-    pub(crate) fn synced(&mut self) {
+    /// Keeps only the latest state, which is now durable.
+    pub(crate) fn mark_synced(&mut self) {
         self.states.drain(..self.states.len() - 1);
     }
 
-    /// Goes on from what was found, if it is one of the possible states.
-    pub(crate) fn accept(&mut self, found: &Recovered) -> Result<(), String> {
-        if !self.snapshots.contains(&found.snapshot) {
+    /// Checks that `recovered` is one of the possible states, and continues from it.
+    pub(crate) fn check_recovery(&mut self, recovered: &RecoveredLog) -> Result<(), String> {
+        if !self.snapshots.contains(&recovered.snapshot) {
             return Err(format!(
                 "snapshot {:?} is none of {:?}",
-                found.snapshot, self.snapshots
+                recovered.snapshot, self.snapshots
             ));
         }
-        let seen = State {
-            hard_state: found.hard_state,
-            start: found.start,
-            entries: found.entries.clone(),
+        let actual = LogState {
+            hard_state: recovered.hard_state,
+            start: recovered.start,
+            entries: recovered.entries.clone(),
         };
-        let snapshot = found.snapshot.as_ref();
+        let snapshot = recovered.snapshot.as_ref();
         let mut possible = self.states.iter().rev();
-        let Some(state) = possible.find(|state| state.recovered(snapshot).as_ref() == Some(&seen))
+        let Some(state) =
+            possible.find(|state| state.after_recovery(snapshot).as_ref() == Some(&actual))
         else {
-            let states: Vec<String> = self.states.iter().map(brief).collect();
-            return Err(format!("{} is none of {states:#?}", brief(&seen)));
+            let states: Vec<String> = self.states.iter().map(summarize).collect();
+            return Err(format!("{} is none of {states:#?}", summarize(&actual)));
         };
-        // What was raised is not written down; the next open raises it again.
+        // Recovery advances the hard state only in memory, so the model keeps the stored one.
         let hard_state = state.hard_state;
-        self.states = vec![State { hard_state, ..seen }];
-        self.snapshots = vec![found.snapshot.clone()];
+        self.states = vec![LogState {
+            hard_state,
+            ..actual
+        }];
+        self.snapshots = vec![recovered.snapshot.clone()];
         Ok(())
     }
 }
 
-fn brief(state: &State) -> String {
+fn summarize(state: &LogState) -> String {
     let entries: Vec<(u64, u64)> = state
         .entries
         .iter()

@@ -287,7 +287,7 @@ impl World {
             self.tell(|| format!("{id} loses its disk"));
         } else {
             let before = machine.end_of_log(&self.plan.coordinators);
-            let what = machine.disk.rot();
+            let what = machine.disk.flip_random_bit();
             let after = machine.end_of_log(&self.plan.coordinators);
             // Where it is not noticed it does no harm, and the replica is as good as before.
             machine.is_lost = true;

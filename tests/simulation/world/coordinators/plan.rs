@@ -197,7 +197,7 @@ impl CoordinatorsPlan {
             journal: JournalLimits {
                 segment_bytes: 32_768,
                 reserve_bytes: 32_768,
-                refuse_below_bytes: 131_072,
+                min_free_bytes: 131_072,
             },
         }
     }

@@ -1,5 +1,5 @@
-//! One file of zeroes, made by a thread of its own before it is needed: writing 64 MiB at the moment when a segment is full
-//! would hold the log up for longer than an election takes.
+//! Preallocates the next log segment on a background thread. Writing 64 MiB of zeroes only once a
+//! segment is full would stall the log for longer than an election takes.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,84 +9,87 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 /// Hidden from listings, and removed at the next start.
-const SPARE: &str = ".spare";
+const SPARE_FILE: &str = ".spare";
 
-/// At most one prepared file.
-pub(super) struct Spare {
+/// Holds at most one preallocated file.
+pub(super) struct SpareFile {
     path: PathBuf,
-    stops: Arc<AtomicBool>,
-    being_made: Mutex<Option<BeingMade>>,
+    cancelled: Arc<AtomicBool>,
+    pending: Mutex<Option<Preallocation>>,
 }
 
-struct BeingMade {
+struct Preallocation {
     bytes: u64,
     thread: JoinHandle<io::Result<File>>,
 }
 
-impl Spare {
-    /// Removes what an earlier process left.
+impl SpareFile {
+    /// Removes any spare file left by an earlier process.
     pub(super) fn new(folder: &Path) -> io::Result<Self> {
-        let path = folder.join(SPARE);
+        let path = folder.join(SPARE_FILE);
         if path.try_exists()? {
             fs::remove_file(&path)?;
         }
         Ok(Self {
             path,
-            stops: Arc::new(AtomicBool::new(false)),
-            being_made: Mutex::new(None),
+            cancelled: Arc::new(AtomicBool::new(false)),
+            pending: Mutex::new(None),
         })
     }
 
-    /// Begins to make a file of `bytes`, unless one is there or being made, or it would take more than half of what is free.
+    /// Starts preallocating a file of `bytes`, unless one is ready or in progress, or it would take
+    /// more than half of the free space.
     pub(super) fn prepare(&self, bytes: u64) {
-        let mut being_made = self.lock();
+        let mut pending = self.lock();
         let folder = self.path.parent().unwrap_or(Path::new("."));
-        let has_room = super::free_bytes(folder).is_ok_and(|free| free / 2 >= bytes);
-        if being_made.is_some() || bytes == 0 || !has_room {
+        let has_space = super::free_bytes(folder).is_ok_and(|free| free / 2 >= bytes);
+        if pending.is_some() || bytes == 0 || !has_space {
             return;
         }
-        let (path, stops) = (self.path.clone(), Arc::clone(&self.stops));
-        let work = move || super::zeroed(&path, bytes, || stops.load(Ordering::Relaxed));
-        // Without a thread the file is made when it is needed.
+        let (path, cancelled) = (self.path.clone(), Arc::clone(&self.cancelled));
+        let work = move || super::create_zeroed(&path, bytes, || cancelled.load(Ordering::Relaxed));
+        // If the thread can't be spawned, the file is created on demand instead.
         if let Ok(thread) = thread::Builder::new()
             .name("spare segment".to_owned())
             .spawn(work)
         {
-            *being_made = Some(BeingMade { bytes, thread });
+            *pending = Some(Preallocation { bytes, thread });
         }
     }
 
-    /// The file under the name `path`, if one of just that size was prepared. One that is still being made is waited for,
-    /// which takes no longer than making another.
+    /// Renames the spare file to `path` and returns it, if its size is exactly `bytes`. Waits for a
+    /// preallocation in progress, which is no slower than creating a new file.
     pub(super) fn take(&self, bytes: u64, path: &Path) -> io::Result<Option<File>> {
-        let mut being_made = self.lock();
-        if being_made.as_ref().is_none_or(|made| made.bytes != bytes) {
+        let mut pending = self.lock();
+        if pending
+            .as_ref()
+            .is_none_or(|preallocation| preallocation.bytes != bytes)
+        {
             return Ok(None);
         }
-        let Some(made) = being_made.take() else {
+        let Some(preallocation) = pending.take() else {
             return Ok(None);
         };
-        // A spare that could not be made, for want of room perhaps, is no error: the caller tries again itself.
-        let Ok(Ok(file)) = made.thread.join() else {
+        // A failed preallocation (on a full disk, for example) is not an error: the caller creates
+        // the file itself.
+        let Ok(Ok(file)) = preallocation.thread.join() else {
             return Ok(None);
         };
         fs::rename(&self.path, path)?;
         Ok(Some(file))
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<BeingMade>> {
-        self.being_made
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> std::sync::MutexGuard<'_, Option<Preallocation>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Spare {
+impl Drop for SpareFile {
     fn drop(&mut self) {
-        self.stops.store(true, Ordering::Relaxed);
-        if let Some(made) = self.lock().take() {
-            // Whatever came of it, the file goes.
-            let _ = made.thread.join();
+        self.cancelled.store(true, Ordering::Relaxed);
+        if let Some(preallocation) = self.lock().take() {
+            // Remove the file whether or not the thread succeeded.
+            let _ = preallocation.thread.join();
             let _ = fs::remove_file(&self.path);
         }
     }

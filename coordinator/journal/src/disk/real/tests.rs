@@ -5,33 +5,33 @@ use super::*;
 /// Several blocks, so that preparing takes more than one write.
 const SPARE_BYTES: u64 = 3 << 20;
 
-fn names(disk: &RealDisk) -> Vec<String> {
+fn sorted_names(disk: &RealDisk) -> Vec<String> {
     let mut names = disk.list().unwrap();
     names.sort();
     names
 }
 
-fn hidden(folder: &Path) -> bool {
+fn spare_exists(folder: &Path) -> bool {
     folder.join(".spare").exists()
 }
 
 #[test]
-fn folder_in_use_is_refused_with_the_id_of_its_process() {
+fn locked_folder_error_names_the_owning_process() {
     let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("deep/data");
-    let first = RealDisk::open(&place).unwrap();
-    let error = RealDisk::open(&place).err().unwrap().to_string();
+    let path = folder.path().join("deep/data");
+    let first = RealDisk::open(&path).unwrap();
+    let error = RealDisk::open(&path).err().unwrap().to_string();
     assert!(
         error.contains(&format!("process {}", std::process::id())),
         "{error}"
     );
     assert!(error.contains("deep/data"), "{error}");
     drop(first);
-    RealDisk::open(&place).unwrap();
+    RealDisk::open(&path).unwrap();
 }
 
 #[test]
-fn file_reads_as_zeroes_then_as_written_and_grows() {
+fn new_file_is_zeroed_and_can_be_written_and_resized() {
     let folder = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(folder.path()).unwrap();
     let mut file = disk.create("a", 5000).unwrap();
@@ -42,15 +42,15 @@ fn file_reads_as_zeroes_then_as_written_and_grows() {
     file.sync().unwrap();
     disk.sync_folder().unwrap();
     assert_eq!(file.len().unwrap(), 5002);
-    let again = disk.open("a").unwrap();
-    assert_eq!(again.read_at(4998, &mut bytes).unwrap(), 4);
+    let reopened = disk.open("a").unwrap();
+    assert_eq!(reopened.read_at(4998, &mut bytes).unwrap(), 4);
     assert_eq!(&bytes[..4], b"tail");
     file.set_len(3).unwrap();
-    assert_eq!(again.len().unwrap(), 3);
+    assert_eq!(reopened.len().unwrap(), 3);
 }
 
 #[test]
-fn name_that_is_taken_cannot_be_created_and_rename_replaces() {
+fn create_fails_on_existing_name_but_rename_replaces_it() {
     let folder = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(folder.path()).unwrap();
     disk.create("a", 10).unwrap();
@@ -60,7 +60,7 @@ fn name_that_is_taken_cannot_be_created_and_rename_replaces() {
     }
     disk.create("b", 20).unwrap();
     disk.rename("b", "a").unwrap();
-    assert_eq!(names(&disk), ["a"]);
+    assert_eq!(sorted_names(&disk), ["a"]);
     assert_eq!(disk.open("a").unwrap().len().unwrap(), 20);
     disk.remove("a").unwrap();
     assert_eq!(
@@ -71,14 +71,14 @@ fn name_that_is_taken_cannot_be_created_and_rename_replaces() {
 }
 
 #[test]
-fn prepared_file_is_taken_by_the_creation_of_its_size_only() {
+fn spare_file_is_used_only_for_a_matching_size() {
     let folder = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(folder.path()).unwrap();
     disk.prepare(SPARE_BYTES);
     disk.create("other", 100).unwrap();
     let file = disk.create("segment", SPARE_BYTES).unwrap();
-    assert!(!hidden(folder.path()));
-    assert_eq!(names(&disk), ["other", "segment"]);
+    assert!(!spare_exists(folder.path()));
+    assert_eq!(sorted_names(&disk), ["other", "segment"]);
     assert_eq!(file.len().unwrap(), SPARE_BYTES);
     let mut bytes = vec![1; 3 << 20];
     file.read_at(0, &mut bytes).unwrap();
@@ -86,15 +86,15 @@ fn prepared_file_is_taken_by_the_creation_of_its_size_only() {
 }
 
 #[test]
-fn prepared_file_that_nobody_took_is_gone_when_the_disk_is_closed_or_opened() {
+fn unused_spare_file_is_removed_on_close_and_open() {
     let folder = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(folder.path()).unwrap();
     disk.prepare(SPARE_BYTES);
     drop(disk);
-    assert!(!hidden(folder.path()));
-    // As after a kill.
+    assert!(!spare_exists(folder.path()));
+    // Simulate a spare file left by a killed process.
     fs::write(folder.path().join(".spare"), b"left").unwrap();
     let disk = RealDisk::open(folder.path()).unwrap();
-    assert!(!hidden(folder.path()));
-    assert!(names(&disk).is_empty());
+    assert!(!spare_exists(folder.path()));
+    assert!(sorted_names(&disk).is_empty());
 }

@@ -1,8 +1,9 @@
-//! What is on the simulated disk, and what of it is durable.
+//! The file system behind the simulated disk. It tracks which changes are durable and which a crash
+//! may lose.
 
+mod crash;
 mod faults;
 mod inode;
-mod survivors;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,33 +13,32 @@ use rustix::io::Errno;
 pub(super) use faults::Faults;
 use inode::Inode;
 
-/// The disk.
-pub(super) struct State {
-    random: u64,
+pub(super) struct DiskState {
+    rng_state: u64,
     inodes: BTreeMap<u64, Inode>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     unsynced_names: Vec<NameChange>,
     next_inode: u64,
-    /// Order of all unsynced changes, of bytes and of names.
+    /// The counter that orders all unsynced changes, to both contents and names.
     next_change: u64,
     pub(super) capacity: Option<u64>,
     pub(super) faults: Faults,
 }
 
-/// One atomic change of names.
+/// One atomic change to the folder: a create, rename or remove.
 struct NameChange {
     order: u64,
-    /// Each name, and what it stands for afterwards.
-    sets: Vec<(String, Option<u64>)>,
-    /// A sync that should have made it durable failed: none ever will.
-    is_lost: bool,
+    /// Each affected name with its new inode, or `None` if the name is removed.
+    bindings: Vec<(String, Option<u64>)>,
+    /// The sync of this change failed, so no later sync makes it durable.
+    sync_failed: bool,
 }
 
-impl State {
+impl DiskState {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            random: seed,
+            rng_state: seed,
             inodes: BTreeMap::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -51,20 +51,20 @@ impl State {
     }
 
     /// The next random number (SplitMix64).
-    fn draw(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.random;
+    fn next_random(&mut self) -> u64 {
+        self.rng_state = self.rng_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let mut mixed = self.rng_state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         mixed ^ (mixed >> 31)
     }
 
     /// A random number below `limit`, which is not 0.
-    fn below(&mut self, limit: u64) -> u64 {
-        self.draw() % limit
+    fn random_below(&mut self, limit: u64) -> u64 {
+        self.next_random() % limit
     }
 
-    fn order(&mut self) -> u64 {
+    fn next_order(&mut self) -> u64 {
         self.next_change += 1;
         self.next_change
     }
@@ -77,13 +77,13 @@ impl State {
     }
 
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         Ok(self.capacity.map_or(u64::MAX / 2, |capacity| {
             capacity.saturating_sub(self.used_bytes())
         }))
     }
 
-    fn allocate(&self, bytes: u64) -> io::Result<()> {
+    fn check_space(&self, bytes: u64) -> io::Result<()> {
         if bytes > 0 && bytes > self.free_bytes()? {
             return Err(Errno::NOSPC.into());
         }
@@ -91,70 +91,70 @@ impl State {
     }
 
     pub(super) fn list(&self) -> io::Result<Vec<String>> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         Ok(self.names.keys().cloned().collect())
     }
 
     fn find(&self, name: &str) -> io::Result<u64> {
-        self.names.get(name).copied().ok_or_else(missing)
+        self.names.get(name).copied().ok_or_else(not_found)
     }
 
     fn inode(&mut self, inode: u64) -> io::Result<&mut Inode> {
-        self.inodes.get_mut(&inode).ok_or_else(missing)
+        self.inodes.get_mut(&inode).ok_or_else(not_found)
     }
 
     pub(super) fn open(&mut self, name: &str) -> io::Result<u64> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         let inode = self.find(name)?;
         self.inode(inode)?.handles += 1;
         Ok(inode)
     }
 
     pub(super) fn create(&mut self, name: &str, zeroed_bytes: u64) -> io::Result<u64> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         if self.names.contains_key(name) {
             return Err(Errno::EXIST.into());
         }
-        self.allocate(zeroed_bytes)?;
-        let stops = self.faults.begin_change()?;
+        self.check_space(zeroed_bytes)?;
+        let crashes = self.faults.begin_change()?;
         let number = self.next_inode;
         self.next_inode += 1;
         let mut inode = Inode {
-            handles: u32::from(!stops),
+            handles: u32::from(!crashes),
             ..Inode::default()
         };
-        inode.resize(self.order(), usize_from(zeroed_bytes));
+        inode.resize(self.next_order(), usize_from(zeroed_bytes));
         self.inodes.insert(number, inode);
         self.set_names(vec![(name.to_owned(), Some(number))]);
-        self.faults.end_change(stops)?;
+        self.faults.end_change(crashes)?;
         Ok(number)
     }
 
     pub(super) fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         let inode = self.find(from)?;
-        let stops = self.faults.begin_change()?;
+        let crashes = self.faults.begin_change()?;
         self.set_names(vec![(from.to_owned(), None), (to.to_owned(), Some(inode))]);
-        self.faults.end_change(stops)
+        self.faults.end_change(crashes)
     }
 
     pub(super) fn remove(&mut self, name: &str) -> io::Result<()> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         self.find(name)?;
-        let stops = self.faults.begin_change()?;
+        let crashes = self.faults.begin_change()?;
         self.set_names(vec![(name.to_owned(), None)]);
-        self.faults.end_change(stops)
+        self.faults.end_change(crashes)
     }
 
-    fn set_names(&mut self, sets: Vec<(String, Option<u64>)>) {
-        for (name, inode) in &sets {
+    fn set_names(&mut self, bindings: Vec<(String, Option<u64>)>) {
+        for (name, inode) in &bindings {
             set_name(&mut self.names, name, *inode);
         }
-        let order = self.order();
+        let order = self.next_order();
         self.unsynced_names.push(NameChange {
             order,
-            sets,
-            is_lost: false,
+            bindings,
+            sync_failed: false,
         });
     }
 
@@ -164,49 +164,49 @@ impl State {
         }
         if self.faults.begin_sync() {
             for change in &mut self.unsynced_names {
-                change.is_lost = true;
+                change.sync_failed = true;
             }
             return Err(Errno::IO.into());
         }
         let changes = std::mem::take(&mut self.unsynced_names);
         for change in changes {
-            if change.is_lost {
+            if change.sync_failed {
                 self.unsynced_names.push(change);
                 continue;
             }
-            for (name, inode) in &change.sets {
+            for (name, inode) in &change.bindings {
                 set_name(&mut self.durable_names, name, *inode);
             }
         }
-        self.forget_nameless();
+        self.free_unreachable_inodes();
         Ok(())
     }
 
-    /// Gives the room of files back that nobody can reach any more.
-    fn forget_nameless(&mut self) {
+    /// Frees the inodes that have no open handle and no name, whether visible, durable or unsynced.
+    fn free_unreachable_inodes(&mut self) {
         let pending = &self.unsynced_names;
         let (names, durable) = (&self.names, &self.durable_names);
         self.inodes.retain(|number, inode| {
-            let named = |(_, of): &(&String, &u64)| *of == number;
+            let points_to_inode = |(_, target): &(&String, &u64)| *target == number;
             inode.handles > 0
-                || names.iter().any(|entry| named(&entry))
-                || durable.iter().any(|entry| named(&entry))
+                || names.iter().any(|entry| points_to_inode(&entry))
+                || durable.iter().any(|entry| points_to_inode(&entry))
                 || pending
                     .iter()
-                    .flat_map(|change| &change.sets)
-                    .any(|(_, of)| *of == Some(*number))
+                    .flat_map(|change| &change.bindings)
+                    .any(|(_, target)| *target == Some(*number))
         });
     }
 
-    pub(super) fn closed(&mut self, inode: u64) {
+    pub(super) fn close(&mut self, inode: u64) {
         if let Some(inode) = self.inodes.get_mut(&inode) {
             inode.handles = inode.handles.saturating_sub(1);
         }
     }
 
     pub(super) fn read_at(&self, inode: u64, offset: u64, out: &mut [u8]) -> io::Result<usize> {
-        self.faults.running()?;
-        let bytes = &self.inodes.get(&inode).ok_or_else(missing)?.bytes;
+        self.faults.check_running()?;
+        let bytes = &self.inodes.get(&inode).ok_or_else(not_found)?.bytes;
         let rest = bytes.get(usize_from(offset)..).unwrap_or_default();
         let count = rest.len().min(out.len());
         out[..count].copy_from_slice(&rest[..count]);
@@ -214,37 +214,37 @@ impl State {
     }
 
     pub(super) fn write_at(&mut self, inode: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         let length = self.inode(inode)?.bytes.len();
         let end = usize_from(offset) + bytes.len();
-        self.allocate(end.saturating_sub(length) as u64)?;
-        let stops = self.faults.begin_change()?;
+        self.check_space(end.saturating_sub(length) as u64)?;
+        let crashes = self.faults.begin_change()?;
         if end > length {
-            let order = self.order();
+            let order = self.next_order();
             self.inode(inode)?.resize(order, end);
         }
-        let order = self.order();
+        let order = self.next_order();
         self.inode(inode)?.write(order, usize_from(offset), bytes);
         if self.faults.write_fails() {
             return Err(Errno::IO.into());
         }
-        self.faults.end_change(stops)
+        self.faults.end_change(crashes)
     }
 
     pub(super) fn len(&self, inode: u64) -> io::Result<u64> {
-        self.faults.running()?;
-        let inode = self.inodes.get(&inode).ok_or_else(missing)?;
+        self.faults.check_running()?;
+        let inode = self.inodes.get(&inode).ok_or_else(not_found)?;
         Ok(inode.bytes.len() as u64)
     }
 
     pub(super) fn set_len(&mut self, inode: u64, bytes: u64) -> io::Result<()> {
-        self.faults.running()?;
+        self.faults.check_running()?;
         let length = self.inode(inode)?.bytes.len() as u64;
-        self.allocate(bytes.saturating_sub(length))?;
-        let stops = self.faults.begin_change()?;
-        let order = self.order();
+        self.check_space(bytes.saturating_sub(length))?;
+        let crashes = self.faults.begin_change()?;
+        let order = self.next_order();
         self.inode(inode)?.resize(order, usize_from(bytes));
-        self.faults.end_change(stops)
+        self.faults.end_change(crashes)
     }
 
     pub(super) fn sync(&mut self, inode: u64) -> io::Result<()> {
@@ -255,11 +255,11 @@ impl State {
         let unsynced = &mut self.inode(inode)?.unsynced;
         if fails {
             for change in unsynced {
-                change.is_lost = true;
+                change.sync_failed = true;
             }
             return Err(Errno::IO.into());
         }
-        unsynced.retain(|change| change.is_lost);
+        unsynced.retain(|change| change.sync_failed);
         Ok(())
     }
 
@@ -273,7 +273,7 @@ impl State {
         }
     }
 
-    pub(super) fn rot(&mut self) -> Option<(String, u64)> {
+    pub(super) fn flip_random_bit(&mut self) -> Option<(String, u64)> {
         let files: Vec<(String, u64)> = self
             .names
             .iter()
@@ -285,9 +285,9 @@ impl State {
         if files.is_empty() {
             return None;
         }
-        let chosen = self.below(files.len() as u64);
+        let chosen = self.random_below(files.len() as u64);
         let (name, bits) = files[usize_from(chosen)].clone();
-        let bit = self.below(bits);
+        let bit = self.random_below(bits);
         self.flip_bit(&name, bit);
         Some((name, bit))
     }
@@ -317,11 +317,11 @@ fn set_name(names: &mut BTreeMap<String, u64>, name: &str, inode: Option<u64>) {
     };
 }
 
-fn missing() -> io::Error {
+fn not_found() -> io::Error {
     Errno::NOENT.into()
 }
 
-/// Everything simulated lies in memory, so its sizes fit.
+/// Simulated files are held in memory, so their sizes fit in `usize`.
 fn usize_from(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }

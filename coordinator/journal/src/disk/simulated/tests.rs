@@ -2,17 +2,17 @@ use super::*;
 
 const SEEDS: u64 = 200;
 
-fn written(disk: &SimulatedDisk, name: &str, bytes: &[u8]) -> SimulatedFile {
+fn write_file(disk: &SimulatedDisk, name: &str, bytes: &[u8]) -> SimulatedFile {
     let mut file = disk.create(name, 0).unwrap();
     file.write_at(0, bytes).unwrap();
     file
 }
 
 #[test]
-fn what_was_synced_survives_every_crash() {
+fn synced_data_survives_every_crash() {
     for seed in 0..SEEDS {
         let disk = SimulatedDisk::new(seed);
-        let mut file = written(&disk, "a", b"durable");
+        let mut file = write_file(&disk, "a", b"durable");
         file.sync().unwrap();
         disk.sync_folder().unwrap();
         file.write_at(7, b" and not").unwrap();
@@ -26,11 +26,11 @@ fn what_was_synced_survives_every_crash() {
 }
 
 #[test]
-fn killed_process_leaves_all_it_wrote_but_nothing_more_durable() {
+fn kill_leaves_unsynced_writes_visible_but_not_durable() {
     let mut lost = 0;
     for seed in 0..SEEDS {
         let disk = SimulatedDisk::new(seed);
-        let mut file = written(&disk, "a", b"seen");
+        let mut file = write_file(&disk, "a", b"seen");
         let next = disk.kill();
         assert!(file.write_at(0, b"late").is_err() && disk.list().is_err());
         assert_eq!(next.contents("a").unwrap(), b"seen");
@@ -44,18 +44,18 @@ fn killed_process_leaves_all_it_wrote_but_nothing_more_durable() {
 }
 
 #[test]
-fn crashes_lose_keep_and_tear_what_was_not_synced() {
-    let mut kept = std::collections::BTreeSet::new();
+fn crash_can_lose_keep_or_tear_an_unsynced_write() {
+    let mut outcomes = std::collections::BTreeSet::new();
     for seed in 0..SEEDS * 10 {
         let disk = SimulatedDisk::new(seed);
         let mut file = disk.create("a", 4).unwrap();
         file.sync().unwrap();
         disk.sync_folder().unwrap();
         file.write_at(0, b"abcd").unwrap();
-        kept.insert(disk.crash().contents("a").unwrap());
+        outcomes.insert(disk.crash().contents("a").unwrap());
     }
     for expected in [b"\0\0\0\0", b"abcd", b"ab\0\0", b"\0\0cd", b"a\0\0d"] {
-        assert!(kept.contains(expected.as_slice()), "{expected:?}");
+        assert!(outcomes.contains(expected.as_slice()), "{expected:?}");
     }
 }
 
@@ -64,9 +64,9 @@ fn names_without_a_sync_of_the_folder_may_be_lost() {
     let mut lists = std::collections::BTreeSet::new();
     for seed in 0..SEEDS {
         let disk = SimulatedDisk::new(seed);
-        written(&disk, "a", b"old").sync().unwrap();
+        write_file(&disk, "a", b"old").sync().unwrap();
         disk.sync_folder().unwrap();
-        written(&disk, "b", b"new").sync().unwrap();
+        write_file(&disk, "b", b"new").sync().unwrap();
         disk.remove("a").unwrap();
         lists.insert(disk.crash().list().unwrap());
     }
@@ -74,12 +74,12 @@ fn names_without_a_sync_of_the_folder_may_be_lost() {
 }
 
 #[test]
-fn same_seed_leaves_the_same() {
+fn same_seed_gives_the_same_crash_outcome() {
     let survivors = |seed| {
         let disk = SimulatedDisk::new(seed);
-        written(&disk, "a", &[7; 100]);
+        write_file(&disk, "a", &[7; 100]);
         let after = disk.crash();
-        (after.contents("a"), after.crash().rot())
+        (after.contents("a"), after.crash().flip_random_bit())
     };
     for seed in 0..SEEDS {
         assert_eq!(survivors(seed), survivors(seed));
@@ -87,7 +87,7 @@ fn same_seed_leaves_the_same() {
 }
 
 #[test]
-fn machine_stops_at_the_change_that_was_set() {
+fn machine_stops_after_the_configured_number_of_changes() {
     let disk = SimulatedDisk::new(1);
     disk.crash_after(Some(2));
     let mut file = disk.create("a", 10).unwrap();
@@ -99,7 +99,7 @@ fn machine_stops_at_the_change_that_was_set() {
 }
 
 #[test]
-fn failed_sync_makes_nothing_durable_and_neither_does_the_next() {
+fn retrying_a_failed_sync_does_not_make_data_durable() {
     let mut lost = 0;
     for seed in 0..SEEDS {
         let disk = SimulatedDisk::new(seed);
@@ -116,7 +116,7 @@ fn failed_sync_makes_nothing_durable_and_neither_does_the_next() {
 }
 
 #[test]
-fn full_disk_refuses_to_grow_and_takes_what_has_its_place() {
+fn full_disk_rejects_growth_but_accepts_overwrites() {
     let disk = SimulatedDisk::new(1);
     disk.set_capacity(Some(100));
     let mut file = disk.create("a", 90).unwrap();
@@ -132,7 +132,7 @@ fn full_disk_refuses_to_grow_and_takes_what_has_its_place() {
 }
 
 #[test]
-fn time_is_counted_and_nothing_waits() {
+fn latency_accumulates_in_busy_time() {
     let disk = SimulatedDisk::new(1);
     disk.set_latency(3, 50);
     let mut file = disk.create("a", 1).unwrap();
@@ -143,10 +143,10 @@ fn time_is_counted_and_nothing_waits() {
 }
 
 #[test]
-fn rot_flips_one_bit() {
+fn bit_rot_flips_exactly_one_bit() {
     let disk = SimulatedDisk::new(9);
     disk.put("a", &[0; 32]);
-    let (name, bit) = disk.rot().unwrap();
+    let (name, bit) = disk.flip_random_bit().unwrap();
     let bytes = disk.contents(&name).unwrap();
     assert_eq!(bytes.iter().map(|byte| byte.count_ones()).sum::<u32>(), 1);
     disk.flip_bit(&name, bit);

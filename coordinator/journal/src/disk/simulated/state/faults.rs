@@ -1,8 +1,9 @@
-//! When operations fail, what they take, and how many there were.
+//! Fault injection, latency and operation counters of the simulated disk.
 
 use std::io;
 
-/// Faults that are to come, and counters.
+/// Scheduled faults and counters. Each `*_after` field counts the operations left until its fault
+/// fires.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Faults {
     pub(in super::super) has_stopped: bool,
@@ -17,56 +18,56 @@ pub(in super::super) struct Faults {
 }
 
 impl Faults {
-    pub(super) fn running(&self) -> io::Result<()> {
+    pub(super) fn check_running(&self) -> io::Result<()> {
         if self.has_stopped {
-            return Err(stopped());
+            return Err(stopped_error());
         }
         Ok(())
     }
 
-    /// Counts an operation that changes the disk; whether the machine stops in the middle of it.
+    /// Counts a mutation. Returns whether the machine crashes during it.
     pub(super) fn begin_change(&mut self) -> io::Result<bool> {
-        self.running()?;
+        self.check_running()?;
         self.changes += 1;
         self.busy_us += self.write_us;
-        Ok(is_due(&mut self.crash_after))
+        Ok(count_down(&mut self.crash_after))
     }
 
-    pub(super) fn end_change(&mut self, stops: bool) -> io::Result<()> {
-        if stops {
+    pub(super) fn end_change(&mut self, crashes: bool) -> io::Result<()> {
+        if crashes {
             self.has_stopped = true;
-            return Err(stopped());
+            return Err(stopped_error());
         }
         Ok(())
     }
 
-    /// Counts a sync; whether it fails.
+    /// Counts a sync. Returns whether it must fail.
     pub(super) fn begin_sync(&mut self) -> bool {
         self.syncs += 1;
         self.busy_us += self.sync_us;
-        is_due(&mut self.fail_sync_after)
+        count_down(&mut self.fail_sync_after)
     }
 
     pub(super) fn write_fails(&mut self) -> bool {
-        is_due(&mut self.fail_write_after)
+        count_down(&mut self.fail_write_after)
     }
 }
 
-/// Counts down to something that happens once.
-fn is_due(countdown: &mut Option<u64>) -> bool {
+/// Decrements a one-shot countdown. Returns true, and clears it, if it was already zero.
+fn count_down(countdown: &mut Option<u64>) -> bool {
     match countdown {
         Some(0) => {
             *countdown = None;
             true
         }
-        Some(left) => {
-            *left -= 1;
+        Some(remaining) => {
+            *remaining -= 1;
             false
         }
         None => false,
     }
 }
 
-fn stopped() -> io::Error {
+fn stopped_error() -> io::Error {
     io::Error::other("the simulated machine has stopped")
 }

@@ -1,10 +1,10 @@
-//! One file: its bytes as they are seen, and what would undo every unsynced change.
+//! A file of the simulated disk: its visible contents and an undo log of its unsynced changes.
 
 /// A file's contents.
 #[derive(Default)]
 pub(super) struct Inode {
     pub(super) bytes: Vec<u8>,
-    /// In the order in which they were made.
+    /// Ordered from oldest to newest.
     pub(super) unsynced: Vec<Change>,
     pub(super) handles: u32,
 }
@@ -12,24 +12,23 @@ pub(super) struct Inode {
 /// One change that a crash may lose.
 pub(super) struct Change {
     pub(super) order: u64,
-    pub(super) what: What,
-    /// A sync that should have made it durable failed: none ever will.
-    pub(super) is_lost: bool,
+    pub(super) kind: ChangeKind,
+    /// The sync of this change failed, so no later sync makes it durable.
+    pub(super) sync_failed: bool,
 }
 
-/// What a change did.
-pub(super) enum What {
-    /// Bytes at an offset, below the length of that time.
-    Bytes {
+pub(super) enum ChangeKind {
+    /// An overwrite that doesn't extend the file.
+    Write {
         offset: usize,
         before: Vec<u8>,
         after: Vec<u8>,
     },
-    /// The length; `cut` is what was beyond the new one.
-    Length {
+    /// A change of length. `truncated` holds the bytes that it removed.
+    Resize {
         before: usize,
         after: usize,
-        cut: Vec<u8>,
+        truncated: Vec<u8>,
     },
 }
 
@@ -39,20 +38,27 @@ impl Inode {
         if after == before {
             return;
         }
-        let cut = self.bytes.get(after..).unwrap_or_default().to_vec();
+        let truncated = self.bytes.get(after..).unwrap_or_default().to_vec();
         self.bytes.resize(after, 0);
-        self.push(order, What::Length { before, after, cut });
+        self.push(
+            order,
+            ChangeKind::Resize {
+                before,
+                after,
+                truncated,
+            },
+        );
     }
 
-    /// The bytes must lie below the file's end.
+    /// Overwrites a range, which must be within the file's current length.
     pub(super) fn write(&mut self, order: u64, offset: usize, after: &[u8]) {
-        let place = &mut self.bytes[offset..offset + after.len()];
-        let before = place.to_vec();
-        place.copy_from_slice(after);
+        let target = &mut self.bytes[offset..offset + after.len()];
+        let before = target.to_vec();
+        target.copy_from_slice(after);
         let after = after.to_vec();
         self.push(
             order,
-            What::Bytes {
+            ChangeKind::Write {
                 offset,
                 before,
                 after,
@@ -60,25 +66,29 @@ impl Inode {
         );
     }
 
-    fn push(&mut self, order: u64, what: What) {
+    fn push(&mut self, order: u64, kind: ChangeKind) {
         self.unsynced.push(Change {
             order,
-            what,
-            is_lost: false,
+            kind,
+            sync_failed: false,
         });
     }
 
     /// The bytes without any unsynced change.
-    pub(super) fn durable(&self) -> Vec<u8> {
+    pub(super) fn durable_bytes(&self) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         for change in self.unsynced.iter().rev() {
-            match &change.what {
-                What::Bytes { offset, before, .. } => {
+            match &change.kind {
+                ChangeKind::Write { offset, before, .. } => {
                     bytes[*offset..*offset + before.len()].copy_from_slice(before);
                 }
-                What::Length { before, after, cut } => {
+                ChangeKind::Resize {
+                    before,
+                    after,
+                    truncated,
+                } => {
                     bytes.truncate(*after);
-                    bytes.extend_from_slice(cut);
+                    bytes.extend_from_slice(truncated);
                     bytes.resize(*before, 0);
                 }
             }

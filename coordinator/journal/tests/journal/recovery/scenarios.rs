@@ -1,10 +1,14 @@
-//! Logs in all kinds of trouble.
+//! Builds the disks for the recovery test cases: sample logs, and functions that corrupt their
+//! files.
 
 use convoy_journal::{Disk, Identity, SimulatedDisk};
 
-use crate::fixture::{entry, fill, hard_state, initialised, open, segment, snapshot};
+use crate::fixture::{
+    append_range, entry, hard_state, new_log, open, segment_file, write_snapshot,
+};
 
-/// A situation, and what opening the log says of it, up to what it advises.
+/// A disk and the expected outcome of recovering it: a summary of the log, or the error message
+/// without its advice.
 pub(super) struct Case {
     pub(super) name: &'static str,
     pub(super) disk: fn() -> SimulatedDisk,
@@ -23,19 +27,20 @@ pub(super) const fn case(
     }
 }
 
-pub(super) fn usual() -> SimulatedDisk {
+pub(super) fn standard_log() -> SimulatedDisk {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
+    let mut log = new_log(&disk);
     log.append(Some(hard_state(1, 2, 0)), &[entry(1, 1)], true)
         .unwrap();
-    fill(&mut log, 2, 8, 1);
+    append_range(&mut log, 2, 8, 1);
     disk
 }
 
-/// One segment: a hard state at 128 and entry 1 at 176, synced; entries 2 and 3 at 416 and 656, in a write each, not synced.
-pub(super) fn unsynced() -> SimulatedDisk {
+/// One segment: a hard state at 128 and entry 1 at 176, synced; entries 2 and 3 at 416 and 656, in
+/// a write each, not synced.
+pub(super) fn unsynced_log() -> SimulatedDisk {
     let disk = SimulatedDisk::new(1);
-    let mut log = initialised(&disk);
+    let mut log = new_log(&disk);
     log.append(Some(hard_state(1, 2, 0)), &[entry(1, 1)], true)
         .unwrap();
     for index in 2..=3 {
@@ -44,25 +49,25 @@ pub(super) fn unsynced() -> SimulatedDisk {
     disk
 }
 
-/// The usual log, of which entries up to 6 are committed, with snapshots at 3 and 6.
+/// The standard log, with commit index 6 and snapshots at entries 3 and 6.
 pub(super) fn with_snapshots() -> SimulatedDisk {
-    let disk = usual();
+    let disk = standard_log();
     let (mut log, _) = open(&disk).unwrap();
     log.append(Some(hard_state(1, 2, 6)), &[], true).unwrap();
-    snapshot(&disk, 3, 1);
-    snapshot(&disk, 6, 1);
+    write_snapshot(&disk, 3, 1);
+    write_snapshot(&disk, 6, 1);
     disk
 }
 
-/// The same, compacted to begin with entry 7.
-pub(super) fn compacted() -> SimulatedDisk {
+/// Like `with_snapshots`, but compacted to start at entry 7.
+pub(super) fn compacted_log() -> SimulatedDisk {
     let disk = with_snapshots();
     let (mut log, _) = open(&disk).unwrap();
     log.compact(7).unwrap();
     disk
 }
 
-pub(super) fn flip(disk: SimulatedDisk, name: &str, byte: u64) -> SimulatedDisk {
+pub(super) fn flip_bit(disk: SimulatedDisk, name: &str, byte: u64) -> SimulatedDisk {
     disk.flip_bit(name, byte * 8);
     disk
 }
@@ -78,34 +83,38 @@ pub(super) fn edit(
     disk
 }
 
-pub(super) fn zero(disk: SimulatedDisk, name: &str, from: usize, to: usize) -> SimulatedDisk {
+pub(super) fn zero_range(disk: SimulatedDisk, name: &str, from: usize, to: usize) -> SimulatedDisk {
     edit(disk, name, |bytes| bytes[from..to].fill(0))
 }
 
-pub(super) fn cut(disk: SimulatedDisk, name: &str, length: usize) -> SimulatedDisk {
+pub(super) fn resize(disk: SimulatedDisk, name: &str, length: usize) -> SimulatedDisk {
     edit(disk, name, |bytes| bytes.resize(length, 0))
 }
 
-pub(super) fn without(disk: SimulatedDisk, names: &[String]) -> SimulatedDisk {
+pub(super) fn without_files(disk: SimulatedDisk, names: &[String]) -> SimulatedDisk {
     names.iter().for_each(|name| disk.remove(name).unwrap());
     disk.sync_folder().unwrap();
     disk
 }
 
-/// Copies one file of `from`.
-pub(super) fn with_file_of(disk: SimulatedDisk, from: &SimulatedDisk, name: &str) -> SimulatedDisk {
+/// Copies the file `name` from another disk.
+pub(super) fn with_file_from(
+    disk: SimulatedDisk,
+    from: &SimulatedDisk,
+    name: &str,
+) -> SimulatedDisk {
     disk.put(name, &from.contents(name).unwrap());
     disk
 }
 
-/// The usual log when its third segment had just been put in its place: the second is not sealed yet.
-pub(super) fn rolling() -> SimulatedDisk {
-    let disk = usual();
-    let disk = zero(disk, &segment(2), 848, 1024);
-    zero(disk, &segment(3), 128, 1024)
+/// The standard log just after its third segment was created and before the second was sealed.
+pub(super) fn mid_rollover() -> SimulatedDisk {
+    let disk = standard_log();
+    let disk = zero_range(disk, &segment_file(2), 848, 1024);
+    zero_range(disk, &segment_file(3), 128, 1024)
 }
 
-pub(super) fn of_another_replica() -> SimulatedDisk {
+pub(super) fn other_replica_log() -> SimulatedDisk {
     let disk = SimulatedDisk::new(1);
     let (mut log, _) = open(&disk).unwrap();
     let identity = Identity {
@@ -115,6 +124,6 @@ pub(super) fn of_another_replica() -> SimulatedDisk {
     log.initialise(identity).unwrap();
     log.append(Some(hard_state(1, 2, 0)), &[entry(1, 1)], true)
         .unwrap();
-    fill(&mut log, 2, 8, 1);
+    append_range(&mut log, 2, 8, 1);
     disk
 }
